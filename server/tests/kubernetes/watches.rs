@@ -153,7 +153,7 @@ async fn creates_are_answered_in_order_whatever_else_the_stream_is_asked() {
 /// revision of a progress reply must have come before.
 #[tokio::test]
 async fn progress_asked_for_reaches_what_another_member_has_read_and_never_overtakes_an_event() {
-    const LISTS: usize = 60;
+    const PROGRESS_REPLIES: usize = 40;
     let cluster = Cluster::three().await;
     let writer = Registry::at(cluster.client(0));
     let cache = Registry::at(cluster.client(1));
@@ -177,37 +177,15 @@ async fn progress_asked_for_reaches_what_another_member_has_read_and_never_overt
         }
     });
     let (mut fresh, mut told) = (listed, Vec::new());
-    for _ in 0..LISTS {
-        let wanted = prober.current().await;
-        let mut asked = false;
-        while fresh < wanted {
-            if !asked {
-                watching.ask_progress().await;
-                asked = true;
-            }
-            // A request may be passed over while events are on their way.
-            let Ok(reply) = tokio::time::timeout(ASKED_AGAIN, watching.next()).await else {
-                asked = false;
-                continue;
-            };
-            let at = revision(&reply.header);
-            if reply.events.is_empty() {
-                assert!(at >= fresh, "progress went back from {fresh} to {at}");
-            }
-            for event in events(&reply) {
-                told.push(event.kv.expect("a pair").mod_revision);
-            }
-            fresh = if reply.events.is_empty() {
-                at
-            } else {
-                *told.last().expect("told")
-            };
-            if reply.events.is_empty() {
-                // A later reply with an event at or below would be out of order, which is seen at the end.
-                told.push(-at);
-            }
+    // Not for a number of lists: beside a writer that waits for its disk any number of them can be over before there is
+    // anything to wait for.
+    let listing = async {
+        while told.iter().filter(|at| **at < 0).count() < PROGRESS_REPLIES {
+            let wanted = prober.current().await;
+            fresh = catch_up(&mut watching, fresh, wanted, &mut told).await;
         }
-    }
+    };
+    in_time("replies that tell progress", listing).await;
     drop(watching);
     writing.shutdown().await;
     let mut ours: Vec<i64> = Vec::new();
@@ -215,7 +193,30 @@ async fn progress_asked_for_reaches_what_another_member_has_read_and_never_overt
         ours.extend(is_ours.then_some(revision));
     }
     assert_nothing_overtaken(&told, &ours);
-    assert!(told.iter().any(|at| *at < 0), "no progress was told");
+}
+
+/// Brings a cache from revision `fresh` to `wanted`, and says how far it came. See [`assert_nothing_overtaken`] for `told`.
+async fn catch_up(watching: &mut Watching, mut fresh: i64, wanted: i64, told: &mut Vec<i64>) -> i64 {
+    while fresh < wanted {
+        watching.ask_progress().await;
+        // A request may be passed over while events are on their way.
+        while fresh < wanted
+            && let Ok(reply) = tokio::time::timeout(ASKED_AGAIN, watching.next()).await
+        {
+            if reply.events.is_empty() {
+                let at = revision(&reply.header);
+                assert!(at >= fresh, "progress went back from {fresh} to {at}");
+                fresh = at;
+                // A later reply with an event at or below would be out of order, which is seen at the end.
+                told.push(-at);
+            }
+            for event in events(&reply) {
+                fresh = event.kv.expect("a pair").mod_revision;
+                told.push(fresh);
+            }
+        }
+    }
+    fresh
 }
 
 /// `told`: revisions of events, and negative those of progress, as they came. `written`: those that should have come.
