@@ -54,6 +54,7 @@ struct Shared {
     standing: Arc<Standing>,
     reader: WalReader,
     queue: Arc<Queue>,
+    executor: Executor,
 }
 
 /// The newest entries and the log's edges.
@@ -142,7 +143,7 @@ impl LogStorage {
         meters: Arc<Meters>,
         executor: &Executor,
     ) -> Result<(Self, LogThread), Fault> {
-        let log = Self::over(id, &wal, recovered, cache_bytes, executor.bell())?;
+        let log = Self::over(id, &wal, recovered, cache_bytes, executor)?;
         let shared = log.shared.clone();
         let queue = shared.queue.clone();
         let thread = executor.start("kelson-wal", Writer::new(wal, shared, fault, meters))?;
@@ -170,7 +171,7 @@ impl LogStorage {
         wal: &Wal,
         recovered: &Recovered,
         cache_bytes_max: usize,
-        ready: Bell,
+        executor: &Executor,
     ) -> Result<Self, Fault> {
         let vote = match &recovered.vote {
             Some(bytes) => Some(decode_vote(bytes.clone()).map_err(|error| unreadable(&error))?),
@@ -189,7 +190,7 @@ impl LogStorage {
         };
         let queue = Arc::new(Queue {
             waiting: Mutex::default(),
-            ready,
+            ready: executor.bell(),
             soon: Notify::new(),
         });
         let shared = Arc::new(Shared {
@@ -198,6 +199,7 @@ impl LogStorage {
             standing: Arc::new(Standing::new(vote)),
             reader: wal.reader(),
             queue,
+            executor: executor.clone(),
         });
         Ok(Self { shared })
     }
@@ -272,9 +274,36 @@ impl LogStorage {
             .map(|record| entry_of(log_id(record.position), record.payload))
             .collect()
     }
+
+    /// As [`Self::read`], but nobody else waits for the disk: the system does not keep the log in memory.
+    async fn read_beside(&self, from: u64, to: u64, bytes: usize) -> io::Result<Vec<Entry>> {
+        let cuts = {
+            let table = self.shared.table.lock();
+            if let Some(entries) = table.cached(from, to, bytes) {
+                return Ok(entries);
+            }
+            table.cuts()
+        };
+        let log = self.clone();
+        let read = self
+            .shared
+            .executor
+            .blocking(move || Ok(log.read(from, to, bytes)))
+            .await?;
+        if self.shared.table.lock().cuts() == cuts {
+            return read;
+        }
+        // What was read may not be in the log any more.
+        self.read(from, to, bytes)
+    }
 }
 
 impl Table {
+    /// Changes whenever entries leave the log, at either end.
+    fn cuts(&self) -> (u64, Option<LogId>) {
+        (self.truncations, self.purged)
+    }
+
     /// Reads from the cache; none when it does not go back to `from`.
     fn cached(&self, from: u64, to: u64, bytes: usize) -> Option<Vec<Entry>> {
         let first = self.cache.front()?.index();
@@ -398,7 +427,7 @@ impl RaftLogReader<TypeConfig> for LogStorage {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        self.read(start, end, READ_BYTES_MAX)
+        self.read_beside(start, end, READ_BYTES_MAX).await
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

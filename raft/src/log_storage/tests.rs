@@ -41,7 +41,7 @@ async fn idle_log(directory: &std::path::Path, entries: impl Iterator<Item = Log
     wal.flush(true).unwrap();
     drop(wal);
     let (wal, recovered) = open(directory, false);
-    LogStorage::over(1, &wal, &recovered, CACHE_BYTES, Executor::default().bell()).unwrap()
+    LogStorage::over(1, &wal, &recovered, CACHE_BYTES, &Executor::default()).unwrap()
 }
 
 pub(super) async fn ids(log: &mut LogStorage, from: u64, to: u64) -> Vec<LogId> {
@@ -116,7 +116,29 @@ async fn an_announcement_that_never_came_commits_nothing_of_the_log() {
             committed: Some(position(&saved)),
             ..recovered
         };
-        let mut log = LogStorage::over(1, &wal, &recovered, CACHE_BYTES, Executor::default().bell()).unwrap();
+        let mut log = LogStorage::over(1, &wal, &recovered, CACHE_BYTES, &Executor::default()).unwrap();
         assert_eq!(log.read_committed().await.unwrap(), committed, "{saved}");
     }
+}
+
+#[test]
+fn entries_cut_off_after_they_were_read_beside_the_runtime_are_not_returned() {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    // One after the other, in the order in which they were asked for.
+    runtime.max_blocking_threads(1).build().unwrap().block_on(async {
+        let scratch = tempfile::tempdir().unwrap();
+        let mut log = idle_log(scratch.path(), (0..6).map(|index| at(1, index))).await;
+        let (open_gate, gate) = oneshot::channel::<()>();
+        tokio::task::spawn_blocking(move || gate.blocking_recv());
+        let mut reader = log.clone();
+        let mut read = std::pin::pin!(reader.limited_get_log_entries(2, 6));
+        assert!(
+            read.as_mut().now_or_never().is_none(),
+            "the runtime waited for the disk"
+        );
+        drop(open_gate);
+        tokio::task::spawn_blocking(|| ()).await.unwrap();
+        log.truncate_after(Some(at(1, 3))).await.unwrap();
+        assert_eq!(read.await.unwrap().last().map(RaftEntry::log_id), Some(at(1, 3)));
+    });
 }

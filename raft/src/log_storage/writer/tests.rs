@@ -16,7 +16,7 @@ use crate::type_config::{Batch, Entry, LogId, position};
 /// A new log and its thread's half, which does nothing unless it is told to.
 fn log_and_writer(directory: &std::path::Path) -> (LogStorage, Writer) {
     let (wal, recovered) = open(directory, true);
-    let log = LogStorage::over(1, &wal, &recovered, CACHE_BYTES, Executor::default().bell()).unwrap();
+    let log = LogStorage::over(1, &wal, &recovered, CACHE_BYTES, &Executor::default()).unwrap();
     let shared = log.shared.clone();
     let writer = Writer::new(wal, shared, FaultSignal::default(), Arc::new(Meters::default()));
     (log, writer)
@@ -69,7 +69,7 @@ async fn a_group_that_is_too_large_is_written_in_parts_and_reported_whole() {
     assert_eq!(log.flushed(), 4);
     drop((log, writer));
     let (wal, recovered) = open(scratch.path(), false);
-    let mut log = LogStorage::over(1, &wal, &recovered, CACHE_BYTES, Executor::default().bell()).unwrap();
+    let mut log = LogStorage::over(1, &wal, &recovered, CACHE_BYTES, &Executor::default()).unwrap();
     assert_eq!(
         ids(&mut log, 0, 5).await,
         (0..5).map(|index| at(1, index)).collect::<Vec<_>>()
@@ -113,7 +113,7 @@ async fn a_committed_position_waits_for_company_and_not_for_ever() {
     assert_eq!(reopened(scratch.path()).committed, Some(position(&at(1, 0))));
 
     let (wal, recovered) = open(scratch.path(), false);
-    let mut log = LogStorage::over(1, &wal, &recovered, CACHE_BYTES, Executor::default().bell()).unwrap();
+    let mut log = LogStorage::over(1, &wal, &recovered, CACHE_BYTES, &Executor::default()).unwrap();
     let mut writer = Writer::new(wal, log.shared.clone(), FaultSignal::default(), Arc::default());
     log.append([blank(at(1, 2))], IOFlushed::noop()).await.unwrap();
     assert_eq!(writer.step(), Next::Again);
@@ -175,6 +175,6 @@ async fn a_write_that_a_truncation_overtook_does_not_speak_for_what_came_after()
     assert_eq!(ids(&mut log, 0, 3).await, [at(1, 0), at(1, 1), at(2, 2)]);
     drop((log, writer));
     let (wal, recovered) = open(scratch.path(), false);
-    let mut log = LogStorage::over(1, &wal, &recovered, CACHE_BYTES, Executor::default().bell()).unwrap();
+    let mut log = LogStorage::over(1, &wal, &recovered, CACHE_BYTES, &Executor::default()).unwrap();
     assert_eq!(ids(&mut log, 0, 3).await, [at(1, 0), at(1, 1), at(2, 2)]);
 }
