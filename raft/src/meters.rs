@@ -116,7 +116,7 @@ fn transfers() -> Histogram {
 pub struct Meters {
     /// Writes of records to the log, without the sync.
     pub wal_write: Histogram,
-    /// Syncs of the log, without the write before them.
+    /// Syncs of the log, with the write before them.
     pub wal_fsync: Histogram,
     /// Commands being applied.
     pub apply: ApplyMeters,

@@ -34,8 +34,8 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug + 'static {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
     /// Writes all of `data` at `offset`, growing the file as needed.
     fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()>;
-    /// As [`DiskFile::write_all_at`], for much that nobody reads soon: sends it on its way to the device and keeps it out of the
-    /// system's memory, but for the first and the last page, in which other writes go on.
+    /// As [`DiskFile::write_all_at`], for what is synced next and not read soon: hands it to the device and keeps it out of the
+    /// system's memory. Only a sync makes it durable. A part of a page costs a read, unless the write before ended in that page.
     fn write_past_cache(&self, data: &[u8], offset: u64) -> io::Result<()> {
         self.write_all_at(data, offset)
     }

@@ -2,6 +2,8 @@
 //!
 //! Files are made with mode 0600 and directories with 0700, because they hold every key and value of the cluster.
 
+mod direct;
+
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
 use std::ops::Range;
@@ -11,14 +13,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
+
+use self::direct::Direct;
 use crate::disk::{Disk, DiskFile};
 
 /// Mode of a new directory: its owner only.
 const DIRECTORY_MODE: u32 = 0o700;
 /// Mode of a new file: its owner only.
 const FILE_MODE: u32 = 0o600;
-/// What the system keeps or forgets of a file. Where its pages are larger, [`DiskFile::write_past_cache`] keeps a few more.
-const PAGE_BYTES: u64 = 4096;
 
 /// The disk of the operating system.
 #[derive(Clone, Copy, Debug)]
@@ -57,6 +60,7 @@ impl Disk for RealDisk {
         Ok(Arc::new(RealFile {
             file,
             syncs: self.syncs,
+            direct: Mutex::default(),
         }))
     }
 
@@ -124,6 +128,16 @@ fn names_something(path: &Path) -> bool {
 struct RealFile {
     file: File,
     syncs: bool,
+    /// None unless the last change was a write past the cache.
+    direct: Mutex<Option<Direct>>,
+}
+
+impl RealFile {
+    /// The file, for any other change than a write past the cache.
+    fn changing(&self) -> &File {
+        *self.direct.lock() = None;
+        &self.file
+    }
 }
 
 impl DiskFile for RealFile {
@@ -132,22 +146,17 @@ impl DiskFile for RealFile {
     }
 
     fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
-        self.file.write_all_at(data, offset)
+        self.changing().write_all_at(data, offset)
     }
 
     fn write_past_cache(&self, data: &[u8], offset: u64) -> io::Result<()> {
-        let end = offset + data.len() as u64;
-        let from = offset.next_multiple_of(PAGE_BYTES);
-        let to = end.saturating_sub(1) / PAGE_BYTES * PAGE_BYTES;
-        if from >= to {
+        // Who does without syncs does not want to wait for the device.
+        if !self.syncs {
             return self.write_all_at(data, offset);
         }
-        let (first, rest) = data.split_at((from - offset) as usize);
-        let (pages, last) = rest.split_at((to - from) as usize);
-        self.write_all_at(first, offset)?;
-        let written = write_uncached(&self.file, pages, from)?;
-        self.write_all_at(&pages[written..], from + written as u64)?;
-        self.write_all_at(last, to)
+        let mut direct = self.direct.lock();
+        let direct = direct.get_or_insert_with(|| Direct::beside(&self.file));
+        direct.write_all_at(&self.file, data, offset)
     }
 
     fn length(&self) -> io::Result<u64> {
@@ -155,7 +164,7 @@ impl DiskFile for RealFile {
     }
 
     fn set_length(&self, length: u64) -> io::Result<()> {
-        self.file.set_len(length)
+        self.changing().set_len(length)
     }
 
     fn allocate(&self, length: u64) -> io::Result<()> {
@@ -199,7 +208,7 @@ impl DiskFile for RealFile {
     }
 
     fn make_hole(&self, offset: u64, bytes: u64) -> io::Result<()> {
-        make_hole(&self.file, offset, bytes)
+        make_hole(self.changing(), offset, bytes)
     }
 
     fn next_data(&self, from: u64) -> io::Result<Option<Range<u64>>> {
@@ -310,47 +319,6 @@ fn write_back(_file: &File, _bytes: Range<u64>) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes pages that the system forgets once the device has them, and says how many of the bytes. Fewer than all: kernels before 6.16
-/// and some file systems refuse it, and an error comes again when the rest is written otherwise.
-///
-/// Memory that the system has not used for long is dear on a virtual machine, as its host has to find it first: on one a page of
-/// 4 KiB took 4 us of CPU, and 1 us in memory that comes back at once.
-#[cfg(target_os = "linux")]
-fn write_uncached(file: &File, pages: &[u8], offset: u64) -> io::Result<usize> {
-    let offset = |done: usize| {
-        libc::off64_t::try_from(offset + done as u64)
-            .map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))
-    };
-    let mut done = 0;
-    while done < pages.len() {
-        let rest = &pages[done..];
-        let part = libc::iovec {
-            iov_base: rest.as_ptr().cast_mut().cast(),
-            iov_len: rest.len(),
-        };
-        // SAFETY: the descriptor is open for as long as `file` is borrowed, and `part` is `rest`, which the call only reads.
-        let written = unsafe {
-            libc::pwritev2(
-                file.as_raw_fd(),
-                &raw const part,
-                1,
-                offset(done)?,
-                libc::RWF_DONTCACHE,
-            )
-        };
-        match usize::try_from(written) {
-            Ok(written) if written > 0 => done += written,
-            _ => break,
-        }
-    }
-    Ok(done)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn write_uncached(_file: &File, _pages: &[u8], _offset: u64) -> io::Result<usize> {
-    Ok(0)
-}
-
 /// Takes the lock of an open file without waiting; the system gives it back however the process ends.
 pub(crate) fn lock_exclusively(file: &File) -> io::Result<()> {
     // SAFETY: the descriptor is open for as long as `file` is borrowed; flock touches no memory of ours.
@@ -384,27 +352,6 @@ mod tests {
             .write_back_in_parts(&[0..1, u64::MAX - 1..u64::MAX], Duration::ZERO)
             .unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
-    }
-
-    #[test]
-    fn what_was_written_past_the_cache_is_read_wherever_it_begins_and_ends() {
-        let scratch = tempfile::tempdir().unwrap();
-        let file = RealDisk::new().open(&scratch.path().join("file"), true).unwrap();
-        let mut expected = vec![7; 100_000];
-        file.write_all_at(&expected, 0).unwrap();
-        for (number, bytes) in [0, 1, 4095, 4096, 4097, 8192, 20_000, 40_960]
-            .into_iter()
-            .enumerate()
-        {
-            for offset in [0, 512, 4096, 9_000] {
-                let data: Vec<_> = (0..bytes).map(|at| (at / 7 + number + offset) as u8).collect();
-                file.write_past_cache(&data, offset as u64).unwrap();
-                expected[offset..offset + bytes].copy_from_slice(&data);
-                let mut read = vec![0; expected.len()];
-                file.read_exact_at(&mut read, 0).unwrap();
-                assert!(read == expected, "{bytes} bytes at {offset}");
-            }
-        }
     }
 
     #[test]

@@ -141,20 +141,19 @@ impl Worker for Writer {
     }
 }
 
-/// Writes what is buffered, and measures it.
+/// Writes what is buffered, and measures it. A sync's time includes that of the write, which waits for the device: etcd does that
+/// in its sync, so that is where alerts look for a slow disk.
 fn flush(wal: &mut Wal, sync: bool, meters: &Meters) -> Result<(), Fault> {
     let bytes = wal.buffered_bytes() as u64;
     meters.wal_bytes.add(bytes);
-    let mut since = Instant::now();
+    let began = Instant::now();
     wal.flush_in_steps(sync, |step| {
-        let now = Instant::now();
-        let took = now.duration_since(since);
+        let took = began.elapsed();
         match step {
             FlushStep::Written if bytes == 0 => {}
             FlushStep::Written => meters.wal_write.observe(took),
             FlushStep::Synced => meters.wal_fsync.observe(took),
         }
-        since = now;
     })
 }
 

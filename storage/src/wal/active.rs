@@ -13,9 +13,6 @@ use crate::error::Fault;
 use crate::limits::WAL_GROUP_BYTES_MAX;
 use crate::mutant;
 
-/// Groups of so many bytes are not kept by the system: who needs one soon has it from the member's own memory.
-const PAST_CACHE_BYTES_MIN: usize = 128 * 1024;
-
 /// The last segment of the log. Everything below `synced_sector` is durable.
 pub(super) struct Active {
     pub(super) segment: Arc<Segment>,
@@ -164,11 +161,8 @@ impl Active {
         let sectors = self.writer.finish();
         self.writer.fill_page(self.sectors);
         let (bytes, at) = self.writer.bytes();
-        let file = &self.segment.file;
-        let written = match bytes.len() >= PAST_CACHE_BYTES_MIN {
-            true => file.write_past_cache(bytes, at),
-            false => file.write_all_at(bytes, at),
-        };
+        // Who needs it soon has it from the member's own memory.
+        let written = self.segment.file.write_past_cache(bytes, at);
         written.map_err(|error| Fault::io("write", &self.segment.path, error))?;
         self.next_sector += sectors;
         Ok(())

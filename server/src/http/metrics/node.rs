@@ -144,7 +144,7 @@ pub(super) fn write(text: &mut Text, node: &Node) {
     );
     text.histogram(
         "etcd_disk_wal_fsync_duration_seconds",
-        "Syncs of the log.",
+        "Syncs of the log, each with the write before it.",
         &meters.wal_fsync,
     );
     text.histogram(
