@@ -19,6 +19,7 @@ pub mod lease;
 pub mod limits;
 pub mod mutant;
 pub mod mvcc;
+mod prefetch;
 pub mod reached;
 pub mod read_only_disk;
 pub mod real_disk;

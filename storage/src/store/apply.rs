@@ -167,7 +167,7 @@ impl State {
             Some((location, meta))
         });
         let newest = match located {
-            Some((_, meta)) => Some(meta),
+            Some((_, meta)) => meta,
             None => self.index.get(&put.key),
         };
         let live = newest.filter(|meta| meta.live);
@@ -258,7 +258,7 @@ impl State {
         self.write(key, None, Some(live), dead, kv);
     }
 
-    /// Makes `meta` and its record the newest of `key`, everywhere. `place` is where the index has the key, if that is known.
+    /// Makes `meta` and its record the newest of `key`, everywhere. `place` is where the key belongs in the index, if that is known.
     fn write(
         &mut self,
         key: &[u8],
@@ -280,7 +280,7 @@ impl State {
             self.live_changes.push(meta.modified.main, key, meta.live);
         }
         match place {
-            Some(place) => self.index.replace_at(place, meta),
+            Some(place) => self.index.insert_at(place, key, meta),
             None => {
                 self.index.insert(key, meta);
             }

@@ -94,9 +94,9 @@ mod tests {
             let location = located.take(&entry[at..=at])?;
             index.view().get_at(location, &entry[at..=at])
         };
-        assert_eq!(found(1), Some(meta), "the first was refused");
-        assert_eq!(found(2), None, "it is new");
-        assert_eq!(found(3), Some(meta));
+        assert_eq!(found(1), Some(Some(meta)), "the first was refused");
+        assert_eq!(found(2), Some(None), "it is new");
+        assert_eq!(found(3), Some(Some(meta)));
         assert_eq!(found(0), None, "it is behind us");
     }
 }

@@ -7,6 +7,8 @@
 
 use std::cmp::Ordering;
 
+use crate::prefetch::prefetch;
+
 /// Longest shared prefix that is factored out, in bytes. A key that does not share it makes the node write it out for
 /// every key, so this bounds that rewrite to some tens of KiB even among keys of 1.5 MiB.
 pub(super) const PREFIX_BYTES_MAX: usize = 512;
@@ -14,14 +16,8 @@ pub(super) const PREFIX_BYTES_MAX: usize = 512;
 /// Most keys in a node.
 pub(super) const KEYS_MAX: usize = 64;
 
-/// Bytes of a cache line.
-const LINE_BYTES: usize = 64;
-
-/// Heads in a cache line.
-const LINE_HEADS: usize = LINE_BYTES / size_of::<u32>();
-
-/// Lines of a node's text that a lookup may need, for keys as Kubernetes has them.
-const TOUCHED_TEXT_LINES: usize = 8;
+/// Bytes of a node's text that a lookup may need, for keys as Kubernetes has them.
+const PREFETCHED_TEXT_BYTES: usize = 512;
 
 /// Head of a place without a key. It sorts behind every key, so that a search need not know how many there are.
 const FREE: u32 = u32::MAX;
@@ -113,11 +109,9 @@ impl PackedKeys {
         [self.prefix(), self.suffix(at)].concat()
     }
 
-    /// Looks at each cache line that a search may need, and returns a number without meaning.
-    pub fn touch(&self) -> u64 {
-        let heads = self.heads.iter().step_by(LINE_HEADS);
-        let text = self.text.iter().step_by(LINE_BYTES).take(TOUCHED_TEXT_LINES);
-        heads.map(|head| u64::from(*head)).sum::<u64>() + text.map(|byte| u64::from(*byte)).sum::<u64>()
+    /// Asks for the memory outside of the node that a search may need.
+    pub fn prefetch_text(&self) {
+        prefetch(&self.text[..self.text.len().min(PREFETCHED_TEXT_BYTES)]);
     }
 
     /// Whether `key` is the one at `at`.

@@ -2,6 +2,7 @@
 
 use super::keys::{KEYS_MAX, PackedKeys};
 use super::{KeyMeta, Sum};
+use crate::prefetch::prefetch;
 use crate::revision::Revision;
 
 /// Most keys in a leaf. Larger leaves cost more per copy, smaller ones more memory.
@@ -64,11 +65,18 @@ impl Leaf {
         self.metas[self.place(at)].into()
     }
 
-    /// Looks at the record that a write to a key would change, or at the place of a new one, and returns a number without meaning.
-    /// `found` is what a search for the key has said.
-    pub fn touch_record(&self, found: Result<usize, usize>) -> u64 {
+    /// Asks for the memory that says where the keys' records are.
+    pub fn prefetch_places(&self) {
+        prefetch(&self.places);
+    }
+
+    /// Asks for the record that a write to a key would change, or for the place of a new one. `found` is what a search for the
+    /// key has said.
+    pub fn prefetch_record(&self, found: Result<usize, usize>) {
         let place = found.map_or(self.len(), |at| self.place(at));
-        self.metas.get(place).map_or(0, |meta| meta.version)
+        if let Some(meta) = self.metas.get(place) {
+            prefetch(meta);
+        }
     }
 
     /// Replaces the record at `at` and returns the old one.

@@ -1,9 +1,11 @@
-//! [`Location`]: where a lookup found a key, so that nobody has to look for it again a moment later.
+//! [`Location`]: where a lookup found a key, or the place for it, so that nobody has to look for it again a moment later.
 
 use std::sync::Arc;
 
+use super::leaf::Leaf;
 use super::node::Node;
 use super::{Index, IndexRoot, KeyMeta, Sum};
+use crate::prefetch::prefetch;
 
 /// Live keys below which the tree is taken to be in the processor's caches. Tests have small trees, and look here all the same.
 const LARGE_FROM_KEYS: u64 = if cfg!(any(test, feature = "testing")) {
@@ -20,13 +22,13 @@ const LEVELS_MAX: usize = 7;
 pub struct Location {
     /// The child to take at each level.
     children: [u8; LEVELS_MAX],
-    /// The entry of the leaf.
-    entry: u8,
+    /// The entry of the leaf; none if the key was not there.
+    entry: Option<u8>,
 }
 
 impl IndexRoot {
     /// Looks for all these keys at once, and brings what a read or a write of them will touch into the processor's caches. In a
-    /// large tree lookups wait for memory most of the time, each for itself; here they wait together. Says where it found each;
+    /// large tree lookups wait for memory most of the time, each for itself; here they wait together. Says where each belongs;
     /// nothing at all of a few keys or of a small tree.
     pub fn locate(&self, keys: &[&[u8]]) -> Vec<Option<Location>> {
         if self.sum.live < LARGE_FROM_KEYS || keys.len() < 2 {
@@ -34,58 +36,81 @@ impl IndexRoot {
         }
         // All keys go down level by level. No step of a loop depends on the one before, so that the processor has many of them
         // under way at once.
-        let mut seen: u64 = 0;
-        let mut found = vec![(&*self.node, Location::default()); keys.len()];
+        let mut found = vec![(&self.node, Location::default()); keys.len()];
         let mut level = 0;
-        while let Some((Node::Inner(_), _)) = found.first() {
+        while let Node::Inner(_) = &**found[0].0 {
+            if level == LEVELS_MAX {
+                return Vec::new();
+            }
             for ((node, location), key) in found.iter_mut().zip(keys) {
-                if let Node::Inner(inner) = node {
+                if let Node::Inner(inner) = &***node {
                     let at = inner.child_of(key);
+                    prefetch(&inner.children[at]);
                     *node = &inner.children[at].node;
-                    if let Some(child) = location.children.get_mut(level) {
-                        *child = at as u8;
-                    }
+                    location.children[level] = at as u8;
                 }
             }
             for (node, _) in &found {
-                seen = seen.wrapping_add(node.keys().touch());
+                // The counts of its owners lie before a node, and a write looks at them.
+                std::hint::black_box(Arc::strong_count(node));
+                prefetch(node.keys());
+            }
+            for (node, _) in &found {
+                node.keys().prefetch_text();
+                if let Node::Leaf(leaf) = &***node {
+                    leaf.prefetch_places();
+                }
             }
             level += 1;
         }
-        let locate = |((node, location), key): ((&Node, Location), &&[u8])| {
-            let Node::Leaf(leaf) = node else { return None };
+        let locate = |((node, location), key): ((&Arc<Node>, Location), &&[u8])| {
+            let Node::Leaf(leaf) = &**node else { return None };
             let entry = leaf.keys.search(key);
-            seen = seen.wrapping_add(leaf.touch_record(entry));
-            let entry = entry.ok().filter(|_| level <= LEVELS_MAX)? as u8;
+            leaf.prefetch_record(entry);
+            let entry = entry.ok().map(|entry| entry as u8);
             Some(Location { entry, ..location })
         };
-        let located = found.into_iter().zip(keys).map(locate).collect();
-        // Whoever leaves out what has no use must not leave out this.
-        std::hint::black_box(seen);
-        located
+        found.into_iter().zip(keys).map(locate).collect()
     }
 
-    /// The newest record of `key`, a tombstone included, if that is what `location` leads to.
-    pub fn get_at(&self, location: Location, key: &[u8]) -> Option<KeyMeta> {
+    /// What [`IndexRoot::get`] would say of `key`, if `location` still tells that.
+    pub fn get_at(&self, location: Location, key: &[u8]) -> Option<Option<KeyMeta>> {
+        let leaf = self.leaf_at(location)?;
+        match location.entry.map(usize::from) {
+            Some(entry) => leaf.keys.is(entry, key).then(|| Some(leaf.meta(entry))),
+            // Between two keys of this leaf it cannot be in another one.
+            None => leaf
+                .keys
+                .search(key)
+                .is_err_and(|at| 0 < at && at < leaf.len())
+                .then_some(None),
+        }
+    }
+
+    fn leaf_at(&self, location: Location) -> Option<&Leaf> {
         let mut node = &self.node;
         let mut children = location.children.iter();
-        while let Node::Inner(inner) = &**node {
-            node = &inner.children.get(usize::from(*children.next()?))?.node;
+        loop {
+            match &**node {
+                Node::Inner(inner) => node = &inner.children.get(usize::from(*children.next()?))?.node,
+                Node::Leaf(leaf) => return Some(leaf),
+            }
         }
-        let Node::Leaf(leaf) = &**node else { return None };
-        let entry = usize::from(location.entry);
-        leaf.keys.is(entry, key).then(|| leaf.meta(entry))
     }
 }
 
 impl Index {
-    /// Sets the newest record of the key at `location`, where [`IndexRoot::get_at`] has just found it.
+    /// As [`Index::insert`], at a `location` by which [`IndexRoot::get_at`] has just told of `key`.
     ///
     /// # Panics
     ///
     /// When `meta.bytes` is 2 GiB or more, which no protobuf message can be.
-    pub fn replace_at(&mut self, location: Location, meta: KeyMeta) {
-        let old = replace(&mut self.root.node, &location.children, location.entry, meta);
+    pub fn insert_at(&mut self, location: Location, key: &[u8], meta: KeyMeta) {
+        let Some(entry) = location.entry else {
+            self.insert_along(&location.children, key, meta);
+            return;
+        };
+        let old = replace(&mut self.root.node, &location.children, entry, meta);
         self.root.sum = self.root.sum - Sum::of(Some(old)) + Sum::of(Some(meta));
     }
 }

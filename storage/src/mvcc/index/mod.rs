@@ -98,8 +98,14 @@ impl Index {
     ///
     /// When `meta.bytes` is 2 GiB or more, which no protobuf message can be.
     pub fn insert(&mut self, key: &[u8], meta: KeyMeta) -> Option<KeyMeta> {
+        self.insert_along(&[], key, meta)
+    }
+
+    /// See [`write::insert`] for `way`.
+    fn insert_along(&mut self, mut way: &[u8], key: &[u8], meta: KeyMeta) -> Option<KeyMeta> {
         loop {
-            let inserted = write::insert(&mut self.root.node, key, meta);
+            // After a split the way may be another one.
+            let inserted = write::insert(&mut self.root.node, std::mem::take(&mut way), key, meta);
             if let Some(split) = inserted.split {
                 let left = Arc::clone(&self.root.node);
                 self.root.node = Arc::new(Node::Inner(Inner::above(left, split)));

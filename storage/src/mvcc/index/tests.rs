@@ -310,8 +310,8 @@ fn apply(op: Op, index: &mut Index, model: &mut Model, snapshots: &mut Vec<(Inde
                     location.and_then(|location| Some((location, index.view().get_at(location, &key)?)));
                 match found {
                     Some((location, old)) => {
-                        assert_eq!(Some(&old), model.get(&key));
-                        index.replace_at(location, meta);
+                        assert_eq!(old.as_ref(), model.get(&key));
+                        index.insert_at(location, &key, meta);
                     }
                     None => drop(index.insert(&key, meta)),
                 }
@@ -586,7 +586,10 @@ fn a_key_that_has_not_moved_is_where_it_was_found() {
         .locate(&keys.iter().map(Vec::as_slice).collect::<Vec<_>>());
     for (at, (key, location)) in keys.iter().zip(located).enumerate() {
         let location = location.expect("it is there");
-        assert_eq!(index.view().get_at(location, key), Some(meta(at as u64, true)));
+        assert_eq!(
+            index.view().get_at(location, key),
+            Some(Some(meta(at as u64, true)))
+        );
         assert_eq!(index.view().get_at(location, b"/registry/pods/default"), None);
     }
 }

@@ -30,14 +30,17 @@ pub(super) struct Inserted {
     pub placed: bool,
 }
 
-/// Inserts into the subtree of `node`.
-pub(super) fn insert(node: &mut Arc<Node>, key: &[u8], meta: KeyMeta) -> Inserted {
+/// Inserts into the subtree of `node`. `way` is the child to take at each level, as far as that is known.
+pub(super) fn insert(node: &mut Arc<Node>, way: &[u8], key: &[u8], meta: KeyMeta) -> Inserted {
     match Arc::make_mut(node) {
         Node::Leaf(leaf) => insert_into_leaf(leaf, key, meta),
         Node::Inner(inner) => {
-            let at = inner.child_of(key);
+            let (at, below) = match way {
+                [at, below @ ..] => (usize::from(*at), below),
+                [] => (inner.child_of(key), way),
+            };
             let child = &mut inner.children[at];
-            let mut inserted = insert(&mut child.node, key, meta);
+            let mut inserted = insert(&mut child.node, below, key, meta);
             match inserted.split.take() {
                 None if !inserted.placed => {}
                 None => child.sum = child.sum - Sum::of(inserted.old) + Sum::of(Some(meta)),
