@@ -45,6 +45,7 @@ pub fn encode_batch<'a>(proposals: impl IntoIterator<Item = &'a Proposal>) -> By
 /// Appends one proposal to a batch and returns how many bytes that took.
 pub fn append_proposal(batch: &mut BytesMut, proposal: &Proposal) -> usize {
     let start = batch.len();
+    batch.reserve(FRAME_OVERHEAD_BYTES + bytes_guessed(&proposal.command));
     batch.put_u32_le(0);
     batch.put_u64_le(proposal.id.origin);
     batch.put_u64_le(proposal.id.session);
@@ -55,6 +56,32 @@ pub fn append_proposal(batch: &mut BytesMut, proposal: &Proposal) -> usize {
     let payload = u32::try_from(length - 4).expect("requests are limited far below 4 GiB");
     batch[start..start + 4].copy_from_slice(&payload.to_le_bytes());
     length
+}
+
+/// About how long the usual commands are: a buffer that grows field by field is moved half a dozen times.
+fn bytes_guessed(command: &Command) -> usize {
+    /// Of a put beside its key and value, with some to spare.
+    const PUT_BYTES: usize = 32;
+    /// Of a compare, or of another operation.
+    const OTHER_BYTES: usize = 160;
+    let of_put = |put: &Put| PUT_BYTES + put.key.len() + put.value.len();
+    let of_operation = |operation: &TxnOp| match operation {
+        TxnOp::Put(put) => of_put(put),
+        _ => OTHER_BYTES,
+    };
+    match command {
+        Command::Put(put) => of_put(put),
+        Command::Txn(txn) => {
+            OTHER_BYTES
+                + txn
+                    .success
+                    .iter()
+                    .chain(&txn.failure)
+                    .map(of_operation)
+                    .sum::<usize>()
+        }
+        _ => OTHER_BYTES,
+    }
 }
 
 /// Appends a command alone, for measuring its size or for a transport that adds the id itself.
