@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Either};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
 use http_body_util::Full;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
@@ -128,23 +128,35 @@ impl<G: Grpc> Site<G> {
         }
     }
 
-    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<SiteBody<G::ReplyBody>> {
-        match (&self.grpc, &self.endpoints) {
-            (Some(grpc), endpoints) if endpoints.is_none() || is_grpc(request.headers()) => {
-                self.call(grpc.clone(), request).await
-            }
-            (_, Some((surface, endpoints))) => {
-                endpoints.answer(*surface, &request).await.map(SiteBody::Plain)
-            }
-            _ => super::not_found().map(SiteBody::Plain),
+    /// hyper moves this future several times for each request: that of a call that ends by itself is no larger than the service's.
+    fn answer(
+        self: &Arc<Self>,
+        request: Request<Incoming>,
+    ) -> impl Future<Output = Response<SiteBody<G::ReplyBody>>> + use<G> {
+        let is_call = self.endpoints.is_none() || is_grpc(request.headers());
+        match self.grpc.clone().filter(|_| is_call) {
+            Some(mut grpc) if !ENDLESS_CALLS.contains(&request.uri().path()) => Either::Left(
+                grpc.call(request)
+                    .map(|Ok(response)| response.map(SiteBody::Call)),
+            ),
+            Some(grpc) => Either::Right(self.clone().endless_call(grpc, request).boxed()),
+            None => Either::Right(self.clone().plain(request).boxed()),
         }
     }
 
-    async fn call(&self, mut grpc: G, request: Request<Incoming>) -> Response<SiteBody<G::ReplyBody>> {
-        if !ENDLESS_CALLS.contains(&request.uri().path()) {
-            let Ok(response) = grpc.call(request).await;
-            return response.map(SiteBody::Call);
-        }
+    async fn plain(self: Arc<Self>, request: Request<Incoming>) -> Response<SiteBody<G::ReplyBody>> {
+        let response = match &self.endpoints {
+            Some((surface, endpoints)) => endpoints.answer(*surface, &request).await,
+            None => super::not_found(),
+        };
+        response.map(SiteBody::Plain)
+    }
+
+    async fn endless_call(
+        self: Arc<Self>,
+        mut grpc: G,
+        request: Request<Incoming>,
+    ) -> Response<SiteBody<G::ReplyBody>> {
         let drain = &self.stop.drain;
         tokio::select! {
             biased;
@@ -193,10 +205,7 @@ async fn connection<G: Grpc>(accepted: Accepted, builder: Arc<Builder<TokioExecu
         shaken = accepted.handshake() => shaken,
     };
     let Some(stream) = shaken else { return };
-    let service = hyper::service::service_fn(move |request| {
-        let site = site.clone();
-        async move { Ok::<_, Infallible>(site.answer(request).await) }
-    });
+    let service = hyper::service::service_fn(move |request| site.answer(request).map(Ok::<_, Infallible>));
     let stream = TokioIo::new(Lenient::new(Gathered::new(stream)));
     let mut connection = pin!(builder.serve_connection(stream, service));
     let ended = tokio::select! {

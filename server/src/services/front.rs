@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{HeaderMap, Method, StatusCode, header};
 use hyper::body::Body;
@@ -50,7 +51,7 @@ where
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
         let context = self.context.clone();
-        Box::pin(async move { Ok(answer(context, request).await) })
+        Box::pin(answer(context, request).map(Ok))
     }
 }
 
