@@ -459,6 +459,8 @@ impl<S> Drop for Pipeline<'_, S> {
 
 async fn wait_until(due: Option<Instant>) {
     if let Some(due) = due {
+        // A timer that is due before all others costs a system call: the clients that the commit answers go first.
+        tokio::task::yield_now().await;
         tokio::time::sleep_until(due).await;
     }
 }
