@@ -242,12 +242,19 @@ impl<'a, const KEY_BYTES: usize> Branch<'a, KEY_BYTES> {
 
     /// Which of the keys at the places `wanted` each child has, if it has any.
     fn split(&self, keys: &[[u8; KEY_BYTES]], wanted: Range<usize>) -> Vec<(PageNumber, Range<usize>)> {
-        let (separators, _) = self.separators.as_chunks();
+        let (separators, _) = self.separators.as_chunks::<KEY_BYTES>();
         let mut children = Vec::new();
         let mut from = wanted.start;
         for place in 0..=self.keys {
             let to = match separators.get(place) {
-                Some(separator) => from + keys[from..wanted.end].partition_point(|key| key <= separator),
+                Some(separator) => {
+                    // One after the other: most children have one of them, or none.
+                    let separator = number(separator);
+                    from + keys[from..wanted.end]
+                        .iter()
+                        .take_while(|key| number(key) <= separator)
+                        .count()
+                }
                 None => wanted.end,
             };
             if from < to {
@@ -257,6 +264,18 @@ impl<'a, const KEY_BYTES: usize> Branch<'a, KEY_BYTES> {
         }
         children
     }
+}
+
+/// A number that sorts as `key` does, and is compared without a branch.
+fn number<const KEY_BYTES: usize>(key: &[u8; KEY_BYTES]) -> u128 {
+    const {
+        assert!(
+            8 <= KEY_BYTES && KEY_BYTES <= 16,
+            "its first and last eight bytes are all"
+        )
+    };
+    let word = |bytes: Option<&[u8; 8]>| u128::from(u64::from_be_bytes(*bytes.expect("asserted above")));
+    word(key.first_chunk()) << 64 | word(key.last_chunk())
 }
 
 /// Finds the values of `wanted` in a leaf: their places and they. None if it is no leaf.
@@ -275,7 +294,7 @@ fn values_of_leaf<const KEY_BYTES: usize>(
     let value_end = |at: usize| u32_at(leaf, LEAF_HEAD_BYTES + VALUE_END_BYTES * at);
     let mut at = 0;
     for (place, wanted) in wanted.iter().enumerate() {
-        at += keys[at..].partition_point(|key| key < wanted);
+        at += keys[at..].partition_point(|key| number(key) < number(wanted));
         if keys.get(at) != Some(wanted) {
             continue;
         }

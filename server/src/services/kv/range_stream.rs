@@ -29,9 +29,9 @@ const CHUNK_KEYS_MAX: i64 = 8192;
 /// Chunks of more keys are read beside the runtime: each key can cost a page of the database.
 const INLINE_KEYS_MAX: i64 = 100;
 
-/// Records that are read at once have so many bytes together. A list of half a million records of 300 B held 9 MiB with that, 14 with 6 MiB
-/// and 17 with 8, for a tenth less CPU; what the allocator keeps comes on top.
-const WINDOW_BYTES: usize = 4 * 1024 * 1024;
+/// Records that are read at once have so many bytes together. A list of half a million records of 300 B held 14 MiB with that, 9 with 4 MiB
+/// and 17 with 8, which took a tenth less CPU than 4; what the allocator keeps comes on top.
+const WINDOW_BYTES: usize = 6 * 1024 * 1024;
 
 /// Chunks that are read at once when there are many, if [`WINDOW_BYTES`] is enough for them.
 const WINDOW_CHUNKS: i64 = 4;
