@@ -91,7 +91,7 @@ pub async fn measure(
         let gaps = scenes::kill_leaders(cluster, *times).await?;
         return Ok(figures(&gaps.into(), Used::default()));
     }
-    let prepared = prepare(row, rate, &channels, filled).await?;
+    let prepared = prepare(row, rate, plan, &channels, filled).await?;
     cluster.forget_peaks()?;
     let before = Used::so_far(cluster, &plan.directory)?;
     let mut outcome = perform(cluster, row, rate, plan, &channels, prepared.nodes).await?;
@@ -99,14 +99,14 @@ pub async fn measure(
     let (file_bytes, database_over_used) = (cluster.file_bytes()?, cluster.database_over_used().await?);
     if let Measured::Compaction { load, at_half_of } = &row.work {
         let mut calm = prepared.calm_p99s;
-        calm.extend(calm_p99s(&channels, load, rate).await?);
+        calm.extend(calm_p99s(&channels, load, rate, plan).await?);
         outcome.p99_over_calm = over_calm(std::mem::take(&mut outcome.p99_by_second), calm);
         outcome.disk_at_rest = Some(calibration::disk_tail(&plan.directory, SPACE_IS_BACK).await?);
         // At half of B's rate the goal is met; this takes two minutes.
         if at_half_of.is_none() {
             let others = cluster.another(&plan.directory).await?;
             outcome.p99_over_calm_beside_others =
-                beside_compaction_of(&others, &channels, load, rate).await?;
+                beside_compaction_of(&others, &channels, load, rate, plan).await?;
         }
     }
     if let Measured::Fanout {
@@ -130,14 +130,36 @@ pub async fn measure(
     })
 }
 
-/// The p99 of each second of a row's load while nothing is compacted.
-async fn calm_p99s(channels: &[Channel], load: &Load, rate: Option<f64>) -> anyhow::Result<Vec<Duration>> {
-    let calm = Load {
+/// A row's load for so long, and how somebody fared who synced a file of their own meanwhile. The members' syncs wait for those, so
+/// that all loads that are held against each other must have them.
+async fn run_beside_syncs(
+    channels: &[Channel],
+    load: &Load,
+    rate: Option<f64>,
+    time: Duration,
+    plan: &Plan,
+) -> anyhow::Result<(Summary, DiskTail)> {
+    let load = Load {
         rate,
-        length: Length::Time(CALM),
+        length: Length::Time(time),
         ..load.clone()
     };
-    Ok(load::run(channels, &calm).await?.quantile_by_second(0.99))
+    let (summary, tail) = tokio::join!(
+        load::run(channels, &load),
+        calibration::disk_tail(&plan.directory, time)
+    );
+    Ok((summary?, tail?))
+}
+
+/// The p99 of each second of a row's load while nothing is compacted.
+async fn calm_p99s(
+    channels: &[Channel],
+    load: &Load,
+    rate: Option<f64>,
+    plan: &Plan,
+) -> anyhow::Result<Vec<Duration>> {
+    let (calm, _) = run_beside_syncs(channels, load, rate, CALM, plan).await?;
+    Ok(calm.quantile_by_second(0.99))
 }
 
 /// How many times the calm p99 that beside a compaction is, of the middle second of each. A disk that stands still for half a second
@@ -154,20 +176,18 @@ async fn beside_compaction_of(
     channels: &[Channel],
     load: &Load,
     rate: Option<f64>,
+    plan: &Plan,
 ) -> anyhow::Result<Option<f64>> {
     let theirs = connection::connect(&others.endpoints(), BESIDE_CONNECTIONS).await?;
     write_history(&theirs, load, HISTORY_WRITES).await?;
-    let mut calm = calm_p99s(channels, load, rate).await?;
+    let mut calm = calm_p99s(channels, load, rate, plan).await?;
     let compact = scenes::compact_everything(&theirs[0]);
-    let beside = Load {
-        rate,
-        length: Length::Time(SPACE_IS_BACK),
-        ..load.clone()
-    };
-    let (beside, compacted) = tokio::join!(load::run(channels, &beside), compact);
+    let beside = run_beside_syncs(channels, load, rate, SPACE_IS_BACK, plan);
+    let (beside, compacted) = tokio::join!(beside, compact);
+    let (beside, _) = beside?;
     compacted?;
-    calm.extend(calm_p99s(channels, load, rate).await?);
-    Ok(over_calm(beside?.quantile_by_second(0.99), calm))
+    calm.extend(calm_p99s(channels, load, rate, plan).await?);
+    Ok(over_calm(beside.quantile_by_second(0.99), calm))
 }
 
 /// The same beside a `laggard` of other members, who takes no more events than these members' own did: the others have nobody
@@ -210,6 +230,7 @@ struct Prepared {
 async fn prepare(
     row: &Row,
     rate: Option<f64>,
+    plan: &Plan,
     channels: &[Channel],
     filled: Filled,
 ) -> anyhow::Result<Prepared> {
@@ -232,7 +253,7 @@ async fn prepare(
             write_history(channels, load, HISTORY_WRITES - written).await?;
             return Ok(Prepared {
                 nodes: Nodes::default(),
-                calm_p99s: calm_p99s(channels, load, rate).await?,
+                calm_p99s: calm_p99s(channels, load, rate, plan).await?,
             });
         }
         Measured::Idle(_) => {
@@ -330,19 +351,15 @@ async fn perform(
             let compacted_at = Instant::now();
             let compact = scenes::compact_everything(&channels[0]);
             // However long the compaction takes, it is over then.
-            let load = Load {
-                length: Length::Time(SPACE_IS_BACK),
-                rate,
-                ..load.clone()
-            };
-            let tail = calibration::disk_tail(&plan.directory, SPACE_IS_BACK);
-            let (summary, compacted, tail) = tokio::join!(load::run(channels, &load), compact, tail);
+            let beside = run_beside_syncs(channels, load, rate, SPACE_IS_BACK, plan);
+            let (beside, compacted) = tokio::join!(beside, compact);
+            let (summary, tail) = beside?;
             compacted?;
             // What the files come to is looked at when they should have become small.
             tokio::time::sleep_until(compacted_at + SPACE_IS_BACK).await;
             Outcome {
-                disk_meanwhile: Some(tail?),
-                ..summary?.into()
+                disk_meanwhile: Some(tail),
+                ..summary.into()
             }
         }
         Measured::LeaderKilled(_) => anyhow::bail!("measured apart"),
