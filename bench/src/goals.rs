@@ -33,7 +33,9 @@ const SLOWEST: fn(&Figures) -> f64 = |figures| figures.slowest_us as f64;
 const PEAK: fn(&Figures) -> f64 = |figures| figures.peak_resident_mib as f64;
 const DATABASE: fn(&Figures) -> f64 = |figures| figures.database_over_used;
 const OVER_CALM: fn(&Figures) -> f64 = |figures| figures.p99_over_calm.unwrap_or(f64::NAN);
+const PUTS_OVER_CALM: fn(&Figures) -> f64 = |figures| figures.put_p99_over_calm.unwrap_or(f64::NAN);
 const GROWN: fn(&Figures) -> f64 = |figures| figures.grown_mib as f64;
+const GROWN_EACH: fn(&Figures) -> f64 = |figures| figures.grown_bytes_each;
 
 /// The goals that a comparison can judge; what changes with the number of keys is `growth`'s.
 fn goals() -> Vec<Goal> {
@@ -96,10 +98,23 @@ fn goals() -> Vec<Goal> {
             Wanted::AtMost(50_000.0),
         ),
         rate("P13 put with watchers", 3.0),
+        goal(
+            "P13 idle watchers",
+            "bytes each",
+            GROWN_EACH,
+            Wanted::AtMost(250.0),
+        ),
         over_calm("P13 events, 8 writers, beside a laggard", 1.2),
+        goal(
+            "P13 events, 8 writers, beside a laggard",
+            "puts' p99 over calm",
+            PUTS_OVER_CALM,
+            Wanted::AtMost(1.2),
+        ),
         goal("P14 leader killed", "gap, us", P50, Wanted::AtMost(400_000.0)),
         goal("P14 leader killed", "gap", P50, Wanted::TimesAtMost(0.3)),
         rate("P15 node leases of 5 k", 3.0),
+        rate("P15 node leases of 50 k", 3.0),
         rate("P15 node leases of 100 k", 3.0),
         cpu("P16 idle", 1.0),
         goal("P16 idle", "peak MiB", PEAK, Wanted::TimesAtMost(0.5)),
@@ -165,6 +180,9 @@ impl Goal {
             }
             // Beside somebody else's compaction or laggard: what members share with those is the cores and the disk.
             (_, "p99 over calm") => row.median(0, |run| run.p99_over_calm_beside_others.unwrap_or(f64::NAN)),
+            (_, "puts' p99 over calm") => {
+                row.median(0, |run| run.put_p99_over_calm_beside_others.unwrap_or(f64::NAN))
+            }
             (name, "rate") => {
                 let ceilings = &calibration.tool_ceilings;
                 let (_, ceiling) = ceilings.iter().find(|(row, _)| *row == name)?;

@@ -31,6 +31,8 @@ pub struct Figures {
     pub peak_resident_mib: u64,
     /// How much of that came during this row.
     pub grown_mib: u64,
+    /// The same in bytes for each request.
+    pub grown_bytes_each: f64,
     /// What the files of all members took afterwards; not known where a member was killed.
     pub files_mib: u64,
     /// How many times what it has in use a member's database took of the disk then, at most.
@@ -40,6 +42,10 @@ pub struct Figures {
     pub p99_over_calm: Option<f64>,
     /// The same where other members have what the row adds, who have only the machine in common with these.
     pub p99_over_calm_beside_others: Option<f64>,
+    /// As `p99_over_calm`, of the puts of a row whose latencies are those of events.
+    pub put_p99_over_calm: Option<f64>,
+    /// As `p99_over_calm_beside_others`, of those puts.
+    pub put_p99_over_calm_beside_others: Option<f64>,
     /// What the disk did meanwhile to somebody who only syncs, where the slowest requests count.
     pub disk_meanwhile: Option<DiskTail>,
     /// The same in as long a time afterwards, when the members rested.
@@ -288,10 +294,13 @@ pub(crate) mod tests {
             disk_bytes: None,
             peak_resident_mib: 50,
             grown_mib: 5,
+            grown_bytes_each: 50.0,
             files_mib: 100,
             database_over_used: 1.0,
             p99_over_calm: None,
             p99_over_calm_beside_others: None,
+            put_p99_over_calm: None,
+            put_p99_over_calm_beside_others: None,
             disk_meanwhile: None,
             disk_at_rest: None,
             caught_up_rate: None,

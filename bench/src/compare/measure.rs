@@ -15,6 +15,7 @@ use crate::expiry;
 use crate::fanout::{self, Fanout, Laggard, Watching};
 use crate::load::{self, Length, Load, Nodes, Work};
 use crate::process::{Cluster, MachineTime, Usage, disk_written, own_cpu};
+use crate::ratio;
 use crate::report::Figures;
 use crate::scenes;
 use crate::summary::{Summary, median};
@@ -48,6 +49,12 @@ struct Outcome {
     p99_over_calm: Option<f64>,
     /// See [`Figures::p99_over_calm_beside_others`].
     p99_over_calm_beside_others: Option<f64>,
+    /// The p99 of the puts, where the other latencies are those of their events.
+    put_p99: Duration,
+    /// See [`Figures::put_p99_over_calm`].
+    put_p99_over_calm: Option<f64>,
+    /// See [`Figures::put_p99_over_calm_beside_others`].
+    put_p99_over_calm_beside_others: Option<f64>,
     /// See [`Figures::disk_meanwhile`].
     disk_meanwhile: Option<DiskTail>,
     /// See [`Figures::disk_at_rest`].
@@ -120,8 +127,9 @@ pub async fn measure(
             revisions: *revisions,
             rate_max: outcome.caught_up_rate,
         };
-        outcome.p99_over_calm_beside_others =
-            beside_others_laggard(&channels, fanout, &laggard, row.filled).await?;
+        let beside = beside_others_laggard(&channels, fanout, &laggard, row.filled).await?;
+        outcome.p99_over_calm_beside_others = beside.p99_over_calm;
+        outcome.put_p99_over_calm_beside_others = beside.put_p99_over_calm;
     }
     Ok(Figures {
         files_mib: file_bytes >> 20,
@@ -197,14 +205,13 @@ async fn beside_others_laggard(
     fanout: &Fanout,
     laggard: &Laggard,
     history: Filled,
-) -> anyhow::Result<Option<f64>> {
+) -> anyhow::Result<Outcome> {
     let theirs = connection::connect(&laggard.endpoints, BESIDE_CONNECTIONS).await?;
     if let Some((keys, value_bytes)) = history {
         load::rewrite(&theirs, keys, value_bytes, keys).await?;
         tokio::time::sleep(IDLE_SETTLES).await;
     }
-    let beside = beside_a_laggard(channels, fanout, laggard).await?;
-    Ok(beside.p99_over_calm)
+    beside_a_laggard(channels, fanout, laggard).await
 }
 
 /// Writes each of a load's keys so many times.
@@ -373,6 +380,7 @@ async fn watch(channels: &[Channel], fanout: &Fanout) -> anyhow::Result<Outcome>
         rate: puts.rate(),
         count: puts.count(),
         errors: puts.errors + events.errors,
+        put_p99: puts.quantile(0.99),
         ..events.into()
     })
 }
@@ -385,6 +393,7 @@ async fn beside_a_laggard(
     laggard: &Laggard,
 ) -> anyhow::Result<Outcome> {
     let (mut windows, mut count, mut errors) = (Vec::new(), 0, 0);
+    let mut puts_over_calm = Vec::new();
     for _ in 0..LAGGARD_TURNS {
         let calm = watch(channels, fanout).await?;
         let (end, ended) = oneshot::channel();
@@ -404,6 +413,7 @@ async fn beside_a_laggard(
         let [_, calm_p99, _] = calm.quantiles;
         count += calm.count + beside.count;
         errors += calm.errors + beside.errors;
+        puts_over_calm.push(beside.put_p99.div_duration_f64(calm.put_p99));
         windows.push((p99.div_duration_f64(calm_p99), beside));
     }
     windows.sort_by(|(a, _), (b, _)| a.total_cmp(b));
@@ -412,6 +422,7 @@ async fn beside_a_laggard(
         count,
         errors,
         p99_over_calm: Some(over_calm),
+        put_p99_over_calm: Some(ratio::median(puts_over_calm)),
         ..window
     })
 }
@@ -469,10 +480,13 @@ fn figures(outcome: &Outcome, used: Used) -> Figures {
         disk_bytes: used.disk.map(each),
         peak_resident_mib: used.members.peak_resident_bytes >> 20,
         grown_mib: used.grown_bytes >> 20,
+        grown_bytes_each: each(used.grown_bytes),
         files_mib: 0,
         database_over_used: 0.0,
         p99_over_calm: outcome.p99_over_calm,
         p99_over_calm_beside_others: outcome.p99_over_calm_beside_others,
+        put_p99_over_calm: outcome.put_p99_over_calm,
+        put_p99_over_calm_beside_others: outcome.put_p99_over_calm_beside_others,
         disk_meanwhile: outcome.disk_meanwhile,
         disk_at_rest: outcome.disk_at_rest,
         caught_up_rate: outcome.caught_up_rate,

@@ -196,8 +196,7 @@ pub fn rows(plan: &Plan) -> Vec<Row> {
     };
     let behind = many.max(2) / 2;
     let idle_watchers = Fanout {
-        watchers: 300_000,
-        streams: 300,
+        watchers: 100_000,
         ..fanout.clone()
     };
     let expiry = Expiry {
@@ -219,6 +218,11 @@ pub fn rows(plan: &Plan) -> Vec<Row> {
     let everything = Some((many.max(1), 256));
     let mut rows = vec![
         scene("P16 idle", Measured::Idle(time), None),
+        // While no load has left freed memory behind, in which watchers would seem to take none.
+        Row {
+            to: To::Leader,
+            ..scene("P13 idle watchers", Measured::IdleWatchers(idle_watchers), None)
+        },
         // While there is little to read when a member starts again: etcd takes a minute longer for it later.
         scene("P14 leader killed", Measured::LeaderKilled(LEADER_KILLS), None),
         row("P1 put", load(Work::Put, 1000), 10),
@@ -245,13 +249,13 @@ pub fn rows(plan: &Plan) -> Vec<Row> {
         filled(row("mixed", few(load(Work::Mixed, 64)), 8)),
         scene("lease expiry", Measured::Expiry(expiry), None),
         scene("P13 put with watchers", with_watchers(&fanout, None), None),
-        scene("P13 idle watchers", Measured::IdleWatchers(idle_watchers), None),
         scene(
             "P13 events, 8 writers, beside a laggard",
             with_watchers(&few_writers, Some(i64::try_from(behind).unwrap_or(i64::MAX))),
             Some((behind, 256)),
         ),
         row("P15 node leases of 5 k", nodes(5_000), 30),
+        row("P15 node leases of 50 k", nodes(50_000), 30),
         row("P15 node leases of 100 k", nodes(100_000), 30),
         scene("P9 list in one reply", Measured::List(Way::Unary), everything),
         scene(
