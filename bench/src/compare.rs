@@ -37,8 +37,9 @@ pub struct Plan {
     pub scale: f64,
     /// etcd's own `benchmark` tool; none: its rows are left out.
     pub tool: Option<PathBuf>,
-    /// Whether server B has the rows, too, in which a server is held against itself: etcd takes ten minutes for them.
-    pub b_has_all: bool,
+    /// Whether what no goal needs is left out, which takes twenty minutes: rows without one, server B's run of those in which a
+    /// server is held against itself, and the bounds of such goals if they are met.
+    pub goals_only: bool,
     /// Which of the rows, by name; empty: all.
     pub rows: Vec<String>,
     /// Where clusters keep their data, and the report goes.
@@ -104,7 +105,7 @@ async fn measure_pair(plan: &Plan, rows: &[Row], pair: usize, report: &mut Repor
             continue;
         };
         for side in [latest, 1 - latest] {
-            if side == 1 && row.is_judged_alone() && !plan.b_has_all {
+            if side == 1 && row.is_judged_alone() && plan.goals_only {
                 continue;
             }
             let (begun, name) = (Instant::now(), ["A", "B"][side]);

@@ -5,6 +5,11 @@ use std::fmt;
 use crate::calibration::Calibration;
 use crate::report::{Figures, RowReport};
 
+/// How many times the calm p99 that beside a compaction may be.
+pub const COMPACTION_OVER_CALM_MAX: f64 = 1.3;
+/// The same beside a watcher that catches up.
+pub const LAGGARD_OVER_CALM_MAX: f64 = 1.2;
+
 /// One goal: a figure of a row.
 struct Goal {
     row: &'static str,
@@ -77,7 +82,7 @@ fn goals() -> Vec<Goal> {
     }
     let over_calm = |row, most| goal(row, "p99 over calm", OVER_CALM, Wanted::AtMost(most));
     goals.extend([
-        over_calm("P10 put at 500/s, compaction", 1.3),
+        over_calm("P10 put at 500/s, compaction", COMPACTION_OVER_CALM_MAX),
         goal(
             "P10 put at 500/s, compaction",
             "slowest, us",
@@ -90,7 +95,7 @@ fn goals() -> Vec<Goal> {
             DATABASE,
             Wanted::AtMost(1.3),
         ),
-        over_calm("P10 put at half, compaction", 1.3),
+        over_calm("P10 put at half, compaction", COMPACTION_OVER_CALM_MAX),
         goal(
             "P10 put at half, compaction",
             "slowest, us",
@@ -104,12 +109,12 @@ fn goals() -> Vec<Goal> {
             GROWN_EACH,
             Wanted::AtMost(250.0),
         ),
-        over_calm("P13 events, 8 writers, beside a laggard", 1.2),
+        over_calm("P13 events, 8 writers, beside a laggard", LAGGARD_OVER_CALM_MAX),
         goal(
             "P13 events, 8 writers, beside a laggard",
             "puts' p99 over calm",
             PUTS_OVER_CALM,
-            Wanted::AtMost(1.2),
+            Wanted::AtMost(LAGGARD_OVER_CALM_MAX),
         ),
         goal("P14 leader killed", "gap, us", P50, Wanted::AtMost(400_000.0)),
         goal("P14 leader killed", "gap", P50, Wanted::TimesAtMost(0.3)),
@@ -120,6 +125,11 @@ fn goals() -> Vec<Goal> {
         goal("P16 idle", "peak MiB", PEAK, Wanted::TimesAtMost(0.5)),
     ]);
     goals
+}
+
+/// Whether the row of that name has a goal.
+pub fn is_judged(row: &str) -> bool {
+    goals().iter().any(|goal| goal.row == row)
 }
 
 impl fmt::Display for Wanted {

@@ -105,7 +105,7 @@ async fn run() -> anyhow::Result<()> {
                 println!("etcd's `benchmark` is not on PATH: its rows are left out");
             }
             let plan = compare::Plan {
-                b_has_all: false,
+                goals_only: true,
                 ..plan_of(&mut arguments, a, b, tool)?
             };
             arguments.finish()?;
@@ -203,7 +203,7 @@ fn plan_of(
         seconds: arguments.number("seconds", 3)?,
         scale: arguments.number("scale", 1.0)?,
         tool,
-        b_has_all: true,
+        goals_only: false,
         rows: arguments.list_or_none("rows"),
         directory: arguments.text("dir", "target/bench").into(),
     })

@@ -13,6 +13,7 @@ use crate::calibration::{self, DiskTail};
 use crate::connection::{self, Channel};
 use crate::expiry;
 use crate::fanout::{self, Fanout, Laggard, Watching};
+use crate::goals::{COMPACTION_OVER_CALM_MAX, LAGGARD_OVER_CALM_MAX};
 use crate::load::{self, Length, Load, Nodes, Work};
 use crate::process::{Cluster, MachineTime, Usage, disk_written, own_cpu};
 use crate::ratio;
@@ -104,13 +105,14 @@ pub async fn measure(
     let mut outcome = perform(cluster, row, rate, plan, &channels, prepared.nodes).await?;
     let after = Used::so_far(cluster, &plan.directory)?;
     let (file_bytes, database_over_used) = (cluster.file_bytes()?, cluster.database_over_used().await?);
-    if let Measured::Compaction { load, at_half_of } = &row.work {
+    // What the machine alone makes of a p99 takes a minute or two to find out.
+    let wants_bound = |over_calm: Option<f64>, most| !plan.goals_only || over_calm > Some(most);
+    if let Measured::Compaction { load, .. } = &row.work {
         let mut calm = prepared.calm_p99s;
         calm.extend(calm_p99s(&channels, load, rate, plan).await?);
         outcome.p99_over_calm = over_calm(std::mem::take(&mut outcome.p99_by_second), calm);
         outcome.disk_at_rest = Some(calibration::disk_tail(&plan.directory, SPACE_IS_BACK).await?);
-        // At half of B's rate the goal is met; this takes two minutes.
-        if at_half_of.is_none() {
+        if wants_bound(outcome.p99_over_calm, COMPACTION_OVER_CALM_MAX) {
             let others = cluster.another(&plan.directory).await?;
             outcome.p99_over_calm_beside_others =
                 beside_compaction_of(&others, &channels, load, rate, plan).await?;
@@ -120,6 +122,8 @@ pub async fn measure(
         fanout,
         laggard: Some(revisions),
     } = &row.work
+        && (wants_bound(outcome.p99_over_calm, LAGGARD_OVER_CALM_MAX)
+            || wants_bound(outcome.put_p99_over_calm, LAGGARD_OVER_CALM_MAX))
     {
         let others = cluster.another(&plan.directory).await?;
         let laggard = Laggard {

@@ -5,12 +5,16 @@ use std::time::Duration;
 use super::{MEMBERS, Plan};
 use crate::expiry::Expiry;
 use crate::fanout::Fanout;
+use crate::goals;
 use crate::load::{Length, Load, Work};
 use crate::process::Cluster;
 use crate::scenes::Way;
 
 /// How often the leader is killed in each pair.
 const LEADER_KILLS: u32 = 3;
+
+/// The row that others take their rate from.
+const SATURATING: &str = "P1 put";
 
 /// Keys, and bytes of their values.
 pub type Filled = Option<(u64, usize)>;
@@ -153,7 +157,7 @@ pub fn rows(plan: &Plan) -> Vec<Row> {
     let get = |serializable| few(load(Work::Get { serializable }, 1000));
     let half = Measured::Load {
         load: load(Work::Put, 256),
-        at_half_of: Some("P1 put"),
+        at_half_of: Some(SATURATING),
         beside: None,
     };
     let beside_puts = Measured::Load {
@@ -225,7 +229,7 @@ pub fn rows(plan: &Plan) -> Vec<Row> {
         },
         // While there is little to read when a member starts again: etcd takes a minute longer for it later.
         scene("P14 leader killed", Measured::LeaderKilled(LEADER_KILLS), None),
-        row("P1 put", load(Work::Put, 1000), 10),
+        row(SATURATING, load(Work::Put, 1000), 10),
         row("P2 put", load(Work::Put, 64), 8),
         Row {
             to: To::Leader,
@@ -308,11 +312,15 @@ pub fn rows(plan: &Plan) -> Vec<Row> {
                     keys: many.max(1),
                     ..load(Work::Put, 256)
                 },
-                Some("P1 put"),
+                Some(SATURATING),
             ),
             None,
         ),
     ]);
+    // Without the tool, our own loads are all that is known of its rows.
+    if plan.goals_only && plan.tool.is_some() {
+        rows.retain(|row| row.name == SATURATING || goals::is_judged(row.name));
+    }
     rows
 }
 
