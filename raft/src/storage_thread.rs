@@ -72,7 +72,7 @@ const RESTED_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// What an index file may cost: it is not begun before so many times as long as the last one took have passed.
 const INDEX_FILE_SHARE: u32 = 30;
 
-/// A new index file is worth it when so many revisions have been written: a part of the rows that a start reads quickly
+/// A new index file is worth it when so many rows have been written: a part of the rows that a start reads quickly
 /// without, and a part of the keys that it holds.
 const INDEX_FILE_ROWS_PART: u64 = 20;
 const INDEX_FILE_KEYS_PART: u64 = 64;

@@ -132,6 +132,12 @@ impl History {
         self.starts.item(at).map_or(0, |start| end - start)
     }
 
+    /// How many records there are after the main revision `main`, of those whose links are known.
+    pub fn links_after(&self, main: u64) -> u64 {
+        let at = (main + 1).max(self.first_main) - self.base_main;
+        self.starts.item(at).map_or(0, |start| self.links.len() - start)
+    }
+
     /// Adds all records of `newer`, which must be after those here.
     pub fn append(&mut self, newer: &Self) {
         for main in newer.mains() {

@@ -109,7 +109,7 @@ pub struct CheckpointStep {
 /// How far the state has moved on from the index file on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct IndexFileAge {
-    /// Revisions written since.
+    /// Rows written since; a revision that has been compacted counts as one at most.
     pub behind: u64,
     /// Whether there is none, or a compaction has made it worthless.
     pub void: bool,
@@ -350,8 +350,9 @@ impl Checkpointer {
 
     fn index_file_age(&self, rows: u64) -> IndexFileAge {
         let state = self.shared.state.lock();
+        let since = state.index_file.unwrap_or(0);
         IndexFileAge {
-            behind: state.revision - state.index_file.unwrap_or(0),
+            behind: state.history.links_after(since).max(state.revision - since),
             void: state.index_file.is_none() || state.index_file < state.compacted,
             keys: state.index.len_live(),
             rows,

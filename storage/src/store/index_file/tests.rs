@@ -188,6 +188,25 @@ fn a_start_takes_the_index_from_its_file_and_reads_only_the_rows_after_it() {
     );
 }
 
+/// It was told in revisions: a million keys that came in transactions of a hundred seemed too few for a new file, and the start
+/// after a crash read them all.
+#[test]
+fn the_age_of_a_file_is_the_rows_that_a_start_reads() {
+    let mut member = Member::new();
+    for key in ["a", "b", "c"] {
+        member.run(put(key, 0));
+    }
+    member.write_index_file();
+    assert_eq!(member.checkpointer.step(true).unwrap().index_file.behind, 0);
+    member.run(Command::DeleteRange(DeleteRange {
+        key: "a".into(),
+        range_end: "d".into(),
+        ..DeleteRange::default()
+    }));
+    let behind = member.checkpointer.step(true).unwrap().index_file.behind;
+    assert_eq!((behind, Member::compare_starts(&member.disk).rows), (3, 3));
+}
+
 #[test]
 fn without_a_file_or_with_one_that_cannot_be_of_the_checkpoint_all_rows_are_read() {
     let mut member = Member::new();
