@@ -51,9 +51,10 @@ pub(super) fn replay(disk: &dyn Disk, options: &WalOptions, numbers: &[u64]) -> 
     let segments = open_all(disk, options, numbers)?;
     let mut reading = Reading::new(&segments[0].1);
     let mut closed = VecDeque::new();
+    let mut loaded = Sectors::default();
     for pair in segments.windows(2) {
         let ((segment, header), (_, next)) = (&pair[0], &pair[1]);
-        let loaded = load(segment, header)?;
+        load(&mut loaded, segment, header)?;
         reading.read_closed(segment, &loaded, next)?;
         crate::reached!("wal_closed_segment_read");
         closed.push_back(Closed {
@@ -63,7 +64,7 @@ pub(super) fn replay(disk: &dyn Disk, options: &WalOptions, numbers: &[u64]) -> 
         });
     }
     let (segment, header) = segments.last().expect("there is at least one segment");
-    let loaded = load(segment, header)?;
+    load(&mut loaded, segment, header)?;
     let tail = reading.read_last(segment, &loaded)?;
     rewrite_tail(segment, &tail)?;
     for (segment, _) in &segments {
@@ -110,8 +111,10 @@ fn open_all(
     Ok(segments)
 }
 
-fn load(segment: &Segment, header: &Header) -> Result<Sectors, Fault> {
-    Sectors::load(&*segment.file, 0, header.sectors).map_err(|error| Fault::io("read", &segment.path, error))
+fn load(sectors: &mut Sectors, segment: &Segment, header: &Header) -> Result<(), Fault> {
+    sectors
+        .reload(&*segment.file, 0, header.sectors)
+        .map_err(|error| Fault::io("read", &segment.path, error))
 }
 
 /// Where the last segment ends.

@@ -163,6 +163,7 @@ impl SectorWriter {
 }
 
 /// Sectors read back: their data in one piece, and their stamps.
+#[derive(Default)]
 pub(super) struct Sectors {
     first: u64,
     data: Vec<u8>,
@@ -172,12 +173,19 @@ pub(super) struct Sectors {
 impl Sectors {
     /// Reads `count` sectors from `first` on.
     pub(super) fn load(file: &dyn DiskFile, first: u64, count: u64) -> io::Result<Self> {
+        let mut sectors = Self::default();
+        sectors.reload(file, first, count)?;
+        Ok(sectors)
+    }
+
+    /// The same in place of those here. Memory that is new to the process takes several times as long to fill as the read does.
+    pub(super) fn reload(&mut self, file: &dyn DiskFile, first: u64, count: u64) -> io::Result<()> {
         let count = usize::try_from(count).map_err(io::Error::other)?;
-        let mut sectors = Self {
-            first,
-            data: Vec::with_capacity(count * SECTOR_DATA_BYTES),
-            stamps: Vec::with_capacity(count),
-        };
+        self.first = first;
+        self.data.clear();
+        self.data.reserve_exact(count * SECTOR_DATA_BYTES);
+        self.stamps.clear();
+        self.stamps.reserve_exact(count);
         let mut raw = vec![0; LOAD_BYTES.min(count * SECTOR_BYTES)];
         let mut offset = first * SECTOR_BYTES as u64;
         let mut left = count * SECTOR_BYTES;
@@ -186,15 +194,14 @@ impl Sectors {
             file.read_exact_at(&mut raw[..part], offset)?;
             for sector in raw[..part].chunks_exact(SECTOR_BYTES) {
                 let (data, stamp) = sector.split_at(SECTOR_DATA_BYTES);
-                sectors.data.extend_from_slice(data);
-                sectors
-                    .stamps
+                self.data.extend_from_slice(data);
+                self.stamps
                     .push(u32::from_le_bytes(stamp.try_into().expect("512 - 508 = 4")));
             }
             offset += part as u64;
             left -= part;
         }
-        Ok(sectors)
+        Ok(())
     }
 
     /// The sector after the last one.
