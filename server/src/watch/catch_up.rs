@@ -290,8 +290,9 @@ impl Hub {
     pub(crate) fn assert_consistent(&self) {
         let mut behind = 0;
         for (slot, watcher) in self.roster.iter() {
-            let key = match &watcher.range {
-                WatchedRange::Key(key) | WatchedRange::Range { start: key, .. } => key,
+            let key: &[u8] = match &watcher.range {
+                WatchedRange::Key(key) => key,
+                WatchedRange::Range(keys) => &keys.start,
             };
             let is_in = |index: &GroupIndex| {
                 let mut found = Vec::new();

@@ -380,7 +380,7 @@ impl StreamState {
         if let Some(reason) = denied {
             return Err(reason);
         }
-        let range = WatchedRange::from_request(create.key, create.range_end)
+        let range = WatchedRange::from_request(&create.key, &create.range_end)
             .map_err(|EmptyRange| REASON_EMPTY_RANGE.to_owned())?;
         let id = self.assign_id(create.watch_id)?;
         let leaves_out = |filter: FilterType| create.filters.contains(&i32::from(filter));

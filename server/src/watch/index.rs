@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use bytes::Bytes;
-
 use super::interval_tree::IntervalTree;
 use super::range::WatchedRange;
 use super::roster::Slot;
@@ -11,7 +9,7 @@ use super::roster::Slot;
 /// Watchers by what they watch. An event costs its matches, not the number of watchers.
 pub(crate) struct GroupIndex {
     /// Looked up, never iterated: the order of the map is seen by nobody.
-    keys: HashMap<Bytes, BTreeSet<Slot>>,
+    keys: HashMap<Box<[u8]>, BTreeSet<Slot>>,
     ranges: IntervalTree,
 }
 
@@ -30,7 +28,7 @@ impl GroupIndex {
             WatchedRange::Key(key) => {
                 self.keys.entry(key.clone()).or_default().insert(watcher);
             }
-            WatchedRange::Range { start, end } => self.ranges.insert(start, end.as_ref(), watcher),
+            WatchedRange::Range(keys) => self.ranges.insert(&keys.start, keys.end.as_ref(), watcher),
         }
     }
 
@@ -45,7 +43,7 @@ impl GroupIndex {
                     }
                 }
             }
-            WatchedRange::Range { start, end } => self.ranges.remove(start, end.as_ref(), watcher),
+            WatchedRange::Range(keys) => self.ranges.remove(&keys.start, keys.end.as_ref(), watcher),
         }
     }
 

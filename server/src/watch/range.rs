@@ -2,18 +2,22 @@
 
 use bytes::Bytes;
 
-/// A range of keys, as a watcher gave it.
+/// A range of keys, as a watcher gave it. Each watcher has one, so it is two words.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum WatchedRange {
     /// One key.
-    Key(Bytes),
-    /// All keys from `start` (inclusive) to `end` (exclusive); no end: all keys from `start` on.
-    Range {
-        /// See above.
-        start: Bytes,
-        /// See above.
-        end: Option<Bytes>,
-    },
+    Key(Box<[u8]>),
+    /// Any number of them.
+    Range(Box<Interval>),
+}
+
+/// The keys between two.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Interval {
+    /// Inclusive.
+    pub(crate) start: Bytes,
+    /// Exclusive; none: all keys from `start` on.
+    pub(crate) end: Option<Bytes>,
 }
 
 /// The range would hold no key.
@@ -23,28 +27,18 @@ pub(crate) struct EmptyRange;
 impl WatchedRange {
     /// Reads a create request's `key` and `range_end` (API specification 3.1, 6.2): an empty key stands for one zero
     /// byte, a `range_end` of one zero byte for "from key on".
-    pub(crate) fn from_request(key: Bytes, range_end: Bytes) -> Result<Self, EmptyRange> {
+    ///
+    /// They are copied: a slice would keep the whole buffer that the request came in for as long as the watcher lives.
+    pub(crate) fn from_request(key: &[u8], range_end: &[u8]) -> Result<Self, EmptyRange> {
         const ZERO: &[u8] = &[0];
-        let key = if key.is_empty() {
-            Bytes::from_static(ZERO)
-        } else {
-            key
+        let key = if key.is_empty() { ZERO } else { key };
+        let end = match range_end {
+            [] => return Ok(Self::Key(key.into())),
+            ZERO => None,
+            end if end <= key => return Err(EmptyRange),
+            end => Some(Bytes::copy_from_slice(end)),
         };
-        if range_end.is_empty() {
-            return Ok(Self::Key(key));
-        }
-        if range_end == ZERO {
-            return Ok(Self::Range {
-                start: key,
-                end: None,
-            });
-        }
-        if range_end <= key {
-            return Err(EmptyRange);
-        }
-        Ok(Self::Range {
-            start: key,
-            end: Some(range_end),
-        })
+        let start = Bytes::copy_from_slice(key);
+        Ok(Self::Range(Box::new(Interval { start, end })))
     }
 }
