@@ -46,9 +46,9 @@ pub struct Plan {
     pub directory: PathBuf,
 }
 
-/// Compares and writes `report.md` and `report.json`. Returns how many rows failed: that is no error before everything else
-/// that was asked for has been measured, see [`all_measured`].
-pub async fn compare(plan: &Plan) -> anyhow::Result<usize> {
+/// Compares and writes `report.md` and `report.json`. Rows that failed are no error before everything else
+/// that was asked for has been measured, see [`Report::all_measured`].
+pub async fn compare(plan: &Plan) -> anyhow::Result<Report> {
     std::fs::create_dir_all(&plan.directory).with_context(|| plan.directory.display().to_string())?;
     let mut rows = rows(plan);
     rows.retain(|row| plan.rows.is_empty() || plan.rows.iter().any(|wanted| is_named(row.name, wanted)));
@@ -67,6 +67,7 @@ pub async fn compare(plan: &Plan) -> anyhow::Result<usize> {
             .iter()
             .map(|row| RowReport::new(row.name, &describe(row)))
             .collect(),
+        growth: Vec::new(),
         failures: Vec::new(),
     };
     println!("A is {}, B is {}", plan.a, plan.b);
@@ -80,11 +81,11 @@ pub async fn compare(plan: &Plan) -> anyhow::Result<usize> {
         );
         measure_pair(plan, &rows, pair, &mut report).await?;
         // What has been measured by now is worth something if the rest never comes.
-        save(&plan.directory, &report)?;
+        report.save(&plan.directory)?;
     }
     println!("\n{report}");
     println!("report.md and report.json are in {}", plan.directory.display());
-    Ok(report.failures.len())
+    Ok(report)
 }
 
 /// Measures all rows on a cluster of each server. A machine is another one after a minute: both run all the time, and the second
@@ -154,12 +155,6 @@ struct Running {
     filled: Filled,
 }
 
-/// An error if rows failed.
-pub fn all_measured(failed: usize) -> anyhow::Result<()> {
-    anyhow::ensure!(failed == 0, "{failed} rows failed");
-    Ok(())
-}
-
 fn tool_rows<'a>(plan: &'a Plan, rows: &'a [Row]) -> Vec<ToolRow<'a>> {
     let tool_row = |row: &'a Row| match &row.work {
         Measured::Tool { words, clients } => Some(ToolRow {
@@ -202,15 +197,6 @@ fn name_of(binary: &str) -> anyhow::Result<String> {
     let said = String::from_utf8_lossy(&said.stdout);
     let version: Vec<&str> = said.lines().take(2).collect();
     Ok(format!("{name}, {}", version.join(", ")))
-}
-
-fn save(directory: &Path, report: &Report) -> anyhow::Result<()> {
-    std::fs::write(directory.join("report.md"), report.to_string())?;
-    std::fs::write(
-        directory.join("report.json"),
-        serde_json::to_string_pretty(report)?,
-    )?;
-    Ok(())
 }
 
 /// The rate that the row's load must have, if any; none if that is not known.

@@ -14,33 +14,40 @@ use crate::sweep;
 
 /// Time for each rate of latency against load.
 const SWEEP_SECONDS: u64 = 5;
-/// Least time for each kind of growth: Kelson takes up to five minutes for five million keys or revisions.
-const GROWTH_TIME_MIN: Duration = Duration::from_secs(300);
+/// How often server B's puts are measured at each size: no goal is about them.
+const B_GROWTH_PAIRS: usize = 3;
 
-/// Measures everything of `plan.a` and `plan.b`. What grows ends early rather than make it all much longer than `time`: a slow
-/// server then stays smaller.
+/// Measures everything of `plan.a` and `plan.b`. Server B stays at a million keys if more would make it all longer than `time`.
 pub async fn measure(plan: &compare::Plan, time: Duration) -> anyhow::Result<()> {
     let end = Instant::now() + time;
     let (servers, directory) = ([plan.a.clone(), plan.b.clone()], &plan.directory);
-    let failed = compare::compare(plan).await?;
+    let mut report = compare::compare(plan).await?;
     sweep::compare(&servers, &sweep::RATES, SWEEP_SECONDS, directory).await?;
     let history = Growing::Revisions {
         keys: growth::HISTORY_KEYS,
     };
-    for (growing, parts) in [(Growing::Keys, 2), (history, 1)] {
-        let time = end.saturating_duration_since(Instant::now()) / parts;
-        growth::compare(&growth::Plan {
+    for growing in [history, Growing::Keys] {
+        let time_max = match growing {
+            Growing::Keys => end.saturating_duration_since(Instant::now()),
+            // No goal is about B's history.
+            Growing::Revisions { .. } => Duration::ZERO,
+        };
+        let growth = growth::Plan {
             servers: &servers,
             growing,
             sizes: &growth::SIZES,
             value_bytes: growth::VALUE_BYTES,
             pairs: growth::PAIRS,
-            time_max: time.max(GROWTH_TIME_MIN),
+            others_pairs: B_GROWTH_PAIRS,
+            time_max,
             directory,
-        })
-        .await?;
+        };
+        report.growth.push(growth::compare(&growth).await?);
+        report.save(directory)?;
     }
-    compare::all_measured(failed)
+    println!("\n{}", report.goals());
+    println!("report.md and report.json are in {}", directory.display());
+    report.all_measured()
 }
 
 /// The server that was built beside this program.

@@ -1,5 +1,7 @@
 //! What Kelson wants to be beside etcd, and what a comparison says of it.
 
+pub mod growth;
+
 use std::fmt;
 
 use crate::calibration::Calibration;
@@ -42,7 +44,7 @@ const PUTS_OVER_CALM: fn(&Figures) -> f64 = |figures| figures.put_p99_over_calm.
 const GROWN: fn(&Figures) -> f64 = |figures| figures.grown_mib as f64;
 const GROWN_EACH: fn(&Figures) -> f64 = |figures| figures.grown_bytes_each;
 
-/// The goals that a comparison can judge; what changes with the number of keys is `growth`'s.
+/// The goals that a comparison can judge; what changes with the number of keys is [`growth`]'s.
 fn goals() -> Vec<Goal> {
     let goal = |row, what, of, wanted| Goal {
         row,

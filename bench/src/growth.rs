@@ -1,20 +1,23 @@
 //! What a server costs as it fills up, with keys or with history: point reads over a large range, counts, puts, memory,
 //! restart.
 
+mod curves;
+
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
 use kelson_proto::etcdserverpb::RangeRequest;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
-use tokio::time::{Instant, timeout_at};
+use serde::Serialize;
+use tokio::time::Instant;
 
+pub use self::curves::{Curve, Growth, Point};
 use crate::connection::{self, Channel};
 use crate::load::{self, Length, Load, Work};
-use crate::plot::{Axis, Line, Plot, Scale};
 use crate::process::Server;
 use crate::ratio::{Ratio, median};
-use crate::scenes;
+use crate::scenes::{self, Way};
 use crate::summary::Summary;
 
 /// Sizes that servers grow to, by default.
@@ -26,14 +29,13 @@ pub const VALUE_BYTES: usize = 256;
 
 /// Reads measured for each figure, after as many to warm up.
 const READS: usize = 300;
+/// Lists in pages for their figure.
+const LISTS: u32 = 3;
 /// Longest time one figure may take; what was measured by then counts.
-const FIGURE_TIME_MAX: Duration = Duration::from_secs(20);
+const FIGURE_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// Least time for each server after the first.
-const OTHERS_TIME_MIN: Duration = Duration::from_secs(90);
-
-/// A size that seems to take more than so many times the time that is left is not begun.
-const HOPELESS_TIMES: u32 = 2;
+/// The size at which servers are held against each other: each of them grows to it, however late it is.
+pub const SIZE_COMPARED: u64 = 1_000_000;
 
 /// How many revisions old the past is that is read.
 const PAST: u64 = 100_000;
@@ -52,7 +54,7 @@ const PUT_CLIENTS: usize = 64;
 const PUT_CONNECTIONS: usize = 8;
 
 /// What becomes more from point to point.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub enum Growing {
     /// Keys, of which a hundred thousand at most are written a second time.
     Keys,
@@ -64,7 +66,8 @@ pub enum Growing {
 }
 
 impl Growing {
-    fn unit(self) -> &'static str {
+    /// What is counted, in the plural.
+    pub fn unit(self) -> &'static str {
         match self {
             Self::Keys => "keys",
             Self::Revisions { .. } => "revisions",
@@ -101,24 +104,6 @@ impl First {
     }
 }
 
-/// What one server is at one size.
-struct Point {
-    size: u64,
-    limited: Duration,
-    counted: Duration,
-    /// As `limited`, at a revision that is [`PAST`] old.
-    past: Duration,
-    put: Duration,
-    /// The server's for each put.
-    put_cpu: Duration,
-    /// `put` and `put_cpu` as parts of those of a server that stayed at the first size, in turns with this one: between two
-    /// sizes the machine itself can become a third slower.
-    against_first: [Ratio; 2],
-    resident_bytes: u64,
-    /// After SIGTERM, and after kill -9.
-    restarts: [Duration; 2],
-}
-
 /// Which servers grow, and how far.
 pub struct Plan<'a> {
     /// Paths of their binaries.
@@ -127,96 +112,73 @@ pub struct Plan<'a> {
     /// From the least on.
     pub sizes: &'a [u64],
     pub value_bytes: usize,
-    /// How often puts are measured at each size, in turns with a member that stays at the first one.
+    /// How often the first server's puts are measured at each size, in turns with a member that stays at the first one.
     pub pairs: usize,
-    /// For all servers together: the first one, which is judged, may take all of it, the others get equal shares of what is left.
-    /// Who needs longer ends at the size before.
+    /// The same of the other servers.
+    pub others_pairs: usize,
+    /// For all servers together. The first one, which is judged, gets all sizes; the others begin none beyond [`SIZE_COMPARED`]
+    /// that would take longer.
     pub time_max: Duration,
     /// For the plots.
     pub directory: &'a Path,
 }
 
 /// Fills each server to each size, prints one table and draws it.
-pub async fn compare(plan: &Plan<'_>) -> anyhow::Result<()> {
-    let &Plan {
-        servers,
-        growing,
-        sizes,
-        value_bytes,
-        pairs,
-        time_max,
-        directory,
-    } = plan;
-    anyhow::ensure!(!servers.is_empty(), "--server is missing");
-    anyhow::ensure!(pairs > 0, "--pairs must be 1 at least");
-    std::fs::create_dir_all(directory)?;
-    let unit = growing.unit();
-    println!(
-        "one member, values of {value_bytes} B{}; of {READS} serial reads per figure the median; puts at {PUTS_PER_SECOND}/s \
-         for {PUTS_TIME:?}, of {pairs} times the median, in turns with a member that stays at the first size\n",
-        match growing {
-            Growing::Keys => String::new(),
-            Growing::Revisions { keys } => format!(", {keys} keys"),
-        }
-    );
-    println!(
-        "| server | {unit} | limit=1 over the prefix | the same {PAST} revisions ago, or at the oldest | count_only | put p99 | CPU per put \
-         | both against the first size | resident | bytes for each of the {unit} | SIGTERM to serving | kill -9 to serving |"
-    );
-    println!("|---|---|---|---|---|---|---|---|---|---|---|---|");
-    let end_of_all = Instant::now() + time_max;
-    let mut all = Vec::new();
-    for (place, binary) in servers.iter().enumerate() {
-        let name = binary.rsplit('/').next().unwrap_or(binary);
-        let mut server = Server::start_one(binary).await?;
-        let empty = server.resident_bytes()?;
-        let mut points = Vec::new();
-        let left = end_of_all.saturating_duration_since(Instant::now());
-        let share = match place {
-            0 => left,
-            _ => OTHERS_TIME_MIN.max(left / u32::try_from(servers.len() - place)?),
-        };
-        let end = Instant::now() + share;
-        let first = First::start(binary, growing, sizes, value_bytes).await?;
-        let mut last: Option<(u64, Duration)> = None;
-        for &size in sizes {
-            let left = end.saturating_duration_since(Instant::now());
-            let expected = last.map_or(Duration::ZERO, |(before, took)| {
-                took.saturating_mul(u32::try_from(size / before).unwrap_or(u32::MAX))
-            });
-            if expected > left * HOPELESS_TIMES {
-                println!(
-                    "\n{name} was left at less than {size} {unit}: they take {expected:.0?} or so, {left:.0?} are left\n"
-                );
-                break;
-            }
-            let Ok(filled) = timeout_at(end, grow(&server, growing, size, value_bytes)).await else {
-                println!("\n{name} was left at less than {size} {unit}: {share:.0?} were over\n");
-                break;
-            };
-            let filled = filled?;
-            last = Some((size, filled));
-            eprintln!("{name}: {size} {unit} after {filled:.0?} more");
-            let point = look(&mut server, &first, plan, size).await?;
-            println!(
-                "| {name} | {size} | {:.3?} | {:.3?} | {:.3?} | {:.3?} | {:.0?} | {}, {} | {} MiB | {} B | {:.2?} | {:.2?} |",
-                point.limited,
-                point.past,
-                point.counted,
-                point.put,
-                point.put_cpu,
-                point.against_first[0],
-                point.against_first[1],
-                point.resident_bytes / (1 << 20),
-                point.resident_bytes.saturating_sub(empty) / size,
-                point.restarts[0],
-                point.restarts[1]
-            );
-            points.push(point);
-        }
-        all.push((name.to_owned(), points));
+pub async fn compare(plan: &Plan<'_>) -> anyhow::Result<Growth> {
+    anyhow::ensure!(!plan.servers.is_empty(), "--server is missing");
+    anyhow::ensure!(plan.pairs > 0, "--pairs must be 1 at least");
+    anyhow::ensure!(!plan.sizes.contains(&0), "--sizes must be 1 at least");
+    std::fs::create_dir_all(plan.directory)?;
+    let end = Instant::now() + plan.time_max;
+    let mut growth = Growth {
+        growing: plan.growing,
+        value_bytes: plan.value_bytes,
+        curves: Vec::new(),
+    };
+    for (place, binary) in plan.servers.iter().enumerate() {
+        let role = if place == 0 { Role::Judged } else { Role::Other };
+        growth.curves.push(follow(binary, role, plan, end).await?);
     }
-    draw(&all, growing, directory)
+    println!("\n{growth}");
+    growth.draw(plan.directory)?;
+    println!("the plots are in {}", plan.directory.display());
+    Ok(growth)
+}
+
+/// Why a server is measured.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// The goals are its own.
+    Judged,
+    /// It is held against that one.
+    Other,
+}
+
+/// One server, from size to size.
+async fn follow(binary: &str, role: Role, plan: &Plan<'_>, end: Instant) -> anyhow::Result<Curve> {
+    let (name, unit) = (binary.rsplit('/').next().unwrap_or(binary), plan.growing.unit());
+    let mut server = Server::start_one(binary).await?;
+    let mut curve = Curve {
+        server: name.to_owned(),
+        empty_bytes: server.resident_bytes()?,
+        points: Vec::new(),
+    };
+    let first = First::start(binary, plan.growing, plan.sizes, plan.value_bytes).await?;
+    // Of what takes longer with each key or revision.
+    let mut seconds_each = 0.0;
+    for &size in plan.sizes {
+        let expected = Duration::from_secs_f64(seconds_each * size as f64);
+        if role == Role::Other && size > SIZE_COMPARED && Instant::now() + expected > end {
+            println!("{name}: no time for {size} {unit}, which take {expected:.0?} or so");
+            break;
+        }
+        let filled = grow(&server, plan.growing, size, plan.value_bytes).await?;
+        println!("{name}: {size} {unit} after {filled:.0?} more");
+        let point = look(&mut server, role, &first, plan, size).await?;
+        seconds_each = (filled.as_secs_f64() + point.after_kill_s + point.after_stop_s) / size as f64;
+        curve.points.push(point);
+    }
+    Ok(curve)
 }
 
 /// Makes the server as large as `size` says. Returns the time that this took.
@@ -236,7 +198,13 @@ async fn grow(server: &Server, growing: Growing, size: u64, value_bytes: usize) 
     Ok(begun.elapsed())
 }
 
-async fn look(server: &mut Server, first: &First, plan: &Plan<'_>, size: u64) -> anyhow::Result<Point> {
+async fn look(
+    server: &mut Server,
+    role: Role,
+    first: &First,
+    plan: &Plan<'_>,
+    size: u64,
+) -> anyhow::Result<Point> {
     let value_bytes = plan.value_bytes;
     let channels = connection::connect(&[server.endpoint()], PUT_CONNECTIONS).await?;
     let channel = &channels[0];
@@ -252,20 +220,32 @@ async fn look(server: &mut Server, first: &First, plan: &Plan<'_>, size: u64) ->
             (keys, (now - PAST.cast_signed()).max(2))
         }
     };
-    let limited = RangeRequest {
+    let limited = |revision| RangeRequest {
         limit: 1,
+        revision,
         ..whole_prefix()
     };
-    let past = RangeRequest {
-        revision: then,
-        ..limited.clone()
-    };
-    let past = measure(channel, past).await?;
-    let counted = RangeRequest {
+    let counted = |revision| RangeRequest {
         count_only: true,
+        revision,
         ..whole_prefix()
     };
-    let (limited, counted) = (measure(channel, limited).await?, measure(channel, counted).await?);
+    let (limited_past, counted_past) = (
+        measure(channel, limited(then)).await?,
+        measure(channel, counted(then)).await?,
+    );
+    let (limited, counted) = (
+        measure(channel, limited(0)).await?,
+        measure(channel, counted(0)).await?,
+    );
+    let (paged_us_each, pairs_wanted) = match role {
+        Role::Judged => {
+            let lists = scenes::list(channel, Way::Paged, LISTS, FIGURE_TIME_MAX).await?;
+            (Some(micros(lists.quantile(0.5)) / keys as f64), plan.pairs)
+        }
+        // etcd counts all remaining keys for each page: half a minute for a million, and it grows with their square.
+        Role::Other => (None, plan.others_pairs),
+    };
     let puts = Load {
         work: Work::Put,
         clients: PUT_CLIENTS,
@@ -281,7 +261,7 @@ async fn look(server: &mut Server, first: &First, plan: &Plan<'_>, size: u64) ->
     let first_channels = connection::connect(&[first.server.endpoint()], PUT_CONNECTIONS).await?;
     tokio::time::sleep(SETTLES).await;
     let mut pairs = Vec::new();
-    for pair in 0..plan.pairs {
+    for pair in 0..pairs_wanted {
         // What a load leaves to do is done in the next one's time.
         let (here, there);
         if pair.is_multiple_of(2) {
@@ -293,26 +273,41 @@ async fn look(server: &mut Server, first: &First, plan: &Plan<'_>, size: u64) ->
         }
         pairs.push((here, there));
     }
-    let [p99, cpu] = [0, 1].map(|figure| {
-        let seconds = pairs.iter().map(|(here, _)| here[figure].as_secs_f64());
-        Duration::from_secs_f64(median(seconds))
-    });
-    let against_first = [0, 1].map(|figure| {
+    let [put_p99_us, put_cpu_us] =
+        [0, 1].map(|figure| median(pairs.iter().map(|(here, _)| micros(here[figure]))));
+    let [put_p99_over_first, put_cpu_over_first] = [0, 1].map(|figure| {
         let ratios = pairs.iter();
         Ratio::of(ratios.map(|(here, first)| here[figure].div_duration_f64(first[figure])))
     });
-    let restarts = [server.stop_and_start().await?, server.restart().await?];
+    // Both ends come straight after puts, and the kill first: a stop in order leaves what makes the next starts quick.
+    put(server, &channels, &puts).await?;
+    let at_work = server.usage()?;
+    let after_kill = server.restart().await?;
+    let channels = connection::connect(&[server.endpoint()], PUT_CONNECTIONS).await?;
+    put(server, &channels, &puts).await?;
+    let after_stop = server.stop_and_start().await?;
     Ok(Point {
         size,
-        limited: limited.quantile(0.5),
-        counted: counted.quantile(0.5),
-        past: past.quantile(0.5),
-        put: p99,
-        put_cpu: cpu,
-        against_first,
-        resident_bytes: server.resident_bytes()?,
-        restarts,
+        limited_us: micros(limited.quantile(0.5)),
+        limited_past_us: micros(limited_past.quantile(0.5)),
+        counted_us: micros(counted.quantile(0.5)),
+        counted_past_us: micros(counted_past.quantile(0.5)),
+        paged_us_each,
+        pairs: pairs.len(),
+        put_p99_us,
+        put_cpu_us,
+        put_p99_over_first,
+        put_cpu_over_first,
+        resident_bytes: at_work.resident_bytes,
+        peak_resident_bytes: at_work.peak_resident_bytes,
+        started_resident_bytes: server.resident_bytes()?,
+        after_stop_s: after_stop.as_secs_f64(),
+        after_kill_s: after_kill.as_secs_f64(),
     })
+}
+
+fn micros(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e6
 }
 
 /// Of puts: their p99, and the server's CPU for each.
@@ -325,74 +320,6 @@ async fn put(server: &Server, channels: &[Channel], puts: &Load) -> anyhow::Resu
     anyhow::ensure!(puts.errors == 0 && puts.count() > 0, "{puts}");
     let cpu = server.usage()?.cpu.saturating_sub(before);
     Ok([puts.quantile(0.99), cpu.div_f64(puts.count() as f64)])
-}
-
-/// One picture for each column.
-#[expect(clippy::cast_precision_loss, reason = "keys and bytes of one machine")]
-fn draw(all: &[(String, Vec<Point>)], growing: Growing, directory: &Path) -> anyhow::Result<()> {
-    let micros = |time: Duration| time.as_secs_f64() * 1e6;
-    type Column<'a> = (
-        &'static str,
-        &'static str,
-        &'static str,
-        &'a dyn Fn(&Point) -> f64,
-    );
-    let columns: [Column<'_>; 8] = [
-        ("limit", "limit=1 over all keys", "median, us", &|point| {
-            micros(point.limited)
-        }),
-        ("count", "count_only over all keys", "median, us", &|point| {
-            micros(point.counted)
-        }),
-        ("put", "puts at 1000/s", "p99, us", &|point| micros(point.put)),
-        ("cpu", "puts at 1000/s", "CPU, us each", &|point| {
-            micros(point.put_cpu)
-        }),
-        ("memory", "memory", "resident, MiB", &|point| {
-            point.resident_bytes as f64 / 1_048_576.0
-        }),
-        (
-            "past",
-            "limit=1 a hundred thousand revisions ago",
-            "median, us",
-            &|point| micros(point.past),
-        ),
-        ("stop", "SIGTERM to serving", "s", &|point| {
-            point.restarts[0].as_secs_f64()
-        }),
-        ("restart", "kill -9 to serving", "s", &|point| {
-            point.restarts[1].as_secs_f64()
-        }),
-    ];
-    let unit = growing.unit();
-    for (file, title, label, value) in columns {
-        let lines = all.iter().map(|(name, points)| Line {
-            name: name.clone(),
-            points: points
-                .iter()
-                .map(|point| (point.size as f64, value(point)))
-                .collect(),
-        });
-        let plot = Plot {
-            title: format!("{title}, against the number of {unit}"),
-            x: Axis {
-                label: unit,
-                scale: Scale::Logarithmic,
-            },
-            y: Axis {
-                label,
-                scale: Scale::Logarithmic,
-            },
-            lines: lines.collect(),
-            times: Vec::new(),
-        };
-        std::fs::write(
-            directory.join(format!("growth-of-{unit}-{file}.svg")),
-            plot.to_string(),
-        )?;
-    }
-    println!("\nthe plots are in {}", directory.display());
-    Ok(())
 }
 
 fn whole_prefix() -> RangeRequest {

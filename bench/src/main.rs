@@ -52,7 +52,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 const USAGE: &str = "usage: kelson-bench build [--dir target/profiled]
        kelson-bench everything [--a BINARY, the kelson beside this program] [--b BINARY, the etcd on PATH]
-                         [--tool ETCD_BENCHMARK, the one on PATH] [--minutes 41] [flags of compare]
+                         [--tool ETCD_BENCHMARK, the one on PATH] [--minutes 50] [flags of compare]
        kelson-bench load --endpoints H:P[,H:P] [--work put|get|get-serializable|txn|stm|keepalive|node-leases|mixed]
                          [--seconds N] [--rate N] [--clients N] [--connections N] [--keys N] [--value-bytes N] [--txn-puts N]
        kelson-bench compare --a BINARY --b BINARY [--pairs N] [--heavy-pairs N] [--seconds N] [--scale 1.0]
@@ -91,7 +91,7 @@ async fn run() -> anyhow::Result<()> {
             Ok(())
         }
         "everything" => {
-            let minutes = arguments.number("minutes", 41)?;
+            let minutes = arguments.number("minutes", 50)?;
             let [a, b, tool] = ["a", "b", "tool"].map(|name| arguments.all(name).pop());
             let a = a.map_or_else(everything::built_beside, Ok)?;
             let b = match b {
@@ -116,7 +116,7 @@ async fn run() -> anyhow::Result<()> {
             let tool = arguments.all("tool").pop().map(Into::into);
             let plan = plan_of(&mut arguments, a, b, tool)?;
             arguments.finish()?;
-            compare::all_measured(compare::compare(&plan).await?)
+            compare::compare(&plan).await?.all_measured()
         }
         "growth" => {
             let servers = arguments.all("server");
@@ -138,10 +138,12 @@ async fn run() -> anyhow::Result<()> {
                 sizes: &sizes,
                 value_bytes,
                 pairs,
+                others_pairs: pairs,
                 time_max,
                 directory: &directory,
             })
             .await
+            .map(drop)
         }
         "sweep" => {
             let servers = arguments.all("server");

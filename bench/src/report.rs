@@ -1,11 +1,13 @@
 //! What a comparison came to, for people and for programs.
 
 use std::fmt;
+use std::path::Path;
 
 use serde::Serialize;
 
 use crate::calibration::{Calibration, DiskTail};
 use crate::goals;
+use crate::growth::Growth;
 use crate::ratio::middle;
 
 /// One run of one load. Times in microseconds.
@@ -94,6 +96,8 @@ pub struct Report {
     pub calibration: Calibration,
     /// Load by load.
     pub rows: Vec<RowReport>,
+    /// How the servers changed as they filled up, if that was measured.
+    pub growth: Vec<Growth>,
     /// Runs of rows that failed, and why.
     pub failures: Vec<String>,
 }
@@ -216,7 +220,10 @@ impl fmt::Display for Report {
             }
             writeln!(f)?;
         }
-        writeln!(f, "\n{}", goals::table(&self.rows, &self.calibration))?;
+        for growth in &self.growth {
+            write!(f, "\n{growth}")?;
+        }
+        writeln!(f, "\n{}", self.goals())?;
         for failure in &self.failures {
             writeln!(f, "* FAILED: {failure}")?;
         }
@@ -225,6 +232,26 @@ impl fmt::Display for Report {
 }
 
 impl Report {
+    /// Writes `report.md` and `report.json`.
+    pub fn save(&self, directory: &Path) -> anyhow::Result<()> {
+        std::fs::write(directory.join("report.md"), self.to_string())?;
+        std::fs::write(directory.join("report.json"), serde_json::to_string_pretty(self)?)?;
+        Ok(())
+    }
+
+    /// The table of goals.
+    pub fn goals(&self) -> String {
+        let mut table = goals::table(&self.rows, &self.calibration);
+        table.extend(self.growth.iter().map(goals::growth::lines));
+        table
+    }
+
+    /// An error if rows failed.
+    pub fn all_measured(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(self.failures.is_empty(), "{} rows failed", self.failures.len());
+        Ok(())
+    }
+
     /// Pairs that the row with most of them has.
     fn measured_pairs(&self) -> usize {
         self.rows.iter().map(|row| row.pairs.len()).max().unwrap_or(0)

@@ -352,8 +352,8 @@ pub fn describe(row: &Row) -> String {
             format!("{fanout}{}", beside.unwrap_or_default())
         }
         Measured::IdleWatchers(fanout) => format!(
-            "{} watchers on {} streams that are told nothing; the rate is that of creating them",
-            fanout.watchers, fanout.streams
+            "{} watchers of {} keys on {} streams that are told nothing; the rate is that of creating them",
+            fanout.watchers, fanout.keys, fanout.streams
         ),
         Measured::Expiry(expiry) => expiry.to_string(),
         Measured::List(way) => format!(
