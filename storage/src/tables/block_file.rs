@@ -302,15 +302,29 @@ impl BlockFile {
 
     /// The content of these blocks; none if there are not so many.
     pub(super) fn read_range(&self, blocks: Range<u64>) -> Result<Option<Vec<u8>>, Fault> {
-        let (first, mut content) = (blocks.start, None);
-        self.read_scattered(&[blocks], &mut Vec::new(), |_, read| {
+        let mut content = None;
+        self.read_checked(&[blocks], &mut Vec::new(), |_, read| {
             content = Some(read.to_vec())
         })?;
-        if let Some(content) = &content {
-            self.check_blocks(first, content)
-                .map_err(|error| self.fault(error))?;
-        }
         Ok(content)
+    }
+
+    /// As [`BlockFile::read_scattered`], but fails for a damaged block, and hands on none from there on.
+    pub(super) fn read_checked(
+        &self,
+        wanted: &[Range<u64>],
+        buffer: &mut Vec<u8>,
+        mut visit: impl FnMut(usize, &[u8]),
+    ) -> Result<(), Fault> {
+        let mut checked = Ok(());
+        self.read_scattered(wanted, buffer, |place, content| {
+            if checked.is_ok() {
+                checked = self
+                    .check_blocks(wanted[place].start, content)
+                    .map(|()| visit(place, content));
+            }
+        })?;
+        checked.map_err(|error| self.fault(error))
     }
 
     /// Hands each of `wanted`, which must ascend, to `visit` with its place among them; none that is not in the file.

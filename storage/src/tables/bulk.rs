@@ -1,13 +1,13 @@
 //! [`BulkReader`]: many rows of one durable commit in one pass over the file, beside the engine.
 //!
 //! A long list wants rows from everywhere. Asked for one by one, each costs redb a walk from the root, and a page that its
-//! cache pays for with another. Here the tree is walked once for all of them, in history order, and leaves that lie close
+//! cache pays for with another. Here the tree is walked once for all of them, level by level, and pages that lie close
 //! together in the file come by one call, into memory that is used again.
 //!
 //! Rows that have pieces wait for a second walk, over the table of those.
 //!
 //! What is not as expected is not found here, and left to the engine, which is asked for whatever is not found, and checks each block
-//! that it reads. Here only what is taken from leaves is checked: a row's checksum covers its revision, and its pieces.
+//! that it reads. Here branches are checked, but of leaves only what is taken: a row's checksum covers its revision, and its pieces.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -166,42 +166,20 @@ impl<const KEY_BYTES: usize> Tree<KEY_BYTES> {
         blocks: &mut Vec<u8>,
         mut found: impl FnMut(usize, &[u8]),
     ) -> Result<(), Fault> {
-        let all = (self.root, 0..keys.len());
-        if self.height == 0 {
-            return self.leaves(vec![all], keys, blocks, &mut found);
+        let mut level = vec![(self.root, 0..keys.len())];
+        for _ in 0..self.height {
+            let places = self.in_file_order(&mut level);
+            let mut below = Vec::new();
+            self.file.read_checked(&places, blocks, |place, content| {
+                if let Some(branch) = Branch::of(content) {
+                    branch.split(keys, level[place].1.clone(), &mut below);
+                }
+            })?;
+            level = below;
         }
-        let mut branches = vec![(all, self.height)];
-        while let Some(((page, wanted), height)) = branches.pop() {
-            let Some(content) = self.file.read_range(self.regions.blocks(page))? else {
-                continue;
-            };
-            let Some(branch) = Branch::of(&content) else {
-                continue;
-            };
-            let children = branch.split(keys, wanted);
-            if height == 1 {
-                self.leaves(children, keys, blocks, &mut found)?;
-            } else {
-                branches.extend(children.into_iter().map(|child| (child, height - 1)));
-            }
-        }
-        Ok(())
-    }
-
-    fn leaves(
-        &self,
-        mut leaves: Vec<(PageNumber, Range<usize>)>,
-        keys: &[[u8; KEY_BYTES]],
-        blocks: &mut Vec<u8>,
-        found: &mut impl FnMut(usize, &[u8]),
-    ) -> Result<(), Fault> {
-        leaves.sort_by_key(|(page, _)| self.regions.blocks(*page).start);
-        let places: Vec<_> = leaves
-            .iter()
-            .map(|(page, _)| self.regions.blocks(*page))
-            .collect();
+        let places = self.in_file_order(&mut level);
         self.file.read_scattered(&places, blocks, |place, content| {
-            let wanted = leaves[place].1.clone();
+            let wanted = level[place].1.clone();
             let values = values_of_leaf(content, &keys[wanted.clone()], |place, value| {
                 found(wanted.start + place, value);
             });
@@ -211,11 +189,19 @@ impl<const KEY_BYTES: usize> Tree<KEY_BYTES> {
             );
         })
     }
+
+    /// Sorts the pages of a level as they lie in the file, and returns their blocks.
+    fn in_file_order(&self, level: &mut [WantedPage]) -> Vec<Range<u64>> {
+        level.sort_by_key(|(page, _)| self.regions.blocks(*page).start);
+        level.iter().map(|(page, _)| self.regions.blocks(*page)).collect()
+    }
 }
+
+/// A page, and the places of the keys that are looked for in or below it.
+type WantedPage = (PageNumber, Range<usize>);
 
 /// A branch of a table with keys of so many bytes.
 struct Branch<'a, const KEY_BYTES: usize> {
-    keys: usize,
     children: &'a [u8],
     /// Each is at or above all keys of the child at its place, and below those of the next.
     separators: &'a [u8],
@@ -230,7 +216,6 @@ impl<'a, const KEY_BYTES: usize> Branch<'a, KEY_BYTES> {
         let children = BRANCH_HEAD_BYTES + CHECKSUM_BYTES * (keys + 1);
         let separators = children + PAGE_NUMBER_BYTES * (keys + 1);
         Some(Self {
-            keys,
             children: page.get(children..separators)?,
             separators: page.get(separators..separators + KEY_BYTES * keys)?,
         })
@@ -240,29 +225,17 @@ impl<'a, const KEY_BYTES: usize> Branch<'a, KEY_BYTES> {
         u64_at(self.children, PAGE_NUMBER_BYTES * place).expect("there are as many children")
     }
 
-    /// Which of the keys at the places `wanted` each child has, if it has any.
-    fn split(&self, keys: &[[u8; KEY_BYTES]], wanted: Range<usize>) -> Vec<(PageNumber, Range<usize>)> {
+    /// Adds those to `children` that have any of the keys at the places `wanted`.
+    fn split(&self, keys: &[[u8; KEY_BYTES]], mut wanted: Range<usize>, children: &mut Vec<WantedPage>) {
         let (separators, _) = self.separators.as_chunks::<KEY_BYTES>();
-        let mut children = Vec::new();
-        let mut from = wanted.start;
-        for place in 0..=self.keys {
-            let to = match separators.get(place) {
-                Some(separator) => {
-                    // One after the other: most children have one of them, or none.
-                    let separator = number(separator);
-                    from + keys[from..wanted.end]
-                        .iter()
-                        .take_while(|key| number(key) <= separator)
-                        .count()
-                }
-                None => wanted.end,
-            };
-            if from < to {
-                children.push((self.child(place), from..to));
-            }
-            from = to;
+        while let [first, others @ ..] = &keys[wanted.clone()] {
+            let place = separators.partition_point(|separator| number(separator) < number(first));
+            let last = separators.get(place).map_or(u128::MAX, number);
+            // One after the other: most children have one of them.
+            let end = wanted.start + 1 + others.iter().take_while(|key| number(key) <= last).count();
+            children.push((self.child(place), wanted.start..end));
+            wanted.start = end;
         }
-        children
     }
 }
 
@@ -454,6 +427,46 @@ mod tests {
         write_one(6, true);
         write_one(7, false);
         assert!(!is_there());
+    }
+
+    /// Where such a branch leads is anybody's guess.
+    #[test]
+    fn a_damaged_branch_is_not_followed() {
+        let (directory, tables) = scratch();
+        let model: Model = (2..300)
+            .map(|main| (Revision::new(main, 0), row(main, 300)))
+            .collect();
+        write(&tables, &model, Vec::new(), true);
+        let reader = tables.bulk_for(usize::MAX).expect("a durable commit");
+        let tree = &reader.rows;
+        let root = tree
+            .file
+            .read_range(tree.regions.blocks(tree.root))
+            .unwrap()
+            .unwrap();
+        assert_eq!(root[0], BRANCH);
+        let path = directory.path().join("db");
+        let mut bytes = std::fs::read(&path).unwrap();
+        let at = bytes.windows(root.len()).position(|part| part == root).unwrap();
+        bytes[at + BRANCH_HEAD_BYTES] ^= 4;
+        std::fs::write(&path, bytes).unwrap();
+        let asked = reader.rows(&revisions(300), |_, _| panic!("it was followed"));
+        assert!(matches!(asked, Err(Fault::Damaged { .. })), "{asked:?}");
+    }
+
+    /// From four million keys on, pages of 10,000 went to the engine row by row: a key took three times as long as at a million.
+    #[test]
+    fn many_rows_are_looked_up_in_bulk_however_large_the_table_is() {
+        let (_directory, tables) = scratch();
+        write(
+            &tables,
+            &Model::from([(Revision::new(2, 0), row(2, 10))]),
+            Vec::new(),
+            true,
+        );
+        tables.bulk.lock().leaf_bytes = 1 << 40;
+        assert!(tables.bulk_for(10_000).is_some());
+        assert!(tables.bulk_for(100).is_none(), "the engine's cache holds these");
     }
 
     #[test]

@@ -64,6 +64,9 @@ const BULK_ROWS_MIN: u64 = 64;
 /// read for them alone. The engine has it in its cache.
 const BULK_ROW_BYTES_MAX: u64 = 128 * 1024;
 
+/// But so many always are: a leaf for each is a quarter of the engine's default cache, and would push the branches out of it.
+const BULK_ROWS_ALWAYS: u64 = 2048;
+
 /// Durable commits after the last long list for which the newest is kept for the next.
 const BULK_WANTED_FOR: u8 = 2;
 
@@ -253,7 +256,7 @@ impl Tables {
             return None;
         }
         let mut bulk = self.bulk.lock();
-        if rows < bulk.leaf_bytes / BULK_ROW_BYTES_MAX {
+        if rows < (bulk.leaf_bytes / BULK_ROW_BYTES_MAX).min(BULK_ROWS_ALWAYS) {
             return None;
         }
         bulk.wanted_for = BULK_WANTED_FOR;
