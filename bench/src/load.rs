@@ -13,6 +13,7 @@ use kelson_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, RangeRequest, RequestOp,
     TxnRequest, request_op,
 };
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -255,6 +256,8 @@ struct Shared {
     /// Number of the next request.
     next: AtomicU64,
     nodes: Nodes,
+    /// One for all clients: to add up a thousand, each when its client was done, held up the answers that others still waited for.
+    summary: Mutex<Summary>,
     started: Instant,
 }
 
@@ -283,34 +286,33 @@ pub async fn beside<T: Send + 'static>(
 
 /// As [`run`], with what is known of the nodes of this load.
 pub async fn run_knowing(channels: &[Channel], load: &Load, nodes: Nodes) -> anyhow::Result<Summary> {
-    // Before the clock starts: the summaries of a thousand clients, 0.2 MiB each, took 0.2 s, by which their first requests were
-    // late.
-    let summary = || match load.rate {
-        None => Summary::default(),
-        Some(_) => Summary::by_second(),
-    };
-    let equipment = (0..load.clients).map(|_| {
-        let timer = load.rate.map(|_| Timer::new()).transpose();
-        timer.map(|timer| (timer, summary()))
-    });
-    let equipment = equipment.collect::<anyhow::Result<Vec<_>>>()?;
+    // Made before the clock starts, and closed after it has stopped.
+    let timers = (0..load.clients).map(|_| load.rate.map(|_| Timer::new()).transpose());
+    let timers = timers.collect::<anyhow::Result<Vec<_>>>()?;
     let shared = Arc::new(Shared {
         load: load.clone(),
         value: bytes_of(load.value_bytes),
         next: AtomicU64::new(0),
         nodes,
+        summary: Mutex::new(match load.rate {
+            None => Summary::default(),
+            Some(_) => Summary::by_second(),
+        }),
         started: Instant::now(),
     });
     let mut clients = JoinSet::new();
-    for ((timer, sum), channel) in equipment.into_iter().zip(channels.iter().cycle()) {
-        clients.spawn(shared.clone().client(channel.clone(), timer, sum));
+    for (mut timer, channel) in timers.into_iter().zip(channels.iter().cycle().cloned()) {
+        let shared = shared.clone();
+        clients.spawn(async move { shared.client(channel, timer.as_mut()).await.map(|()| timer) });
     }
-    let mut sum = summary();
+    let mut used_timers = Vec::new();
     while let Some(done) = clients.join_next().await {
-        sum.add(&done??);
+        used_timers.push(done??);
     }
-    sum.elapsed = shared.started.elapsed();
-    Ok(sum)
+    let elapsed = shared.started.elapsed();
+    let mut summary = std::mem::take(&mut *shared.summary.lock());
+    summary.elapsed = elapsed;
+    Ok(summary)
 }
 
 /// When to wake for a request that is due so long after the beginning.
@@ -322,13 +324,8 @@ fn wake_for(due: Duration, rate: f64) -> Duration {
 }
 
 impl Shared {
-    /// Asks again and again; with a rate, when `timer` says. Adds to `sum` what it sees.
-    async fn client(
-        self: Arc<Self>,
-        channel: Channel,
-        mut timer: Option<Timer>,
-        mut sum: Summary,
-    ) -> anyhow::Result<Summary> {
+    /// Asks again and again; with a rate, when `timer` says.
+    async fn client(&self, channel: Channel, mut timer: Option<&mut Timer>) -> anyhow::Result<()> {
         let opened = match self.load.work {
             Work::KeepAlive => Lease::grant(channel.clone()).await.map(Some),
             _ => Ok(None),
@@ -336,8 +333,8 @@ impl Shared {
         let mut lease = match opened {
             Ok(lease) => lease,
             Err(status) => {
-                sum.failed(&status);
-                return Ok(sum);
+                self.summary.lock().failed(&status);
+                return Ok(());
             }
         };
         let mut client = KvClient::new(channel);
@@ -353,7 +350,7 @@ impl Shared {
                 Length::Time(time) => due >= self.started + time,
             };
             if over {
-                return Ok(sum);
+                return Ok(());
             }
             if let (Some(timer), Some(rate)) = (&mut timer, self.load.rate) {
                 let wake = self.started + wake_for(due - self.started, rate);
@@ -364,8 +361,8 @@ impl Shared {
                 None => self.ask(&mut client, number).await,
             };
             match answered {
-                Ok(()) => sum.took_from(due - self.started, due.elapsed()),
-                Err(status) => sum.failed(&status),
+                Ok(()) => self.summary.lock().took_from(due - self.started, due.elapsed()),
+                Err(status) => self.summary.lock().failed(&status),
             }
         }
     }
@@ -565,6 +562,7 @@ mod tests {
                 value: Bytes::new(),
                 next: AtomicU64::new(0),
                 nodes: Nodes::default(),
+                summary: Mutex::default(),
                 started: Instant::now(),
             };
             let some = keys.min(10_000);
