@@ -516,6 +516,11 @@ async fn answer_nothing(
         // It answers as long as the calibration takes.
         let _ = asked.txn(TxnRequest::default()).await;
     }
+    Ok(empty_reply())
+}
+
+/// A unary call's reply in which no field is set.
+pub fn empty_reply() -> Response<BoxBody<Bytes, Infallible>> {
     let trailers = async {
         let mut trailers = HeaderMap::new();
         trailers.insert("grpc-status", HeaderValue::from_static("0"));
@@ -527,5 +532,5 @@ async fn answer_nothing(
     response
         .headers_mut()
         .insert("content-type", HeaderValue::from_static("application/grpc"));
-    Ok(response)
+    response
 }

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 pub use self::curves::{Curve, Growth, Point};
 use crate::connection::{self, Channel};
-use crate::load::{self, Length, Load, Work};
+use crate::load::{self, Length, Load, Series, Work};
 use crate::process::Server;
 use crate::ratio::{Ratio, median};
 use crate::scenes::{self, Way};
@@ -260,16 +260,17 @@ async fn look(
     };
     let first_channels = connection::connect(&[first.server.endpoint()], PUT_CONNECTIONS).await?;
     tokio::time::sleep(SETTLES).await;
+    let (series, first_series) = (Series::default(), Series::default());
     let mut pairs = Vec::new();
     for pair in 0..pairs_wanted {
         // What a load leaves to do is done in the next one's time.
         let (here, there);
         if pair.is_multiple_of(2) {
-            here = put(server, &channels, &puts).await?;
-            there = put(&first.server, &first_channels, &first_puts).await?;
+            here = put(server, &channels, &puts, &series).await?;
+            there = put(&first.server, &first_channels, &first_puts, &first_series).await?;
         } else {
-            there = put(&first.server, &first_channels, &first_puts).await?;
-            here = put(server, &channels, &puts).await?;
+            there = put(&first.server, &first_channels, &first_puts, &first_series).await?;
+            here = put(server, &channels, &puts, &series).await?;
         }
         pairs.push((here, there));
     }
@@ -280,11 +281,11 @@ async fn look(
         Ratio::of(ratios.map(|(here, first)| here[figure].div_duration_f64(first[figure])))
     });
     // Both ends come straight after puts, and the kill first: a stop in order leaves what makes the next starts quick.
-    put(server, &channels, &puts).await?;
+    put(server, &channels, &puts, &series).await?;
     let at_work = server.usage()?;
     let after_kill = server.restart().await?;
     let channels = connection::connect(&[server.endpoint()], PUT_CONNECTIONS).await?;
-    put(server, &channels, &puts).await?;
+    put(server, &channels, &puts, &series).await?;
     let after_stop = server.stop_and_start().await?;
     Ok(Point {
         size,
@@ -314,9 +315,9 @@ fn micros(time: Duration) -> f64 {
 type Figures = [Duration; 2];
 
 /// Puts for a while.
-async fn put(server: &Server, channels: &[Channel], puts: &Load) -> anyhow::Result<Figures> {
+async fn put(server: &Server, channels: &[Channel], puts: &Load, series: &Series) -> anyhow::Result<Figures> {
     let before = server.usage()?.cpu;
-    let puts = load::run(channels, puts).await?;
+    let puts = series.run(channels, puts).await?;
     anyhow::ensure!(puts.errors == 0 && puts.count() > 0, "{puts}");
     let cpu = server.usage()?.cpu.saturating_sub(before);
     Ok([puts.quantile(0.99), cpu.div_f64(puts.count() as f64)])

@@ -1,5 +1,6 @@
 //! Load on a key-value endpoint: so many clients, each with one request under way, in a closed loop or at a fixed rate.
 
+use std::cell::Cell;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -255,6 +256,8 @@ struct Shared {
     value: Bytes,
     /// Number of the next request.
     next: AtomicU64,
+    /// Requests of earlier runs that this one goes on from.
+    earlier: u64,
     nodes: Nodes,
     /// One for all clients: to add up a thousand, each when its client was done, held up the answers that others still waited for.
     summary: Mutex<Summary>,
@@ -264,6 +267,23 @@ struct Shared {
 /// Runs a load. With a fixed rate latencies count from when a request was due, so that stalls are not hidden.
 pub async fn run(channels: &[Channel], load: &Load) -> anyhow::Result<Summary> {
     run_knowing(channels, load, unknown_nodes(load)).await
+}
+
+/// Runs of a load, each of which goes on with the keys where the one before has ended. Short runs that each began anew would come to
+/// the same few keys again and again, however many the load has.
+#[derive(Debug, Default)]
+pub struct Series {
+    requests: Cell<u64>,
+}
+
+impl Series {
+    /// The next run; see [`run`].
+    pub async fn run(&self, channels: &[Channel], load: &Load) -> anyhow::Result<Summary> {
+        let earlier = self.requests.get();
+        let summary = run_after(channels, load, unknown_nodes(load), earlier).await?;
+        self.requests.set(earlier + summary.count() + summary.errors);
+        Ok(summary)
+    }
 }
 
 /// Runs a load that goes on beside the one that is measured; see [`beside`].
@@ -286,6 +306,11 @@ pub async fn beside<T: Send + 'static>(
 
 /// As [`run`], with what is known of the nodes of this load.
 pub async fn run_knowing(channels: &[Channel], load: &Load, nodes: Nodes) -> anyhow::Result<Summary> {
+    run_after(channels, load, nodes, 0).await
+}
+
+/// As [`run_knowing`], with the keys that follow those of so many `earlier` requests.
+async fn run_after(channels: &[Channel], load: &Load, nodes: Nodes, earlier: u64) -> anyhow::Result<Summary> {
     // Made before the clock starts, and closed after it has stopped.
     let timers = (0..load.clients).map(|_| load.rate.map(|_| Timer::new()).transpose());
     let timers = timers.collect::<anyhow::Result<Vec<_>>>()?;
@@ -293,6 +318,7 @@ pub async fn run_knowing(channels: &[Channel], load: &Load, nodes: Nodes) -> any
         load: load.clone(),
         value: bytes_of(load.value_bytes),
         next: AtomicU64::new(0),
+        earlier,
         nodes,
         summary: Mutex::new(match load.rate {
             None => Summary::default(),
@@ -358,7 +384,7 @@ impl Shared {
             }
             let answered = match &mut lease {
                 Some(lease) => lease.keep_alive().await,
-                None => self.ask(&mut client, number).await,
+                None => self.ask(&mut client, self.earlier + number).await,
             };
             match answered {
                 Ok(()) => self.summary.lock().took_from(due - self.started, due.elapsed()),
@@ -536,7 +562,60 @@ fn bytes_of(length: usize) -> Bytes {
 mod tests {
     use std::collections::BTreeSet;
 
+    use http_body_util::BodyExt;
+    use hyper::body::Incoming;
+    use hyper::service::service_fn;
+    use hyper_util::rt::{TokioExecutor, TokioIo};
+    use prost::Message;
+    use tokio::net::TcpListener;
+
     use super::*;
+    use crate::calibration::empty_reply;
+
+    /// Answers the puts of one connection, and returns their keys when it has ended.
+    async fn keys_put_at(listener: TcpListener) -> anyhow::Result<BTreeSet<Bytes>> {
+        const MESSAGE_HEAD_BYTES: usize = 5;
+        let keys = Arc::new(Mutex::new(BTreeSet::new()));
+        let answer = service_fn(|request: http::Request<Incoming>| {
+            let keys = keys.clone();
+            async move {
+                let body = request.into_body().collect().await?.to_bytes();
+                keys.lock()
+                    .insert(PutRequest::decode(&body[MESSAGE_HEAD_BYTES..])?.key);
+                anyhow::Ok(empty_reply())
+            }
+        });
+        let stream = TokioIo::new(listener.accept().await?.0);
+        let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+        // The client just goes away.
+        let _ = server.serve_connection(stream, answer).await;
+        Ok(std::mem::take(&mut keys.lock()))
+    }
+
+    /// Each ten seconds of a soak "over a million keys" put the same quarter of them, and each turn the same twentieth.
+    #[tokio::test]
+    async fn the_runs_of_a_series_come_to_all_keys() -> anyhow::Result<()> {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let endpoints = [listener.local_addr()?.to_string()];
+        let load = Load {
+            work: Work::Put,
+            clients: 3,
+            keys: 20,
+            value_bytes: 0,
+            rate: None,
+            length: Length::Requests(5),
+        };
+        let client = async {
+            let (channels, series) = (connect(&endpoints, 1).await?, Series::default());
+            for _ in 0..4 {
+                series.run(&channels, &load).await?;
+            }
+            Ok(())
+        };
+        let (keys, ()) = tokio::try_join!(keys_put_at(listener), client)?;
+        assert_eq!(keys.len(), 20);
+        Ok(())
+    }
 
     #[test]
     fn requests_of_a_high_rate_wait_for_each_other_and_others_for_none() {
@@ -561,6 +640,7 @@ mod tests {
                 },
                 value: Bytes::new(),
                 next: AtomicU64::new(0),
+                earlier: 0,
                 nodes: Nodes::default(),
                 summary: Mutex::default(),
                 started: Instant::now(),

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::calibration;
 use crate::checkpoints::{self, Span};
 use crate::connection::{self, Channel};
-use crate::load::{self, Length, Load, Work};
+use crate::load::{self, Length, Load, Series, Work};
 use crate::plot::{Axis, Line, Plot, Scale, Times};
 use crate::process::{Cluster, MachineTime, own_cpu};
 use crate::ratio::{Ratio, median};
@@ -122,6 +122,7 @@ impl Puts {
 struct Members {
     cluster: Cluster,
     channels: Vec<Channel>,
+    series: Series,
 }
 
 impl Members {
@@ -132,8 +133,13 @@ impl Members {
         // So that the first compaction finds as many dead rows as all that follow: with a third of them a server can do more than
         // it will be able to.
         let length = Length::Time(COMPACTION_INTERVAL.mul_f64(share));
-        load::run(&channels, &Load { length, ..closed() }).await?;
-        Ok(Self { cluster, channels })
+        let series = Series::default();
+        series.run(&channels, &Load { length, ..closed() }).await?;
+        Ok(Self {
+            cluster,
+            channels,
+            series,
+        })
     }
 
     /// One slice of `load`, beside a compaction if one is due.
@@ -146,7 +152,7 @@ impl Members {
             }
         };
         let before = (self.cluster.usage()?.cpu, own_cpu()?);
-        let (summary, compaction) = tokio::join!(load::run(&self.channels, load), compact);
+        let (summary, compaction) = tokio::join!(self.series.run(&self.channels, load), compact);
         compaction?;
         let summary = summary?;
         let usage = self.cluster.usage()?;
