@@ -17,7 +17,7 @@ const SWEEP_SECONDS: u64 = 5;
 /// How often server B's puts are measured at each size: no goal is about them.
 const B_GROWTH_PAIRS: usize = 3;
 
-/// Measures everything of `plan.a` and `plan.b`. Server B stays at a million keys if more would make it all longer than `time`.
+/// Measures everything of `plan.a` and `plan.b`. Server B's history grows only as far as `time` has room for it.
 pub async fn measure(plan: &compare::Plan, time: Duration) -> anyhow::Result<()> {
     let end = Instant::now() + time;
     let (servers, directory) = ([plan.a.clone(), plan.b.clone()], &plan.directory);
@@ -26,12 +26,8 @@ pub async fn measure(plan: &compare::Plan, time: Duration) -> anyhow::Result<()>
     let history = Growing::Revisions {
         keys: growth::HISTORY_KEYS,
     };
-    for growing in [history, Growing::Keys] {
-        let time_max = match growing {
-            Growing::Keys => end.saturating_duration_since(Instant::now()),
-            // No goal is about B's history.
-            Growing::Revisions { .. } => Duration::ZERO,
-        };
+    // Goals are about B's keys and none about its history: that comes last, and gets what time is left.
+    for (growing, others_end) in [(Growing::Keys, None), (history, Some(end))] {
         let growth = growth::Plan {
             servers: &servers,
             growing,
@@ -39,7 +35,7 @@ pub async fn measure(plan: &compare::Plan, time: Duration) -> anyhow::Result<()>
             value_bytes: growth::VALUE_BYTES,
             pairs: growth::PAIRS,
             others_pairs: B_GROWTH_PAIRS,
-            time_max,
+            others_end,
             directory,
         };
         report.growth.push(growth::compare(&growth).await?);

@@ -34,9 +34,6 @@ const LISTS: u32 = 3;
 /// Longest time one figure may take; what was measured by then counts.
 const FIGURE_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// The size at which servers are held against each other: each of them grows to it, however late it is.
-pub const SIZE_COMPARED: u64 = 1_000_000;
-
 /// How many revisions old the past is that is read.
 const PAST: u64 = 100_000;
 
@@ -116,9 +113,8 @@ pub struct Plan<'a> {
     pub pairs: usize,
     /// The same of the other servers.
     pub others_pairs: usize,
-    /// For all servers together. The first one, which is judged, gets all sizes; the others begin none beyond [`SIZE_COMPARED`]
-    /// that would take longer.
-    pub time_max: Duration,
+    /// The first server, which is judged, gets all sizes; the others begin none that they would not be done with by then.
+    pub others_end: Option<Instant>,
     /// For the plots.
     pub directory: &'a Path,
 }
@@ -129,7 +125,6 @@ pub async fn compare(plan: &Plan<'_>) -> anyhow::Result<Growth> {
     anyhow::ensure!(plan.pairs > 0, "--pairs must be 1 at least");
     anyhow::ensure!(!plan.sizes.contains(&0), "--sizes must be 1 at least");
     std::fs::create_dir_all(plan.directory)?;
-    let end = Instant::now() + plan.time_max;
     let mut growth = Growth {
         growing: plan.growing,
         value_bytes: plan.value_bytes,
@@ -137,7 +132,7 @@ pub async fn compare(plan: &Plan<'_>) -> anyhow::Result<Growth> {
     };
     for (place, binary) in plan.servers.iter().enumerate() {
         let role = if place == 0 { Role::Judged } else { Role::Other };
-        growth.curves.push(follow(binary, role, plan, end).await?);
+        growth.curves.push(follow(binary, role, plan).await?);
     }
     println!("\n{growth}");
     growth.draw(plan.directory)?;
@@ -155,7 +150,7 @@ enum Role {
 }
 
 /// One server, from size to size.
-async fn follow(binary: &str, role: Role, plan: &Plan<'_>, end: Instant) -> anyhow::Result<Curve> {
+async fn follow(binary: &str, role: Role, plan: &Plan<'_>) -> anyhow::Result<Curve> {
     let (name, unit) = (binary.rsplit('/').next().unwrap_or(binary), plan.growing.unit());
     let mut server = Server::start_one(binary).await?;
     let mut curve = Curve {
@@ -168,7 +163,7 @@ async fn follow(binary: &str, role: Role, plan: &Plan<'_>, end: Instant) -> anyh
     let mut seconds_each = 0.0;
     for &size in plan.sizes {
         let expected = Duration::from_secs_f64(seconds_each * size as f64);
-        if role == Role::Other && size > SIZE_COMPARED && Instant::now() + expected > end {
+        if role == Role::Other && plan.others_end.is_some_and(|end| Instant::now() + expected > end) {
             println!("{name}: no time for {size} {unit}, which take {expected:.0?} or so");
             break;
         }

@@ -45,6 +45,7 @@ use std::time::Duration;
 use arguments::{Arguments, HELP};
 use growth::Growing;
 use load::{Length, Load, Work};
+use tokio::time::Instant;
 
 /// The generator shares the cores with the servers that it measures; the C library's allocator takes a fifth of its time.
 #[global_allocator]
@@ -124,7 +125,7 @@ async fn run() -> anyhow::Result<()> {
             let value_bytes = arguments.number("value-bytes", growth::VALUE_BYTES)?;
             let keys = arguments.number("keys", growth::HISTORY_KEYS)?;
             let pairs = arguments.number("pairs", growth::PAIRS)?;
-            let time_max = Duration::from_secs(60 * arguments.number("minutes", 60)?);
+            let end = Instant::now() + Duration::from_secs(60 * arguments.number("minutes", 60)?);
             let growing = match arguments.text("of", "keys").as_str() {
                 "keys" => Growing::Keys,
                 "revisions" => Growing::Revisions { keys },
@@ -139,7 +140,7 @@ async fn run() -> anyhow::Result<()> {
                 value_bytes,
                 pairs,
                 others_pairs: pairs,
-                time_max,
+                others_end: Some(end),
                 directory: &directory,
             })
             .await

@@ -1,7 +1,7 @@
 //! The goals that are about how a server changes as it fills up.
 
 use super::Wanted;
-use crate::growth::{Growing, Growth, Point, SIZE_COMPARED, SIZES};
+use crate::growth::{Growing, Growth, Point, SIZES};
 
 /// One goal: a ratio that must not be greater than `most`.
 struct Goal {
@@ -13,6 +13,9 @@ struct Goal {
 }
 
 type Figure = fn(&Point) -> f64;
+
+/// The size at which servers are held against each other.
+const SIZE_COMPARED: u64 = 1_000_000;
 
 /// What a put takes may grow to so many times what it is at the first size.
 const FLAT: f64 = 1.25;
