@@ -8,7 +8,7 @@
 //! kelson-bench growth  --server BINARY [--server BINARY]  [--of keys|revisions] [--sizes N,N,N] [--pairs N] [--minutes N]
 //! kelson-bench sweep   --server BINARY [--server BINARY]  [--rates N,N,N] [--seconds N]
 //! kelson-bench k8s     --server BINARY [--server BINARY]  [--nodes N] [--pods-per-second N] [--minutes N]
-//! kelson-bench soak    --server BINARY [--server BINARY]  [--minutes N] [--share 0.8 | --rate N]
+//! kelson-bench soak    --server BINARY [--server BINARY]  [--minutes N] [--share 0.8 | --rate N] [--paired-minutes N]
 //! ```
 //!
 //! Every figure is printed with the settings that made it. Errors are counted and shown, never dropped.
@@ -63,7 +63,8 @@ const USAGE: &str = "usage: kelson-bench build [--dir target/profiled]
        kelson-bench sweep --server BINARY [--server BINARY] [--rates N,N,N] [--seconds N] [--dir PATH]
        kelson-bench k8s --server BINARY [--server BINARY] [--nodes 5000] [--pods 150000] [--pods-per-second 100]
                          [--event-ttl SECONDS] [--compaction-seconds 300] [--minutes 10] [--dir PATH]
-       kelson-bench soak --server BINARY [--server BINARY] [--minutes 30] [--share 0.8 | --rate N] [--dir PATH]";
+       kelson-bench soak --server BINARY [--server BINARY] [--minutes 30] [--share 0.8 | --rate N]
+                         [--paired-minutes 8] [--dir PATH]";
 
 fn main() -> ExitCode {
     let result = tokio::runtime::Builder::new_current_thread()
@@ -170,13 +171,16 @@ async fn run() -> anyhow::Result<()> {
             kubernetes::run(&plan).await
         }
         "soak" => {
-            let servers = arguments.all("server");
-            let minutes = arguments.number("minutes", 30)?;
-            let share = arguments.number("share", 0.8)?;
-            let rate = Some(arguments.number("rate", 0.0)?).filter(|rate| *rate > 0.0);
-            let directory = PathBuf::from(arguments.text("dir", "target/bench"));
+            let plan = soak::Plan {
+                servers: arguments.all("server"),
+                time: Duration::from_secs(60 * arguments.number("minutes", 30)?),
+                share: arguments.number("share", 0.8)?,
+                rate: Some(arguments.number("rate", 0.0)?).filter(|rate| *rate > 0.0),
+                paired_minutes: arguments.number("paired-minutes", 8)?,
+                directory: arguments.text("dir", "target/bench").into(),
+            };
             arguments.finish()?;
-            soak::run(&servers, minutes, share, rate, &directory).await
+            soak::run(&plan).await
         }
         "help" | "--help" | "-h" => {
             println!("{USAGE}");

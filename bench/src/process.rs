@@ -11,6 +11,7 @@ use kelson_ports::free_ports;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use kelson_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use kelson_proto::etcdserverpb::{RangeRequest, StatusRequest, StatusResponse};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
@@ -101,15 +102,15 @@ impl Server {
 
     /// Stops it in order.
     async fn stop(&mut self) -> anyhow::Result<()> {
-        let pid = self.child.id().context("the member has ended")?;
-        // The standard library has no other signal than SIGKILL.
-        let asked = Command::new("kill")
-            .args(["-TERM", &pid.to_string()])
-            .status()
-            .await?;
-        anyhow::ensure!(asked.success(), "kill -TERM {pid} ended with {asked}");
+        self.signal(Signal::TERM)?;
         self.child.wait().await?;
         Ok(())
+    }
+
+    fn signal(&self, signal: Signal) -> anyhow::Result<()> {
+        let pid = self.child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
+        let pid = pid.with_context(|| self.has_ended())?;
+        Ok(kill_process(pid, signal)?)
     }
 
     /// Resident memory, in bytes.
@@ -129,17 +130,19 @@ impl Server {
     fn memory(&self, field: &str) -> anyhow::Result<u64> {
         let status = self.proc("status")?;
         let line = status.lines().find(|line| line.starts_with(field));
-        let line = line.with_context(|| format!("no {field}"))?;
+        // A process that nobody has waited for has a status still, but no memory.
+        let line = line.with_context(|| self.has_ended())?;
         let kib: u64 = line.split_whitespace().nth(1).context("no number")?.parse()?;
         Ok(kib * 1024)
     }
 
     fn proc(&self, file: &str) -> anyhow::Result<String> {
-        let pid = self
-            .child
-            .id()
-            .with_context(|| format!("{} {} has ended", self.binary, self.name))?;
+        let pid = self.child.id().with_context(|| self.has_ended())?;
         Ok(std::fs::read_to_string(format!("/proc/{pid}/{file}"))?)
+    }
+
+    fn has_ended(&self) -> String {
+        format!("{} {} has ended", self.binary, self.name)
     }
 
     async fn status(&self) -> anyhow::Result<StatusResponse> {
@@ -335,6 +338,25 @@ impl Cluster {
             member.stop().await?;
         }
         Ok(())
+    }
+
+    /// Keeps all members from running until [`Cluster::resume`]. Their clocks go on.
+    pub fn pause(&self) -> anyhow::Result<()> {
+        self.members
+            .iter()
+            .try_for_each(|member| member.signal(Signal::STOP))
+    }
+
+    /// Lets paused members go on.
+    pub fn resume(&self) -> anyhow::Result<()> {
+        self.members
+            .iter()
+            .try_for_each(|member| member.signal(Signal::CONT))
+    }
+
+    /// The Raft term, as the first member knows it.
+    pub async fn term(&self) -> anyhow::Result<u64> {
+        Ok(self.members[0].status().await?.raft_term)
     }
 
     /// Starts a killed member again and waits until it serves.

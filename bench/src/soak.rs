@@ -1,9 +1,10 @@
 //! Puts at a fixed share of what a server can do, for so long that what grows, leaks or stalls is seen: latency, memory and
-//! files, slice by slice. Then the members are held against new ones, in turns: a machine that changes within half an hour is the
-//! same for both.
+//! files, slice by slice. Then [`age`] holds the members against new ones.
+
+mod age;
 
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -14,7 +15,7 @@ use crate::connection::{self, Channel};
 use crate::load::{self, Length, Load, Series, Work};
 use crate::plot::{Axis, Line, Plot, Scale, Times};
 use crate::process::{Cluster, MachineTime, own_cpu};
-use crate::ratio::{Ratio, median};
+use crate::ratio::median;
 use crate::scenes;
 use crate::summary::{PART, Summary};
 
@@ -45,15 +46,6 @@ const SETTLED_AFTER: Duration = Duration::from_secs(300);
 const HELD: Duration = Duration::from_secs(300);
 /// Puts that take longer are told of, and whether the disk had stood still.
 const STOP: Duration = Duration::from_millis(100);
-/// Compactions of new members before they are held against the old ones.
-const NEW_SETTLE_COMPACTIONS: usize = 3;
-/// How long one of two clusters has the machine for itself when they are held against each other: what the machine does for longer
-/// meets both.
-const TURN: Duration = Duration::from_secs(2);
-/// Pairs of turns that do not count: the old members' files were out of memory while the new ones got theirs.
-const PAIRS_SETTLE: usize = 30;
-/// Pairs that count. The ratio of two p99s at such a load is often 2 or a half: hundreds tell a tenth.
-const PAIRS: usize = 300;
 
 /// What was seen in one slice.
 struct Slice {
@@ -82,31 +74,43 @@ struct Puts {
     file_bytes: u64,
 }
 
-/// Runs each server for `minutes` at `rate`, or at `share` of its own highest one; prints tables and writes plots.
-pub async fn run(
-    servers: &[String],
-    minutes: u64,
-    share: f64,
-    rate: Option<f64>,
-    directory: &Path,
-) -> anyhow::Result<()> {
-    anyhow::ensure!(!servers.is_empty(), "--server is missing");
+/// Which servers are under what load, and for how long.
+pub struct Plan {
+    /// Paths of their binaries.
+    pub servers: Vec<String>,
+    /// How long each has the load without a break.
+    pub time: Duration,
+    /// The load, as a part of the highest rate that each holds.
+    pub share: f64,
+    /// Puts a second, if they are not to be found out by `share`.
+    pub rate: Option<f64>,
+    /// Minutes of load that the members and new ones have in turns afterwards, each; 0 leaves that out.
+    pub paired_minutes: u32,
+    /// Where clusters keep their data, and the plots go.
+    pub directory: PathBuf,
+}
+
+/// Soaks one server after the other; prints tables and writes plots.
+pub async fn run(plan: &Plan) -> anyhow::Result<()> {
+    let (share, directory) = (plan.share, plan.directory.as_path());
+    anyhow::ensure!(!plan.servers.is_empty(), "--server is missing");
     std::fs::create_dir_all(directory)?;
     let mut all = Vec::new();
-    for binary in servers {
+    for binary in &plan.servers {
         let name = binary.rsplit('/').next().unwrap_or(binary).to_owned();
         let members = Members::start(binary, share, directory).await?;
-        let time = Duration::from_secs(minutes * 60);
-        let rate = match rate {
+        let rate = match plan.rate {
             Some(rate) => rate,
             None => share_of_highest(&name, &members, share).await?,
         };
-        let (slices, paced) = soak(&name, &members, time, rate, directory).await?;
+        let slices = soak(&name, &members, plan.time, rate, directory).await?;
         tell_drift(&name, &slices);
         all.push((name.clone(), slices));
         // Half an hour is not lost if what follows fails.
         draw(&all, directory)?;
-        tell_age(&name, binary, &members, &paced, share, directory).await?;
+        if plan.paired_minutes > 0 {
+            age::tell(&name, binary, &members, rate, plan).await?;
+        }
     }
     Ok(())
 }
@@ -128,7 +132,10 @@ struct Members {
 impl Members {
     async fn start(binary: &str, share: f64, directory: &Path) -> anyhow::Result<Self> {
         let cluster = Cluster::start(binary, MEMBERS, directory).await?;
-        let channels = connection::connect(&cluster.endpoints(), CONNECTIONS).await?;
+        // The first one gets a connection more than the others, and puts are quicker at the leader: that is no matter of chance.
+        let mut endpoints = cluster.endpoints();
+        endpoints.rotate_left(cluster.leader().await?);
+        let channels = connection::connect(&endpoints, CONNECTIONS).await?;
         load::fill(&channels, KEYS, 256).await?;
         // So that the first compaction finds as many dead rows as all that follow: with a third of them a server can do more than
         // it will be able to.
@@ -198,14 +205,14 @@ fn paced(rate: f64) -> Load {
     }
 }
 
-/// Returns what was seen, and the load.
+/// Puts at `rate` for so long, and tells of each slice.
 async fn soak(
     name: &str,
     members: &Members,
     time: Duration,
     rate: f64,
     directory: &Path,
-) -> anyhow::Result<(Vec<Slice>, Load)> {
+) -> anyhow::Result<Vec<Slice>> {
     println!(
         "\n{name}: puts of 256 B over 1 M keys, {CLIENTS} clients, three members, {rate:.0}/s; \
          compaction of everything each {COMPACTION_INTERVAL:?}; latencies from when a put was due; sync is the p99 of 4 KiB to a file of their own, and the longest, \
@@ -267,7 +274,7 @@ async fn soak(
         );
         slices.push(slice);
     }
-    Ok((slices, paced))
+    Ok(slices)
 }
 
 /// So much of the highest rate that members hold.
@@ -322,9 +329,7 @@ fn tell_drift(name: &str, slices: &[Slice]) {
             )
         }),
         ("p99 of a minute", |cycle| {
-            let mut puts = Summary::default();
-            cycle.iter().for_each(|slice| puts.add(&slice.puts.summary));
-            puts.quantile(0.99).as_secs_f64()
+            p99_ms(cycle.iter().map(|slice| &slice.puts))
         }),
         ("p99 of a sync", |cycle| {
             mean(cycle, |slice| slice.syncs.quantile(0.99).as_secs_f64())
@@ -374,90 +379,11 @@ fn tell_stops(name: &str, slices: &[Slice]) {
     );
 }
 
-/// Holds members against new ones in turns. What a machine does to both, of which p99 at such a rate has more than of the members'
-/// age, is not in it.
-async fn tell_age(
-    name: &str,
-    binary: &str,
-    old: &Members,
-    paced: &Load,
-    share: f64,
-    directory: &Path,
-) -> anyhow::Result<()> {
-    let new = Members::start(binary, share, directory).await?;
-    for _ in 0..NEW_SETTLE_COMPACTIONS {
-        new.interval(paced, |_| true).await?;
-    }
-    let turn = Load {
-        length: Length::Time(TURN),
-        ..paced.clone()
-    };
-    in_turns(old, &new, &turn, PAIRS_SETTLE).await?;
-    let begun = (old.cluster.usage()?.cpu, new.cluster.usage()?.cpu);
-    let pairs = in_turns(old, &new, &turn, PAIRS).await?;
-    // Of the whole time, as much of it is spent in the other's turns.
-    let cpu = |members: &Members, begun: Duration, of: fn(&(Puts, Puts)) -> &Puts| -> anyhow::Result<f64> {
-        let spent = members.cluster.usage()?.cpu.saturating_sub(begun);
-        Ok(micros_each(
-            spent,
-            pairs.iter().map(|pair| of(pair).summary.count()).sum(),
-        ))
-    };
-    let old_cpu = cpu(old, begun.0, |pair| &pair.0)?;
-    let new_cpu = cpu(&new, begun.1, |pair| &pair.1)?;
-    #[expect(clippy::cast_precision_loss, reason = "bytes of one machine")]
-    let figures: [Figure<Puts>; 4] = [
-        ("p50, ms", |puts| puts.summary.quantile(0.5).as_secs_f64() * 1e3),
-        ("p99, ms", |puts| puts.summary.quantile(0.99).as_secs_f64() * 1e3),
-        ("resident memory, MiB", |puts| {
-            puts.resident_bytes as f64 / 1_048_576.0
-        }),
-        ("files, MiB", |puts| puts.file_bytes as f64 / 1_048_576.0),
-    ];
-    println!(
-        "\n{name}: against new members, in turns, {} times {TURN:?} each; medians, and that of the ratios with its 95 % confidence \
-         interval:",
-        pairs.len()
-    );
-    for (what, figure) in figures {
-        let all = |of: fn(&(Puts, Puts)) -> &Puts| median(pairs.iter().map(|pair| figure(of(pair))));
-        let (these, those) = (all(|pair| &pair.0), all(|pair| &pair.1));
-        let ratio = Ratio::of(pairs.iter().map(|(this, that)| figure(this) / figure(that)));
-        println!("{name}: {what}: {these:.1} and {those:.1}, {ratio}");
-    }
-    println!(
-        "{name}: CPU of members for a put, us: {old_cpu:.1} and {new_cpu:.1}, {:.2}x",
-        old_cpu / new_cpu
-    );
-    Ok(())
-}
-
-/// Gives one cluster and the other `count` turns each; both are compacted at once, each minute.
-async fn in_turns(
-    old: &Members,
-    new: &Members,
-    turn: &Load,
-    count: usize,
-) -> anyhow::Result<Vec<(Puts, Puts)>> {
-    let mut pairs = Vec::new();
-    let mut compacted: Option<Instant> = None;
-    for pair in 0..count {
-        let compacts = compacted.is_none_or(|at| at.elapsed() >= COMPACTION_INTERVAL);
-        if compacts {
-            compacted = Some(Instant::now());
-        }
-        // What one leaves to do is done in the other's time.
-        let (this, that);
-        if pair.is_multiple_of(2) {
-            this = old.put(turn, compacts).await?;
-            that = new.put(turn, compacts).await?;
-        } else {
-            that = new.put(turn, compacts).await?;
-            this = old.put(turn, compacts).await?;
-        }
-        pairs.push((this, that));
-    }
-    Ok(pairs)
+/// The p99 of all these puts together.
+fn p99_ms<'a>(puts: impl IntoIterator<Item = &'a Puts>) -> f64 {
+    let mut all = Summary::default();
+    puts.into_iter().for_each(|puts| all.add(&puts.summary));
+    all.quantile(0.99).as_secs_f64() * 1e3
 }
 
 /// What each of `count` puts has of `spent`, in microseconds.
@@ -466,9 +392,9 @@ fn micros_each(spent: Duration, count: u64) -> f64 {
     spent.as_secs_f64() * 1e6 / count.max(1) as f64
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a few slices")]
-fn mean(slices: &[Slice], of: impl Fn(&Slice) -> f64) -> f64 {
-    slices.iter().map(of).sum::<f64>() / slices.len() as f64
+#[expect(clippy::cast_precision_loss, reason = "some thousands at most")]
+fn mean<Seen>(all: &[Seen], of: impl Fn(&Seen) -> f64) -> f64 {
+    all.iter().map(of).sum::<f64>() / all.len() as f64
 }
 
 fn draw(all: &[(String, Vec<Slice>)], directory: &Path) -> anyhow::Result<()> {
