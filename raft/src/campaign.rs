@@ -7,6 +7,9 @@
 //! Evidence can be wrong (a leader may drop one connection and live), so every campaign begins with a pre-vote round:
 //! members that have heard the leader within its lease refuse, and nothing has changed. A campaign that is refused is
 //! tried again as long as the evidence stands.
+//!
+//! An election in progress is given a whole election timeout, as in etcd, and time spent in this member's own fsync does
+//! not count. Only a refusal shortens that wait. A missing response does not, because the voter may be in its fsync.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,12 +24,19 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::node::Raft;
+use crate::standing::Standing;
 use crate::type_config::{LogId, Vote};
+use crate::vote_lease::release_openraft_lease;
 
-/// Share of the election timeout for which a member that heard the leader votes for nobody else, in percent. Short,
-/// so that evidence is acted on soon; more than the pause between two heartbeats, of which an election timeout has at
-/// least five.
+/// Time for which a follower refuses to vote after the leader's last message if the leader's connection has broken, in
+/// percent of the election timeout. It is short for a fast failover, but longer than a heartbeat interval, which is at
+/// most 20%.
 const LEASE_PERCENT: u32 = 30;
+
+/// Time for which a follower refuses to vote after the leader's last message while the leader's connection is open, in
+/// percent of the election timeout. It must expire before another follower campaigns, which may have missed the last
+/// heartbeat.
+const CONNECTED_LEASE_PERCENT: u32 = 75;
 
 /// Silence after which a member stands, in percent of the election timeout: at random, so that two seldom stand at once.
 const SILENCE_PERCENT: Range<u32> = 100..125;
@@ -41,12 +51,14 @@ const RETRY_PERCENT: Range<u32> = 3..8;
 /// other one was elected, it has been heard by then.
 const TAKEN_TERM_PERCENT: Range<u32> = 8..15;
 
-/// Patience while an election is undecided: longer than a round takes, shorter than what is borne of a leader.
+/// Pause after a refused vote or a failed pre-vote, in percent of the election timeout.
 const UNDECIDED_PERCENT: Range<u32> = 25..60;
 
-/// Patience once elections have come to nothing this often: votes are saved with a sync, and a slow disk must be able
-/// to keep up.
+/// Wait for the result of an election, in percent of the election timeout. Source: etcd's randomized election timeout.
 const UNDECIDED_SLOW_PERCENT: Range<u32> = 100..200;
+
+/// Number of consecutive undecided elections that a refusal may cut short. The limit keeps a fast member that refuses
+/// from interrupting every election that a slow voter would have decided.
 const UNDECIDED_QUICK_ROUNDS: u32 = 2;
 
 /// Campaigns without any answer or vote that are tried as quickly. More than for votes, since nobody's disk pays for a
@@ -54,7 +66,7 @@ const UNDECIDED_QUICK_ROUNDS: u32 = 2;
 const FRUITLESS_QUICK_ROUNDS: u32 = 5;
 
 /// For how long a leader's lease keeps this member from voting for others.
-pub(crate) fn lease(election_timeout: Duration) -> Duration {
+fn lease(election_timeout: Duration) -> Duration {
     election_timeout * LEASE_PERCENT / 100
 }
 
@@ -62,8 +74,11 @@ pub(crate) fn lease(election_timeout: Duration) -> Duration {
 #[derive(Default)]
 pub(crate) struct LeaderSigns {
     seen: Mutex<Seen>,
+    /// When the leader's last append or heartbeat arrived.
+    appended: Mutex<Option<Instant>>,
     connection_lost: Notify,
     in_a_taken_term: Notify,
+    refused: Notify,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -87,6 +102,20 @@ impl LeaderSigns {
         seen.lost = None;
     }
 
+    /// Records an append or heartbeat of the current leader, which renews its lease.
+    pub(crate) fn append_received(&self) {
+        self.heard_now();
+        *self.appended.lock() = Some(Instant::now());
+    }
+
+    /// Whether `leader` was heard so recently that this member must not vote for another.
+    pub(crate) fn lease_holds(&self, leader: u64, election_timeout: Duration) -> bool {
+        let is_lost = self.seen().lost.is_some_and(|lost| lost.leader == leader);
+        let percent = if is_lost { LEASE_PERCENT } else { CONNECTED_LEASE_PERCENT };
+        let appended = *self.appended.lock();
+        appended.is_some_and(|at| at.elapsed() < election_timeout * percent / 100)
+    }
+
     /// When a leader was last heard.
     pub(crate) fn heard(&self) -> Option<Instant> {
         self.seen.lock().heard
@@ -101,9 +130,13 @@ impl LeaderSigns {
         self.connection_lost.notify_one();
     }
 
-    /// This member asked for a vote in vain, and should ask again in the next term: see [`Refusal::is_of_a_taken_term`].
-    pub(crate) fn asked_in_a_taken_term(&self) {
-        self.in_a_taken_term.notify_one();
+    /// Reports that a peer refused this member its vote, so that the timer need not wait for the election's result.
+    pub(crate) fn vote_refused(&self, refusal: &Refusal) {
+        if refusal.is_of_a_taken_term() {
+            self.in_a_taken_term.notify_one();
+        } else {
+            self.refused.notify_one();
+        }
     }
 
     fn seen(&self) -> Seen {
@@ -190,7 +223,6 @@ impl<R: Rng> Timer<R> {
     fn draw(&mut self) {
         self.patience = self.share(match self.undecided {
             0 => SILENCE_PERCENT,
-            1..=UNDECIDED_QUICK_ROUNDS => UNDECIDED_PERCENT,
             _ => UNDECIDED_SLOW_PERCENT,
         });
         self.hesitation = self.share(EVIDENCE_PERCENT);
@@ -221,11 +253,22 @@ impl<R: Rng> Timer<R> {
         }
     }
 
-    /// See [`LeaderSigns::asked_in_a_taken_term`].
+    /// Schedules the next campaign after a refusal for which [`Refusal::is_of_a_taken_term`] holds.
     fn asked_in_a_taken_term(&mut self, now: Instant) {
-        if self.again.is_none() {
-            self.again = Some(now + self.share(TAKEN_TERM_PERCENT));
+        let due = now + self.share(TAKEN_TERM_PERCENT);
+        self.again = Some(self.again.map_or(due, |again| again.min(due)));
+    }
+
+    /// Schedules the next campaign after any other refusal.
+    fn refused(&mut self, now: Instant) {
+        if self.again.is_none() && self.undecided <= UNDECIDED_QUICK_ROUNDS {
+            self.again = Some(now + self.share(UNDECIDED_PERCENT));
         }
+    }
+
+    /// Restarts the wait when this member's vote is durable: no peer learns of the vote before then.
+    fn vote_saved(&mut self, now: Instant) {
+        self.sign = now;
     }
 
     /// When to stand, if nothing changes until then. None: not as things are.
@@ -233,7 +276,7 @@ impl<R: Rng> Timer<R> {
         if !situation.may_stand {
             return None;
         }
-        if situation.alone {
+        if situation.alone && self.fruitless == 0 {
             return Some(self.not_before);
         }
         if let Some(heard) = situation.seen.heard {
@@ -275,50 +318,75 @@ impl<R: Rng> Timer<R> {
     }
 }
 
-/// Stands for election whenever it is time, until the node stops. `seed` decides by how much members differ.
-pub(crate) async fn campaign(
-    raft: Raft,
-    signs: Arc<LeaderSigns>,
-    election_timeout: Duration,
-    pre_vote: bool,
-    seed: u64,
-) {
-    let mut metrics = raft.server_metrics();
-    let mut timer = Timer::new(election_timeout, StdRng::seed_from_u64(seed), Instant::now());
-    loop {
-        let now = Instant::now();
-        let situation = {
-            let server = metrics.borrow_and_update();
-            timer.observe_vote(&server.vote, now);
-            let membership = server.membership_config.membership();
-            Situation {
-                may_stand: server.state != ServerState::Leader
-                    && membership.voter_ids().any(|id| id == server.id),
-                alone: membership.voter_ids().count() == 1,
-                leader: server.current_leader,
-                seen: signs.seen(),
+/// The task that starts this member's campaigns.
+pub(crate) struct Campaign {
+    pub(crate) raft: Raft,
+    pub(crate) signs: Arc<LeaderSigns>,
+    pub(crate) standing: Arc<Standing>,
+    pub(crate) election_timeout: Duration,
+    pub(crate) pre_vote: bool,
+    /// Seeds the randomized timeouts.
+    pub(crate) seed: u64,
+}
+
+impl Campaign {
+    /// Campaigns whenever the timer is due, from the time `admitted` resolves until the node stops.
+    pub(crate) async fn run(self, admitted: impl Future<Output = ()>) {
+        let Self { raft, signs, standing, .. } = &self;
+        let mut metrics = raft.server_metrics();
+        let mut votes = standing.watch_vote();
+        let mut timer = Timer::new(self.election_timeout, StdRng::seed_from_u64(self.seed), Instant::now());
+        admitted.await;
+        let mut was_saving = false;
+        loop {
+            let now = Instant::now();
+            // openraft's metrics show a vote only after its fsync, which is too late to hold back the next campaign.
+            let save = *votes.borrow_and_update();
+            if let Some(vote) = &save.vote {
+                timer.observe_vote(vote, now);
             }
-        };
-        let due = timer.due(&situation);
-        if due.is_some_and(|due| due <= now) {
-            if timer.has_evidence(&situation) {
-                kelson_storage::reached!("campaign_on_evidence");
-            } else if !situation.alone {
-                kelson_storage::reached!("campaign_on_silence");
+            if std::mem::replace(&mut was_saving, save.in_progress) {
+                timer.vote_saved(now);
             }
-            timer.stood(&situation, now);
-            // A member alone has nobody to ask. An error is the core's end, which others report.
-            if raft.trigger().elect(pre_vote && !situation.alone).await.is_err() {
-                return;
+            let (id, situation) = {
+                let server = metrics.borrow_and_update();
+                let membership = server.membership_config.membership();
+                let situation = Situation {
+                    may_stand: !save.in_progress
+                        && server.state != ServerState::Leader
+                        && membership.voter_ids().any(|id| id == server.id),
+                    alone: membership.voter_ids().count() == 1,
+                    leader: save.vote.filter(Vote::is_committed).map(|vote| vote.leader_id.voted_for),
+                    seen: signs.seen(),
+                };
+                (server.id, situation)
+            };
+            let due = timer.due(&situation);
+            if due.is_some_and(|due| due <= now) {
+                if timer.has_evidence(&situation) {
+                    kelson_storage::reached!("campaign_on_evidence");
+                } else if !situation.alone {
+                    kelson_storage::reached!("campaign_on_silence");
+                }
+                timer.stood(&situation, now);
+                if let Some(followed) = standing.followed(id) {
+                    release_openraft_lease(raft, followed).await;
+                }
+                // A member alone has nobody to ask. An error is the core's end, which others report.
+                if raft.trigger().elect(self.pre_vote && !situation.alone).await.is_err() {
+                    return;
+                }
+                continue;
             }
-            continue;
-        }
-        tokio::select! {
-            biased;
-            changed = metrics.changed() => if changed.is_err() { return },
-            () = signs.connection_lost.notified() => {}
-            () = signs.in_a_taken_term.notified() => timer.asked_in_a_taken_term(Instant::now()),
-            () = until(due) => {}
+            tokio::select! {
+                biased;
+                changed = metrics.changed() => if changed.is_err() { return },
+                _ = votes.changed() => {}
+                () = signs.connection_lost.notified() => {}
+                () = signs.in_a_taken_term.notified() => timer.asked_in_a_taken_term(Instant::now()),
+                () = signs.refused.notified() => timer.refused(Instant::now()),
+                () = until(due) => {}
+            }
         }
     }
 }
@@ -433,13 +501,17 @@ mod tests {
     async fn a_split_vote_is_tried_again_soon_and_then_more_slowly() {
         let start = Instant::now();
         let mut timer = timer(start);
-        let situation = following(1, start);
+        let situation = Situation {
+            leader: None,
+            ..following(1, start)
+        };
         timer.observe_vote(&vote(5, true), start);
         let mut waited = Vec::new();
         for term in 6..10 {
             let now = start + ELECTION * term;
             timer.observe_vote(&vote(term.into(), false), now);
             timer.stood(&situation, now);
+            timer.refused(now);
             waited.push(timer.due(&situation).unwrap() - now);
         }
         assert!(
@@ -447,6 +519,41 @@ mod tests {
             "{waited:?}"
         );
         assert!(waited[2..].iter().all(|&waited| waited >= ELECTION), "{waited:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_election_without_a_refusal_gets_a_whole_timeout_after_the_own_fsync() {
+        let start = Instant::now();
+        let situation = Situation {
+            leader: None,
+            ..following(1, start)
+        };
+        for seed in 0..100 {
+            let mut timer = Timer::new(ELECTION, StdRng::seed_from_u64(seed), start);
+            timer.stood(&situation, start);
+            timer.observe_vote(&vote(6, false), start);
+            let saved = start + ELECTION * 9 / 10;
+            timer.vote_saved(saved);
+            assert!(timer.due(&situation).unwrap() >= saved + ELECTION);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_broken_connection_of_the_leader_shortens_its_lease() {
+        let signs = LeaderSigns::default();
+        assert!(!signs.lease_holds(1, ELECTION), "no leader was heard");
+        signs.append_received();
+        tokio::time::advance(ELECTION / 2).await;
+        signs.connection_lost(2);
+        assert!(signs.lease_holds(1, ELECTION));
+        signs.connection_lost(1);
+        assert!(!signs.lease_holds(1, ELECTION));
+        signs.append_received();
+        signs.connection_lost(1);
+        assert!(signs.lease_holds(1, ELECTION), "a heartbeat may be in flight");
+        signs.append_received();
+        tokio::time::advance(ELECTION * 8 / 10).await;
+        assert!(!signs.lease_holds(1, ELECTION));
     }
 
     /// Simulation seed 20322: over slow links a round took longer than the pause between two campaigns. All members stood

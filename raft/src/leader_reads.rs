@@ -1,92 +1,105 @@
-//! [`LeaderReads`]: the leader's side of linearizable reads. It confirms that it led when reads arrived.
+//! [`LeaderReads`]: the leader's side of linearizable reads (Raft thesis 6.4).
 //!
-//! It asks its followers which vote they have, over the connections on which they forward to it. Where those do not make a quorum
-//! in time, or a new leader does not know yet what earlier ones have committed, openraft's own round decides.
+//! Reads are grouped into numbered rounds. A round is confirmed when a quorum has shown this leader's vote in response to
+//! a request that was sent after the round began. Two kinds of request count: a `VoteCheck` on a follower's forwarding
+//! connection, which bypasses the follower's disk, and a heartbeat, which covers a follower without that connection.
+//! Each request carries the number of the newest round at the time it was sent, so a delayed response confirms only
+//! rounds that are older than its own request.
+//!
+//! openraft's ReadIndex is never used. In 0.10.0-alpha.37 it credits a delayed append response with the send time of a
+//! later request (`drain_acked` in `replication/inflight_append_queue.rs`), which lets a deposed leader confirm a read.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kelson_storage::{mutant, reached};
-use openraft::ReadPolicy;
+use kelson_storage::reached;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::node::Raft;
-use crate::read_index::ROUND_TIMEOUT;
 use crate::standing::Standing;
 use crate::type_config::{LogId, StoredMembership, Vote};
 
-/// How long followers may take to say which vote they have, before openraft asks them. A heartbeat's default period.
-const VOTES_TIMEOUT: Duration = Duration::from_millis(100);
-
-/// Pause after a round that was refused at once, as it is by a leader that hands over. Its reads come back immediately:
-/// without a pause they would go round and round for as long as the transfer takes.
+/// Delay before a member that is not the leader refuses its open rounds. Refused reads are retried immediately, so
+/// without a delay they would spin until the new leader is known.
 const REFUSED_PAUSE: Duration = Duration::from_millis(5);
 
-/// What reads must wait for; none: leadership was not confirmed.
+/// Receives the index that a round's reads must wait for. Dropping it refuses the round.
 type Confirmed = oneshot::Sender<Option<LogId>>;
 
 /// The membership that is in effect, as far as is known.
 pub(crate) type MembershipNow = Arc<dyn Fn() -> Arc<StoredMembership> + Send + Sync>;
 
-/// See the module.
+/// Confirms that this member was the leader when reads arrived.
 pub(crate) struct LeaderReads {
     id: u64,
     standing: Arc<Standing>,
     membership: MembershipNow,
+    /// Time after which an unconfirmed round is refused.
+    round_timeout: Duration,
     rounds: Mutex<Rounds>,
-    /// Number of the newest round. Who talks to a follower asks it for its vote when this changes.
+    /// Number of the newest round. Each forwarding connection sends a `VoteCheck` when it changes.
     newest: watch::Sender<u64>,
-    /// There is a round that openraft may have to decide.
-    look: Notify,
+    /// Wakes [`Self::run`] for a round that it is not yet watching.
+    opened: Notify,
 }
 
 #[derive(Default)]
 struct Rounds {
     open: BTreeMap<u64, Round>,
-    /// By peer: the newest round that it was asked in, and the vote that it had then.
+    /// By peer: the newest round that it has responded to, and the vote that it had then.
     votes: BTreeMap<u64, (u64, Vote)>,
-    /// When rounds are looked at next, whatever happens.
-    looked_at: Option<Instant>,
+    /// Whether [`LeaderReads::run`] is sleeping until a deadline, which no new round can precede.
+    has_deadline: bool,
 }
 
 struct Round {
-    /// When openraft is to decide.
-    due: Instant,
+    deadline: Instant,
     confirmed: Confirmed,
 }
 
 impl LeaderReads {
-    pub(crate) fn new(id: u64, standing: Arc<Standing>, membership: MembershipNow) -> Self {
+    pub(crate) fn new(
+        id: u64,
+        standing: Arc<Standing>,
+        membership: MembershipNow,
+        round_timeout: Duration,
+    ) -> Self {
         Self {
             id,
             standing,
             membership,
+            round_timeout,
             rounds: Mutex::default(),
             newest: watch::Sender::new(0),
-            look: Notify::new(),
+            opened: Notify::new(),
         }
     }
 
-    /// Resolves with the index that a read must wait for which has arrived by now; none if leadership was not confirmed.
+    /// Opens a round. Resolves with the index that reads which arrived before this call must wait for, or with `None` if
+    /// leadership was not confirmed.
     pub(crate) fn confirm(&self) -> impl Future<Output = Option<Option<LogId>>> + Send + use<> {
         let (confirmed, wait) = oneshot::channel();
-        let followers = self.newest.receiver_count();
-        let can_ask = followers > 0 && self.standing.leads(self.id).is_some();
-        let patience = if can_ask { VOTES_TIMEOUT } else { Duration::ZERO };
         let mut rounds = self.rounds.lock();
-        let number = *self.newest.borrow() + 1;
-        let due = Instant::now() + patience;
-        rounds.open.insert(number, Round { due, confirmed });
-        if rounds.looked_at.is_none_or(|at| due < at) {
-            self.look.notify_one();
-        }
+        let number = self.newest_round() + 1;
+        let deadline = Instant::now() + self.round_timeout;
+        rounds.open.insert(number, Round { deadline, confirmed });
         self.newest.send_replace(number);
+        // A single voter needs no response.
+        self.settle(&mut rounds);
+        if !rounds.open.is_empty() && (!rounds.has_deadline || self.standing.leads(self.id).is_none()) {
+            self.opened.notify_one();
+        }
         drop(rounds);
         async move { wait.await.ok() }
+    }
+
+    /// Returns the number of the newest round. A request that is sent after this call can confirm rounds up to it.
+    pub(crate) fn newest_round(&self) -> u64 {
+        *self.newest.borrow()
     }
 
     /// The index that a follower's reads must wait for which had arrived when it had `vote`; none if the two are no quorum.
@@ -109,77 +122,74 @@ impl LeaderReads {
         newest
     }
 
-    /// The follower `peer` had this vote when it was asked in round `number`.
+    /// Records that `peer` had `vote` when it handled a request that was sent after round `number` began.
     pub(crate) fn has_vote(&self, peer: u64, number: u64, vote: Vote) {
-        let membership = (self.membership)();
         let mut rounds = self.rounds.lock();
-        rounds.votes.insert(peer, (number, vote));
-        while let Some((asked, _)) = rounds.open.first_key_value() {
-            let votes = rounds.votes.iter();
-            let agreeing = votes.filter(|(_, (number, other))| number >= asked && *other == vote);
-            let peers: Vec<u64> = agreeing.map(|(peer, _)| *peer).collect();
-            let index = self.standing.index_by_word(self.id, &peers, vote, &membership);
-            let Some(index) = index else { break };
-            if let Some((_, round)) = rounds.open.pop_first() {
-                reached!("read_confirmed_by_votes");
-                let _ = round.confirmed.send(Some(index));
-            }
+        // Heartbeat responses can lag behind vote checks.
+        if rounds.votes.get(&peer).is_none_or(|(known, _)| *known <= number) {
+            rounds.votes.insert(peer, (number, vote));
+            self.settle(&mut rounds);
         }
     }
 
-    /// Has openraft decide what the followers' votes have not, for as long as the node lives.
-    pub(crate) async fn run(&self, raft: &Raft) {
-        loop {
-            let due = {
-                let mut rounds = self.rounds.lock();
-                rounds.looked_at = rounds.open.values().map(|round| round.due).min();
-                rounds.looked_at
-            };
-            match due {
-                None => self.look.notified().await,
-                Some(due) if due > Instant::now() => {
-                    let _ = tokio::time::timeout_at(due, self.look.notified()).await;
-                }
-                Some(_) => self.ask_openraft(raft).await,
-            }
-        }
-    }
-
-    /// A round of openraft's for all that are open.
-    async fn ask_openraft(&self, raft: &Raft) {
-        // Let all reads that are ready to arrive do so before the round starts.
-        tokio::task::yield_now().await;
-        let rounds = std::mem::take(&mut self.rounds.lock().open);
-        if mutant!("M17") {
-            // Nobody is asked whether this member still leads.
-            answer(rounds, committed_here(raft));
+    /// Confirms the open rounds that a quorum has responded to, oldest first.
+    fn settle(&self, rounds: &mut Rounds) {
+        if rounds.open.is_empty() {
             return;
         }
-        let asked = raft.get_read_linearizer(ReadPolicy::ReadIndex);
-        match tokio::time::timeout(ROUND_TIMEOUT, asked).await {
-            // M20: a new leader does not know what the old one has committed.
-            Ok(Ok(_)) if mutant!("M20") => answer(rounds, committed_here(raft)),
-            Ok(Ok(linearizer)) => answer(rounds, Some(*linearizer.read_log_id().log_id())),
-            // Dropping the senders tells the others that nothing was confirmed.
-            Ok(Err(_)) => {
-                reached!("read_round_refused");
-                tokio::time::sleep(REFUSED_PAUSE).await;
-            }
-            Err(_) => {}
+        let Some(vote) = self.standing.leads(self.id) else {
+            return;
+        };
+        let membership = (self.membership)();
+        while let Some(round) = rounds.open.first_entry() {
+            let votes = rounds.votes.iter();
+            let agreeing = votes.filter(|(_, (number, other))| number >= round.key() && *other == vote);
+            let peers: Vec<u64> = agreeing.map(|(peer, _)| *peer).collect();
+            let Some(index) = self.standing.index_by_word(self.id, &peers, vote, &membership) else {
+                return;
+            };
+            reached!("read_confirmed_by_votes");
+            // The reads may have been cancelled.
+            let _ = round.remove().confirmed.send(Some(index));
         }
     }
-}
 
-fn answer(rounds: BTreeMap<u64, Round>, index: Option<LogId>) {
-    for round in rounds.into_values() {
-        let _ = round.confirmed.send(index);
+    /// Handles the rounds that no response settles, until the node stops: it confirms them when a new leader commits its
+    /// first entry, and refuses them at their deadline or when this member is no longer the leader.
+    pub(crate) async fn run(&self, raft: &Raft) {
+        let mut commits = raft.data_metrics();
+        let mut votes = self.standing.watch_vote();
+        loop {
+            commits.borrow_and_update();
+            votes.mark_unchanged();
+            let deadline = self.expire(Instant::now());
+            if deadline.is_some() && self.standing.vote_for(self.id).is_none() {
+                reached!("read_round_refused");
+                tokio::time::sleep(REFUSED_PAUSE).await;
+                self.rounds.lock().open.clear();
+                continue;
+            }
+            let awaits_commit = deadline.is_some() && self.standing.leads(self.id).is_none();
+            tokio::select! {
+                biased;
+                () = self.opened.notified() => {}
+                _ = votes.changed() => {}
+                // An error means that the core has stopped, which raises a fault elsewhere.
+                changed = commits.changed(), if awaits_commit => if changed.is_err() { return },
+                () = tokio::time::sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {}
+            }
+        }
     }
-}
 
-/// What this member knows to be committed. No read may rely on it: only planted bugs do.
-fn committed_here(raft: &Raft) -> Option<LogId> {
-    let metrics = raft.data_metrics();
-    metrics.borrow_watched().local_committed
+    /// Confirms the rounds that can be confirmed, refuses those past their deadline, and returns the next deadline.
+    fn expire(&self, now: Instant) -> Option<Instant> {
+        let mut rounds = self.rounds.lock();
+        self.settle(&mut rounds);
+        rounds.open.retain(|_, round| round.deadline > now);
+        let next = rounds.open.values().next().map(|round| round.deadline);
+        rounds.has_deadline = next.is_some();
+        next
+    }
 }
 
 #[cfg(test)]
@@ -197,6 +207,8 @@ mod tests {
         committed: true,
     };
 
+    const TIMEOUT: Duration = Duration::from_secs(2);
+
     /// Those of member 1 of `1..=members`, which has committed index 40.
     fn reads(members: u64) -> (LeaderReads, Arc<Standing>) {
         let standing = Arc::new(Standing::new(None));
@@ -207,7 +219,7 @@ mod tests {
             None,
             Membership::new_with_defaults(vec![ids], []),
         ));
-        let reads = LeaderReads::new(1, standing.clone(), Arc::new(move || membership.clone()));
+        let reads = LeaderReads::new(1, standing.clone(), Arc::new(move || membership.clone()), TIMEOUT);
         (reads, standing)
     }
 
@@ -227,6 +239,45 @@ mod tests {
         // One answer is enough for all that it was asked for after.
         reads.has_vote(3, *questions.borrow_and_update(), VOTE);
         assert_eq!(late.as_mut().now_or_never(), Some(Some(Some(index))));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_delayed_response_confirms_no_later_round_and_hides_no_newer_response() {
+        let (reads, _) = reads(5);
+        let stale = reads.newest_round();
+        let mut read = std::pin::pin!(reads.confirm());
+        reads.has_vote(2, reads.newest_round(), VOTE);
+        for peer in 2..=5 {
+            reads.has_vote(peer, stale, VOTE);
+        }
+        assert_eq!(read.as_mut().now_or_never(), None);
+        reads.has_vote(3, reads.newest_round(), VOTE);
+        assert!(matches!(read.as_mut().now_or_never(), Some(Some(_))));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_single_voter_confirms_by_itself_once_it_has_committed_in_its_term() {
+        let (reads, standing) = reads(1);
+        let index = LogId::new_term_index(7, 40);
+        assert_eq!(reads.confirm().now_or_never(), Some(Some(Some(index))));
+        standing.votes(Vote::new_committed(8, 1));
+        let mut read = std::pin::pin!(reads.confirm());
+        assert_eq!(read.as_mut().now_or_never(), None);
+        let index = LogId::new_term_index(8, 41);
+        standing.commits(index);
+        assert_eq!(reads.expire(Instant::now()), None);
+        assert_eq!(read.as_mut().now_or_never(), Some(Some(Some(index))));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_round_without_responses_is_refused_at_its_deadline() {
+        let (reads, _) = reads(3);
+        let mut read = std::pin::pin!(reads.confirm());
+        let deadline = Instant::now() + TIMEOUT;
+        assert_eq!(reads.expire(deadline - TIMEOUT / 4), Some(deadline));
+        assert_eq!(read.as_mut().now_or_never(), None);
+        assert_eq!(reads.expire(deadline), None);
+        assert_eq!(read.as_mut().now_or_never(), Some(None));
     }
 
     #[tokio::test(start_paused = true)]

@@ -29,3 +29,4 @@ mod storage_thread;
 pub mod testing;
 mod to_leader;
 mod type_config;
+mod vote_lease;

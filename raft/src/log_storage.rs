@@ -459,6 +459,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             wait.await.map_err(|_| stopped())?;
         }
         self.shared.table.lock().vote = Some(*vote);
+        self.shared.standing.vote_saved();
         Ok(())
     }
 
@@ -518,6 +519,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         self.shared.table.lock().truncate_after(last_log_id);
+        self.shared.standing.truncates_after(last_log_id.map(|id| id.index()));
         self.shared
             .queue
             .push(Work::Truncate(last_log_id.as_ref().map(position)));

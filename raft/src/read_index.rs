@@ -22,8 +22,9 @@ use crate::type_config::LogId;
 /// hardly more than its own.
 const ROUNDS_MAX: usize = 4;
 
-/// How long a round may take before its reads are told "not confirmed". Source: etcd's `readIndexRetryTime`.
-pub(crate) const ROUND_TIMEOUT: Duration = Duration::from_millis(500);
+/// Age at which a round counts as slow in the metrics. Source: etcd's `readIndexRetryTime`. A slow round is not retried:
+/// its connection loses nothing, and over a long link the retry would be just as slow.
+const ROUND_SLOW: Duration = Duration::from_millis(500);
 
 /// A client's read that waits for its barrier.
 pub(crate) struct Waiter {
@@ -45,6 +46,8 @@ pub(crate) struct ReadQueue {
 
 struct Round {
     since: Instant,
+    /// Whether [`ReadQueue::count_slow_rounds`] has counted it.
+    counted: bool,
     reads: Vec<Waiter>,
 }
 
@@ -69,6 +72,7 @@ impl ReadQueue {
         self.token += 1;
         let round = Round {
             since: now,
+            counted: false,
             reads: std::mem::take(&mut self.next),
         };
         self.rounds.insert(self.token, round);
@@ -98,7 +102,7 @@ impl ReadQueue {
         }
     }
 
-    /// Gives up on the rounds under way: the leader changed, or the way to it broke, or they took too long. Their reads
+    /// Gives up on the rounds under way: the leader changed, or the connection to it broke. Their reads
     /// join the next one, under a new token.
     pub(crate) fn abandon_rounds(&mut self) {
         let rounds = std::mem::take(&mut self.rounds);
@@ -110,10 +114,21 @@ impl ReadQueue {
         self.next = reads;
     }
 
-    /// Whether a round has been under way for too long.
-    pub(crate) fn round_is_late(&self, now: Instant) -> bool {
-        let oldest = self.rounds.values().next();
-        oldest.is_some_and(|round| now.duration_since(round.since) >= ROUND_TIMEOUT)
+    /// Returns the number of rounds that have become slow since the last call.
+    pub(crate) fn count_slow_rounds(&mut self, now: Instant) -> u64 {
+        let mut count = 0;
+        for round in self.rounds.values_mut() {
+            if !round.counted && now.duration_since(round.since) >= ROUND_SLOW {
+                round.counted = true;
+                count += 1;
+            }
+        }
+        count
+    }
+
+    /// Whether a round is waiting for the leader's response.
+    pub(crate) fn has_rounds(&self) -> bool {
+        !self.rounds.is_empty()
     }
 
     /// Whether some read only waits for apply.
@@ -219,12 +234,13 @@ mod tests {
         queue.finish_round(tokens[1], at(5), Some(5));
         assert_eq!(reads[1].try_recv().unwrap(), Ok(()));
         assert!(reads[0].try_recv().is_err(), "its own round is not answered");
-        assert!(!queue.round_is_late(now + ROUND_TIMEOUT / 2));
-        let later = now + ROUND_TIMEOUT;
-        assert!(queue.round_is_late(later));
+        assert_eq!(queue.count_slow_rounds(now + ROUND_SLOW / 2), 0);
+        let later = now + ROUND_SLOW;
+        assert_eq!(queue.count_slow_rounds(later), ROUNDS_MAX as u64 - 1);
+        assert_eq!(queue.count_slow_rounds(later), 0, "each is counted once");
         queue.abandon_rounds();
         let token = queue.start_round(later).unwrap();
-        assert!(!queue.round_is_late(later));
+        assert_eq!(queue.count_slow_rounds(later), 0);
         queue.finish_round(tokens[0], at(5), Some(5));
         assert!(reads[0].try_recv().is_err(), "it is of another round now");
         queue.finish_round(token, at(6), Some(6));

@@ -9,12 +9,22 @@ use std::collections::BTreeSet;
 
 use kelson_storage::mutant;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use crate::type_config::{LogId, StoredMembership, Vote};
 
 /// See the module.
 pub(crate) struct Standing {
     known: Mutex<Known>,
+    saving: watch::Sender<VoteSave>,
+}
+
+/// This member's newest vote and the state of its fsync.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct VoteSave {
+    pub(crate) vote: Option<Vote>,
+    /// Whether the fsync is in progress. openraft's core does nothing else until it completes.
+    pub(crate) in_progress: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -25,8 +35,7 @@ struct Known {
     /// that it has forgotten.
     is_of_this_life: bool,
     committed: Option<LogId>,
-    /// Index of the newest membership that has entered the log in this life. One that was truncated stays: it costs speed
-    /// until the next one, and nothing else.
+    /// Index of the newest membership that has entered the log since startup, unless it was truncated.
     membership: Option<u64>,
 }
 
@@ -41,6 +50,7 @@ impl Standing {
         };
         Self {
             known: Mutex::new(known),
+            saving: watch::Sender::new(VoteSave { vote, in_progress: false }),
         }
     }
 
@@ -49,6 +59,24 @@ impl Standing {
         let mut known = self.known.lock();
         known.vote = Some(vote);
         known.is_of_this_life = true;
+        drop(known);
+        self.saving.send_replace(VoteSave { vote: Some(vote), in_progress: true });
+    }
+
+    /// Records that the newest vote is durable.
+    pub(crate) fn vote_saved(&self) {
+        self.saving.send_modify(|save| save.in_progress = false);
+    }
+
+    /// Returns a receiver that wakes when the fsync of a vote begins and when it completes.
+    pub(crate) fn watch_vote(&self) -> watch::Receiver<VoteSave> {
+        self.saving.subscribe()
+    }
+
+    /// Returns the vote of the leader that member `id`, which is this one, follows.
+    pub(crate) fn followed(&self, id: u64) -> Option<Vote> {
+        let vote = self.known.lock().vote?;
+        (vote.committed && vote.leader_id.voted_for != id).then_some(vote)
     }
 
     /// Somebody is about to hear that everything up to `upto` is committed.
@@ -60,6 +88,12 @@ impl Standing {
     /// A membership is about to enter the log at `index`.
     pub(crate) fn has_membership_at(&self, index: u64) {
         self.known.lock().membership = Some(index);
+    }
+
+    /// Records that the log keeps only the entries up to index `last`.
+    pub(crate) fn truncates_after(&self, last: Option<u64>) {
+        let mut known = self.known.lock();
+        known.membership = known.membership.filter(|index| Some(*index) <= last);
     }
 
     /// This member's vote, if it is that of `leader`, which it follows.
@@ -173,6 +207,10 @@ mod tests {
         // The membership that is in effect is newer than the one that is known.
         leader.has_membership_at(41);
         assert_eq!(leader.index_by_word(LEADER, &[PEER], vote, &three), None);
+        leader.truncates_after(Some(41));
+        assert_eq!(leader.index_by_word(LEADER, &[PEER], vote, &three), None);
+        leader.truncates_after(Some(40));
+        assert_eq!(leader.index_by_word(LEADER, &[PEER], vote, &three), index);
     }
 
     #[test]

@@ -5,7 +5,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
@@ -16,13 +16,15 @@ use kelson_storage::store::{Opening, Store, StoreOptions};
 use kelson_storage::tables::Tables;
 use kelson_storage::wal::{Recovered, Wal, WalOptions};
 use openraft::async_runtime::WatchReceiver;
+use openraft::alias::WatchReceiverOf;
+use openraft::metrics::RaftServerMetrics;
 use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use crate::agreement::{Agreement, StateHashes};
-use crate::campaign::{self, LeaderSigns, campaign};
+use crate::campaign::{Campaign, LeaderSigns};
 use crate::checkpoint::{Retention, purge_log};
 use crate::codec::decode_membership;
 use crate::environment::Environment;
@@ -45,7 +47,8 @@ use crate::propose::Sequencer;
 use crate::state_machine::{Feeds, StateMachine, StateMachineParts};
 use crate::storage_thread::StorageThread;
 use crate::to_leader::{ToLeader, ToLeaderParts, Watched};
-use crate::type_config::PeerNode;
+use crate::type_config::{PeerNode, TypeConfig};
+use crate::vote_lease::VoteLease;
 
 /// Bound on dialling a peer, beyond the election timeout. Source: etcd's peer dial timeout.
 const DIAL_EXTRA: Duration = Duration::from_secs(1);
@@ -137,8 +140,11 @@ pub(crate) async fn start(environment: Environment, config: NodeConfig) -> Resul
         id: config.id,
         transport,
         meters: meters.clone(),
-        dial_timeout: config.election_timeout / 2,
-        connect_timeout: config.election_timeout + DIAL_EXTRA,
+        redial_after: config.election_timeout / 2,
+        dial_timeout: 3 * config.election_timeout + DIAL_EXTRA,
+        hello_timeout: config.election_timeout + DIAL_EXTRA,
+        // Just below openraft's deadline, so that the first request that it gives up also ends the connection.
+        silence_timeout: config.election_timeout * 95 / 100,
         reply_timeout: 3 * config.election_timeout,
     });
     let image_reader = reader.clone();
@@ -149,6 +155,16 @@ pub(crate) async fn start(environment: Environment, config: NodeConfig) -> Resul
     );
     let signs = Arc::new(LeaderSigns::default());
     let askers = Arc::<Askers>::default();
+    let standing = log.standing();
+    // The network needs the read rounds, and openraft needs the network before it can report a membership.
+    let server_metrics = Arc::<OnceLock<ServerMetrics>>::default();
+    let membership = membership_of(server_metrics.clone());
+    let leader_reads = Arc::new(LeaderReads::new(
+        config.id,
+        standing.clone(),
+        membership.clone(),
+        2 * config.election_timeout,
+    ));
     let network = Network {
         identity: identity.clone(),
         images,
@@ -156,10 +172,10 @@ pub(crate) async fn start(environment: Environment, config: NodeConfig) -> Resul
         askers: askers.clone(),
         questions: Arc::default(),
         signs: signs.clone(),
-        standing: log.standing(),
+        standing: standing.clone(),
         outbox: outbox.clone(),
+        reads: leader_reads.clone(),
     };
-    let standing = log.standing();
     let log_to_purge = log.clone();
     let raft = Raft::new(
         config.id,
@@ -170,20 +186,18 @@ pub(crate) async fn start(environment: Environment, config: NodeConfig) -> Resul
     )
     .await
     .map_err(|error| unusable(&config.data_dir, format!("consensus did not start: {error}")))?;
+    server_metrics.get_or_init(|| raft.server_metrics());
     if is_new {
         initialize(&raft, &config).await?;
     }
 
     let sequencer = Arc::new(Sequencer::new());
-    let metrics = raft.server_metrics();
-    let membership: MembershipNow = Arc::new(move || metrics.borrow_watched().membership_config.clone());
-    let leader_reads = Arc::new(LeaderReads::new(config.id, standing.clone(), membership.clone()));
     let leader_service = Arc::new(Mutex::new(None));
     let history = Arc::new(Mutex::new(LeadershipHistory::default()));
     let (leadership_sender, leadership) = watch::channel(Leadership::default());
     let to_leader = Arc::new(ToLeader::new(ToLeaderParts {
         outbox: outbox.clone(),
-        standing,
+        standing: standing.clone(),
         identity: identity.clone(),
         sequencer: sequencer.clone(),
         leader_reads: leader_reads.clone(),
@@ -209,6 +223,13 @@ pub(crate) async fn start(environment: Environment, config: NodeConfig) -> Resul
         executor: executor.clone(),
         snapshot_directory: parent(&config.database()).to_owned(),
         signs: signs.clone(),
+        vote_lease: VoteLease {
+            id: config.id,
+            raft: raft.clone(),
+            signs: signs.clone(),
+            standing: standing.clone(),
+            election_timeout: config.election_timeout,
+        },
         hashes: hashes.clone(),
     });
 
@@ -223,13 +244,15 @@ pub(crate) async fn start(environment: Environment, config: NodeConfig) -> Resul
         leadership_sender,
         config.election_timeout,
     ));
-    tasks.spawn(campaign(
-        raft.clone(),
+    let campaign = Campaign {
+        raft: raft.clone(),
         signs,
-        config.election_timeout,
-        config.pre_vote,
-        executor.random(),
-    ));
+        standing,
+        election_timeout: config.election_timeout,
+        pre_vote: config.pre_vote,
+        seed: executor.random(),
+    };
+    tasks.spawn(campaign.run(std::future::ready(())));
     tasks.spawn(send_heartbeats(raft.clone(), config.heartbeat));
     tasks.spawn(purge_log(
         raft.clone(),
@@ -277,6 +300,16 @@ pub(crate) async fn start(environment: Environment, config: NodeConfig) -> Resul
             storage: storage_thread,
         })),
         stopping: AtomicBool::new(false),
+    })
+}
+
+type ServerMetrics = WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>;
+
+/// Returns a function that reads the effective membership, which is empty until `metrics` is set.
+fn membership_of(metrics: Arc<OnceLock<ServerMetrics>>) -> MembershipNow {
+    Arc::new(move || {
+        let metrics = metrics.get();
+        metrics.map_or_else(Arc::default, |metrics| metrics.borrow_watched().membership_config.clone())
     })
 }
 
@@ -428,15 +461,15 @@ fn check_owner(store: &Store, config: &NodeConfig) -> Result<(), Fault> {
 
 fn raft_config(config: &NodeConfig) -> Result<Config, Fault> {
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    // The lease is the only part of openraft's election clock that is used: `campaign` says when to stand.
-    let lease = millis(campaign::lease(config.election_timeout)).max(4);
+    // `campaign` decides when to campaign, and `vote_lease` when to refuse a vote.
+    let lease = millis(config.election_timeout).max(4);
     let raft = Config {
         cluster_name: format!("{:x}", config.cluster_id),
         // Not when heartbeats are sent, which `heartbeat` says, but how long their answers may take.
         heartbeat_interval: lease - 2,
         enable_elect: false,
-        // No longer an election's clock, but still openraft's bound on how long a vote may be asked for: on a new
-        // connection that is three round trips and a sync. The lease is the longest that openraft takes.
+        // The deadline of a vote request, the voter's fsync included, and the age of a quorum acknowledgement beyond
+        // which the leader refuses writes.
         election_timeout_min: lease - 1,
         election_timeout_max: lease,
         // Checkpoints are the storage thread's; this crate tells openraft of them and purges (reliability R7).

@@ -23,6 +23,7 @@ use crate::leader_reads::{LeaderReads, MembershipNow};
 use crate::leadership::{Leadership, LeadershipHistory};
 use crate::network::frame::{Frame, Kind, Purpose};
 use crate::network::link::{Identity, Link};
+use crate::network::watchdog::{Check, Watchdog};
 use crate::node::{AskLeaderError, LeaderServiceSlot, ProposeError, ReadIndexError};
 use crate::outbox::Outbox;
 use crate::propose::Sequencer;
@@ -41,6 +42,9 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Commands that one Forward frame carries at most.
 const FORWARD_COMMANDS_MAX: usize = 1024;
+
+/// Token of a read barrier that only probes the connection. The tokens of real rounds start at 1.
+const PROBE_TOKEN: u64 = 0;
 
 /// A question to the leader that has no answer yet.
 struct Question {
@@ -250,6 +254,7 @@ impl ToLeader {
                 _ = sweep.tick() => { self.sweep(watched); }
             }
         };
+        let mut watchdog = Watchdog::new(self.election_timeout, self.identity.reply_timeout);
         loop {
             self.send_waiting(&mut link);
             if let Some(token) = self.reads.lock().start_round(Instant::now()) {
@@ -265,6 +270,7 @@ impl ToLeader {
                 _ = watched.leadership.changed() => return Ok(()),
                 frame = link.reader.next() => {
                     let frame = frame?.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
+                    watchdog.received();
                     if frame.kind == Kind::VoteCheck {
                         let peer::VoteCheck { round } = frame.message()?;
                         let vote = self.vote_for(leadership);
@@ -279,9 +285,26 @@ impl ToLeader {
                     // Let everything that is ready to be sent share the frame.
                     tokio::task::yield_now().await;
                 }
-                _ = sweep.tick() => if self.sweep(watched) { self.outbox.lock().resend_all() },
+                _ = sweep.tick() => {
+                    if self.sweep(watched) {
+                        self.outbox.lock().resend_all();
+                    }
+                    match watchdog.check(self.is_waiting(), Instant::now()) {
+                        Check::Alive => {}
+                        Check::Probe => {
+                            let probe = peer::ReadIndexRequest { token: PROBE_TOKEN, vote: self.vote_for(leadership) };
+                            link.writer.put(Kind::ReadIndex, &probe);
+                        }
+                        Check::Dead => return Err(io::Error::new(io::ErrorKind::TimedOut, "the leader is silent")),
+                    }
+                }
             }
         }
+    }
+
+    /// Whether a command, a read barrier or a question depends on the connection to the leader.
+    fn is_waiting(&self) -> bool {
+        self.outbox.lock().len() > 0 || self.reads.lock().has_rounds() || !self.questions.lock().open.is_empty()
     }
 
     /// This member's vote, if it is that of the leader that it follows.
@@ -387,20 +410,15 @@ impl ToLeader {
         } else {
             ReadIndexError::Timeout
         };
-        let late = {
+        {
             let mut reads = self.reads.lock();
             let failed = reads.expire(now, timeout, &read_error);
             self.identity.meters.read_indexes_failed.add(failed as u64);
-            let late = reads.round_is_late(now);
-            if late {
+            let slow = reads.count_slow_rounds(now);
+            if slow > 0 {
                 kelson_storage::reached!("read_round_late");
-                self.identity.meters.slow_read_indexes.add(1);
-                reads.abandon_rounds();
+                self.identity.meters.slow_read_indexes.add(slow);
             }
-            late
-        };
-        if late {
-            self.wake();
         }
         let mut questions = self.questions.lock();
         let expired: Vec<u64> = questions

@@ -124,7 +124,7 @@ pub const MARKS: &[(&str, &str)] = &[
     ),
     (
         "read_round_late",
-        "a read barrier took too long and was asked for again",
+        "a read barrier took more than half a second",
     ),
     (
         "read_round_not_confirmed",
@@ -132,7 +132,7 @@ pub const MARKS: &[(&str, &str)] = &[
     ),
     (
         "read_round_refused",
-        "a leader that hands over, or that nobody hears, refused a round at once",
+        "a member that is not the leader refused a read round",
     ),
     ("read_waited_for_apply", "a confirmed read had to wait for apply"),
     (

@@ -30,6 +30,7 @@ use super::link::{Identity, Link};
 use crate::campaign::{LeaderSigns, Refusal};
 use crate::codec::{invalid, log_id_message, log_id_of, payload_bytes, vote_message, vote_of};
 use crate::images::Images;
+use crate::leader_reads::LeaderReads;
 use crate::meters::UnderWay;
 use crate::outbox::Outbox;
 use crate::standing::Standing;
@@ -58,6 +59,7 @@ pub(crate) struct Network {
     pub(crate) signs: Arc<LeaderSigns>,
     pub(crate) standing: Arc<Standing>,
     pub(crate) outbox: Arc<Mutex<Outbox>>,
+    pub(crate) reads: Arc<LeaderReads>,
 }
 
 /// Connections for single questions (votes, transfers), by member. openraft makes a client for each, and bounds it by less
@@ -174,8 +176,7 @@ type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
 impl PeerClient {
     async fn take_line(&mut self) -> RpcResult<Line> {
-        // A connection whose peer is silent for as long as a dial may take is as good as none.
-        let patience = self.network.identity.dial_timeout;
+        let patience = self.network.identity.silence_timeout;
         let line = self.line.take();
         if let Some(line) = line.filter(|line| line.owed == 0 || line.silent_since.elapsed() < patience) {
             return Ok(line);
@@ -265,12 +266,15 @@ impl PeerClient {
             .flush_within(bound)
             .await
             .map_err(network_error)?;
+        if line.owed == 0 {
+            line.silent_since = Instant::now();
+        }
         line.owed += 1;
-        line.silent_since = Instant::now();
         let line = self.line.insert(line);
         let answer = loop {
             let frame = line.link.reader.require_within(bound).await;
             line.owed -= 1;
+            line.silent_since = Instant::now();
             // Answers come in order: those before are to questions that were given up.
             if line.owed == 0 || frame.is_err() {
                 break frame.and_then(|frame| frame.expect(reply));
@@ -318,8 +322,8 @@ impl PeerClient {
             term: request.vote.leader_id.term,
             given: vote,
         };
-        if kind == Kind::Vote && !reply.granted && refusal.is_of_a_taken_term() {
-            self.network.signs.asked_in_a_taken_term();
+        if kind == Kind::Vote && !reply.granted {
+            self.network.signs.vote_refused(&refusal);
         }
         Ok(VoteResponse::new(vote, last, reply.granted))
     }
@@ -374,6 +378,11 @@ struct Pipeline<'s, S> {
     /// Bytes of each request that has no reply yet, and their sum.
     in_flight: VecDeque<usize>,
     bytes_in_flight: usize,
+    /// When the connection is given up unless a response arrives. Only responses extend it, because a dead connection
+    /// accepts writes until its send buffer is full.
+    reply_deadline: Instant,
+    /// For a heartbeat, the newest read round at the time it was sent. Its response confirms the rounds up to that one.
+    read_round: Option<u64>,
     /// A request that only tells what is committed, and when it goes out even alone. The next one says the same.
     news: Option<(peer::AppendRequest, Instant)>,
 }
@@ -398,13 +407,20 @@ where
             let news_due = self.news.as_ref().map(|(_, due)| *due);
             let mut message = tokio::select! {
                 biased;
-                frame = line.link.reader.require_within(timeout), if waiting => {
+                frame = line.link.reader.require_by(self.reply_deadline), if waiting => {
                     let result = append_result(frame?.expect(Kind::AppendReply)?)?;
                     line.silent_since = Instant::now();
+                    self.reply_deadline = line.silent_since + timeout;
                     if line.settles_debt(&result) {
                         continue;
                     }
                     self.bytes_in_flight -= self.in_flight.pop_front().unwrap_or_default();
+                    let reads = &self.client.network.reads;
+                    // M49: a delayed response is credited to the reads that arrived meanwhile.
+                    let round = if mutant!("M49") { Some(reads.newest_round()) } else { self.read_round };
+                    if let (Some(round), Ok(_)) = (round, &result) {
+                        reads.has_vote(self.client.target, round, self.vote);
+                    }
                     return self.client.note(&self.vote, result).map(Some);
                 }
                 request = next_of(&mut self.input), if may_send && self.input.is_some() => {
@@ -438,6 +454,9 @@ where
             let bytes = line.link.writer.pending();
             line.link.writer.flush_within(timeout).await?;
             if !message.quiet {
+                if !waiting {
+                    self.reply_deadline = Instant::now() + timeout;
+                }
                 self.in_flight.push_back(bytes);
                 self.bytes_in_flight += bytes;
             }
@@ -518,6 +537,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 return Ok(Box::pin(taken) as BoxStream<'s, _>);
             }
             let mut line = connected?;
+            let read_round = (self.purpose == Purpose::Heartbeat).then(|| self.network.reads.newest_round());
             let message = append_message(&self.network.standing, &first);
             line.link.writer.put(Kind::Append, &message);
             let bytes = line.link.writer.pending();
@@ -534,6 +554,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 input: Some(input),
                 in_flight: VecDeque::from([bytes]),
                 bytes_in_flight: bytes,
+                reply_deadline: Instant::now() + bound,
+                read_round,
                 news: None,
             };
             let replies = futures::stream::unfold(Some(pipeline), |pipeline| async move {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::Instant;
 
 use super::transport::{Reader, Writer};
 use crate::codec::invalid;
@@ -207,7 +208,13 @@ impl FrameReader {
 
     /// As [`Self::require`]; an error if nothing comes for so long.
     pub(crate) async fn require_within(&mut self, bound: Duration) -> io::Result<Frame> {
-        tokio::time::timeout(bound, self.require())
+        self.require_by(Instant::now() + bound).await
+    }
+
+    /// Returns the next frame, or a timeout error at `deadline`. Use it in a `select!` loop, where a relative timeout
+    /// would restart with every iteration.
+    pub(crate) async fn require_by(&mut self, deadline: Instant) -> io::Result<Frame> {
+        tokio::time::timeout_at(deadline, self.require())
             .await
             .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "the peer is silent")))
     }

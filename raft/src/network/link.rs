@@ -4,13 +4,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use kelson_proto::peer;
 use prost::Message;
 
 use super::frame::{FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
-use super::transport::Transport;
-#[cfg(test)]
-use super::transport::{Reader, Writer};
+use super::transport::{Reader, Transport, Writer};
 use crate::codec::invalid;
 use crate::meters::{Meters, OpenLink};
 
@@ -20,11 +20,15 @@ pub(crate) struct Identity {
     pub(crate) id: u64,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) meters: Arc<Meters>,
-    /// Bound on making a connection. Short: on a dead link the system asks again after 1, 3, 7 seconds, so it is the
-    /// next attempt, not this one, that finds the link alive again.
+    /// Time after which a second connection attempt starts alongside the first. The kernel retransmits a SYN only after
+    /// 1, 3 and 7 s, so a new attempt finds a repaired link sooner.
+    pub(crate) redial_after: Duration,
+    /// Timeout for name resolution and the TCP and TLS handshakes, which take up to four round trips.
     pub(crate) dial_timeout: Duration,
-    /// Bound on making a connection and the hello on it.
-    pub(crate) connect_timeout: Duration,
+    /// Timeout for the peer's hello.
+    pub(crate) hello_timeout: Duration,
+    /// Silence after which a connection that owes a response to a heartbeat or a vote request is not reused.
+    pub(crate) silence_timeout: Duration,
     /// Bound on waiting for any reply.
     pub(crate) reply_timeout: Duration,
 }
@@ -38,7 +42,7 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// Dials the first of `urls` that answers as `target`.
+    /// Connects to the first of `urls` that responds as `target`. The next URL is tried when one fails or is slow.
     pub(crate) async fn connect(
         identity: &Identity,
         target: u64,
@@ -49,18 +53,18 @@ impl Link {
             io::ErrorKind::NotFound,
             format!("member {target:x} has no peer URL"),
         );
-        for url in urls {
-            match tokio::time::timeout(
-                identity.connect_timeout,
-                Self::dial(identity, target, url, purpose),
-            )
-            .await
-            {
-                Ok(Ok(link)) => return Ok(link),
-                Ok(Err(error)) => last = error,
-                Err(_) => {
-                    last = io::Error::new(io::ErrorKind::TimedOut, format!("{url} did not answer in time"))
-                }
+        let mut untried = urls.iter();
+        let mut attempts = FuturesUnordered::new();
+        loop {
+            attempts.extend(untried.next().map(|url| Self::dial(identity, target, url, purpose)));
+            tokio::select! {
+                biased;
+                attempt = attempts.next() => match attempt {
+                    Some(Ok(link)) => return Ok(link),
+                    Some(Err(error)) => last = error,
+                    None => break,
+                },
+                () = tokio::time::sleep(identity.redial_after), if untried.len() > 0 => {}
             }
         }
         let peer = identity.meters.peer(target);
@@ -72,9 +76,7 @@ impl Link {
     }
 
     async fn dial(identity: &Identity, target: u64, url: &str, purpose: Purpose) -> io::Result<Self> {
-        let (reader, writer) = tokio::time::timeout(identity.dial_timeout, identity.transport.connect(url))
-            .await
-            .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, format!("{url} cannot be reached")))??;
+        let (reader, writer) = open(identity, url).await?;
         let peer = identity.meters.peer(target);
         let mut reader = FrameReader::new(reader);
         let mut writer = FrameWriter::new(writer);
@@ -89,8 +91,8 @@ impl Link {
             refusal: String::new(),
         };
         writer.put(Kind::Hello, &hello);
-        writer.flush().await?;
-        let answer: peer::Hello = reader.require().await?.expect(Kind::Hello)?;
+        writer.flush_within(identity.hello_timeout).await?;
+        let answer: peer::Hello = reader.require_within(identity.hello_timeout).await?.expect(Kind::Hello)?;
         if !answer.refusal.is_empty() {
             return Err(invalid(format!("{url} refused: {}", answer.refusal)));
         }
@@ -138,5 +140,27 @@ impl Link {
         tokio::time::timeout(timeout, exchange)
             .await
             .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "no reply in time")))
+    }
+}
+
+/// Opens a byte stream to `url`. One attempt runs for the whole dial timeout, which a long link needs, while short
+/// attempts follow one another alongside it.
+async fn open(identity: &Identity, url: &str) -> io::Result<(Reader, Writer)> {
+    let short_attempts = async {
+        tokio::time::sleep(identity.redial_after).await;
+        loop {
+            let attempt = tokio::time::timeout(identity.redial_after, identity.transport.connect(url));
+            if let Ok(connected) = attempt.await {
+                return connected;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        connected = identity.transport.connect(url) => connected,
+        () = tokio::time::sleep(identity.dial_timeout) => {
+            Err(io::Error::new(io::ErrorKind::TimedOut, format!("{url} cannot be reached")))
+        }
+        connected = short_attempts => connected,
     }
 }

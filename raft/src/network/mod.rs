@@ -9,3 +9,4 @@ pub(crate) mod incoming;
 pub(crate) mod link;
 pub(crate) mod server;
 pub mod transport;
+pub(crate) mod watchdog;

@@ -38,6 +38,7 @@ use crate::node::{LeaderServiceSlot, Raft};
 use crate::propose::Sequencer;
 use crate::state_machine::SnapshotData;
 use crate::type_config::{LogId, SnapshotMeta, StoredMembership, TypeConfig, Vote};
+use crate::vote_lease::VoteLease;
 
 /// Appends handed to openraft and not yet answered; more than a client keeps in flight.
 const APPEND_QUEUE: usize = 2 * APPENDS_IN_FLIGHT_MAX;
@@ -56,6 +57,7 @@ pub(crate) struct PeerService {
     pub(crate) snapshot_directory: PathBuf,
     /// What is heard of the leader.
     pub(crate) signs: Arc<LeaderSigns>,
+    pub(crate) vote_lease: VoteLease,
     /// What this member's state was at its newest positions.
     pub(crate) hashes: Arc<StateHashes>,
 }
@@ -84,7 +86,7 @@ impl PeerService {
     async fn serve(&self, reader: Reader, writer: Writer) -> io::Result<()> {
         let mut reader = FrameReader::new(reader);
         let mut writer = FrameWriter::new(writer);
-        let hello = tokio::time::timeout(self.identity.connect_timeout, reader.require())
+        let hello = tokio::time::timeout(self.identity.hello_timeout, reader.require())
             .await
             .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "no hello in time"))??;
         let hello: peer::Hello = hello.expect(Kind::Hello)?;
@@ -98,7 +100,7 @@ impl PeerService {
             refusal: refusal.clone().unwrap_or_default(),
         };
         writer.put(Kind::Hello, &answer);
-        writer.flush().await?;
+        writer.flush_within(self.identity.reply_timeout).await?;
         if let Some(refusal) = refusal {
             kelson_storage::reached!("peer_refused");
             tracing::warn!(from = format!("{:x}", hello.from), refusal, "refused a peer");
@@ -109,8 +111,12 @@ impl PeerService {
         writer.count_for(peer.clone());
         match Purpose::of(hello.purpose) {
             Some(Purpose::Append | Purpose::Heartbeat) => {
-                let ended = self.serve_raft(reader, writer).await;
-                self.signs.connection_lost(hello.from);
+                let mut replicates = false;
+                let ended = self.serve_raft(reader, writer, &mut replicates).await;
+                // The end of a connection that only carried votes says nothing about the leader.
+                if replicates {
+                    self.signs.connection_lost(hello.from);
+                }
                 ended
             }
             Some(Purpose::Snapshot) => self.serve_snapshots(reader, writer, &peer).await,
@@ -158,7 +164,8 @@ impl PeerService {
     ///
     /// None waits for those before it: they tell what is committed, and that can be applied while this member's own disk stands
     /// still. openraft's pipeline takes 64 at most, which is what a busy leader sends in some milliseconds.
-    async fn serve_raft(&self, mut reader: FrameReader, mut writer: FrameWriter) -> io::Result<()> {
+    /// Sets `replicates` once an append has arrived.
+    async fn serve_raft(&self, mut reader: FrameReader, mut writer: FrameWriter, replicates: &mut bool) -> io::Result<()> {
         let mut replies = FuturesOrdered::new();
         loop {
             let has_room = replies.len() < APPEND_QUEUE;
@@ -171,7 +178,7 @@ impl PeerService {
                     while let Some(reply) = next {
                         let (result, quiet): (StreamAppendResult<TypeConfig>, bool) = reply?;
                         if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
-                            self.signs.heard_now();
+                            self.signs.append_received();
                         }
                         if result.is_err() || !quiet {
                             fail_point!("raftBeforeFollowerSend");
@@ -181,7 +188,7 @@ impl PeerService {
                         is_refused = result.is_err();
                         next = if is_refused { None } else { replies.next().now_or_never().flatten() };
                     }
-                    writer.flush().await?;
+                    writer.flush_within(self.identity.reply_timeout).await?;
                     if is_refused {
                         return Ok(());
                     }
@@ -191,6 +198,11 @@ impl PeerService {
                     match frame.kind {
                         Kind::Append => {
                             let Append { request, quiet } = append_request(frame, self.identity.id)?;
+                            *replicates = true;
+                            // The response may wait for a slow fsync, which must not look like a silent leader.
+                            if self.vote_lease.standing.followed(self.identity.id) == Some(request.vote) {
+                                self.signs.append_received();
+                            }
                             // openraft has it once this has been polled, which must happen in order: a future that gives
                             // way to others would let the next one pass.
                             let appended = append(&self.raft, request).map_ok(move |result| (result, quiet));
@@ -205,13 +217,14 @@ impl PeerService {
 
     async fn answer_vote(&self, frame: Frame, writer: &mut FrameWriter) -> io::Result<()> {
         match frame.kind {
-            Kind::Vote => {
-                let reply = self.raft.vote(vote_request(frame, self.identity.id)?).await;
-                writer.put(Kind::VoteReply, &vote_reply(&fatal_only(reply)?));
-            }
-            Kind::PreVote => {
-                let reply = self.raft.pre_vote(vote_request(frame, self.identity.id)?).await;
-                writer.put(Kind::VoteReply, &vote_reply(&fatal_only(reply)?));
+            kind @ (Kind::Vote | Kind::PreVote) => {
+                let request = vote_request(frame, self.identity.id)?;
+                let reply = match self.vote_lease.refusal(&request).await {
+                    Some(refusal) => refusal,
+                    None if kind == Kind::Vote => fatal_only(self.raft.vote(request).await)?,
+                    None => fatal_only(self.raft.pre_vote(request).await)?,
+                };
+                writer.put(Kind::VoteReply, &vote_reply(&reply));
             }
             Kind::Transfer => {
                 let message: peer::TransferRequest = frame.message()?;
@@ -228,14 +241,14 @@ impl PeerService {
             }
             kind => return Err(invalid(format!("{kind:?} frame on a replication connection"))),
         }
-        writer.flush().await
+        writer.flush_within(self.identity.reply_timeout).await
     }
 
     async fn serve_agreement(&self, mut reader: FrameReader, mut writer: FrameWriter) -> io::Result<()> {
         while let Some(frame) = reader.next().await? {
             let question: peer::StateHashRequest = frame.expect(Kind::StateHash)?;
             writer.put(Kind::StateHashReply, &self.hashes.answer(&question));
-            writer.flush().await?;
+            writer.flush_within(self.identity.reply_timeout).await?;
         }
         Ok(())
     }
@@ -269,7 +282,7 @@ impl PeerService {
             };
             let failed = !reply.error.is_empty();
             writer.put(Kind::SnapshotReply, &reply);
-            writer.flush().await?;
+            writer.flush_within(self.identity.reply_timeout).await?;
             if failed {
                 return Ok(());
             }
@@ -285,7 +298,7 @@ impl PeerService {
         writer: &mut FrameWriter,
     ) -> io::Result<peer::Vote> {
         let mut receiving = std::pin::pin!(self.receive_image(begin, reader));
-        let mut ticks = tokio::time::interval(self.identity.dial_timeout);
+        let mut ticks = tokio::time::interval(self.identity.redial_after);
         let mut is_heard = true;
         loop {
             tokio::select! {
@@ -384,15 +397,15 @@ impl PeerService {
                 Ok(()) = rounds.changed() => {
                     let round = *rounds.borrow_and_update();
                     writer.put(Kind::VoteCheck, &peer::VoteCheck { round });
-                    writer.flush().await?;
+                    writer.flush_within(self.identity.reply_timeout).await?;
                 }
                 Some(reply) = barriers.next() => {
                     writer.put(Kind::ReadIndexReply, &reply);
-                    writer.flush().await?;
+                    writer.flush_within(self.identity.reply_timeout).await?;
                 }
                 Some(reply) = questions.next() => {
                     writer.put(Kind::LeaderReply, &reply);
-                    writer.flush().await?;
+                    writer.flush_within(self.identity.reply_timeout).await?;
                 }
                 frame = reader.next() => {
                     let Some(frame) = frame? else { return Ok(()) };
@@ -408,7 +421,7 @@ impl PeerService {
                             match vote.and_then(|vote| self.reads.index_by_vote(peer, vote)) {
                                 Some(index) => {
                                     writer.put(Kind::ReadIndexReply, &barrier_reply(message.token, Some(Some(index))));
-                                    writer.flush().await?;
+                                    writer.flush_within(self.identity.reply_timeout).await?;
                                 }
                                 None => {
                                     let confirmed = self.reads.confirm();
