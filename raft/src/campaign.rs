@@ -111,7 +111,11 @@ impl LeaderSigns {
     /// Whether `leader` was heard so recently that this member must not vote for another.
     pub(crate) fn lease_holds(&self, leader: u64, election_timeout: Duration) -> bool {
         let is_lost = self.seen().lost.is_some_and(|lost| lost.leader == leader);
-        let percent = if is_lost { LEASE_PERCENT } else { CONNECTED_LEASE_PERCENT };
+        let percent = if is_lost {
+            LEASE_PERCENT
+        } else {
+            CONNECTED_LEASE_PERCENT
+        };
         let appended = *self.appended.lock();
         appended.is_some_and(|at| at.elapsed() < election_timeout * percent / 100)
     }
@@ -332,10 +336,19 @@ pub(crate) struct Campaign {
 impl Campaign {
     /// Campaigns whenever the timer is due, from the time `admitted` resolves until the node stops.
     pub(crate) async fn run(self, admitted: impl Future<Output = ()>) {
-        let Self { raft, signs, standing, .. } = &self;
+        let Self {
+            raft,
+            signs,
+            standing,
+            ..
+        } = &self;
         let mut metrics = raft.server_metrics();
         let mut votes = standing.watch_vote();
-        let mut timer = Timer::new(self.election_timeout, StdRng::seed_from_u64(self.seed), Instant::now());
+        let mut timer = Timer::new(
+            self.election_timeout,
+            StdRng::seed_from_u64(self.seed),
+            Instant::now(),
+        );
         admitted.await;
         let mut was_saving = false;
         loop {
@@ -356,7 +369,10 @@ impl Campaign {
                         && server.state != ServerState::Leader
                         && membership.voter_ids().any(|id| id == server.id),
                     alone: membership.voter_ids().count() == 1,
-                    leader: save.vote.filter(Vote::is_committed).map(|vote| vote.leader_id.voted_for),
+                    leader: save
+                        .vote
+                        .filter(Vote::is_committed)
+                        .map(|vote| vote.leader_id.voted_for),
                     seen: signs.seen(),
                 };
                 (server.id, situation)
@@ -373,7 +389,12 @@ impl Campaign {
                     release_openraft_lease(raft, followed).await;
                 }
                 // A member alone has nobody to ask. An error is the core's end, which others report.
-                if raft.trigger().elect(self.pre_vote && !situation.alone).await.is_err() {
+                if raft
+                    .trigger()
+                    .elect(self.pre_vote && !situation.alone)
+                    .await
+                    .is_err()
+                {
                     return;
                 }
                 continue;

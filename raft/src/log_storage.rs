@@ -72,6 +72,8 @@ struct Table {
     purged: Option<LogId>,
     vote: Option<Vote>,
     committed: Option<LogId>,
+    /// See [`LogStorage::progress`].
+    progress: LogPosition,
 }
 
 /// What the thread is asked to do, in order.
@@ -160,6 +162,11 @@ impl LogStorage {
         self.shared.table.lock().flushed.unwrap_or(0)
     }
 
+    /// Returns the greater of the newest durable log position and `(durable term, 0)`. No crash or truncation lowers it.
+    pub(crate) fn progress(&self) -> LogPosition {
+        self.shared.table.lock().progress
+    }
+
     /// Index of the newest entry that may go so that the log takes no more than `files` files.
     pub(crate) fn newest_beyond_files(&self, files: u64) -> Option<u64> {
         self.shared.reader.newest_beyond_files(files)
@@ -187,6 +194,10 @@ impl LogStorage {
             purged: recovered.purged.map(log_id),
             vote,
             committed: committed_in(recovered, &wal.reader())?.map(log_id),
+            progress: recovered
+                .last
+                .max(vote.as_ref().map(term_start))
+                .unwrap_or_default(),
         };
         let queue = Arc::new(Queue {
             waiting: Mutex::default(),
@@ -386,6 +397,13 @@ impl Table {
     }
 }
 
+fn term_start(vote: &Vote) -> LogPosition {
+    LogPosition {
+        term: vote.leader_id.term,
+        index: 0,
+    }
+}
+
 fn entry_bytes(entry: &Entry) -> usize {
     match &entry.payload {
         EntryPayload::Normal(batch) => batch.payload().len() + ENTRY_OVERHEAD_BYTES,
@@ -458,7 +476,11 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         if !mutant!("M02") {
             wait.await.map_err(|_| stopped())?;
         }
-        self.shared.table.lock().vote = Some(*vote);
+        {
+            let mut table = self.shared.table.lock();
+            table.vote = Some(*vote);
+            table.progress = table.progress.max(term_start(vote));
+        }
         self.shared.standing.vote_saved();
         Ok(())
     }
@@ -519,7 +541,9 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         self.shared.table.lock().truncate_after(last_log_id);
-        self.shared.standing.truncates_after(last_log_id.map(|id| id.index()));
+        self.shared
+            .standing
+            .truncates_after(last_log_id.map(|id| id.index()));
         self.shared
             .queue
             .push(Work::Truncate(last_log_id.as_ref().map(position)));

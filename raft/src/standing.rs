@@ -50,7 +50,10 @@ impl Standing {
         };
         Self {
             known: Mutex::new(known),
-            saving: watch::Sender::new(VoteSave { vote, in_progress: false }),
+            saving: watch::Sender::new(VoteSave {
+                vote,
+                in_progress: false,
+            }),
         }
     }
 
@@ -60,7 +63,10 @@ impl Standing {
         known.vote = Some(vote);
         known.is_of_this_life = true;
         drop(known);
-        self.saving.send_replace(VoteSave { vote: Some(vote), in_progress: true });
+        self.saving.send_replace(VoteSave {
+            vote: Some(vote),
+            in_progress: true,
+        });
     }
 
     /// Records that the newest vote is durable.

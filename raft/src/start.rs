@@ -5,18 +5,18 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kelson_storage::error::Fault;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::snapshot::{self, ImageWriter};
-use kelson_storage::store::{Opening, Store, StoreOptions};
+use kelson_storage::store::{Opening, Store, StoreOptions, StoreReader};
 use kelson_storage::tables::Tables;
 use kelson_storage::wal::{Recovered, Wal, WalOptions};
-use openraft::async_runtime::WatchReceiver;
 use openraft::alias::WatchReceiverOf;
+use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
@@ -24,6 +24,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use crate::agreement::{Agreement, StateHashes};
+use crate::amnesia::gossip::Gossip;
+use crate::amnesia::{AmnesiaGuard, GuardParts};
 use crate::campaign::{Campaign, LeaderSigns};
 use crate::checkpoint::{Retention, purge_log};
 use crate::codec::decode_membership;
@@ -69,10 +71,7 @@ pub(crate) async fn start(environment: Environment, config: NodeConfig) -> Resul
     let opened = {
         let (environment, settings) = (environment.clone(), config.clone());
         let opening = executor.blocking(move || open(environment, &settings));
-        opening.await.map_err(|blocked| match blocked {
-            Blocked::Fault(fault) => fault,
-            Blocked::Interrupted(_) => unusable(&config.data_dir, format!("opening: {blocked}")),
-        })?
+        opening.await.map_err(|blocked| fault_of(blocked, &config))?
     };
     let Opened {
         wal,
@@ -100,6 +99,7 @@ pub(crate) async fn start(environment: Environment, config: NodeConfig) -> Resul
         .map_err(|source| Fault::io("write", &config.log_directory(), source))?;
 
     let reader = store.reader();
+    let amnesia = open_amnesia_guard(&environment, &config, incarnation, &log, &reader, &fault).await?;
     let mut checkpointer = store.checkpointer();
     if store.opening().from_index_file {
         checkpointer.check_rows()?;
@@ -140,6 +140,7 @@ pub(crate) async fn start(environment: Environment, config: NodeConfig) -> Resul
         id: config.id,
         transport,
         meters: meters.clone(),
+        amnesia: amnesia.clone(),
         redial_after: config.election_timeout / 2,
         dial_timeout: 3 * config.election_timeout + DIAL_EXTRA,
         hello_timeout: config.election_timeout + DIAL_EXTRA,
@@ -212,6 +213,11 @@ pub(crate) async fn start(environment: Environment, config: NodeConfig) -> Resul
         fault: fault.clone(),
         data_dir: config.data_dir.clone(),
     };
+    let gossip = Gossip {
+        identity: identity.clone(),
+        membership: membership.clone(),
+        election_timeout: config.election_timeout,
+    };
     let service = Arc::new(PeerService {
         identity,
         raft: raft.clone(),
@@ -233,6 +239,7 @@ pub(crate) async fn start(environment: Environment, config: NodeConfig) -> Resul
         hashes: hashes.clone(),
     });
 
+    tracing::info!(incarnation, "serving peer traffic");
     for listener in listeners {
         tasks.spawn(service.clone().listen(listener, tasks.clone()));
     }
@@ -252,7 +259,9 @@ pub(crate) async fn start(environment: Environment, config: NodeConfig) -> Resul
         pre_vote: config.pre_vote,
         seed: executor.random(),
     };
-    tasks.spawn(campaign.run(std::future::ready(())));
+    tasks.spawn(campaign.run(amnesia.admitted()));
+    tasks.spawn(amnesia.run());
+    tasks.spawn(gossip.run());
     tasks.spawn(send_heartbeats(raft.clone(), config.heartbeat));
     tasks.spawn(purge_log(
         raft.clone(),
@@ -303,13 +312,53 @@ pub(crate) async fn start(environment: Environment, config: NodeConfig) -> Resul
     })
 }
 
+async fn open_amnesia_guard(
+    environment: &Environment,
+    config: &NodeConfig,
+    incarnation: u64,
+    log: &LogStorage,
+    reader: &StoreReader,
+    fault: &FaultSignal,
+) -> Result<Arc<AmnesiaGuard>, Fault> {
+    let (log, reader) = (log.clone(), reader.clone());
+    let parts = GuardParts {
+        id: config.id,
+        disk: environment.disk.clone(),
+        path: config.data_dir.join("member").join("incarnations"),
+        incarnation,
+        progress: Box::new(move || log.progress()),
+        has_published: Box::new(move |id| {
+            let members = reader.members();
+            members
+                .iter()
+                .any(|member| member.id == id && !member.name.is_empty())
+        }),
+        executor: environment.executor.clone(),
+        fault: fault.clone(),
+    };
+    let opening = environment.executor.blocking(move || AmnesiaGuard::open(parts));
+    opening
+        .await
+        .map(Arc::new)
+        .map_err(|blocked| fault_of(blocked, config))
+}
+
+fn fault_of(blocked: Blocked, config: &NodeConfig) -> Fault {
+    match blocked {
+        Blocked::Fault(fault) => fault,
+        Blocked::Interrupted(_) => unusable(&config.data_dir, format!("opening: {blocked}")),
+    }
+}
+
 type ServerMetrics = WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>;
 
 /// Returns a function that reads the effective membership, which is empty until `metrics` is set.
 fn membership_of(metrics: Arc<OnceLock<ServerMetrics>>) -> MembershipNow {
     Arc::new(move || {
         let metrics = metrics.get();
-        metrics.map_or_else(Arc::default, |metrics| metrics.borrow_watched().membership_config.clone())
+        metrics.map_or_else(Arc::default, |metrics| {
+            metrics.borrow_watched().membership_config.clone()
+        })
     })
 }
 

@@ -35,7 +35,10 @@ pub fn read_message(kind: u8, body: &[u8]) {
 fn read(frame: Frame) -> io::Result<()> {
     match frame.kind {
         Kind::Hello => {
-            frame.message::<peer::Hello>()?;
+            frame.hello()?;
+        }
+        Kind::IncarnationReport => {
+            frame.message::<peer::IncarnationReport>()?;
         }
         Kind::Append => {
             append_request(frame, OWN)?;

@@ -304,7 +304,9 @@ impl ToLeader {
 
     /// Whether a command, a read barrier or a question depends on the connection to the leader.
     fn is_waiting(&self) -> bool {
-        self.outbox.lock().len() > 0 || self.reads.lock().has_rounds() || !self.questions.lock().open.is_empty()
+        self.outbox.lock().len() > 0
+            || self.reads.lock().has_rounds()
+            || !self.questions.lock().open.is_empty()
     }
 
     /// This member's vote, if it is that of the leader that it follows.

@@ -28,7 +28,10 @@ pub(crate) struct VoteLease {
 impl VoteLease {
     /// Returns a refusal if the leader's lease holds. Otherwise releases openraft's lease and returns `None`, so that
     /// openraft decides by terms and logs alone.
-    pub(crate) async fn refusal(&self, request: &VoteRequest<TypeConfig>) -> Option<VoteResponse<TypeConfig>> {
+    pub(crate) async fn refusal(
+        &self,
+        request: &VoteRequest<TypeConfig>,
+    ) -> Option<VoteResponse<TypeConfig>> {
         let followed = self.standing.followed(self.id)?;
         let leader = followed.leader_id.voted_for;
         // A leader that transfers its leadership or campaigns again has given up its lease.

@@ -93,6 +93,10 @@ pub const MARKS: &[(&str, &str)] = &[
     ),
     ("log_purged", "a durable checkpoint let the log forget entries"),
     (
+        "lost_state_detected",
+        "a peer showed that this member's data directory was wiped or reverted",
+    ),
+    (
         "member_differs",
         "another member holds another state at the same position",
     ),
@@ -122,10 +126,7 @@ pub const MARKS: &[(&str, &str)] = &[
         "read_of_the_past",
         "a read below the present revision was answered",
     ),
-    (
-        "read_round_late",
-        "a read barrier took more than half a second",
-    ),
+    ("read_round_late", "a read barrier took more than half a second"),
     (
         "read_round_not_confirmed",
         "a leader could not confirm that it leads",

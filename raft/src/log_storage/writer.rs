@@ -164,6 +164,8 @@ struct GroupOutcome {
     appended: Option<IOFlushed<TypeConfig>>,
     waiting: Vec<oneshot::Sender<()>>,
     flushed: Option<u64>,
+    /// The greatest position that was appended, truncated since or not.
+    newest: LogPosition,
     truncations: u64,
     needs_sync: bool,
 }
@@ -175,6 +177,7 @@ impl GroupOutcome {
                 for entry in &entries {
                     wal.append(entry)?;
                     self.flushed = Some(entry.position.index);
+                    self.newest = self.newest.max(entry.position);
                 }
                 self.appended = Some(callback);
                 self.needs_sync = true;
@@ -218,6 +221,7 @@ impl GroupOutcome {
         fail_point!("raftAfterSave");
         if let Some(index) = self.flushed.take() {
             let mut table = shared.table.lock();
+            table.progress = table.progress.max(self.newest);
             if table.truncations == self.truncations {
                 table.flushed = table.flushed.max(Some(index));
                 table.trim();

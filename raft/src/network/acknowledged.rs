@@ -3,7 +3,8 @@
 //! A peer that lost what it had acknowledged (a directory restored from a copy, a disk that forgot a sync) may have
 //! been needed for a majority, so its entries must not simply be sent again. openraft takes such a conflict for its own
 //! broken promise: with assertions on it panics, on the leader; without, it waits for ever. Here it is an error of that
-//! peer alone, told once, and replication to it stays where it is. The next leader knows nothing of it.
+//! peer alone, logged once, and replication to it stays where it is. The peer stops by itself ([`crate::amnesia`]) unless it
+//! runs release 6d19d9b.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -67,8 +68,8 @@ impl Acknowledged {
                 remote_peer_id = format!("{peer:x}"),
                 acknowledged_index = known.matching.index,
                 missing_index = conflict.index,
-                "the log of a remote peer went back: it has lost entries that it had acknowledged; remove this member \
-                 and add it again with an empty data directory"
+                "the log of a remote peer went back: it has lost entries that it had acknowledged; start it on the \
+                 data directory that it last ran on"
             );
         }
         Err(io::Error::new(

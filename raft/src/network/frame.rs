@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use kelson_proto::peer;
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
@@ -43,6 +44,8 @@ pub(crate) enum Purpose {
     Forward = 4,
     /// Comparison of state hashes.
     Agreement = 5,
+    /// Exchange of incarnation reports. Release 6d19d9b closes it after the hello.
+    Incarnations = 6,
 }
 
 impl Purpose {
@@ -53,6 +56,7 @@ impl Purpose {
             Self::Snapshot,
             Self::Forward,
             Self::Agreement,
+            Self::Incarnations,
         ]
         .into_iter()
         .find(|purpose| *purpose as u32 == number)
@@ -87,6 +91,8 @@ pub(crate) enum Kind {
     /// The leader asks a follower which vote it has.
     VoteCheck = 21,
     VoteCheckReply = 22,
+    /// Both the request and the response on a connection for [`Purpose::Incarnations`].
+    IncarnationReport = 23,
 }
 
 impl Kind {
@@ -115,6 +121,7 @@ impl Kind {
             SnapshotProgress,
             VoteCheck,
             VoteCheckReply,
+            IncarnationReport,
         ]
         .into_iter()
         .find(|kind| *kind as u8 == number)
@@ -141,6 +148,16 @@ impl Frame {
             return Err(invalid(format!("expected a {kind:?} frame, got {:?}", self.kind)));
         }
         self.message()
+    }
+
+    /// Decodes a hello, and the incarnation report behind it if the sender's release has one.
+    pub(crate) fn hello(self) -> io::Result<(peer::Hello, Option<peer::IncarnationReport>)> {
+        let same = Self {
+            kind: self.kind,
+            body: self.body.clone(),
+        };
+        let hello = self.expect(Kind::Hello)?;
+        Ok((hello, same.message::<peer::HelloExtension>()?.incarnations))
     }
 }
 
@@ -270,6 +287,13 @@ impl FrameWriter {
         self.frame(kind, message.encoded_len(), |buffer| {
             message.encode(buffer).expect("BytesMut grows as needed");
         });
+    }
+
+    /// Adds a hello. Concatenated protobuf messages decode as one, in which each reader finds the fields that it knows.
+    pub(crate) fn put_hello(&mut self, hello: &peer::Hello, incarnations: Option<peer::IncarnationReport>) {
+        let mut body = hello.encode_to_vec();
+        body.extend(peer::HelloExtension { incarnations }.encode_to_vec());
+        self.put_bytes(Kind::Hello, &body);
     }
 
     /// Adds bytes as they are.

@@ -11,6 +11,7 @@ use prost::Message;
 
 use super::frame::{FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
 use super::transport::{Reader, Transport, Writer};
+use crate::amnesia::AmnesiaGuard;
 use crate::codec::invalid;
 use crate::meters::{Meters, OpenLink};
 
@@ -20,6 +21,7 @@ pub(crate) struct Identity {
     pub(crate) id: u64,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) meters: Arc<Meters>,
+    pub(crate) amnesia: Arc<AmnesiaGuard>,
     /// Time after which a second connection attempt starts alongside the first. The kernel retransmits a SYN only after
     /// 1, 3 and 7 s, so a new attempt finds a repaired link sooner.
     pub(crate) redial_after: Duration,
@@ -56,7 +58,11 @@ impl Link {
         let mut untried = urls.iter();
         let mut attempts = FuturesUnordered::new();
         loop {
-            attempts.extend(untried.next().map(|url| Self::dial(identity, target, url, purpose)));
+            attempts.extend(
+                untried
+                    .next()
+                    .map(|url| Self::dial(identity, target, url, purpose)),
+            );
             tokio::select! {
                 biased;
                 attempt = attempts.next() => match attempt {
@@ -90,13 +96,22 @@ impl Link {
             purpose: purpose as u32,
             refusal: String::new(),
         };
-        writer.put(Kind::Hello, &hello);
+        writer.put_hello(&hello, Some(identity.amnesia.report_for(target)));
         writer.flush_within(identity.hello_timeout).await?;
-        let answer: peer::Hello = reader.require_within(identity.hello_timeout).await?.expect(Kind::Hello)?;
+        let (answer, report) = reader.require_within(identity.hello_timeout).await?.hello()?;
+        let is_target = (answer.cluster_id, answer.from) == (identity.cluster_id, target);
+        // A refusal with a report may be the evidence that this member has lost state.
+        if is_target && (answer.refusal.is_empty() || report.is_some()) {
+            identity
+                .amnesia
+                .meet(target, report.as_ref())
+                .await
+                .map_err(invalid)?;
+        }
         if !answer.refusal.is_empty() {
             return Err(invalid(format!("{url} refused: {}", answer.refusal)));
         }
-        if answer.from != target {
+        if !is_target {
             return Err(invalid(format!(
                 "{url} is member {:x}, not {target:x}",
                 answer.from

@@ -89,8 +89,17 @@ impl PeerService {
         let hello = tokio::time::timeout(self.identity.hello_timeout, reader.require())
             .await
             .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "no hello in time"))??;
-        let hello: peer::Hello = hello.expect(Kind::Hello)?;
-        let refusal = self.refusal(&hello);
+        let (hello, report) = hello.hello()?;
+        let (refusal, own_report) = match self.refusal(&hello) {
+            Some(refusal) => (Some(refusal), None),
+            None => {
+                let refusal = self.check_incarnations(&hello, report.as_ref()).await.err();
+                (
+                    refusal,
+                    report.map(|_| self.identity.amnesia.report_for(hello.from)),
+                )
+            }
+        };
         let answer = peer::Hello {
             cluster_id: self.identity.cluster_id,
             from: self.identity.id,
@@ -99,7 +108,7 @@ impl PeerService {
             purpose: hello.purpose,
             refusal: refusal.clone().unwrap_or_default(),
         };
-        writer.put(Kind::Hello, &answer);
+        writer.put_hello(&answer, own_report);
         writer.flush_within(self.identity.reply_timeout).await?;
         if let Some(refusal) = refusal {
             kelson_storage::reached!("peer_refused");
@@ -110,9 +119,11 @@ impl PeerService {
         reader.count_for(peer.clone());
         writer.count_for(peer.clone());
         match Purpose::of(hello.purpose) {
-            Some(Purpose::Append | Purpose::Heartbeat) => {
+            Some(purpose @ (Purpose::Append | Purpose::Heartbeat)) => {
                 let mut replicates = false;
-                let ended = self.serve_raft(reader, writer, &mut replicates).await;
+                let ended = self
+                    .serve_raft(hello.from, purpose, reader, writer, &mut replicates)
+                    .await;
                 // The end of a connection that only carried votes says nothing about the leader.
                 if replicates {
                     self.signs.connection_lost(hello.from);
@@ -122,11 +133,50 @@ impl PeerService {
             Some(Purpose::Snapshot) => self.serve_snapshots(reader, writer, &peer).await,
             Some(Purpose::Forward) => self.serve_forward(hello.from, reader, writer).await,
             Some(Purpose::Agreement) => self.serve_agreement(reader, writer).await,
+            Some(Purpose::Incarnations) => self.serve_incarnations(hello.from, reader, writer).await,
             None => Err(invalid(format!(
                 "connection for unknown purpose {}",
                 hello.purpose
             ))),
         }
+    }
+
+    /// Checks that neither end has lost state, and that this member is admitted unless the connection only serves to
+    /// find that out. The error is the refusal.
+    async fn check_incarnations(
+        &self,
+        hello: &peer::Hello,
+        report: Option<&peer::IncarnationReport>,
+    ) -> Result<(), String> {
+        let guard = &self.identity.amnesia;
+        guard.meet(hello.from, report).await?;
+        if Purpose::of(hello.purpose) == Some(Purpose::Incarnations) {
+            return Ok(());
+        }
+        // While a cluster is being bootstrapped, admission is moments away.
+        tokio::time::timeout(self.identity.redial_after, guard.admitted())
+            .await
+            .map_err(|_| {
+                "this member started empty, and no quorum has confirmed yet that it is new".to_owned()
+            })
+    }
+
+    async fn serve_incarnations(
+        &self,
+        peer: u64,
+        mut reader: FrameReader,
+        mut writer: FrameWriter,
+    ) -> io::Result<()> {
+        let guard = &self.identity.amnesia;
+        while let Some(frame) = reader.next().await? {
+            let met = guard
+                .meet(peer, Some(&frame.expect(Kind::IncarnationReport)?))
+                .await;
+            writer.put(Kind::IncarnationReport, &guard.report_for(peer));
+            writer.flush_within(self.identity.reply_timeout).await?;
+            met.map_err(invalid)?;
+        }
+        Ok(())
     }
 
     /// Members alone are remembered: whoever knows the cluster's id can say hello under any number of names.
@@ -165,7 +215,14 @@ impl PeerService {
     /// None waits for those before it: they tell what is committed, and that can be applied while this member's own disk stands
     /// still. openraft's pipeline takes 64 at most, which is what a busy leader sends in some milliseconds.
     /// Sets `replicates` once an append has arrived.
-    async fn serve_raft(&self, mut reader: FrameReader, mut writer: FrameWriter, replicates: &mut bool) -> io::Result<()> {
+    async fn serve_raft(
+        &self,
+        peer: u64,
+        purpose: Purpose,
+        mut reader: FrameReader,
+        mut writer: FrameWriter,
+        replicates: &mut bool,
+    ) -> io::Result<()> {
         let mut replies = FuturesOrdered::new();
         loop {
             let has_room = replies.len() < APPEND_QUEUE;
@@ -179,6 +236,10 @@ impl PeerService {
                         let (result, quiet): (StreamAppendResult<TypeConfig>, bool) = reply?;
                         if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
                             self.signs.append_received();
+                        }
+                        // A heartbeat names only an entry that this member has acknowledged to that leader.
+                        if purpose == Purpose::Heartbeat && matches!(result, Err(StreamAppendError::Conflict(_))) {
+                            self.identity.amnesia.stop(peer);
                         }
                         if result.is_err() || !quiet {
                             fail_point!("raftBeforeFollowerSend");

@@ -76,12 +76,20 @@ mod tests {
         let at = |seconds| start + SECOND * seconds;
         let mut watchdog = Watchdog::new(SECOND, 3 * SECOND);
         assert_eq!(watchdog.check(false, at(0)), Check::Alive);
-        assert_eq!(watchdog.check(true, at(60)), Check::Alive, "idle time is not silence");
+        assert_eq!(
+            watchdog.check(true, at(60)),
+            Check::Alive,
+            "idle time is not silence"
+        );
         assert_eq!(watchdog.check(true, at(61)), Check::Probe);
         watchdog.received();
         assert_eq!(watchdog.check(true, at(70)), Check::Alive);
         assert_eq!(watchdog.check(true, at(71)), Check::Probe);
         assert_eq!(watchdog.check(true, at(73)), Check::Alive);
-        assert_eq!(watchdog.check(false, at(74)), Check::Dead, "also if the clients gave up");
+        assert_eq!(
+            watchdog.check(false, at(74)),
+            Check::Dead,
+            "also if the clients gave up"
+        );
     }
 }

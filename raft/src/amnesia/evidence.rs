@@ -1,0 +1,176 @@
+//! The rules by which a history of incarnations is checked against what a peer has seen. No I/O.
+
+use std::collections::BTreeMap;
+
+use kelson_proto::peer;
+use kelson_storage::revision::LogPosition;
+
+/// Number of its own incarnations that a member remembers. An older sighting is checked by its progress alone.
+pub(super) const HISTORY_MAX: usize = 64;
+
+/// Number of members of which sightings are kept. It bounds the file and the reports.
+pub(super) const SIGHTINGS_MAX: usize = 64;
+
+/// The progress of a member that has never voted or accepted an entry from a leader.
+pub(super) const NO_PROGRESS: LogPosition = LogPosition { term: 0, index: 0 };
+
+/// Decodes a progress field, where absent means [`NO_PROGRESS`].
+pub(super) fn progress_of(message: Option<peer::LogId>) -> LogPosition {
+    message.map_or(NO_PROGRESS, |id| LogPosition {
+        term: id.term,
+        index: id.index,
+    })
+}
+
+/// Encodes a progress field.
+pub(super) fn progress_message(progress: LogPosition) -> Option<peer::LogId> {
+    Some(peer::LogId {
+        term: progress.term,
+        index: progress.index,
+    })
+}
+
+/// Whether `history`, oldest first, belongs to a data directory that lacks something `sighting` proves the member had.
+pub(super) fn contradicts(history: &[peer::Incarnation], sighting: &peer::Sighting) -> bool {
+    let earlier = history.iter().take_while(|own| own.number < sighting.number);
+    let from_sighting = &history[earlier.count()..];
+    let next = match from_sighting {
+        // The directory has not been started that often.
+        [] => return true,
+        [same, later @ ..] if same.number == sighting.number => {
+            if same.nonce != sighting.nonce {
+                return true;
+            }
+            later.first()
+        }
+        // A gap in the history is a run of release 6d19d9b, which is never sighted.
+        _ if from_sighting.len() < history.len() => return true,
+        [oldest, ..] => Some(oldest),
+    };
+    next.is_some_and(|next| progress_of(next.start) < progress_of(sighting.progress))
+}
+
+/// What [`Sightings::merge`] changed.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Merged {
+    Nothing,
+    Progress,
+    Incarnation,
+}
+
+/// The newest sighting of each other member.
+#[derive(Default)]
+pub(super) struct Sightings {
+    by_member: BTreeMap<u64, peer::Sighting>,
+}
+
+impl Sightings {
+    pub(super) fn of(&self, member: u64) -> Option<&peer::Sighting> {
+        self.by_member.get(&member)
+    }
+
+    pub(super) fn to_vec(&self) -> Vec<peer::Sighting> {
+        self.by_member.values().copied().collect()
+    }
+
+    /// Keeps `sighting` if it is newer than the known one. Of two with equal numbers and different nonces, the first stays.
+    pub(super) fn merge(&mut self, sighting: peer::Sighting) -> Merged {
+        let merged = match self.by_member.get(&sighting.member) {
+            None if self.by_member.len() >= SIGHTINGS_MAX => return Merged::Nothing,
+            None => Merged::Incarnation,
+            Some(known) if known.number < sighting.number => Merged::Incarnation,
+            Some(known)
+                if (known.number, known.nonce) == (sighting.number, sighting.nonce)
+                    && progress_of(known.progress) < progress_of(sighting.progress) =>
+            {
+                Merged::Progress
+            }
+            Some(_) => return Merged::Nothing,
+        };
+        self.by_member.insert(sighting.member, sighting);
+        merged
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn progress(index: u64) -> Option<peer::LogId> {
+        progress_message(LogPosition { term: 1, index })
+    }
+
+    /// Builds a history from `(number, nonce, index at startup)`.
+    fn history(runs: &[(u64, u64, u64)]) -> Vec<peer::Incarnation> {
+        let run = |&(number, nonce, index)| peer::Incarnation {
+            number,
+            nonce,
+            start: progress(index),
+        };
+        runs.iter().map(run).collect()
+    }
+
+    fn seen(number: u64, nonce: u64, index: u64) -> peer::Sighting {
+        peer::Sighting {
+            member: 7,
+            number,
+            nonce,
+            progress: progress(index),
+        }
+    }
+
+    #[test]
+    fn an_intact_directory_fits_every_sighting_of_it() {
+        let own = history(&[(3, 33, 10), (4, 44, 20), (7, 77, 30)]);
+        for sighting in [
+            seen(1, 11, 10),
+            seen(3, 33, 20),
+            seen(4, 44, 25),
+            seen(7, 77, 999),
+        ] {
+            assert!(!contradicts(&own, &sighting), "{sighting:?}");
+        }
+    }
+
+    #[test]
+    fn a_directory_that_lost_state_is_contradicted() {
+        let sighting = seen(4, 44, 25);
+        for (why, own) in [
+            ("wiped", history(&[(1, 91, 0)])),
+            ("wiped and restarted often", history(&[(70, 91, 0)])),
+            ("copied before run 4", history(&[(3, 33, 10), (4, 94, 25)])),
+            (
+                "the same, restarted",
+                history(&[(3, 33, 10), (4, 94, 25), (5, 95, 25)]),
+            ),
+            ("the same, after a rollback", history(&[(3, 33, 10), (5, 95, 25)])),
+            ("copied during run 4", history(&[(4, 44, 20), (5, 95, 24)])),
+            (
+                "the same, caught up since",
+                history(&[(4, 44, 20), (5, 95, 24), (6, 96, 99)]),
+            ),
+            ("no history", history(&[])),
+        ] {
+            assert!(contradicts(&own, &sighting), "{why}");
+        }
+    }
+
+    #[test]
+    fn sightings_only_move_forward_and_are_bounded() {
+        let mut sightings = Sightings::default();
+        assert_eq!(sightings.merge(seen(4, 44, 25)), Merged::Incarnation);
+        assert_eq!(sightings.merge(seen(4, 44, 26)), Merged::Progress);
+        for stale in [seen(4, 44, 26), seen(3, 33, 99), seen(4, 94, 99)] {
+            assert_eq!(sightings.merge(stale), Merged::Nothing);
+        }
+        assert_eq!(sightings.of(7), Some(&seen(4, 44, 26)));
+        for member in 100..1000 {
+            sightings.merge(peer::Sighting {
+                member,
+                ..seen(1, 1, 1)
+            });
+        }
+        assert_eq!(sightings.to_vec().len(), SIGHTINGS_MAX);
+        assert_eq!(sightings.merge(seen(5, 55, 26)), Merged::Incarnation);
+    }
+}

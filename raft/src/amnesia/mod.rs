@@ -1,0 +1,362 @@
+//! Detection of a member that has lost durable state: a wiped data directory, or one restored from an old copy.
+//!
+//! Raft assumes that a member never forgets a vote or an acknowledged entry. One that does can form a quorum with a
+//! lagging member and elect a leader without the committed entries. Only its peers can know, so they keep records:
+//!
+//! * Each process lifetime of a member is an *incarnation*, with a number, a random nonce and the member's durable
+//!   *progress* at startup. Progress is the greater of the last log position and `(current term, 0)`. It never decreases,
+//!   because an entry is only truncated in a later term.
+//! * A *sighting* is the newest incarnation of a peer that is known here, with the progress that it has reported.
+//! * Both ends of every peer connection exchange their history and their sightings in the hello, check them
+//!   ([`evidence`]), and make a new incarnation durable ([`file`]) before any Raft message passes. [`gossip`] repeats the
+//!   exchange every second, so that progress stays current and sightings reach members that never met.
+//! * A member that starts empty takes no part in Raft until it is *admitted*: until it forms a quorum with peers that have
+//!   no record of it. It is not recorded before that, so a wrong start does not lock out the real directory.
+//!
+//! A member that a peer contradicts marks its directory and stops. `docs/operations.md` lists what no peer can detect.
+
+mod evidence;
+mod file;
+pub(crate) mod gossip;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use kelson_proto::peer;
+use kelson_storage::disk::Disk;
+use kelson_storage::error::Fault;
+use kelson_storage::mutant;
+use kelson_storage::revision::LogPosition;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+
+use self::evidence::{HISTORY_MAX, Merged, NO_PROGRESS, SIGHTINGS_MAX, Sightings};
+use self::evidence::{contradicts, progress_message, progress_of};
+use self::file::IncarnationFile;
+use crate::executor::Executor;
+use crate::fault::FaultSignal;
+
+/// Time between two writes of the records while only the peers' progress changes. Each write costs two fsyncs.
+const SAVE_EVERY: Duration = Duration::from_secs(5);
+
+/// What [`AmnesiaGuard::open`] needs.
+pub(crate) struct GuardParts {
+    pub(crate) id: u64,
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) path: PathBuf,
+    /// Number of this incarnation, already durable in the WAL.
+    pub(crate) incarnation: u64,
+    /// Returns this member's durable progress.
+    pub(crate) progress: Box<dyn Fn() -> LogPosition + Send + Sync>,
+    /// Returns whether the store holds the name of a member. This covers a peer that last ran release 6d19d9b, of which
+    /// there is no sighting.
+    pub(crate) has_published: Box<dyn Fn(u64) -> bool + Send + Sync>,
+    pub(crate) executor: Executor,
+    pub(crate) fault: FaultSignal,
+}
+
+/// This member's records, and the checks of every peer connection against them.
+pub(crate) struct AmnesiaGuard {
+    parts: GuardParts,
+    history: Vec<peer::Incarnation>,
+    records: Mutex<Records>,
+    /// The version of the records that is durable.
+    saved: Arc<AtomicU64>,
+    /// Held by a write until it completes, even if its caller is cancelled.
+    writing: Arc<tokio::sync::Mutex<()>>,
+    /// Wakes [`Self::run`] when a peer has contradicted this member.
+    refused: Notify,
+    admitted: watch::Sender<bool>,
+    /// The peers that were tried, and whether each has responded without contradicting this member.
+    contacts: watch::Sender<BTreeMap<u64, bool>>,
+}
+
+#[derive(Default)]
+struct Records {
+    sightings: Sightings,
+    /// Why this directory must not be used; empty while no peer has contradicted it.
+    refusal: String,
+    /// By peer: the nonce of the last incarnation whose loss of state was logged.
+    logged: BTreeMap<u64, u64>,
+    /// Counts changes.
+    version: u64,
+    /// The version that must be durable before a connection is used: that of the last new incarnation.
+    required: u64,
+}
+
+impl AmnesiaGuard {
+    /// Reads the records and adds this incarnation durably. It blocks.
+    ///
+    /// # Errors
+    /// The file cannot be read or written, or an earlier incarnation marked the directory as unusable.
+    pub(crate) fn open(parts: GuardParts) -> Result<Self, Fault> {
+        let file = parts.file();
+        let mut content = file.read()?;
+        if !content.refusal.is_empty() {
+            return Err(parts.unusable(content.refusal));
+        }
+        let start = (parts.progress)();
+        // If the WAL alone was replaced, the peers' sightings contradict what remains.
+        content.own.retain(|own| own.number < parts.incarnation);
+        content
+            .own
+            .drain(..content.own.len().saturating_sub(HISTORY_MAX - 1));
+        content.own.push(peer::Incarnation {
+            number: parts.incarnation,
+            nonce: parts.executor.random(),
+            start: progress_message(start),
+        });
+        file.write(&content)?;
+        let mut records = Records::default();
+        for sighting in content.sightings {
+            records.sightings.merge(sighting);
+        }
+        Ok(Self {
+            parts,
+            history: content.own,
+            records: Mutex::new(records),
+            saved: Arc::default(),
+            writing: Arc::default(),
+            refused: Notify::new(),
+            admitted: watch::Sender::new(start > NO_PROGRESS || mutant!("M48")),
+            contacts: watch::Sender::default(),
+        })
+    }
+
+    /// Whether this member may take part in Raft.
+    pub(crate) fn is_admitted(&self) -> bool {
+        *self.admitted.borrow()
+    }
+
+    /// Resolves once this member may take part in Raft.
+    pub(crate) fn admitted(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut admitted = self.admitted.subscribe();
+        async move {
+            if admitted.wait_for(|admitted| *admitted).await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    fn admit(&self) {
+        if self.records.lock().refusal.is_empty() {
+            self.admitted.send_replace(true);
+        }
+    }
+
+    fn contacts(&self) -> watch::Receiver<BTreeMap<u64, bool>> {
+        self.contacts.subscribe()
+    }
+
+    fn unreachable(&self, peer: u64) {
+        self.contacts.send_modify(|contacts| {
+            contacts.entry(peer).or_default();
+        });
+    }
+
+    /// Returns this member's side of an exchange with `peer`.
+    pub(crate) fn report_for(&self, peer: u64) -> peer::IncarnationReport {
+        peer::IncarnationReport {
+            own: self.history.clone(),
+            progress: progress_message((self.parts.progress)()),
+            admitted: self.is_admitted(),
+            sightings: self.records.lock().sightings.to_vec(),
+            receiver_published: (self.parts.has_published)(peer),
+        }
+    }
+
+    /// Checks `peer` and this member against each other's records, and records the peer durably. `report` is `None` for a
+    /// peer of release 6d19d9b.
+    ///
+    /// # Errors
+    /// The reason why the two must not exchange Raft messages. If this member is the cause, it is stopping.
+    pub(crate) async fn meet(
+        &self,
+        peer: u64,
+        report: Option<&peer::IncarnationReport>,
+    ) -> Result<(), String> {
+        // M48: the records are kept and never checked.
+        if let Some(report) = report.filter(|_| !mutant!("M48")) {
+            // The peer first: two members that contradict each other belong to different clusters with equal ids, and
+            // neither should stop for the other.
+            self.check_peer(peer, report)?;
+            if self.is_contradicted_by(report) {
+                return Err(self.stop(peer));
+            }
+            self.record(peer, report);
+        }
+        let required = {
+            let records = self.records.lock();
+            if !records.refusal.is_empty() {
+                return Err(records.refusal.clone());
+            }
+            records.required
+        };
+        self.save(required, Some).await?;
+        self.contacts.send_if_modified(|contacts| {
+            let has_room = contacts.len() < SIGHTINGS_MAX || contacts.contains_key(&peer);
+            has_room && contacts.insert(peer, true) != Some(true)
+        });
+        Ok(())
+    }
+
+    fn check_peer(&self, peer: u64, report: &peer::IncarnationReport) -> Result<(), String> {
+        if report.own.is_empty() || report.own.len() > HISTORY_MAX || report.sightings.len() > SIGHTINGS_MAX {
+            return Err(format!("the incarnation report of member {peer:x} is malformed"));
+        }
+        let is_empty = progress_of(report.progress) == NO_PROGRESS;
+        let sighting = self.records.lock().sightings.of(peer).copied();
+        if sighting.is_some_and(|sighting| contradicts(&report.own, &sighting))
+            || is_empty && (self.parts.has_published)(peer)
+        {
+            let nonce = report.own.last().map_or(0, |running| running.nonce);
+            if self.records.lock().logged.insert(peer, nonce) != Some(nonce) {
+                tracing::error!(
+                    remote_peer_id = format!("{peer:x}"),
+                    "the log of a remote peer went back: it runs on an empty or outdated data directory, and is refused"
+                );
+            }
+            return Err(format!(
+                "member {peer:x} has already been bootstrapped, and runs on an empty or outdated data directory"
+            ));
+        }
+        Ok(())
+    }
+
+    fn is_contradicted_by(&self, report: &peer::IncarnationReport) -> bool {
+        // A member publishes its name through a leader, whose term it has saved before.
+        let is_wiped = report.receiver_published && (self.parts.progress)() == NO_PROGRESS;
+        let mut of_this_member = report
+            .sightings
+            .iter()
+            .filter(|seen| seen.member == self.parts.id);
+        is_wiped || of_this_member.any(|sighting| contradicts(&self.history, sighting))
+    }
+
+    fn record(&self, peer: u64, report: &peer::IncarnationReport) {
+        let running = report.own.last().filter(|_| report.admitted);
+        let direct = running.map(|running| peer::Sighting {
+            member: peer,
+            number: running.number,
+            nonce: running.nonce,
+            progress: report.progress,
+        });
+        let indirect = report
+            .sightings
+            .iter()
+            .filter(|seen| ![self.parts.id, peer].contains(&seen.member));
+        let mut records = self.records.lock();
+        for sighting in direct.into_iter().chain(indirect.copied()) {
+            let merged = records.sightings.merge(sighting);
+            records.version += u64::from(merged != Merged::Nothing);
+            if merged == Merged::Incarnation {
+                records.required = records.version;
+            }
+        }
+    }
+
+    /// Refuses all further connections and has [`Self::run`] stop this member, because `witness` has shown that it lost
+    /// state. Returns the reason.
+    pub(crate) fn stop(&self, witness: u64) -> String {
+        kelson_storage::reached!("lost_state_detected");
+        let finding = if (self.parts.progress)() == NO_PROGRESS {
+            "this data directory was empty"
+        } else {
+            "this data directory is older than that run: it is an old copy, was recreated, or lost writes after an fsync"
+        };
+        let refusal = format!(
+            "member {:x} has already been bootstrapped: member {witness:x} knows it from an earlier run, but {finding}. \
+             Its vote could erase acknowledged writes. Start it on the data directory that it last ran on. If that is \
+             lost, leave it stopped: it can only return as a new member with a new id",
+            self.parts.id
+        );
+        let mut records = self.records.lock();
+        if records.refusal.is_empty() {
+            records.refusal = refusal;
+            records.version += 1;
+            self.refused.notify_one();
+        }
+        records.refusal.clone()
+    }
+
+    /// Saves the peers' progress periodically, and raises a fault once a peer has contradicted this member.
+    pub(crate) async fn run(self: Arc<Self>) {
+        while tokio::time::timeout(SAVE_EVERY, self.refused.notified())
+            .await
+            .is_err()
+        {
+            let version = self.records.lock().version;
+            // A full disk only postpones this write, since the old file stays valid.
+            let saving = self.save(version, |fault| match fault {
+                Fault::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull => None,
+                fault => Some(fault),
+            });
+            if let Err(error) = saving.await {
+                tracing::warn!(error, "cannot save the progress of peers");
+            }
+        }
+        // The directory is marked first, so that a restart cannot take it to a peer that knows less.
+        let (content, version) = self.content();
+        if let Err(error) = self.save(version, |_| None).await {
+            tracing::error!(error, "cannot mark the data directory as unusable");
+        }
+        self.parts.fault.raise(self.parts.unusable(content.refusal));
+    }
+
+    /// Writes the records unless `version` is durable already. `fatal` selects the errors that stop the member.
+    async fn save(&self, version: u64, fatal: fn(Fault) -> Option<Fault>) -> Result<(), String> {
+        let is_saved = || self.saved.load(Ordering::Acquire) >= version;
+        if is_saved() {
+            return Ok(());
+        }
+        let writing = self.writing.clone().lock_owned().await;
+        if is_saved() {
+            return Ok(());
+        }
+        let (content, version) = self.content();
+        let (file, saved, fault) = (self.parts.file(), self.saved.clone(), self.parts.fault.clone());
+        let written = self.parts.executor.blocking(move || {
+            let _writing = writing;
+            if let Err(error) = file.write(&content) {
+                let text = error.to_string();
+                if let Some(error) = fatal(error) {
+                    fault.raise(error);
+                }
+                return Ok(Err(text));
+            }
+            saved.store(version, Ordering::Release);
+            Ok(Ok(()))
+        });
+        written.await.map_err(|blocked| blocked.to_string())?
+    }
+
+    fn content(&self) -> (peer::IncarnationFile, u64) {
+        let records = self.records.lock();
+        let content = peer::IncarnationFile {
+            own: self.history.clone(),
+            sightings: records.sightings.to_vec(),
+            refusal: records.refusal.clone(),
+        };
+        (content, records.version)
+    }
+}
+
+impl GuardParts {
+    fn file(&self) -> IncarnationFile {
+        IncarnationFile {
+            disk: self.disk.clone(),
+            path: self.path.clone(),
+        }
+    }
+
+    fn unusable(&self, what: String) -> Fault {
+        Fault::Unusable {
+            path: self.path.parent().unwrap_or(&self.path).to_owned(),
+            what,
+        }
+    }
+}
