@@ -69,6 +69,14 @@ pub(crate) struct Questions {
     kept: Mutex<BTreeMap<u64, Kept>>,
 }
 
+impl Questions {
+    /// Takes the connection to `peer` if it is open and owes no response.
+    fn take_idle(&self, peer: u64) -> Option<Line> {
+        let mut kept = self.kept.lock();
+        kept.get_mut(&peer)?.line.take_if(|line| line.owed == 0)
+    }
+}
+
 /// What is left of a client.
 #[derive(Default)]
 struct Kept {
@@ -526,6 +534,11 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 self.network
                     .acknowledged
                     .accepted(self.target, &first.vote, matching);
+            }
+            if self.purpose == Purpose::Append && self.line.is_none() {
+                // A new leader continues on the connection that brought it the vote. A new one takes two more round trips,
+                // which on a long link is enough for the voter to campaign.
+                self.line = self.network.questions.take_idle(self.target);
             }
             let connected = self.take_line().await;
             if mutant!("M12") && connected.is_err() {
