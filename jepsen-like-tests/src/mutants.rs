@@ -280,6 +280,18 @@ pub const MUTANTS: &[Mutant] = &[
         tests("kelson_storage", "tables::"),
         60,
     ),
+    by(
+        "M48",
+        "a member with a wiped or reverted disk votes",
+        tests("sim", "lost_disks"),
+        240,
+    ),
+    by(
+        "M49",
+        "a delayed response confirms a later read",
+        tests("sim", "held_responses"),
+        240,
+    ),
 ];
 
 #[cfg(test)]

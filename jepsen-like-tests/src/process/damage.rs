@@ -12,8 +12,8 @@ use rand::{Rng, SeedableRng};
 
 use super::network::run;
 
-/// What a member logs once it has heard a leader: from then on it may have made promises.
-pub const IN_TOUCH: &str = "leader changed";
+/// What a member logs before its first contact with a peer. From then on, its peers refuse an older copy of its files.
+pub const IN_TOUCH: &str = "serving peer traffic";
 
 /// Size of a disk that is to be filled: room for two log segments and a database.
 const DISK_BYTES: u64 = 384 * 1024 * 1024;

@@ -36,6 +36,9 @@ const REVIVAL_MILLIS: u64 = 2000;
 /// Time between progress replies of quiet watchers. Far less than the daemon's, so that runs see some.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
+/// Part of the error with which a member on a wiped or reverted disk must stop.
+const REFUSAL: &str = "has already been bootstrapped";
+
 /// How a life ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Death {
@@ -62,12 +65,17 @@ pub(super) struct Inner {
     random: Mutex<Random>,
     power_cuts: mpsc::UnboundedSender<u64>,
     deaths: AtomicU64,
+    healed: watch::Sender<bool>,
 }
 
 struct Slot {
     id: u64,
     /// What the next life finds.
     disk: FaultyDisk,
+    /// The member's own disk, while `disk` is an empty one or an old copy.
+    own_disk: Option<FaultyDisk>,
+    /// Whether the member has refused to run on the disk that replaces its own.
+    has_refused: bool,
     lives: u64,
     present: Option<Present>,
     slow_until: Arc<Mutex<Option<Instant>>>,
@@ -113,6 +121,8 @@ impl Cluster {
             Mutex::new(Slot {
                 id,
                 disk: FaultyDisk::new(),
+                own_disk: None,
+                has_refused: false,
                 lives: 0,
                 present: None,
                 slow_until: Arc::default(),
@@ -130,6 +140,7 @@ impl Cluster {
                 plan,
                 power_cuts,
                 deaths: AtomicU64::new(0),
+                healed: watch::Sender::new(false),
             }),
         };
         let this = cluster.clone();
@@ -239,12 +250,12 @@ impl Cluster {
         )
         .number();
         let random = Mutex::new(Random::new(seed ^ 1));
-        let usual = self.inner.plan.disk_latency;
+        let (least, usual) = (self.inner.plan.disk_latency_min, self.inner.plan.disk_latency);
         let slow_until = slot.slow_until.clone();
         Life::new(seed, move || {
             let is_slow = slow_until.lock().is_some_and(|until| until > Instant::now());
             let longest = if is_slow { Duration::from_secs(2) } else { usual };
-            Duration::from_micros(random.lock().below(longest.as_micros() as u64 + 1))
+            least + Duration::from_micros(random.lock().below(longest.as_micros() as u64 + 1))
         })
     }
 
@@ -267,7 +278,13 @@ impl Cluster {
             return std::future::pending().await;
         }
         self.inner.trace.note(|| format!("member {member} died: {fault}"));
-        if !excused {
+        let is_refusal = {
+            let mut slot = self.slot(member).lock();
+            let is_refusal = slot.own_disk.is_some() && fault.to_string().contains(REFUSAL);
+            slot.has_refused |= is_refusal;
+            is_refusal
+        };
+        if !excused && !is_refusal {
             self.inner.invariants.violated(format!(
                 "member {member} died of a fault that nobody planned: {fault}"
             ));
@@ -399,6 +416,55 @@ impl Cluster {
         }
     }
 
+    /// Returns a copy of the member's disk as it is now.
+    pub(super) fn copy_disk(&self, member: u64) -> FaultyDisk {
+        self.slot(member).lock().disk.restart()
+    }
+
+    /// Kills the member and gives it `disk` in place of its own.
+    pub(super) fn replace_disk(&self, member: u64, disk: FaultyDisk) {
+        self.end(member, Death::Kill);
+        self.inner.trace.event("replace disk", &[member]);
+        let mut slot = self.slot(member).lock();
+        slot.own_disk = Some(std::mem::replace(&mut slot.disk, disk));
+        slot.has_refused = false;
+    }
+
+    /// Restarts the member on its own disk, if that was replaced.
+    pub(super) fn restore_disk(&self, member: u64) {
+        let Some(own) = self.slot(member).lock().own_disk.take() else {
+            return;
+        };
+        self.end(member, Death::Kill);
+        self.inner.trace.event("restore disk", &[member]);
+        self.slot(member).lock().disk = own;
+        self.start(member);
+    }
+
+    /// Returns the member whose disk is replaced, and whether it has refused to run on the replacement.
+    pub(super) fn replaced_disk(&self) -> Option<(u64, bool)> {
+        self.members().find_map(|member| {
+            let slot = self.slot(member).lock();
+            slot.own_disk.is_some().then_some((member, slot.has_refused))
+        })
+    }
+
+    /// Returns a member that believes that it is the leader.
+    pub(super) fn leader(&self) -> Option<u64> {
+        self.members()
+            .find(|member| self.node(*member).is_some_and(|node| node.status().is_leader()))
+    }
+
+    /// Runs `fault` until it completes or [`Self::heal`] is called, so that a fault of several steps ends with the others.
+    pub(super) async fn until_healed(&self, fault: impl Future<Output = ()>) {
+        let mut healed = self.inner.healed.subscribe();
+        tokio::select! {
+            biased;
+            _ = healed.wait_for(|healed| *healed) => {}
+            () = fault => {}
+        }
+    }
+
     /// Makes the member's disk slow for a while.
     pub fn slow_disk(&self, member: u64, duration: Duration) {
         *self.slot(member).lock().slow_until.lock() = Some(Instant::now() + duration);
@@ -428,6 +494,7 @@ impl Cluster {
 
     /// Ends all that is wrong: links, disks, stopped and dead members.
     pub fn heal(&self) {
+        self.inner.healed.send_replace(true);
         self.inner.network.mend_all();
         self.inner.recorder.all_faults_end();
         for member in self.members() {

@@ -6,15 +6,17 @@
 //! heals, the members must agree within [`CONVERGENCE`] and hold the same, and the checkers of [`crate::check`] judge
 //! what clients were told.
 //!
-//! Outside of it: gRPC itself, membership changes, damage to what a disk holds. Other suites have those. A clock of
+//! Outside of it: gRPC itself, membership changes, corruption of what a disk holds. Other suites have those. A clock of
 //! another rate is one of election and heartbeat timers only.
 
 mod api;
 mod clients;
 mod cluster;
 mod disk;
+mod held_responses;
 mod invariants;
 mod judge;
+mod lost_disk;
 pub mod nemesis;
 pub mod network;
 pub mod plan;
@@ -138,11 +140,16 @@ async fn simulate(plan: Plan, print: bool) -> Report {
         trace.clone(),
     );
     let counts = nemesis::Counts::default();
-    for member in cluster.members() {
+    for member in 1..plan.members {
         cluster.start(member);
     }
     recorder.mark(Phase::Faults);
     let (load, watching) = (Executor::default().tasks(), Executor::default().tasks());
+    let (late, delay) = (cluster.clone(), plan.late_start);
+    load.spawn(async move {
+        tokio::time::sleep(delay).await;
+        late.start(*late.members().end());
+    });
     for number in 0..plan.clients {
         let client = Client::new(cluster.clone(), &plan, number as u32);
         load.spawn(client.run());
@@ -160,8 +167,11 @@ async fn simulate(plan: Plan, print: bool) -> Report {
     let mut violation = invariants.violation();
     if violation.is_none() && panicked().is_none() {
         cluster.heal();
+        violation = lost_disk::expect_refusal(&cluster).await.err();
         recorder.mark(Phase::Healed);
-        violation = converge(&cluster).await.err();
+        if violation.is_none() {
+            violation = converge(&cluster).await.err();
+        }
         // Streams have as long to show everything.
         tokio::time::sleep(LAST_EVENTS).await;
         violation = violation.or_else(|| invariants.violation());

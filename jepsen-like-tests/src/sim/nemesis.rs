@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use super::cluster::{Cluster, Death};
 use super::network::LinkQuality;
 use super::plan::{FaultKind, Plan, chance};
+use super::{held_responses, lost_disk};
 
 /// How often each kind was done.
 pub type Counts = Arc<Mutex<BTreeMap<FaultKind, u64>>>;
@@ -87,6 +88,12 @@ async fn fault(cluster: &Cluster, kind: FaultKind, mut random: Random) {
             let other = cluster.any_member(random);
             cluster.inner.network.reset(member, other);
         }
+        FaultKind::SilentConnections => {
+            let other = cluster.any_member(random);
+            cluster
+                .until_healed(async { cluster.inner.network.silence(member, other) })
+                .await;
+        }
         FaultKind::SlowDisk => {
             let period = millis(random, LINK_MILLIS);
             cluster.slow_disk(member, period);
@@ -102,10 +109,21 @@ async fn fault(cluster: &Cluster, kind: FaultKind, mut random: Random) {
         }
         FaultKind::Transfer => transfer(cluster, member).await,
         FaultKind::Restart => restart(cluster, member, random).await,
+        FaultKind::WipeDisk => {
+            cluster
+                .until_healed(lost_disk::wipe(cluster, member, random))
+                .await
+        }
+        FaultKind::RevertDisk => {
+            cluster
+                .until_healed(lost_disk::revert(cluster, member, random))
+                .await
+        }
+        FaultKind::HeldResponses => cluster.until_healed(held_responses::hold(cluster, random)).await,
     }
 }
 
-fn millis(random: &mut Random, most: u64) -> Duration {
+pub(super) fn millis(random: &mut Random, most: u64) -> Duration {
     // Short times are as interesting as long ones.
     let most = if random.chance(1, 2) { most / 10 } else { most };
     Duration::from_millis(1 + random.below(most))
@@ -166,11 +184,7 @@ async fn slow_link(cluster: &Cluster, kind: FaultKind, from: u64, random: &mut R
 }
 
 async fn transfer(cluster: &Cluster, target: u64) {
-    let leader = cluster.members().find(|member| {
-        let node = cluster.node(*member);
-        node.is_some_and(|node| node.status().is_leader())
-    });
-    let Some(leader) = leader else { return };
+    let Some(leader) = cluster.leader() else { return };
     let Some((context, gone)) = cluster.member(leader) else {
         return;
     };

@@ -55,6 +55,8 @@ pub(super) struct Net {
     pub(super) hosts: BTreeMap<u64, Host>,
     pipes: Vec<Weak<Mutex<Pipe>>>,
     next_connection: u64,
+    /// By (server, client): the newest life of the client whose requests the server has responded to.
+    served: BTreeMap<(u64, u64), u64>,
 }
 
 /// One member's machine.
@@ -96,6 +98,12 @@ pub(super) struct Pipe {
     /// Nobody reads any more.
     pub(super) abandoned: bool,
     pub(super) broken: bool,
+    /// Whether everything that is sent is dropped, and the sender is not notified.
+    pub(super) silent: bool,
+    /// Whether this is the direction from the member that accepted the connection.
+    carries_responses: bool,
+    /// Number of writes so far. The first is the hello.
+    writes: u64,
 }
 
 impl SimNetwork {
@@ -110,6 +118,7 @@ impl SimNetwork {
                 hosts: BTreeMap::new(),
                 pipes: Vec::new(),
                 next_connection: 0,
+                served: BTreeMap::new(),
             })),
             trace,
         }
@@ -162,6 +171,12 @@ impl SimNetwork {
             net.release(from, to);
         }
         net.quality.loss = 0;
+        for pipe in net.live_pipes() {
+            let mut pipe = pipe.lock();
+            if pipe.silent {
+                pipe.break_now();
+            }
+        }
     }
 
     /// Makes `from -> to` as bad as that; none: as good as the others.
@@ -175,15 +190,51 @@ impl SimNetwork {
 
     /// Breaks every connection between the two, at both ends.
     pub fn reset(&self, one: u64, other: u64) {
+        // What is on the way is lost with it, maybe in the middle of a frame.
+        self.for_each_pipe_between(one, other, Pipe::break_now);
+    }
+
+    /// Makes every open connection between the two drop what is sent from now on, until [`Self::mend_all`] resets it.
+    pub fn silence(&self, one: u64, other: u64) {
+        self.for_each_pipe_between(one, other, |pipe| pipe.silent = true);
+    }
+
+    fn for_each_pipe_between(&self, one: u64, other: u64, change: impl Fn(&mut Pipe)) {
         let mut net = self.net.lock();
         for pipe in net.live_pipes() {
             let mut pipe = pipe.lock();
             let (from, to) = (pipe.from.member, pipe.to.member);
             if (from, to) == (one, other) || (from, to) == (other, one) {
-                // What is on the way is lost with it, maybe in the middle of a frame.
-                pipe.break_now();
+                change(&mut pipe);
             }
         }
+    }
+
+    /// Delivers the responses from `from` that a cut is holding on connections that `to` opened. The cut stays.
+    pub fn release_responses(&self, from: u64, to: u64) {
+        let mut net = self.net.lock();
+        for pipe in net.live_pipes() {
+            let mut pipe = pipe.lock();
+            if pipe.carries_responses && (pipe.from.member, pipe.to.member) == (from, to) {
+                let at = net.arrival(&mut pipe);
+                pipe.deliver_held(at);
+            }
+        }
+    }
+
+    /// Returns the number of the present or last life of `member`.
+    pub(super) fn life(&self, member: u64) -> u64 {
+        self.net.lock().hosts.get(&member).map_or(0, |host| host.life)
+    }
+
+    /// Returns the newest life of `client` whose requests `server` has responded to, or 0 if there is none.
+    pub(super) fn served_life(&self, server: u64, client: u64) -> u64 {
+        self.net
+            .lock()
+            .served
+            .get(&(server, client))
+            .copied()
+            .unwrap_or(0)
     }
 
     pub(super) fn is_cut(&self, from: u64, to: u64) -> bool {
@@ -201,6 +252,7 @@ impl SimNetwork {
         let number = net.next_connection;
         let there = Arc::new(Mutex::new(Pipe::new(number, one, other)));
         let back = Arc::new(Mutex::new(Pipe::new(number, other, one)));
+        back.lock().carries_responses = true;
         net.pipes.push(Arc::downgrade(&there));
         net.pipes.push(Arc::downgrade(&back));
         drop(net);
@@ -210,11 +262,19 @@ impl SimNetwork {
 
     /// Puts a segment on its way.
     pub(super) fn send(&self, pipe: &mut Pipe, segment: Segment) {
+        if pipe.silent {
+            return;
+        }
         let mut net = self.net.lock();
         let (from, to) = (pipe.from.member, pipe.to.member);
         let held = net.cut.contains_key(&(from, to))
             || pipe.segments.back().is_some_and(|(arrival, _)| arrival.is_none());
         let arrival = if held { None } else { Some(net.arrival(pipe)) };
+        pipe.writes += u64::from(matches!(segment, Segment::Data(_)));
+        if pipe.carries_responses && pipe.writes > 1 {
+            let life = net.served.entry((from, to)).or_default();
+            *life = pipe.to.life.max(*life);
+        }
         drop(net);
         let (length, crc) = match &segment {
             Segment::Data(data) => (data.len() as u64, u64::from(crc32fast::hash(data))),
@@ -285,11 +345,7 @@ impl Net {
                 continue;
             }
             let at = self.arrival(&mut pipe) + again;
-            pipe.last_arrival = Some(at);
-            for (arrival, _) in &mut pipe.segments {
-                arrival.get_or_insert(at);
-            }
-            pipe.wake_reader();
+            pipe.deliver_held(at);
         }
     }
 
@@ -312,7 +368,18 @@ impl Pipe {
             writer: None,
             abandoned: false,
             broken: false,
+            silent: false,
+            carries_responses: false,
+            writes: 0,
         }
+    }
+
+    fn deliver_held(&mut self, at: Instant) {
+        self.last_arrival = Some(at);
+        for (arrival, _) in &mut self.segments {
+            arrival.get_or_insert(at);
+        }
+        self.wake_reader();
     }
 
     pub(super) fn break_now(&mut self) {

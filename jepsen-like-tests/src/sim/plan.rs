@@ -11,6 +11,12 @@ use kelson_storage::testing::Random;
 
 use super::network::LinkQuality;
 
+/// Duration of every fsync in a plan with slow disks. etcd elects a leader on such disks with its default timers.
+pub const SLOW_FSYNC: Duration = Duration::from_millis(400);
+
+/// One-way delay of every link in a plan with long links. etcd serves writes over such links with its default timers.
+pub const LONG_LINK_DELAY: Duration = Duration::from_millis(175);
+
 /// What can be done to a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
@@ -42,11 +48,19 @@ pub enum FaultKind {
     Transfer,
     /// A process is stopped in order and started again.
     Restart,
+    /// A member starts on an empty disk, until its own is put back.
+    WipeDisk,
+    /// A member starts on an old copy of its disk, until its own is put back.
+    RevertDisk,
+    /// Responses to a leader are delayed until its successor has acknowledged a write.
+    HeldResponses,
+    /// The open connections between two members drop every packet without a reset, while new ones work.
+    SilentConnections,
 }
 
 impl FaultKind {
     /// All of them.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 18] = [
         Self::PowerCut,
         Self::PowerCutInCall,
         Self::PowerCutAll,
@@ -61,6 +75,10 @@ impl FaultKind {
         Self::DiskError,
         Self::Transfer,
         Self::Restart,
+        Self::WipeDisk,
+        Self::RevertDisk,
+        Self::HeldResponses,
+        Self::SilentConnections,
     ];
 }
 
@@ -98,6 +116,10 @@ pub struct Plan {
     pub links: LinkQuality,
     /// Longest time a disk takes when nothing is wrong.
     pub disk_latency: Duration,
+    /// Time that every disk operation takes on top of `disk_latency`, also after the faults have ended.
+    pub disk_latency_min: Duration,
+    /// How long after the others the last member starts for the first time.
+    pub late_start: Duration,
     /// Shortest election timeout; the heartbeat is a tenth.
     pub election_timeout: Duration,
     /// Whether elections begin with a pre-vote.
@@ -157,7 +179,7 @@ impl Plan {
         // connection it takes three of them.
         let longest = |wanted: Duration| wanted.min(election_timeout / 40);
         let pre_vote = random.chance(3, 4);
-        Self {
+        let plan = Self {
             seed,
             duration,
             members,
@@ -169,6 +191,8 @@ impl Plan {
                 loss: number(&mut random, &[0, 0, 1, 10, 50]),
             },
             disk_latency: longest(millis(&mut random, &[1, 1, 5, 20, 50])),
+            disk_latency_min: Duration::ZERO,
+            late_start: millis(&mut chance(seed, "late-start"), &[0, 0, 0, 0, 500, 5000]),
             election_timeout,
             pre_vote,
             snapshot_count: number(&mut random, &[10, 50, 200, 5000]),
@@ -192,7 +216,32 @@ impl Plan {
                 let rates = (0..members).map(|_| if apart { 50 + random.below(151) } else { 100 });
                 rates.collect()
             },
+        };
+        match chance(seed, "slow-hardware").below(16) {
+            0 => plan.with_slow_disks(),
+            1 => plan.with_long_links(),
+            _ => plan,
         }
+    }
+
+    /// Returns the plan with default timers and fsyncs of [`SLOW_FSYNC`].
+    #[must_use]
+    pub fn with_slow_disks(mut self) -> Self {
+        self.disk_latency_min = SLOW_FSYNC;
+        self.with_default_timers()
+    }
+
+    /// Returns the plan with default timers and links of [`LONG_LINK_DELAY`].
+    #[must_use]
+    pub fn with_long_links(mut self) -> Self {
+        self.links.delay = LONG_LINK_DELAY;
+        self.with_default_timers()
+    }
+
+    fn with_default_timers(mut self) -> Self {
+        self.election_timeout = Duration::from_secs(1);
+        self.clock_rates.fill(100);
+        self
     }
 
     /// The plan without some of its faults.
@@ -201,6 +250,12 @@ impl Plan {
         self.faults.retain(|kind| !kinds.contains(kind));
         if kinds.contains(&FaultKind::Loss) {
             self.links.loss = 0;
+        }
+        if kinds.contains(&FaultKind::SlowDisk) {
+            self.disk_latency_min = Duration::ZERO;
+        }
+        if kinds.contains(&FaultKind::Restart) {
+            self.late_start = Duration::ZERO;
         }
         self
     }

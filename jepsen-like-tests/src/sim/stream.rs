@@ -116,7 +116,7 @@ impl AsyncWrite for Half {
         if pipe.broken {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
-        if !network.lives(pipe.from) {
+        if pipe.silent || !network.lives(pipe.from) {
             // A dead machine says nothing; its tasks are about to go.
             return Poll::Ready(Ok(data.len()));
         }

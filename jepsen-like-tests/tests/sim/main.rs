@@ -13,6 +13,7 @@ use kelson_jepsen::sim::plan::{FaultKind, Plan};
 use kelson_jepsen::sim::{self, Report};
 
 mod regressions;
+mod scenarios;
 
 /// Seeds played by default: what two busy cores do in a minute or two without optimisation. `cargo xtask sim` is the way
 /// to play many.

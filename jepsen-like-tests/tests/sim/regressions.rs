@@ -8,7 +8,7 @@ use kelson_jepsen::sim::network::LinkQuality;
 use kelson_jepsen::sim::plan::{FaultKind, Plan};
 
 /// Links that lose nothing; both times in milliseconds.
-fn delayed(delay: u64, jitter: u64) -> LinkQuality {
+pub fn delayed(delay: u64, jitter: u64) -> LinkQuality {
     LinkQuality {
         delay: Duration::from_millis(delay),
         jitter: Duration::from_millis(jitter),
@@ -17,7 +17,7 @@ fn delayed(delay: u64, jitter: u64) -> LinkQuality {
 }
 
 /// A cluster of three that nobody harms, with clients that ask for everything but leases.
-fn calm(links: LinkQuality) -> Plan {
+pub fn calm(links: LinkQuality) -> Plan {
     let all = BTreeSet::from(FaultKind::ALL);
     let plan = Plan::of(13, Duration::from_secs(20)).without(&all);
     Plan {

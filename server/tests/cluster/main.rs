@@ -28,6 +28,7 @@ mod kills;
 mod leader_changes;
 mod left_behind;
 mod load;
+mod lost_disk;
 mod members;
 mod netns;
 mod offline;

@@ -1,0 +1,131 @@
+//! Plans that concentrate on one kind of fault, so that a few seeds are enough to expose it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use kelson_jepsen::history::Request;
+use kelson_jepsen::sim::plan::{FaultKind, Plan};
+use kelson_jepsen::sim::{self, Report};
+
+use super::play;
+use super::regressions::{calm, delayed};
+
+const SEEDS: u64 = 6;
+
+/// Runs three and five members under `fault` alone, and requires that every checker passes.
+fn run(fault: FaultKind, every: Duration, adjust: fn(Plan) -> Plan) -> Vec<Report> {
+    let reports = play(300_000..300_000 + SEEDS, |seed| {
+        let members = if seed % 3 == 0 { 5 } else { 3 };
+        let plan = Plan {
+            seed,
+            members,
+            clock_rates: vec![100; members as usize],
+            duration: Duration::from_secs(40),
+            faults: BTreeSet::from([fault]),
+            fault_every: every,
+            client_pause: Duration::from_millis(200),
+            pre_vote: seed % 2 == 0,
+            watchers: 0,
+            ..calm(delayed(1, 2))
+        };
+        sim::run(&adjust(plan), false)
+    });
+    for (seed, report) in &reports {
+        assert_eq!(report.violation, None, "seed {seed}");
+    }
+    reports.into_iter().map(|(_, report)| report).collect()
+}
+
+fn elections(reports: &[Report]) -> u64 {
+    reports.iter().map(|report| report.elections).sum()
+}
+
+/// Returns the longest time from the start to the end of the faults in which no put succeeded.
+fn longest_write_gap(report: &Report) -> Duration {
+    let operations = report.history.operations();
+    let puts = operations
+        .iter()
+        .filter(|operation| matches!(operation.request, Request::Put(_)));
+    let mut times: Vec<u64> = puts
+        .filter(|put| put.response().is_some())
+        .map(|put| put.ret)
+        .collect();
+    times.extend([0, 40_000_000_000]);
+    times.sort_unstable();
+    Duration::from_nanos(
+        times
+            .windows(2)
+            .map(|pair| pair[1] - pair[0])
+            .max()
+            .unwrap_or_default(),
+    )
+}
+
+#[test]
+fn lost_disks_lose_no_write_when_wiped() {
+    let reports = run(FaultKind::WipeDisk, Duration::from_secs(8), |plan| plan);
+    assert!(elections(&reports) > 2 * SEEDS, "the fault hardly took effect");
+}
+
+#[test]
+fn lost_disks_lose_no_write_when_reverted() {
+    let reports = run(FaultKind::RevertDisk, Duration::from_secs(8), |plan| plan);
+    assert!(elections(&reports) > 2 * SEEDS, "the fault hardly took effect");
+}
+
+#[test]
+fn held_responses_confirm_no_read_on_a_deposed_leader() {
+    let reports = run(FaultKind::HeldResponses, Duration::from_secs(4), |plan| plan);
+    assert!(elections(&reports) > 4 * SEEDS, "the fault hardly took effect");
+}
+
+#[test]
+fn slow_disks_elect_a_leader_after_each_crash() {
+    let reports = run(FaultKind::Kill, Duration::from_secs(8), Plan::with_slow_disks);
+    assert!(elections(&reports) > SEEDS, "no leader was killed");
+    for report in &reports {
+        let gap = longest_write_gap(report);
+        assert!(gap < Duration::from_secs(15), "no write for {gap:?}");
+    }
+}
+
+#[test]
+fn long_links_serve_reads_and_writes_under_one_leader() {
+    for one_way in [175, 400] {
+        for members in [3, 5] {
+            let plan = Plan {
+                members,
+                clock_rates: vec![100; members as usize],
+                duration: Duration::from_secs(40),
+                ..calm(delayed(one_way, 5))
+            };
+            let report = sim::run(&plan, false);
+            assert_eq!(report.violation, None, "{members} members, {one_way} ms");
+            let gap = longest_write_gap(&report);
+            assert!(
+                gap < Duration::from_secs(15),
+                "{members} members, {one_way} ms: no write for {gap:?}"
+            );
+            assert_eq!(report.elections, 1, "{members} members, {one_way} ms");
+        }
+    }
+}
+
+/// A follower behind a dead replication or forwarding connection lets its clients' calls time out.
+#[test]
+fn silent_connections_are_replaced_before_a_call_times_out() {
+    let reports = run(FaultKind::SilentConnections, Duration::from_secs(10), |plan| {
+        Plan {
+            pre_vote: true,
+            ..plan
+        }
+    });
+    let latencies = reports.iter().flat_map(|report| report.history.operations());
+    // The calls that the end of the load cancels never return.
+    let returned = latencies.filter(|operation| operation.ret != u64::MAX);
+    let slowest = returned
+        .map(|operation| Duration::from_nanos(operation.ret - operation.call))
+        .max();
+    assert!(slowest > Some(Duration::from_secs(2)), "the fault took no effect");
+    assert!(slowest < Some(Duration::from_secs(7)), "a call took {slowest:?}");
+}
