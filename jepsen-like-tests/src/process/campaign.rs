@@ -32,6 +32,7 @@ pub const VERDICT_FILE: &str = "verdict.txt";
 #[derive(Debug)]
 pub struct Campaign {
     server: Server,
+    other_binary: Option<PathBuf>,
     directory: PathBuf,
     with_network: bool,
     keeps_all: bool,
@@ -55,6 +56,7 @@ impl Campaign {
         std::fs::create_dir_all(directory)?;
         Ok(Campaign {
             server,
+            other_binary: None,
             directory: directory.canonicalize()?,
             with_network,
             keeps_all,
@@ -65,6 +67,15 @@ impl Campaign {
             figures: Figures::default(),
             coverage: Tally::default(),
         })
+    }
+
+    /// Sets the binary that an upgrade plan exchanges with the server's.
+    #[must_use]
+    pub fn with_other_binary(self, binary: PathBuf) -> Campaign {
+        Campaign {
+            other_binary: Some(binary),
+            ..self
+        }
     }
 
     /// Runs and judges one episode, and prints what is worth knowing. Returns why it fails; nothing: it passes. Faults
@@ -89,7 +100,13 @@ impl Campaign {
         // Members that find the data of an earlier episode would be judged by a history that is not theirs.
         std::fs::create_dir(&place).with_context(|| format!("cannot make {}", place.display()))?;
         print!("{name}: {plan}");
-        let episode = episode::run(&self.server, plan, &place, self.with_network);
+        let episode = episode::run_with(
+            &self.server,
+            self.other_binary.clone(),
+            plan,
+            &place,
+            self.with_network,
+        );
         let mut judgement = match self.runtime.block_on(episode) {
             Ok(outcome) => self.judged(&outcome),
             Err(error) => Judgement {
@@ -154,6 +171,9 @@ impl Campaign {
             "  kept: {}; judged again by: cargo xtask recheck {0}",
             place.display()
         );
+        if self.other_binary.is_some() {
+            return Ok(());
+        }
         println!(
             "  again: cargo xtask cluster --plan {} --seed {} --members {}{} --binary {} --repeat 20 --same",
             plan.name,

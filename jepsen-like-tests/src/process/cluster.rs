@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use kelson_proto::etcdserverpb as pb;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -80,6 +80,8 @@ struct Member {
     /// Ends that nobody asked for.
     surprises: Vec<String>,
     starts: usize,
+    /// The binary of its next start, if that is not the cluster's.
+    binary: Option<PathBuf>,
 }
 
 impl Cluster {
@@ -190,9 +192,10 @@ impl Cluster {
             return Ok(());
         }
         let log = File::options().create(true).append(true).open(self.log(index))?;
+        let binary = member.binary.as_ref().unwrap_or(&self.settings.binary);
         let mut command = match &self.network {
-            Some(network) => network.of(index).command(&self.settings.binary),
-            None => Command::new(&self.settings.binary),
+            Some(network) => network.of(index).command(binary),
+            None => Command::new(binary),
         };
         command
             .args(self.flags(index))
@@ -221,7 +224,7 @@ impl Cluster {
         }
         let child = command
             .spawn()
-            .with_context(|| format!("cannot start {}", self.settings.binary.display()))?;
+            .with_context(|| format!("cannot start {}", binary.display()))?;
         member.child = Some(child);
         member.starts += 1;
         Ok(())
@@ -260,6 +263,43 @@ impl Cluster {
             return false;
         }
         status.is_ok_and(|status| status.signal() == Some(libc::SIGKILL))
+    }
+
+    /// Sends SIGTERM and waits for the member to exit.
+    ///
+    /// # Errors
+    ///
+    /// If it does not run, does not exit within `patience`, or exits with a failure.
+    pub async fn terminate(&self, index: usize, patience: Duration) -> Result<()> {
+        let deadline = Instant::now() + patience;
+        self.signal(index, libc::SIGTERM);
+        while Instant::now() < deadline {
+            {
+                let mut member = self.member(index);
+                let child = member.child.as_mut().context("the member does not run")?;
+                if let Some(status) = child.try_wait()? {
+                    member.child = None;
+                    ensure!(status.success(), "member {index} ended with {status} on SIGTERM");
+                    return Ok(());
+                }
+            }
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+        bail!("member {index} still runs {patience:?} after SIGTERM")
+    }
+
+    /// Switches the member's next start between the cluster's binary and `other`, and returns the one it will run.
+    pub fn swap_binary(&self, index: usize, other: &Path) -> PathBuf {
+        let mut member = self.member(index);
+        member.binary = member.binary.is_none().then(|| other.to_owned());
+        member.binary.as_ref().unwrap_or(&self.settings.binary).clone()
+    }
+
+    /// Returns the binary that the kernel shows the member to be running.
+    #[must_use]
+    pub fn running_binary(&self, index: usize) -> Option<PathBuf> {
+        let pid = self.member(index).child.as_ref()?.id();
+        std::fs::read_link(format!("/proc/{pid}/exe")).ok()
     }
 
     /// SIGSTOP or SIGCONT. False if the member does not run.

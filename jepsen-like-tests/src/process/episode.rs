@@ -68,6 +68,21 @@ pub struct Outcome {
 ///
 /// If the cluster does not start, or the driver fails. What the cluster did wrong is in the outcome.
 pub async fn run(server: &Server, plan: &Plan, directory: &Path, with_network: bool) -> Result<Outcome> {
+    run_with(server, None, plan, directory, with_network).await
+}
+
+/// Runs an episode like [`run`], in which [`Fault::Swap`] exchanges the server's binary with `other_binary`.
+///
+/// # Errors
+///
+/// If the cluster does not start, or the driver fails.
+pub async fn run_with(
+    server: &Server,
+    other_binary: Option<PathBuf>,
+    plan: &Plan,
+    directory: &Path,
+    with_network: bool,
+) -> Result<Outcome> {
     let recorder = Arc::new(Recorder::new(directory)?);
     recorder.note(format!("{plan}{} ({})", server.version, server.binary.display()));
     let network = match with_network {
@@ -86,6 +101,7 @@ pub async fn run(server: &Server, plan: &Plan, directory: &Path, with_network: b
     }
     let episode = Episode {
         dumper: server.is_kelson().then(|| server.binary.clone()),
+        other_binary,
         ..Episode::new(cluster, recorder, plan, ids)
     };
     episode.run(directory).await
@@ -145,6 +161,7 @@ struct Episode<'a> {
     plan: &'a Plan,
     /// What prints the logs of stopped members, if that can be done.
     dumper: Option<PathBuf>,
+    other_binary: Option<PathBuf>,
     ids: Vec<u64>,
     shared: Arc<Shared>,
     close_streams: Arc<AtomicBool>,
@@ -162,6 +179,7 @@ impl<'a> Episode<'a> {
             recorder,
             plan,
             dumper: None,
+            other_binary: None,
             ids,
             shared: Arc::new(shared),
             close_streams: Arc::default(),
@@ -170,13 +188,14 @@ impl<'a> Episode<'a> {
     }
 
     async fn run(mut self, directory: &Path) -> Result<Outcome> {
-        let nemesis = Arc::new(Nemesis::new(
+        let nemesis = Nemesis::new(
             Arc::clone(&self.cluster),
             Arc::clone(&self.recorder),
             self.ids.clone(),
             Arc::clone(&self.shared.compact_every_ms),
             Arc::clone(&self.shared.compactions),
-        ));
+        );
+        let nemesis = Arc::new(nemesis.with_other_binary(self.other_binary.clone()));
         let mut clients = self.start_clients();
         let (mut watchers, seen) = self.start_watchers();
 

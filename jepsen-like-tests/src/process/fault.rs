@@ -99,9 +99,16 @@ pub enum Fault {
         /// To and fro, five times a second.
         strobe: bool,
     },
+    /// The target is stopped, and started with the cluster's other binary when the fault ends.
+    Swap {
+        /// The member to replace.
+        target: Target,
+        /// Whether it is stopped with SIGTERM instead of SIGKILL.
+        graceful: bool,
+    },
 }
 
-/// Names in histories of all faults that there are.
+/// Names in histories of all faults that need only one binary.
 pub const KINDS: &[&str] = &[
     "kill",
     "pause",
@@ -126,7 +133,7 @@ pub const KINDS: &[&str] = &[
 ];
 
 impl Fault {
-    /// Its name in a history, one of [`KINDS`].
+    /// Its name in a history: one of [`KINDS`], or `swap`.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self {
@@ -150,6 +157,7 @@ impl Fault {
             Fault::Truncate(..) => "cut-tail",
             Fault::FillDisk(_) => "disk-full",
             Fault::Clock { .. } => "clock",
+            Fault::Swap { .. } => "swap",
         }
     }
 
@@ -164,6 +172,7 @@ impl Fault {
             | Fault::Flip(target, _)
             | Fault::Truncate(target, _)
             | Fault::FillDisk(target)
+            | Fault::Swap { target, .. }
             | Fault::Flap { target, .. }
             | Fault::Lose { target, .. }
             | Fault::Throttle { target, .. }
@@ -218,6 +227,7 @@ impl Fault {
             | Fault::FillDisk(_) => true,
             Fault::Kill(_)
             | Fault::Pause(_)
+            | Fault::Swap { .. }
             | Fault::Transfer(_)
             | Fault::Compact { .. }
             | Fault::Clock { .. } => false,
@@ -278,6 +288,10 @@ impl fmt::Display for Fault {
             Fault::Compact { every_ms } => write!(f, "compaction every {every_ms} ms"),
             Fault::Flip(target, _) => write!(f, "kill -9 of {target} and a bit flipped"),
             Fault::Truncate(target, _) => write!(f, "kill -9 of {target} and the log's tail cut off"),
+            Fault::Swap { target, graceful } => {
+                let signal = if *graceful { "SIGTERM" } else { "kill -9" };
+                write!(f, "{signal} of {target} and its binary replaced")
+            }
             Fault::FillDisk(target) => write!(f, "the disk of {target} full"),
             Fault::Clock { by_s, strobe: false } => write!(f, "wall clocks jump by {by_s} s"),
             Fault::Clock { by_s, strobe: true } => write!(f, "wall clocks strobe by {by_s} s"),

@@ -31,4 +31,5 @@ pub mod recorder;
 pub mod server;
 pub mod shaping;
 pub mod summary;
+pub mod upgrade;
 pub mod watchers;

@@ -1,6 +1,7 @@
 //! Makes the faults of a plan, undoes them, and says of each whether it took effect.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -28,6 +29,9 @@ const DAMAGE_PATIENCE: Duration = Duration::from_secs(20);
 /// Longest that a member takes to end once its disk was full.
 const ENDING_PATIENCE: Duration = Duration::from_secs(2);
 
+/// Longest wait for a member to exit on SIGTERM, and for its replacement to serve.
+const SWAP_PATIENCE: Duration = Duration::from_secs(30);
+
 /// Pause between two looks.
 const POLL_EVERY: Duration = Duration::from_millis(20);
 
@@ -49,6 +53,8 @@ pub struct Nemesis {
     under_way: UnderWay,
     /// Members that a fault has put out of use for the rest of the episode.
     retired: Mutex<BTreeSet<usize>>,
+    /// The binary that [`Fault::Swap`] exchanges with the cluster's.
+    other_binary: Option<PathBuf>,
 }
 
 /// What a fault did.
@@ -77,7 +83,14 @@ impl Nemesis {
             next: AtomicU64::new(0),
             under_way: UnderWay::new(size),
             retired: Mutex::default(),
+            other_binary: None,
         }
+    }
+
+    /// Sets the binary that [`Fault::Swap`] exchanges with the cluster's.
+    #[must_use]
+    pub fn with_other_binary(self, other_binary: Option<PathBuf>) -> Nemesis {
+        Nemesis { other_binary, ..self }
     }
 
     /// Makes all faults of a plan and returns when all are over. Problems of the driver itself are the error.
@@ -207,7 +220,29 @@ impl Nemesis {
             Fault::Truncate(_, chance) => self.damage(targets[0], Damage::Truncate(chance), lasts).await,
             Fault::FillDisk(_) => self.fill_disk(targets[0], lasts).await,
             Fault::Clock { by_s, strobe } => self.clock(by_s, strobe, lasts).await,
+            Fault::Swap { graceful, .. } => self.swap(targets[0], graceful, lasts).await,
         }
+    }
+
+    async fn swap(&self, target: usize, graceful: bool, lasts: Duration) -> Result<Effect> {
+        let other = self.other_binary.as_ref().context("this needs a second binary")?;
+        if graceful {
+            self.cluster.terminate(target, SWAP_PATIENCE).await?;
+            self.recorder.process(target, self.ids[target], false);
+        } else {
+            self.down(target);
+        }
+        tokio::time::sleep(lasts).await;
+        let binary = self.cluster.swap_binary(target, other);
+        self.up(target)?;
+        self.cluster.wait_until_healthy(SWAP_PATIENCE).await?;
+        if self.cluster.running_binary(target).as_ref() != Some(&binary) {
+            bail!("member {target} does not run {}", binary.display());
+        }
+        Ok(Effect {
+            took: true,
+            detail: format!("it serves as {}", binary.display()),
+        })
     }
 
     async fn kill(&self, targets: &[usize], lasts: Duration) -> Result<Effect> {

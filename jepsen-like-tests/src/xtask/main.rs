@@ -8,6 +8,7 @@ mod mutants;
 mod power_cut;
 mod recheck;
 mod sim;
+mod upgrade;
 
 use std::process::ExitCode;
 
@@ -53,6 +54,11 @@ const SUBCOMMANDS: &[Subcommand] = &[
         name: "sim",
         help: sim::HELP,
         run: sim::run,
+    },
+    Subcommand {
+        name: "upgrade",
+        help: "upgrade three members from another commit under load, and roll them back: --from COMMIT",
+        run: upgrade::run,
     },
 ];
 
