@@ -157,7 +157,7 @@ impl Log {
             database: database.to_owned(),
             cache: CacheBudget::default(),
         };
-        if !disk.exists(database) {
+        if !kelson_storage::tables::Tables::try_exists(disk.as_ref(), database)? {
             return Err(self.unusable("there is no database beside this log".to_owned()));
         }
         let mut store = Store::open(disk, options)?;

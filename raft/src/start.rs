@@ -390,8 +390,8 @@ fn open(environment: Environment, config: &NodeConfig) -> Result<Opened, Fault> 
     // purged for it, and the power went.
     disk.sync_directory(snapshots)
         .map_err(|source| Fault::io("sync directory", snapshots, source))?;
-    let has_database = Tables::exists(disk.as_ref(), &database);
-    let has_log = Wal::exists(disk.as_ref(), &log_directory);
+    let has_database = Tables::try_exists(disk.as_ref(), &database)?;
+    let has_log = Wal::try_exists(disk.as_ref(), &log_directory)?;
     let store_options = StoreOptions {
         database: database.clone(),
         cache: config.cache(),

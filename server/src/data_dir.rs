@@ -170,12 +170,12 @@ fn lock(disk: &RealDisk, path: &Path, data_dir: &Path) -> Result<Arc<dyn DiskFil
 
 /// etcd's own files are recognised, because the flags that lead here are the same.
 fn refuse_etcd(database: &Path, wal: &Path) -> Result<(), String> {
-    let foreign = is_bbolt(database).then(|| database.to_owned()).or_else(|| {
-        names(wal)
-            .iter()
-            .find(|name| is_etcd_segment(name))
-            .map(|name| wal.join(name))
-    });
+    let foreign = if is_bbolt(database).map_err(|error| unreadable(database, &error))? {
+        Some(database.to_owned())
+    } else {
+        let segment = names(wal)?.into_iter().find(|name| is_etcd_segment(name));
+        segment.map(|name| wal.join(name))
+    };
     match foreign {
         None => Ok(()),
         Some(path) => Err(format!(
@@ -186,17 +186,33 @@ fn refuse_etcd(database: &Path, wal: &Path) -> Result<(), String> {
     }
 }
 
-fn is_bbolt(path: &Path) -> bool {
-    let Ok(mut file) = fs::File::open(path) else {
-        return false;
+fn is_bbolt(path: &Path) -> std::io::Result<bool> {
+    let mut file = match fs::File::open(path) {
+        Err(error) if is_absent(&error) => return Ok(false),
+        opened => opened?,
     };
-    BBOLT_MAGIC_AT.iter().any(|at| {
+    for at in BBOLT_MAGIC_AT {
         let mut magic = [0; 4];
-        let read = file
-            .seek(SeekFrom::Start(*at))
-            .and_then(|_| file.read_exact(&mut magic));
-        read.is_ok() && magic == BBOLT_MAGIC
-    })
+        file.seek(SeekFrom::Start(at))?;
+        match file.read_exact(&mut magic) {
+            Ok(()) if magic == BBOLT_MAGIC => return Ok(true),
+            Err(error) if error.kind() != std::io::ErrorKind::UnexpectedEof => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(false)
+}
+
+/// Whether `error` proves that a path does not exist, as opposed to a lookup that failed.
+fn is_absent(error: &std::io::Error) -> bool {
+    matches!(
+        error.kind(),
+        std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory
+    )
+}
+
+fn unreadable(path: &Path, error: &std::io::Error) -> String {
+    format!("cannot read {}: {error}", path.display())
 }
 
 /// `<16 hex>-<16 hex>.wal`.
@@ -207,11 +223,12 @@ fn is_etcd_segment(name: &str) -> bool {
         .is_some_and(|(sequence, index)| hex(sequence) && hex(index))
 }
 
-fn names(directory: &Path) -> Vec<String> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries
-        .filter_map(|entry| entry.file_name().into_string().ok())
-        .collect()
+/// The UTF-8 names in `directory`; empty if it does not exist.
+fn names(directory: &Path) -> Result<Vec<String>, String> {
+    match RealDisk::new().list(directory) {
+        Err(error) if is_absent(&error) => Ok(Vec::new()),
+        listed => listed.map_err(|error| unreadable(directory, &error)),
+    }
 }
 
 /// Who the member is whose data directory this is; none if there is no identity in it. The error says what is wrong.
@@ -262,10 +279,13 @@ fn read_identity(path: &Path) -> Result<Option<Recorded>, String> {
 /// promised.
 fn check_whole(recorded: Option<Recorded>, member: &Path, wal: &Path) -> Result<(), String> {
     let database = member.join("snap").join("db");
-    let has_log = names(wal).iter().any(|name| is_segment(name));
+    let has_log = names(wal)?.iter().any(|name| is_segment(name));
+    let has_database = database
+        .try_exists()
+        .map_err(|error| unreadable(&database, &error))?;
     let remedy = "restore it, or remove this member and add it again with an empty data directory";
     match recorded {
-        Some(Recorded { started: true, .. }) if !database.exists() => Err(format!(
+        Some(Recorded { started: true, .. }) if !has_database => Err(format!(
             "database file ({}) of the backend is missing; {remedy}",
             database.display()
         )),
@@ -273,7 +293,7 @@ fn check_whole(recorded: Option<Recorded>, member: &Path, wal: &Path) -> Result<
             "the write-ahead log in {} is missing; {remedy}",
             wal.display()
         )),
-        None if database.exists() || has_log => Err(format!(
+        None if has_database || has_log => Err(format!(
             "{} is missing although there is data beside it; {remedy}",
             member.join("identity").display()
         )),
@@ -379,6 +399,22 @@ mod tests {
             fs::remove_file(scratch.path().join(part)).unwrap();
             let message = refusal(scratch.path());
             assert!(message.contains(words), "{part}: {message}");
+        }
+    }
+
+    /// A symbolic link to itself makes every lookup fail with `ELOOP`.
+    #[test]
+    fn a_part_that_cannot_be_read_does_not_count_as_absent() {
+        for part in ["member/snap", "member/wal"] {
+            let scratch = tempfile::tempdir().unwrap();
+            fs::create_dir(scratch.path().join("member")).unwrap();
+            let path = scratch.path().join(part);
+            std::os::unix::fs::symlink(&path, &path).unwrap();
+            let message = refusal(scratch.path());
+            assert!(
+                message.starts_with(&format!("cannot read {}", path.display())),
+                "{message}"
+            );
         }
     }
 

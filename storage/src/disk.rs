@@ -24,8 +24,12 @@ pub trait Disk: Send + Sync + 'static {
     fn create_directory(&self, path: &Path) -> io::Result<()>;
     /// Makes creations, renames and removals in `directory` durable.
     fn sync_directory(&self, directory: &Path) -> io::Result<()>;
-    /// Whether something of that name is there.
+    /// Whether something of that name is there; `false` also if the lookup fails. Prefer [`Disk::try_exists`].
     fn exists(&self, path: &Path) -> bool;
+    /// Whether `path` exists. A failed lookup is an error, so that a caller never replaces a file that it could not see.
+    fn try_exists(&self, path: &Path) -> io::Result<bool> {
+        Ok(self.exists(path))
+    }
 }
 
 /// One open file. Methods take `&self`: the owner decides who writes.
@@ -52,6 +56,7 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug + 'static {
     fn sync(&self) -> io::Result<()>;
     /// Brings what has been written on its way to the device and waits until it is there, so that the next sync has little to
     /// do and other files' syncs need not wait behind it. Promises nothing: only a sync makes durable.
+    /// An error is as serious as that of a sync, which will not report it again.
     fn write_back(&self) -> io::Result<()> {
         Ok(())
     }

@@ -105,6 +105,13 @@ impl Disk for ReadOnlyDisk {
             None => path.exists(),
         }
     }
+
+    fn try_exists(&self, path: &Path) -> io::Result<bool> {
+        match self.files.lock().get(path) {
+            Some(file) => Ok(file.is_some()),
+            None => path.try_exists(),
+        }
+    }
 }
 
 /// A file of which the changed pages are in memory.

@@ -3,6 +3,7 @@
 //! Files are made with mode 0600 and directories with 0700, because they hold every key and value of the cluster.
 
 mod direct;
+mod write_back;
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
@@ -16,6 +17,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use self::direct::Direct;
+use self::write_back::write_back;
 use crate::disk::{Disk, DiskFile};
 
 /// Mode of a new directory: its owner only.
@@ -27,18 +29,33 @@ const FILE_MODE: u32 = 0o600;
 #[derive(Clone, Copy, Debug)]
 pub struct RealDisk {
     syncs: bool,
+    punches_holes: bool,
 }
 
 impl RealDisk {
     /// The disk as it should be used: a sync waits for the device.
     pub const fn new() -> Self {
-        Self { syncs: true }
+        Self {
+            syncs: true,
+            punches_holes: true,
+        }
     }
 
     /// A disk whose syncs do nothing, for `--unsafe-no-fsync`: a power loss or a crash of the kernel can lose
     /// acknowledged writes, and what is left may not start.
     pub const fn without_sync() -> Self {
-        Self { syncs: false }
+        Self {
+            syncs: false,
+            punches_holes: true,
+        }
+    }
+
+    /// Sets whether files may have holes punched in them, which is the default. If not, [`DiskFile::make_hole`] returns
+    /// `Unsupported` without a system call (`--reclaim-space=false`).
+    #[must_use]
+    pub const fn with_hole_punching(mut self, enabled: bool) -> Self {
+        self.punches_holes = enabled;
+        self
     }
 }
 
@@ -60,6 +77,7 @@ impl Disk for RealDisk {
         Ok(Arc::new(RealFile {
             file,
             syncs: self.syncs,
+            punches_holes: self.punches_holes,
             direct: Mutex::default(),
         }))
     }
@@ -116,6 +134,10 @@ impl Disk for RealDisk {
     fn exists(&self, path: &Path) -> bool {
         path.exists()
     }
+
+    fn try_exists(&self, path: &Path) -> io::Result<bool> {
+        path.try_exists()
+    }
 }
 
 /// Whether a path is there already; the empty path stands for the working directory.
@@ -128,6 +150,7 @@ fn names_something(path: &Path) -> bool {
 struct RealFile {
     file: File,
     syncs: bool,
+    punches_holes: bool,
     /// None unless the last change was a write past the cache.
     direct: Mutex<Option<Direct>>,
 }
@@ -155,8 +178,13 @@ impl DiskFile for RealFile {
             return self.write_all_at(data, offset);
         }
         let mut direct = self.direct.lock();
-        let direct = direct.get_or_insert_with(|| Direct::beside(&self.file));
-        direct.write_all_at(&self.file, data, offset)
+        if direct.is_none() {
+            *direct = Direct::beside(&self.file)?;
+        }
+        match &mut *direct {
+            Some(direct) => direct.write_all_at(&self.file, data, offset),
+            None => self.file.write_all_at(data, offset),
+        }
     }
 
     fn length(&self) -> io::Result<u64> {
@@ -208,6 +236,9 @@ impl DiskFile for RealFile {
     }
 
     fn make_hole(&self, offset: u64, bytes: u64) -> io::Result<()> {
+        if !self.punches_holes {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
         make_hole(self.changing(), offset, bytes)
     }
 
@@ -293,30 +324,6 @@ fn next_data(file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
 fn all_from(file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
     let length = file.metadata()?.len();
     Ok((from < length).then_some(from..length))
-}
-
-/// Writes the file's dirty pages among these bytes to the device, without the flush of its cache that a sync ends with;
-/// `0..0` is all of them.
-#[cfg(target_os = "linux")]
-fn write_back(file: &File, bytes: Range<u64>) -> io::Result<()> {
-    let offset = |at: u64| libc::off64_t::try_from(at).map_err(|_| io::ErrorKind::InvalidInput);
-    let (start, length) = (offset(bytes.start)?, offset(bytes.end - bytes.start)?);
-    let all =
-        libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
-    // SAFETY: the descriptor is open for as long as `file` is borrowed; the call touches no memory of ours.
-    let result = unsafe { libc::sync_file_range(file.as_raw_fd(), start, length, all) };
-    let error = io::Error::last_os_error();
-    match error.raw_os_error() {
-        // What the next sync might not say again.
-        Some(libc::EIO | libc::ENOSPC | libc::EDQUOT) if result != 0 => Err(error),
-        // File systems that cannot do it leave all to the sync.
-        _ => Ok(()),
-    }
-}
-
-#[cfg(not(target_os = "linux"))]
-fn write_back(_file: &File, _bytes: Range<u64>) -> io::Result<()> {
-    Ok(())
 }
 
 /// Takes the lock of an open file without waiting; the system gives it back however the process ends.
@@ -434,6 +441,41 @@ mod tests {
         let data = [0, MIB, 3 * MIB, 4 * MIB].map(|from| file.next_data(from).unwrap());
         let end = Some(3 * MIB..4 * MIB);
         assert_eq!(data, [Some(0..MIB), end.clone(), end, None]);
+    }
+
+    #[test]
+    fn a_disk_without_hole_punching_leaves_the_data_in_place() {
+        let scratch = tempfile::tempdir().unwrap();
+        let path = scratch.path().join("file");
+        let disk = RealDisk::new().with_hole_punching(false);
+        let file = disk.open(&path, true).unwrap();
+        file.write_all_at(&[7; 8192], 0).unwrap();
+        assert_eq!(
+            file.make_hole(0, 4096).unwrap_err().kind(),
+            io::ErrorKind::Unsupported
+        );
+        assert_eq!(std::fs::read(&path).unwrap(), [7; 8192]);
+    }
+
+    /// A symbolic link to itself makes every lookup fail with `ELOOP`.
+    #[test]
+    fn a_failed_lookup_is_an_error_and_nothing_is_created_in_its_place() {
+        use crate::error::Fault;
+        use crate::read_only_disk::ReadOnlyDisk;
+        use crate::tables::Tables;
+        use crate::wal::Wal;
+        let scratch = tempfile::tempdir().unwrap();
+        let (path, missing) = (scratch.path().join("db"), scratch.path().join("missing"));
+        std::os::unix::fs::symlink(&path, &path).unwrap();
+        let disks: [Arc<dyn Disk>; 2] = [Arc::new(RealDisk::new()), Arc::new(ReadOnlyDisk::default())];
+        for disk in disks {
+            let opened = Tables::open(disk.clone(), &path, 0);
+            assert!(matches!(opened, Err(Fault::Io { .. })));
+            assert!(path.is_symlink());
+            assert!(matches!(Wal::try_exists(&*disk, &path), Err(Fault::Io { .. })));
+            assert!(!Tables::try_exists(&*disk, &missing).unwrap());
+            assert!(!Wal::try_exists(&*disk, &missing).unwrap());
+        }
     }
 
     #[test]

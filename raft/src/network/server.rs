@@ -387,7 +387,7 @@ impl PeerService {
         };
         let path = image_path(&*self.disk, &self.snapshot_directory);
         let installed = self.install_image(vote, meta, &path, reader).await;
-        if self.disk.exists(&path) {
+        if self.disk.try_exists(&path)? {
             // It broke off, or openraft did not want it: it came from a leader of the past, or too late.
             self.disk.remove(&path)?;
         }

@@ -21,15 +21,16 @@ pub fn self_signed(directory: &Path, hosts: &[String], years: u64) -> Result<Key
         certificate: directory.join("cert.pem"),
         key: directory.join("key.pem"),
     };
-    if files.certificate.exists() && files.key.exists() {
-        return Ok(files);
-    }
     let failed = |cause: &dyn std::fmt::Display| {
         format!(
             "cannot make a self-signed certificate below {}: {cause}",
             directory.display()
         )
     };
+    let exists = |path: &Path| path.try_exists().map_err(|error| failed(&error));
+    if exists(&files.certificate)? && exists(&files.key)? {
+        return Ok(files);
+    }
     let (certificate, key) = generate(hosts, years).map_err(|error| failed(&error))?;
     fs::DirBuilder::new()
         .recursive(true)

@@ -31,12 +31,31 @@ pub(super) struct Direct {
 }
 
 impl Direct {
-    /// For the file that `cached` is.
-    pub(super) fn beside(cached: &File) -> Self {
-        Self {
-            file: open_again(cached).ok(),
-            last: None,
-        }
+    /// Opens the file behind `cached` for direct I/O. Returns `None` if descriptors or memory are short: the caller writes
+    /// through the page cache, which is equally durable after a sync, and tries again with its next write.
+    pub(super) fn beside(cached: &File) -> io::Result<Option<Self>> {
+        Self::from_opened(open_again(cached))
+    }
+
+    fn from_opened(opened: io::Result<File>) -> io::Result<Option<Self>> {
+        let file = match opened {
+            Ok(file) => Some(file),
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => None,
+            Err(error) => match error.raw_os_error() {
+                // The file system has no direct I/O, or `/proc` is missing or off limits.
+                Some(
+                    libc::EINVAL
+                    | libc::EOPNOTSUPP
+                    | libc::ENOENT
+                    | libc::ENOTDIR
+                    | libc::EACCES
+                    | libc::EPERM,
+                ) => None,
+                Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM) => return Ok(None),
+                _ => return Err(error),
+            },
+        };
+        Ok(Some(Self { file, last: None }))
     }
 
     /// Writes all of `data` at `offset`, by way of `cached` where there is no other.
@@ -165,13 +184,30 @@ mod tests {
         for has_them in [true, false] {
             let file = tempfile::tempfile().unwrap();
             file.set_len(3 * CALL_BYTES_MAX as u64).unwrap();
-            let mut direct = Direct::beside(&file);
+            let mut direct = Direct::beside(&file).unwrap().unwrap();
             direct.file.take_if(|_| !has_them);
             let data = pattern(1, 2 * CALL_BYTES_MAX + 700);
             direct.write_all_at(&file, &data, 512).unwrap();
             let mut read = vec![0; data.len()];
             file.read_exact_at(&mut read, 512).unwrap();
             assert!(read == data);
+        }
+    }
+
+    #[test]
+    fn a_failed_open_falls_back_only_if_direct_io_is_unsupported_or_resources_are_short() {
+        let after = |code| Direct::from_opened(Err(io::Error::from_raw_os_error(code)));
+        for code in [libc::EINVAL, libc::ENOENT, libc::EACCES] {
+            assert!(
+                after(code).unwrap().unwrap().file.is_none(),
+                "{code} is permanent"
+            );
+        }
+        for code in [libc::EMFILE, libc::ENFILE, libc::ENOMEM] {
+            assert!(after(code).unwrap().is_none(), "{code} is retried");
+        }
+        for code in [libc::EIO, libc::EROFS, libc::ESTALE] {
+            assert_eq!(after(code).unwrap_err().raw_os_error(), Some(code));
         }
     }
 

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use redb::StorageBackend;
 
 use super::block_layout::{
@@ -78,8 +78,9 @@ pub(super) struct BlockFile {
     length: AtomicU64,
     checksums: Checksums,
     run: BlockRun,
-    /// None if the file system cannot make holes.
-    space: Mutex<Option<Space>>,
+    /// Every write marks its blocks here before it touches the file, and a hole is checked and punched with this lock held.
+    /// Taken before the locks of `run` and `failure`.
+    space: Mutex<Space>,
     failure: Mutex<Option<Failure>>,
 }
 
@@ -95,6 +96,19 @@ struct Space {
     /// Whether the header has been written since the last sync. redb does that for a commit; it also syncs in the middle of a
     /// write, to make a longer file durable.
     commits: bool,
+    /// Whether the disk has reported that it does not punch holes.
+    holes_unsupported: bool,
+}
+
+impl Space {
+    /// Removes from `blocks` the holes and the blocks written since the newest durable commit.
+    fn keep_idle(&self, blocks: &mut BlockSet) {
+        blocks.remove_all(&self.holes);
+        // M46: what was written after the durable commit is taken for free.
+        if !mutant!("M46") {
+            blocks.remove_all(&self.uncommitted);
+        }
+    }
 }
 
 /// The first failure of a file; [`Fault`] holds an `io::Error`, which cannot be cloned.
@@ -162,6 +176,9 @@ impl BlockFile {
 
     /// Refuses a file that has been cut. redb makes a longer file durable before its header says so, and a shorter
     /// one after; but after a crash it takes whatever length it finds for the right one.
+    ///
+    /// Syncs a file that is longer than its header specifies. A process that was killed while it extended the file leaves a
+    /// length that is not durable, and redb's recovery writes that length into the header without a sync in between.
     fn check_length(&self) -> Result<(), Fault> {
         let mut header = [0; HEADER_PREFIX_BYTES];
         let read = self.read_header(0, &mut header);
@@ -176,8 +193,14 @@ impl BlockFile {
             pages => header_pages + pages,
         };
         let blocks = 1 + full_regions * (header_pages + region_pages) + last;
-        if blocks * BLOCK_BYTES as u64 <= self.length() {
+        if blocks * BLOCK_BYTES as u64 == self.length() {
             return Ok(());
+        }
+        if blocks * (BLOCK_BYTES as u64) < self.length() {
+            return self
+                .file
+                .sync()
+                .map_err(|error| Fault::io("sync", &self.path, error));
         }
         let what = format!("the file has been cut: it had {blocks} blocks");
         Err(Fault::damaged(
@@ -194,7 +217,7 @@ impl BlockFile {
             length: AtomicU64::new(length),
             checksums: Checksums::default(),
             run: BlockRun::default(),
-            space: Mutex::new(Some(Space::default())),
+            space: Mutex::default(),
             failure: Mutex::new(None),
         }
     }
@@ -271,9 +294,7 @@ impl BlockFile {
         let mut header = data.to_vec();
         let crc = crc32fast::hash(&header[..HEADER_CRC_AT]);
         header[HEADER_CRC_AT..HEADER_PREFIX_BYTES].copy_from_slice(&crc.to_le_bytes());
-        if let Some(space) = &mut *self.space.lock() {
-            space.commits = true;
-        }
+        self.space.lock().commits = true;
         self.file
             .write_all_at(&header, SUPERBLOCK_BYTES)
             .map_err(|error| self.failed("write", error))
@@ -380,34 +401,28 @@ impl BlockFile {
         Ok(())
     }
 
-    /// Bytes of the blocks written since the newest durable commit; not known on a file system that cannot make holes.
-    pub(super) fn unsynced_bytes(&self) -> Option<u64> {
-        let space = self.space.lock();
-        space
-            .as_ref()
-            .map(|space| space.uncommitted.len() * BLOCK_BYTES as u64)
+    /// Bytes of the blocks written since the newest durable commit.
+    pub(super) fn unsynced_bytes(&self) -> u64 {
+        self.space.lock().uncommitted.len() * BLOCK_BYTES as u64
     }
 
     /// Whether the file system takes blocks back.
     pub(super) fn makes_holes(&self) -> bool {
-        self.space.lock().is_some()
+        !self.space.lock().holes_unsupported
     }
 
-    /// Takes those out of `blocks` that are holes or have been written since the newest durable commit. Belongs to the one who
-    /// writes.
+    /// Removes from `blocks` the holes and the blocks written since the newest durable commit. The result is only good for
+    /// planning, because any thread that reads through redb can write a block at any time.
     pub(super) fn keep_idle(&self, blocks: &mut BlockSet) -> Result<(), Fault> {
-        if let Some(space) = &mut *self.space.lock() {
-            if !space.holes_are_found {
-                let found = self.find_holes();
-                space.holes.insert_all(&found.map_err(|error| self.fault(error))?);
-                space.holes_are_found = true;
-            }
-            blocks.remove_all(&space.holes);
-            // M46: what was written after the durable commit is taken for free.
-            if !mutant!("M46") {
-                blocks.remove_all(&space.uncommitted);
-            }
+        let mut space = self.space.lock();
+        if !space.holes_are_found {
+            let mut found = self.find_holes().map_err(|error| self.fault(error))?;
+            // A write in flight has marked its blocks but may not have reached the file.
+            found.remove_all(&space.uncommitted);
+            space.holes.insert_all(&found);
+            space.holes_are_found = true;
         }
+        space.keep_idle(blocks);
         Ok(())
     }
 
@@ -428,33 +443,39 @@ impl BlockFile {
         Ok(holes)
     }
 
-    /// Gives these blocks back to the file system until they are written again. Nothing may refer to them. False if the
-    /// file system cannot do it, now or at all.
-    pub(super) fn make_hole(&self, blocks: Range<u64>) -> Result<bool, Fault> {
+    /// Punches out those of `free` that have not been written since the newest durable commit, in which all of `free` must be
+    /// free. Returns `false` if the file system cannot punch holes, now or at all.
+    ///
+    /// The check and the punch are atomic against every write. Excluding write transactions is not enough: a redb read that
+    /// misses a full cache flushes pages of non-durable commits.
+    pub(super) fn punch_unwritten(&self, free: Range<u64>) -> Result<bool, Fault> {
         self.check().map_err(|error| self.fault(error))?;
-        let bytes = (blocks.end - blocks.start) as usize * BLOCK_BYTES;
-        for (number, run) in runs(blocks.start, bytes) {
-            let Err(error) = self.file.make_hole(block_offset(number), run.len() as u64) else {
-                continue;
-            };
-            return match error.kind() {
-                // To note what is free takes space, too.
-                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::Interrupted => {
-                    Ok(false)
-                }
-                io::ErrorKind::Unsupported => {
-                    *self.space.lock() = None;
-                    Ok(false)
-                }
-                _ => {
-                    let error = self.failed("make a hole in", error);
-                    Err(self.fault(error))
-                }
-            };
-        }
-        if let Some(space) = &mut *self.space.lock() {
+        let mut idle = BlockSet::default();
+        idle.insert(free);
+        let mut space = self.space.lock();
+        space.keep_idle(&mut idle);
+        for blocks in idle.runs() {
+            let bytes = (blocks.end - blocks.start) as usize * BLOCK_BYTES;
+            let punched = runs(blocks.start, bytes)
+                .try_for_each(|(number, run)| self.file.make_hole(block_offset(number), run.len() as u64));
+            if let Err(error) = punched {
+                return match error.kind() {
+                    // To note what is free takes space, too.
+                    io::ErrorKind::StorageFull
+                    | io::ErrorKind::QuotaExceeded
+                    | io::ErrorKind::Interrupted => Ok(false),
+                    io::ErrorKind::Unsupported => {
+                        space.holes_unsupported = true;
+                        Ok(false)
+                    }
+                    _ => Err(self.fault(self.failed("make a hole in", error))),
+                };
+            }
             space.holes.insert(blocks);
+            crate::reached!("free_space_given_back");
         }
+        // A reader that waits to write goes before the next punch.
+        MutexGuard::unlock_fair(space);
         Ok(true)
     }
 
@@ -465,7 +486,9 @@ impl BlockFile {
 
     fn write_blocks(&self, first: u64, data: &[u8]) -> io::Result<()> {
         background::rest_if_due();
-        if let Some(space) = &mut *self.space.lock() {
+        {
+            // Waits for a punch in progress; later ones skip these blocks.
+            let mut space = self.space.lock();
             let blocks = first..first + (data.len() / BLOCK_BYTES) as u64;
             space.holes.remove(blocks.clone());
             space.uncommitted.insert(blocks);
@@ -512,10 +535,8 @@ impl BlockFile {
             .map_err(|error| self.failed("resize", error))?;
         self.checksums.cut(groups_for(blocks));
         let before = self.length.swap(length, Ordering::AcqRel) / BLOCK_BYTES as u64;
-        if let Some(space) = &mut *self.space.lock() {
-            // What a file grows by takes no space before it is written.
-            space.holes.insert(before.min(blocks)..blocks);
-        }
+        // What a file grows by takes no space before it is written.
+        self.space.lock().holes.insert(before.min(blocks)..blocks);
         Ok(())
     }
 
@@ -526,24 +547,20 @@ impl BlockFile {
                 .write_all_at(&page, group_offset(group))
                 .map_err(|error| self.failed("write", error))?;
         }
-        let (parts, rests_max) = match &*self.space.lock() {
-            Some(space) => {
-                let rests = space.uncommitted.len() <= RESTED_BLOCKS_MAX;
-                (
-                    parts(&space.uncommitted),
-                    if rests { RESTS_MAX } else { Duration::ZERO },
-                )
-            }
-            // What has been written is not kept either: all of it is left to the sync.
-            None => Default::default(),
+        let (parts, rests_max) = {
+            let space = self.space.lock();
+            let rests = space.uncommitted.len() <= RESTED_BLOCKS_MAX;
+            (
+                parts(&space.uncommitted),
+                if rests { RESTS_MAX } else { Duration::ZERO },
+            )
         };
         self.file
             .write_back_in_parts(&parts, rests_max)
             .and_then(|()| self.file.sync())
             .map_err(|error| self.failed("sync", error))?;
-        if let Some(space) = &mut *self.space.lock()
-            && std::mem::take(&mut space.commits)
-        {
+        let mut space = self.space.lock();
+        if std::mem::take(&mut space.commits) {
             space.uncommitted = BlockSet::default();
         }
         Ok(())
@@ -642,5 +659,7 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(field)
 }
 
+#[cfg(test)]
+mod redb_tests;
 #[cfg(test)]
 mod tests;

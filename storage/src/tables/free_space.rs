@@ -5,8 +5,11 @@
 //! such commit, is read, and the longest runs of blocks that are free in it become holes, a small one at a time until the next
 //! durable commit. Nothing refers to a free block: not this commit, nor the one before, nor what older reads still see. But redb
 //! may take it for what comes next, and does so before its commit returns: it tidies up after the sync. So what has been
-//! written since that sync stays. What redb has taken and not written yet does not matter: it is in its memory. A hole reads as
+//! written since that sync stays. A page that redb has allocated but still buffers can be flushed at any time, also by a thread
+//! that only reads, so [`BlockFile::punch_unwritten`] checks and punches under the lock that every write takes. A hole reads as
 //! zeros, whose checksum is another one, and is filled by the next write to it.
+//!
+//! `docs/file-format.md` lists what this module assumes of redb.
 //!
 //! Some free blocks stay, for what is written next: to allocate them anew each time would cost the file system more.
 //!
@@ -73,9 +76,6 @@ impl FreeSpace {
     /// tells.
     pub(super) fn plan(&mut self, file: &BlockFile) -> Result<Option<u64>, Fault> {
         self.is_planned = true;
-        if !file.makes_holes() {
-            return Ok(None);
-        }
         let Some(Free {
             blocks: mut spare,
             of,
@@ -84,6 +84,9 @@ impl FreeSpace {
             return Ok(None);
         };
         let used = of.saturating_sub(spare.len());
+        if !file.makes_holes() {
+            return Ok(Some(used));
+        }
         file.keep_idle(&mut spare)?;
         let kept = used / KEPT_PART + KEPT_BLOCKS;
         let too_many = if self.under_way { kept } else { kept * BEGINS_AT };
@@ -99,16 +102,8 @@ impl FreeSpace {
         let Some(hole) = self.due.pop() else {
             return Ok(false);
         };
-        // Some of it may have been written since.
-        let mut idle = BlockSet::default();
-        idle.insert(hole);
-        file.keep_idle(&mut idle)?;
-        for run in idle.runs() {
-            if !file.make_hole(run)? {
-                self.due.clear();
-                break;
-            }
-            crate::reached!("free_space_given_back");
+        if !file.punch_unwritten(hole)? {
+            self.due.clear();
         }
         Ok(!self.due.is_empty())
     }

@@ -138,7 +138,7 @@ impl Tables {
     /// [`Fault::Unusable`] if another process has it open or a later version wrote it; [`Fault::Damaged`] if it is not
     /// whole; [`Fault::Io`] for failed system calls.
     pub fn open(disk: Arc<dyn Disk>, path: &Path, cache_bytes: usize) -> Result<Self, Fault> {
-        if !Self::exists(&*disk, path) {
+        if !Self::try_exists(&*disk, path)? {
             let temporary = temporary_beside(&*disk, path);
             let fresh = Self::create(&*disk, &temporary)?;
             fresh.write(&WriteBatch::default(), true)?;
@@ -150,9 +150,18 @@ impl Tables {
         Ok(opened)
     }
 
-    /// Whether there is a database at `path`.
+    /// Whether there is a database at `path`; `false` also if the lookup fails. Prefer [`Tables::try_exists`].
     pub fn exists(disk: &dyn Disk, path: &Path) -> bool {
         disk.exists(path)
+    }
+
+    /// Whether there is a database at `path`.
+    ///
+    /// # Errors
+    /// [`Fault::Io`] if the lookup fails for any reason other than a missing file.
+    pub fn try_exists(disk: &dyn Disk, path: &Path) -> Result<bool, Fault> {
+        disk.try_exists(path)
+            .map_err(|error| Fault::io("look up", path, error))
     }
 
     /// Starts an empty database in a new file. It is worth nothing before a durable write.
@@ -286,6 +295,10 @@ impl Tables {
     pub fn write(&self, batch: &WriteBatch, durable: bool) -> Result<(), Fault> {
         let mut turn = self.turn.lock();
         turn.is_durable = false;
+        if durable {
+            // Before the write: the plan is stale from the commit's first sync on, even if the commit then fails.
+            turn.free_space.plan_anew();
+        }
         let counts = &mut turn.counts;
         *counts = write_batch(&self.engine, batch, *counts, durable)
             .map_err(|error| engine::fault(&self.engine.file, error))?;
@@ -294,17 +307,14 @@ impl Tables {
         }
         *self.size.lock() = counts.size(self.engine.file.length());
         turn.is_durable = durable;
-        if durable {
-            turn.free_space.plan_anew();
-        }
         let newest = Arc::new(Frozen::newest(&self.engine.database, &self.engine.file)?);
         *self.newest.write() = Arc::clone(&newest);
         self.renew_bulk(&turn, newest, durable)
     }
 
-    /// Bytes that the next durable write has to bring to the disk for those before it; not known on some file systems.
+    /// Bytes that the next durable write has to bring to the disk for those before it. Always known.
     pub fn unsynced_bytes(&self) -> Option<u64> {
-        self.engine.file.unsynced_bytes()
+        Some(self.engine.file.unsynced_bytes())
     }
 
     /// Gives some of the space that the engine has no use for back to the file system, by what the newest durable write left

@@ -32,13 +32,14 @@ impl Wal {
             .max(SEGMENT_BYTES_MIN)
             .next_multiple_of(sector::SECTOR_BYTES as u64);
         let directory = options.directory.clone();
-        if !create && !Self::exists(&*disk, &directory) {
+        if !create && !Self::try_exists(&*disk, &directory)? {
             return Err(Fault::Unusable {
                 path: directory,
                 what: "there is no log here".to_owned(),
             });
         }
-        if !disk.exists(&directory) {
+        let found = disk.try_exists(&directory);
+        if !found.map_err(|error| Fault::io("look up", &directory, error))? {
             disk.create_directory(&directory)
                 .map_err(|error| Fault::io("create", &directory, error))?;
         }
@@ -57,10 +58,21 @@ impl Wal {
         }
     }
 
-    /// Whether there is a log in `directory`.
+    /// Whether there is a log in `directory`; `false` also if it cannot be listed. Prefer [`Wal::try_exists`].
     pub fn exists(disk: &dyn Disk, directory: &Path) -> bool {
-        disk.list(directory)
-            .is_ok_and(|names| !recovery::segment_numbers(&names).is_empty())
+        Self::try_exists(disk, directory).unwrap_or(false)
+    }
+
+    /// Whether there is a log in `directory`.
+    ///
+    /// # Errors
+    /// [`Fault::Io`] if the directory exists and cannot be listed.
+    pub fn try_exists(disk: &dyn Disk, directory: &Path) -> Result<bool, Fault> {
+        match disk.list(directory) {
+            Ok(names) => Ok(!recovery::segment_numbers(&names).is_empty()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            Err(error) => Err(Fault::io("list", directory, error)),
+        }
     }
 
     fn create(

@@ -73,7 +73,8 @@ pub(super) fn path_beside(database: &Path) -> PathBuf {
 /// Removes the index file of the database at `database`, if there is one: it is about to be another database's.
 pub(super) fn remove(disk: &dyn Disk, database: &Path) -> Result<(), Fault> {
     let path = path_beside(database);
-    if !disk.exists(&path) {
+    let found = disk.try_exists(&path);
+    if !found.map_err(|source| Fault::io("look up", &path, source))? {
         return Ok(());
     }
     disk.remove(&path)

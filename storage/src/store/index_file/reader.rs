@@ -51,13 +51,13 @@ impl Reader {
     /// Opens the index file of the database at `database`, if there is one.
     pub fn open(disk: &dyn Disk, database: &Path) -> Result<Option<Self>, Unfit> {
         let path = path_beside(database);
-        if !disk.exists(&path) {
-            return Ok(None);
-        }
         let unfit = |error: std::io::Error| Unfit {
             path: path.clone(),
             why: error.to_string(),
         };
+        if !disk.try_exists(&path).map_err(unfit)? {
+            return Ok(None);
+        }
         let file = disk.open(&path, false).map_err(unfit)?;
         let length = file.length().map_err(unfit)?;
         let mut reader = Self {

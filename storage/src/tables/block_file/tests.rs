@@ -72,7 +72,7 @@ fn what_was_written_after_a_commit_is_not_idle_and_neither_are_holes() {
     commit(&file);
     write(18);
     assert_eq!(idle(), [10, 11, 12, 13, 14, 15, 16, 17]);
-    assert!(file.make_hole(12..15).unwrap());
+    assert!(file.punch_unwritten(12..15).unwrap());
     assert_eq!(idle(), [10, 11, 15, 16, 17]);
     // Filled again.
     write(13);
@@ -88,7 +88,7 @@ fn holes_are_found_when_a_file_is_opened() {
     let last = end - 10;
     file.write_blocks(last, &[7; 10 * BLOCK_BYTES]).unwrap();
     commit(&file);
-    assert!(file.make_hole(last + 7..last + 9).unwrap());
+    assert!(file.punch_unwritten(last + 7..last + 9).unwrap());
     let idle = |file: &BlockFile| {
         let mut blocks = BlockSet::default();
         blocks.insert(1..end + 10);
