@@ -134,6 +134,7 @@ impl Server {
 
         let transport = listeners::peers(&config, &policy, rejections.clone()).map_err(ServerError::Start)?;
         let environment = Environment {
+            disk: Arc::new(config.disk()),
             transport: Arc::new(transport),
             ..Environment::real(&node_config)
         };
@@ -444,6 +445,7 @@ fn log_configuration(config: &Config) {
         "snapshot-catchup-entries" = config.snapshot_catchup_entries,
         "max-wals" = config.max_wals,
         "cache-bytes" = config.cache_bytes,
+        "reclaim-space" = config.reclaims_space(),
         "heartbeat-interval" = ?config.cluster.heartbeat,
         "election-timeout" = ?config.cluster.election_timeout,
         "pre-vote" = config.cluster.pre_vote,

@@ -54,7 +54,8 @@ pub(super) fn config(
     )?;
     let mut advertise = Advertise::new(values)?;
     advertise.replace_unspecified(&listen, notes, default_host);
-    let feature_gates = values.feature_gates();
+    let mut feature_gates = values.feature_gates();
+    feature_gates.reclaim_space = values.bool("reclaim-space");
     feature_gates.validate()?;
     for (gate, value) in feature_gates.iter() {
         if let Some(reason) = gate.without_effect.filter(|_| value != gate.default) {

@@ -24,6 +24,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use feature_gates::FeatureGates;
+use kelson_storage::real_disk::RealDisk;
 use note::Note;
 use security::Security;
 use urls::Url;
@@ -71,6 +72,23 @@ pub struct Config {
     pub log: LogSettings,
     /// `--feature-gates`.
     pub feature_gates: FeatureGates,
+}
+
+impl Config {
+    /// `--reclaim-space`: whether free pages of the database are returned to the file system.
+    pub fn reclaims_space(&self) -> bool {
+        self.feature_gates.reclaim_space
+    }
+
+    /// The disk that `--unsafe-no-fsync` and `--reclaim-space` select.
+    pub(crate) fn disk(&self) -> RealDisk {
+        let disk = if self.unsafe_no_fsync {
+            RealDisk::without_sync()
+        } else {
+            RealDisk::new()
+        };
+        disk.with_hole_punching(self.reclaims_space())
+    }
 }
 
 /// Settings that should be the same on every member.

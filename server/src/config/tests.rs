@@ -409,6 +409,17 @@ fn localhost_is_not_advertised_from_an_unspecified_address() {
 }
 
 #[test]
+fn space_is_reclaimed_unless_turned_off() {
+    assert!(loaded("").config.reclaims_space());
+    let off = loaded("--reclaim-space=false --feature-gates=AllBeta=true");
+    assert!(!off.config.reclaims_space());
+    let off = read("", &[("ETCD_RECLAIM_SPACE", "false")]).expect("valid");
+    assert!(!off.config.reclaims_space());
+    let (_directory, line) = file("reclaim-space: false\n");
+    assert!(!loaded(&line).config.reclaims_space());
+}
+
+#[test]
 fn log_settings_are_read() {
     let config =
         loaded("--log-outputs=stderr,/tmp/x.log,stderr --log-level=panic --log-format=console").config;

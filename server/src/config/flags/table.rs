@@ -132,6 +132,13 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 Served,
                 "Memory for pages, records, events and log entries that would be read again; 0: 96 MiB. Kelson's own.",
             ),
+            flag(
+                "reclaim-space",
+                Bool,
+                "true",
+                Served,
+                "Return free pages of the database to the file system by punching holes; false: only reuse them. Kelson's own.",
+            ),
             flag("max-snapshots", Uint, "5", OWN_LOG, ""),
             flag(
                 "memory-mlock",
