@@ -337,6 +337,16 @@ impl Node {
         &self.inner.reader
     }
 
+    /// Completes, without pacing, the compactions that this member has applied, and waits until their space is free. Returns
+    /// `false` if the member stops first. Dropping the future restores the pacing.
+    pub async fn reclaim_space(&self) -> bool {
+        self.inner
+            .storage
+            .reclaim(self.reader().compacted())
+            .await
+            .is_some()
+    }
+
     /// What this node knows about the cluster.
     pub fn status(&self) -> NodeStatus {
         let leadership = *self.inner.leadership.borrow();

@@ -3,6 +3,8 @@
 //! Rows go out every few milliseconds without a sync; once in a while, or after many bytes, a durable checkpoint
 //! makes everything up to one log position survive a crash. Only below such a position may the log be purged.
 
+mod reclaim;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
+use self::reclaim::Progress;
 use crate::environment::IndexFilePolicy;
 use crate::executor::{Bell, Executor, Next, Running, Worker};
 use crate::fault::FaultSignal;
@@ -89,6 +92,8 @@ const INDEX_FILE_POLL: Duration = Duration::from_secs(1);
 pub(crate) struct StorageThread {
     shared: Arc<Shared>,
     durable: watch::Receiver<Option<LogPosition>>,
+    /// Closed when the thread has ended.
+    progress: watch::Receiver<Progress>,
 }
 
 struct Shared {
@@ -105,6 +110,8 @@ struct Inbox {
     dirty: bool,
     /// A durable checkpoint is wanted now, by these.
     checkpoints: Vec<oneshot::Sender<Option<LogPosition>>>,
+    /// Number of [`StorageThread::reclaim`] calls in progress. While there is one, background work is not paced.
+    reclaims: usize,
     stop: bool,
 }
 
@@ -133,14 +140,14 @@ impl StorageThread {
             checkpointer: Mutex::new(checkpointer),
             durable: sender,
         });
-        let thread = executor.start(
-            "kelson-storage",
-            Writer::new(shared.clone(), fault, log, meters, index_files),
-        )?;
+        let writer = Writer::new(shared.clone(), fault, log, meters, index_files);
+        let progress = writer.progress.subscribe();
+        let thread = executor.start("kelson-storage", writer)?;
         Ok((
             Self {
                 shared,
                 durable: receiver,
+                progress,
             },
             thread,
         ))
@@ -216,6 +223,9 @@ struct Writer {
     bite_pause: Duration,
     /// The pause between two bites that delete where there is much else to do, if a compaction is under way.
     compaction_pause: Option<Duration>,
+    /// Whether the last step deferred a compaction for a long read.
+    compaction_waits: bool,
+    progress: watch::Sender<Progress>,
     index_file: IndexFiles,
 }
 
@@ -301,6 +311,8 @@ impl Writer {
             pending: true,
             bite_pause: BITE_PAUSE,
             compaction_pause: None,
+            compaction_waits: false,
+            progress: watch::Sender::new(Progress::default()),
             index_file: IndexFiles {
                 policy: index_files,
                 age: IndexFileAge::default(),
@@ -326,6 +338,9 @@ impl Writer {
     fn rest(&self, inbox: &Inbox) -> Option<Duration> {
         if inbox.is_urgent() {
             Some(Duration::ZERO)
+        } else if self.pending && inbox.reclaims > 0 && !self.compaction_waits {
+            // A deferred compaction keeps its pauses: they add up to the time that a long read is granted.
+            Some(Duration::ZERO)
         } else if self.pending {
             Some(self.bite_pause)
         } else if inbox.dirty {
@@ -350,6 +365,7 @@ impl Writer {
         &mut self,
         checkpoints: Vec<oneshot::Sender<Option<LogPosition>>>,
         stop: bool,
+        reclaims: bool,
     ) -> Result<(), Fault> {
         let index_file = self.index_file.is_due() || (stop && self.index_file.is_owed());
         let durable = stop
@@ -359,7 +375,7 @@ impl Writer {
             || self.last_durable.elapsed() >= self.durable_every();
         let has_much = self.unsynced_bytes > RESTED_BYTES_MAX;
         let is_quiet = is_quiet(self.unsynced_bytes, self.last_durable.elapsed());
-        if has_much || self.has_much || stop || !checkpoints.is_empty() {
+        if has_much || self.has_much || stop || reclaims || !checkpoints.is_empty() {
             background::hurry();
         }
         let began = Instant::now();
@@ -379,6 +395,7 @@ impl Writer {
                 self.index_file.began = began;
             }
             let step = checkpointer.step(durable)?;
+            self.progress.send_replace(Progress::after(&step, &checkpointer));
             if stop {
                 checkpointer.finish_index_file();
             }
@@ -392,6 +409,7 @@ impl Writer {
         self.unsynced_file_bytes = step.unsynced_file_bytes;
         self.unsynced = !durable;
         self.space_pending = step.space_pending;
+        self.compaction_waits = step.compaction_waits;
         self.pending =
             step.compaction_pending || step.index_file_pending || step.check_pending || step.space_is_free;
         // It gets shorter when a larger compaction follows at once, and no longer while fewer and fewer rows are left.
@@ -451,16 +469,20 @@ fn compaction_pause(contents: IndexFileAge) -> Duration {
 
 impl Worker for Writer {
     fn step(&mut self) -> Next {
-        let (checkpoints, stop) = {
+        let (checkpoints, stop, reclaims) = {
             let mut inbox = self.shared.inbox.lock();
             let length = self.rest(&inbox);
             if let Some(rest) = self.pacer.rest(length) {
                 return rest;
             }
             inbox.dirty = false;
-            (std::mem::take(&mut inbox.checkpoints), inbox.stop)
+            (
+                std::mem::take(&mut inbox.checkpoints),
+                inbox.stop,
+                inbox.reclaims > 0,
+            )
         };
-        match self.write(checkpoints, stop) {
+        match self.write(checkpoints, stop, reclaims) {
             Ok(()) if stop => Next::End,
             Ok(()) => Next::Again,
             Err(error) => {

@@ -1,5 +1,7 @@
 //! Maintenance: Status, Alarm, Hash, HashKV, MoveLeader, Defragment. Snapshot and Downgrade are not offered.
 
+use std::time::Duration;
+
 use kelson_proto::etcdserverpb as pb;
 use kelson_raft::node::NodeStatus;
 use kelson_storage::applied::Applied;
@@ -10,6 +12,9 @@ use super::ServiceContext;
 use crate::convert;
 use crate::status::ClientError;
 use crate::version::{SERVER_VERSION, STORAGE_VERSION};
+
+/// Longest time that Defragment waits. A long read can defer a compaction for 1 minute, so the bound is well above that.
+const DEFRAGMENT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// What this member knows about itself and the cluster. Answered by learners and without a leader, too.
 pub async fn status(
@@ -73,12 +78,23 @@ pub async fn alarm(
     }
 }
 
-/// Compacting the database file is the storage thread's business, done as it goes: there is nothing to stop for.
+/// Completes pending compaction at full speed and returns once its space is free on this member, so that a put fits below
+/// the quota right afterwards. Reads and writes are served meanwhile.
 pub async fn defragment(
-    _: &ServiceContext,
+    context: &ServiceContext,
     _: pb::DefragmentRequest,
 ) -> Result<pb::DefragmentResponse, ClientError> {
-    Ok(pb::DefragmentResponse { header: None })
+    let node = &context.node;
+    if node.status().leader != 0 {
+        // Another member may have acknowledged a compaction that this one has yet to apply. Catching up is best effort,
+        // because Defragment is a local operation and needs no quorum.
+        let _ = tokio::time::timeout(node.election_timeout(), node.read_index()).await;
+    }
+    match tokio::time::timeout(DEFRAGMENT_TIMEOUT, node.reclaim_space()).await {
+        Ok(true) => Ok(pb::DefragmentResponse { header: None }),
+        Ok(false) => Err(ClientError::Stopped),
+        Err(_) => Err(ClientError::Timeout),
+    }
 }
 
 /// A digest of the live state, equal on members that have applied the same commands. Not etcd's number.

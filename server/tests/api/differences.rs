@@ -25,6 +25,10 @@ pub enum Difference {
     PutOverQuotaIsNotStored,
     /// An alarm of the quota goes by itself once there is room; etcd's stays until it is disarmed.
     RoomClearsTheAlarm,
+    /// Defragment completes a pending compaction first. etcd's does not wait for one, so there the test compacts with `physical`.
+    DefragmentFinishesCompaction,
+    /// Free pages go back to the file system as holes, unless `--reclaim-space=false`. etcd has neither.
+    SpaceReclamation,
     /// What bad input may cost: Kelson's bound on memory, and what it logs of it, are promises of its own.
     BoundedMemory,
     /// The port and the protocol of members among themselves.

@@ -389,18 +389,7 @@ async fn crossing_the_quota_raises_an_alarm_that_only_a_client_clears() {
     )
     .await
     .expect("cleared");
-    eventually("room for a small pair", || async {
-        let cleared = client.put_request(put("small", "")).await.is_ok();
-        if !cleared {
-            // Space is given back behind the deletion; until then each attempt raises the alarm anew.
-            let id = raised.member_id;
-            alarm(&client, AlarmAction::Deactivate, id, AlarmType::Nospace)
-                .await
-                .expect("cleared");
-        }
-        cleared.then_some(())
-    })
-    .await;
+    client.put("small", "").await;
 }
 
 #[tokio::test]
@@ -436,4 +425,139 @@ async fn room_below_the_quota_clears_its_alarm() {
         .await
         .expect("there is room again");
     assert!(client.get("k").await.is_some());
+}
+
+/// Overwrites one key through `client` until the quota refuses it, and waits for the alarm.
+async fn fill_with_history(client: &Client, quota: usize) {
+    let large = "v".repeat(256 << 10);
+    let mut puts = 0;
+    let refused = loop {
+        if let Err(status) = client.put_request(put("k", &large)).await {
+            break status;
+        }
+        puts += 1;
+        assert!(puts * large.len() < 64 * quota, "the quota does not hold");
+    };
+    assert_eq!(refused.message(), NO_SPACE);
+    eventually("the alarm", || async {
+        let listed = alarm(client, AlarmAction::Get, 0, AlarmType::None).await;
+        listed.expect("get succeeds").pop()
+    })
+    .await;
+}
+
+/// Runs the documented recovery from NOSPACE twice on a fresh cluster. No step is retried or waited for.
+async fn recover_from_the_quota(members: usize, flags: &[&str]) {
+    const QUOTA: usize = 4 << 20;
+    let quota = format!("--quota-backend-bytes={QUOTA}");
+    let cluster = Cluster::fresh(members, &[&[quota.as_str()], flags].concat()).await;
+    let clients: Vec<Client> = (0..members).map(|index| cluster.client(index)).collect();
+    let leader = &clients[cluster.leader(0).await];
+    for _ in 0..2 {
+        fill_with_history(leader, QUOTA).await;
+        let compaction = pb::CompactionRequest {
+            revision: leader.revision().await,
+            physical: !Difference::DefragmentFinishesCompaction.applies(),
+        };
+        leader
+            .kv()
+            .compact(compaction)
+            .await
+            .expect("compaction succeeds");
+        let defragment = async |client: &Client| {
+            if !Difference::DefragmentFinishesCompaction.applies() {
+                // Returns once this member has deleted the rows, although the revision is compacted already.
+                let repeated = client.kv().compact(compaction).await;
+                assert_eq!(repeated.expect_err("it is compacted").code(), Code::OutOfRange);
+            }
+            let defragmented = client.maintenance().defragment(pb::DefragmentRequest {}).await;
+            defragmented.expect("defragment succeeds");
+            let status = client.status().await.expect("status succeeds");
+            let half = i64::try_from(QUOTA / 2).expect("a small number");
+            assert!(
+                status.db_size_in_use < half && status.db_size < half,
+                "{status:?}"
+            );
+        };
+        futures::future::join_all(clients.iter().map(defragment)).await;
+        let raised = alarm(leader, AlarmAction::Get, 0, AlarmType::None).await;
+        for raised in raised.expect("get succeeds") {
+            let cleared = alarm(
+                leader,
+                AlarmAction::Deactivate,
+                raised.member_id,
+                AlarmType::Nospace,
+            )
+            .await;
+            cleared.expect("deactivate succeeds");
+        }
+        for client in &clients {
+            client.put("after", "v").await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn compact_defragment_and_disarm_make_a_full_member_writable() {
+    recover_from_the_quota(1, &[]).await;
+}
+
+#[tokio::test]
+async fn compact_defragment_and_disarm_make_a_full_cluster_writable() {
+    recover_from_the_quota(3, &[]).await;
+}
+
+#[tokio::test]
+async fn compact_defragment_and_disarm_work_without_space_reclamation() {
+    if Difference::SpaceReclamation.applies() {
+        recover_from_the_quota(1, &["--reclaim-space=false"]).await;
+    }
+}
+
+#[tokio::test]
+async fn defragment_returns_after_the_file_has_shrunk_unless_reclamation_is_off() {
+    use std::os::unix::fs::MetadataExt;
+    const VALUE_BYTES: u64 = 1 << 20;
+    const VERSIONS: u64 = 16;
+    if !Difference::SpaceReclamation.applies() {
+        return;
+    }
+    for reclaims in [true, false] {
+        let cluster = Cluster::fresh(1, &[&format!("--reclaim-space={reclaims}")]).await;
+        let client = cluster.client(0);
+        let large = "v".repeat(VALUE_BYTES as usize);
+        // Live values between the dead ones keep redb from truncating the file instead.
+        for version in 0..VERSIONS {
+            client.put("k", &large).await;
+            client.put(&format!("live{version}"), &large[..10_000]).await;
+        }
+        client
+            .compact(client.revision().await)
+            .await
+            .expect("compaction succeeds");
+        let defragmented = client.maintenance().defragment(pb::DefragmentRequest {}).await;
+        defragmented.expect("defragment succeeds");
+        let data_dir = cluster
+            .flags(0)
+            .iter()
+            .find_map(|flag| flag.strip_prefix("--data-dir="));
+        let database = format!("{}/member/snap/db", data_dir.expect("the harness sets it"));
+        let taken = std::fs::metadata(database).expect("the database exists").blocks() * 512;
+        assert_eq!(
+            taken < VERSIONS * VALUE_BYTES / 2,
+            reclaims,
+            "{taken} bytes on disk"
+        );
+    }
+}
+
+#[tokio::test]
+async fn defragment_needs_no_quorum() {
+    let mut cluster = Cluster::fresh(3, &[]).await;
+    let client = cluster.client(0);
+    client.put("k", "v").await;
+    cluster.kill(1);
+    cluster.kill(2);
+    let defragmented = client.maintenance().defragment(pb::DefragmentRequest {}).await;
+    defragmented.expect("defragment succeeds");
 }

@@ -187,6 +187,11 @@ impl Checkpointer {
         Ok(())
     }
 
+    /// The revision of the newest compaction whose rows are all deleted, durably or not.
+    pub fn finished_compaction(&self) -> Option<u64> {
+        self.finished
+    }
+
     /// The member's log is on disk up to the entry at `index`.
     pub fn log_ends(&mut self, index: u64) {
         self.log_end = index;

@@ -1,0 +1,86 @@
+//! Space reclamation on request: the storage thread's part of the Defragment RPC.
+//!
+//! The storage thread normally spreads a compaction and the hole punching after it over many seconds, to protect write latency.
+//! While a caller waits here, it does the same work without pauses.
+
+use kelson_storage::store::{CheckpointStep, Checkpointer};
+
+use super::{Shared, StorageThread};
+
+/// Most durable checkpoints that one call forces after the last delete. redb needs 3 to free the deleted pages; the bound keeps
+/// later compactions from prolonging the call.
+const FREEING_CHECKPOINTS_MAX: usize = 3;
+
+/// How far compaction and hole punching had come after the storage thread's last step.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Progress {
+    /// Revision of the newest compaction whose rows are all deleted.
+    finished: Option<u64>,
+    /// Whether further durable checkpoints will free pages.
+    needs_checkpoints: bool,
+    /// Whether there are holes left to punch.
+    has_holes_to_punch: bool,
+}
+
+impl Progress {
+    /// The progress after `checkpointer` has made `step`.
+    pub(super) fn after(step: &CheckpointStep, checkpointer: &Checkpointer) -> Self {
+        Self {
+            finished: checkpointer.finished_compaction(),
+            needs_checkpoints: step.space_pending,
+            has_holes_to_punch: step.space_is_free,
+        }
+    }
+}
+
+/// Suspends the storage thread's pacing until it is dropped.
+struct Unpaced<'a>(&'a Shared);
+
+impl<'a> Unpaced<'a> {
+    fn new(shared: &'a Shared) -> Self {
+        shared.inbox.lock().reclaims += 1;
+        Self(shared)
+    }
+}
+
+impl Drop for Unpaced<'_> {
+    fn drop(&mut self) {
+        self.0.inbox.lock().reclaims -= 1;
+    }
+}
+
+impl StorageThread {
+    /// Waits until the compaction at revision `target` has deleted its rows, their pages are free, and the holes planned for
+    /// them are punched. Returns `None` if the thread ends first. Cancel safe: the work then continues at its normal pace.
+    pub(crate) async fn reclaim(&self, target: Option<u64>) -> Option<()> {
+        let _unpaced = Unpaced::new(&self.shared);
+        // Wakes the thread, and brings the progress up to date if a snapshot has replaced the database.
+        self.checkpoint_unless_ended().await?;
+        self.wait_until(|progress| progress.finished >= target).await?;
+        for _ in 0..FREEING_CHECKPOINTS_MAX {
+            if !self.progress.borrow().needs_checkpoints {
+                break;
+            }
+            self.checkpoint_unless_ended().await?;
+        }
+        self.wait_until(|progress| !progress.has_holes_to_punch).await
+    }
+
+    /// Waits for a durable checkpoint. Returns `None` if the thread has ended, in which case none will come.
+    async fn checkpoint_unless_ended(&self) -> Option<()> {
+        tokio::select! {
+            biased;
+            ended = self.wait_until(|_| false) => ended,
+            _ = self.checkpoint() => Some(()),
+        }
+    }
+
+    /// Waits until the progress satisfies `is_reached`. Returns `None` if the thread ends first.
+    async fn wait_until(&self, is_reached: impl FnMut(&Progress) -> bool) -> Option<()> {
+        let mut progress = self.progress.clone();
+        progress.wait_for(is_reached).await.ok().map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests;
