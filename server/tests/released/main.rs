@@ -30,7 +30,7 @@ async fn check(data_dir: &Path, expected: &str) -> bool {
 
     let refused = member.kv().put(member::put("new", "refused", 0)).await;
     assert_eq!(
-        refused.unwrap_err().message(),
+        refused.expect_err("the alarm is active").message(),
         "etcdserver: mvcc: database space exceeded"
     );
     for alarm in member.alarm(AlarmAction::Get, 0).await {
@@ -57,7 +57,10 @@ async fn check(data_dir: &Path, expected: &str) -> bool {
         (&b"written"[..], revision + 1)
     );
     let hash = member.maintenance().hash_kv(pb::HashKvRequest::default()).await;
-    assert_eq!(hash.unwrap().into_inner().compact_revision, revision);
+    assert_eq!(
+        hash.expect("HashKV succeeds").into_inner().compact_revision,
+        revision
+    );
     used_index_file
 }
 
@@ -72,8 +75,8 @@ fn assert_same(found: &str, expected: &str) {
 /// The revision of the last durable checkpoint in `data_dir`.
 fn checkpoint_revision(data_dir: &Path) -> u64 {
     let disk = Arc::new(kelson_storage::read_only_disk::ReadOnlyDisk::default());
-    let tables = Tables::open(disk, &fixtures::database(data_dir), 0).unwrap();
-    tables.meta().unwrap().revision
+    let tables = Tables::open(disk, &fixtures::database(data_dir), 0).expect("the database opens");
+    tables.meta().expect("it has a state record").revision
 }
 
 #[tokio::test]
