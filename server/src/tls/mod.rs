@@ -2,35 +2,37 @@
 //!
 //! Key pairs are read again whenever their files have changed, so that certificates rotate under load; a pair that
 //! does not fit together, as in the middle of a rotation, leaves the former one in use. The CA bundle is read once, the
-//! list of revoked certificates when it has changed.
+//! list of revoked certificates when it has changed. Every handshake verifies the whole chain at the current time.
 
-mod client_certificate;
+mod issuer;
 mod key_pair;
 pub mod peers;
 mod policy;
+mod refusal;
 mod rejections;
+mod revocation;
 mod san;
 mod self_signed;
+mod trust;
+mod verifiers;
 
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoClientAuth, NoServerSessionStorage, ServerConfig};
-use rustls::{CertificateError, OtherError, RootCertStore};
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
+use rustls::{CertificateError, OtherError};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use self::client_certificate::ClientCertificates;
 use self::key_pair::ReloadedPair;
 pub use self::policy::Policy;
 pub use self::rejections::{Endpoint, Rejections};
 pub use self::san::belongs_to;
 pub use self::self_signed::self_signed;
+use self::verifiers::ClientVerifier;
 use crate::config::security::TlsSettings;
 
 /// Time for a client to finish its handshake. Source: etcd's `handshakeTimeout`.
@@ -73,8 +75,8 @@ impl Acceptor {
         let builder = ServerConfig::builder_with_provider(policy.provider())
             .with_protocol_versions(policy.versions())
             .map_err(|error| error.to_string())?;
-        let verifier = match &settings.trusted_ca_file {
-            Some(ca_file) => ClientCertificates::verifier(settings, ca_file, policy.provider())?,
+        let verifier: Arc<dyn ClientCertVerifier> = match &settings.trusted_ca_file {
+            Some(_) => Arc::new(ClientVerifier::new(settings, policy)?),
             None => Arc::new(NoClientAuth),
         };
         let mut config = builder
@@ -129,20 +131,4 @@ fn in_plain_words(error: io::Error) -> io::Error {
         Some(reason) => io::Error::new(error.kind(), reason),
         None => error,
     }
-}
-
-/// The certificates of a CA bundle.
-fn roots(file: &Path) -> Result<Arc<RootCertStore>, String> {
-    let unreadable = |cause: &dyn std::fmt::Display| format!("{}: {cause}", file.display());
-    let certificates = CertificateDer::pem_file_iter(file)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-        .map_err(|error| unreadable(&error))?;
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates {
-        roots.add(certificate).map_err(|error| unreadable(&error))?;
-    }
-    if roots.is_empty() {
-        return Err(unreadable(&"the CA bundle has no certificate"));
-    }
-    Ok(Arc::new(roots))
 }

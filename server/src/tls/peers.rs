@@ -7,16 +7,16 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use kelson_raft::network::transport::{Listener, Reader, TcpTransport, Transport, Writer};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::ClientConfig;
+use rustls::client::Resumption;
+use rustls_pki_types::ServerName;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_rustls::{TlsConnector, TlsStream};
 
 use super::key_pair::ReloadedPair;
-use super::{Acceptor, Endpoint, Policy, Rejected, Rejections, belongs_to, roots};
+use super::verifiers::ServerVerifier;
+use super::{Acceptor, Endpoint, Policy, Rejected, Rejections, belongs_to, in_plain_words};
 use crate::config::security::TlsSettings;
 
 /// Handshakes under way on one listener. Members are few; whoever else knocks waits.
@@ -66,27 +66,18 @@ fn client_config(settings: &TlsSettings, policy: &Policy) -> Result<ClientConfig
     let builder = ClientConfig::builder_with_provider(policy.provider())
         .with_protocol_versions(policy.versions())
         .map_err(|error| error.to_string())?;
-    let builder = if settings.self_signed {
-        // Everyone's certificate is of their own making: there is nothing to judge it by. As in etcd.
-        builder
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(AnyCertificate(policy.provider())))
-    } else {
-        let roots = match &settings.trusted_ca_file {
-            Some(file) => roots(file)?,
-            // Nobody is trusted; connections fail and say so.
-            None => Arc::new(RootCertStore::empty()),
-        };
-        builder.with_root_certificates(roots)
+    let builder = builder
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(ServerVerifier::new(settings, policy)?));
+    let mut config = match settings.client_key_pair.as_ref().or(settings.key_pair.as_ref()) {
+        Some(pair) => {
+            builder.with_client_cert_resolver(Arc::new(ReloadedPair::open(pair, policy.provider())?))
+        }
+        None => builder.with_no_client_auth(),
     };
-    Ok(
-        match settings.client_key_pair.as_ref().or(settings.key_pair.as_ref()) {
-            Some(pair) => {
-                builder.with_client_cert_resolver(Arc::new(ReloadedPair::open(pair, policy.provider())?))
-            }
-            None => builder.with_no_client_auth(),
-        },
-    )
+    // A resumed session skips verification, so it would outlive the expiry or revocation of the peer's chain.
+    config.resumption = Resumption::disabled();
+    Ok(config)
 }
 
 impl Transport for PeerTransport {
@@ -102,7 +93,8 @@ impl Transport for PeerTransport {
                 .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, format!("{url}: {error}")))?;
             let stream = TcpStream::connect(authority).await?;
             stream.set_nodelay(true)?;
-            Ok(halves(self.connector.connect(name, stream).await?.into()))
+            let stream = self.connector.connect(name, stream).await;
+            Ok(halves(stream.map_err(in_plain_words)?.into()))
         })
     }
 
@@ -178,53 +170,4 @@ impl PeerSite {
 fn halves(stream: TlsStream<TcpStream>) -> (Reader, Writer) {
     let (reader, writer) = tokio::io::split(stream);
     (Box::new(reader), Box::new(writer))
-}
-
-/// Takes every certificate whose owner has its key.
-#[derive(Debug)]
-struct AnyCertificate(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for AnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(
-            message,
-            certificate,
-            signature,
-            &self.0.signature_verification_algorithms,
-        )
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(
-            message,
-            certificate,
-            signature,
-            &self.0.signature_verification_algorithms,
-        )
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
 }
