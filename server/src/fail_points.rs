@@ -32,6 +32,7 @@ const TERMS_BYTES_MAX: usize = 4096;
 /// # Errors
 /// The environment cannot be read, or the address not be bound.
 pub fn start() -> Result<(), String> {
+    fail_point::print_with(|name| tracing::warn!("failpoint print: {name}"));
     fail_point::arm_from_environment().map_err(|refused| refused.to_string())?;
     let Ok(address) = std::env::var(ADDRESS) else {
         return Ok(());

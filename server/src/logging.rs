@@ -1,23 +1,26 @@
 //! Log lines as etcd's zap writes them, because tools and people match on them: one JSON object per line, keys in the
 //! order `level`, `ts`, `caller`, `msg`, fields, `error`.
 //!
-//! A line is built in a buffer of its thread and written at once, so lines of several threads do not mix. A line that
-//! cannot be written is lost: logging never stops the server.
+//! Logging never waits for I/O. A line is built on the thread that logs it and put in a bounded queue for each output,
+//! which a thread of its own writes. When an output stalls or fails, its lines are dropped and counted, and a line
+//! reports their number once it works again. Every path that ends the process must call [`flush`] first.
 
 mod line;
+mod output;
+mod queue;
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
-use crate::config::{LogFormat, LogLevel, LogOutput, LogSettings};
+use self::output::Output;
+use self::queue::Queue;
+use crate::config::{LogFormat, LogLevel, LogSettings};
 
 /// Target of an `error!` after which the process ends: written with etcd's level `fatal`, at every `--log-level`.
 pub const FATAL: &str = "fatal";
@@ -25,8 +28,9 @@ pub const FATAL: &str = "fatal";
 /// Target prefix of this project's own crates.
 const OWN_TARGET: &str = "kelson";
 
-/// Mode of a log file: its owner only.
-const FILE_MODE: u32 = 0o600;
+/// How long an exit waits for queued lines, over all outputs. Longer gives a slow reader more time; a stalled one delays
+/// the exit by this much.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Lines of one message per second that are all written. Source: etcd's zap configuration.
 const SAMPLE_FIRST: u32 = 100;
@@ -35,15 +39,52 @@ const SAMPLE_EVERY: u32 = 100;
 /// Messages that are counted apart; others share.
 const SAMPLE_SLOTS: usize = 512;
 
+/// The queue of each output of the process's log.
+static QUEUES: OnceLock<Vec<Arc<Queue>>> = OnceLock::new();
+
 /// Starts logging for the whole process. Nothing is changed when it was started already.
+///
+/// Lines are written asynchronously: call [`flush`] before the process exits.
 pub fn start(settings: &LogSettings) -> Result<(), String> {
+    if QUEUES.get().is_some() {
+        return Ok(());
+    }
     let writer = Writer::open(settings)?;
+    let queues = writer.queues.clone();
     let subscriber = tracing_subscriber::registry()
         .with(filter(settings.level))
         .with(writer);
     // A second start finds a log that works.
-    let _ = tracing::subscriber::set_global_default(subscriber);
+    if tracing::subscriber::set_global_default(subscriber).is_ok() {
+        QUEUES.get_or_init(|| queues);
+    }
     Ok(())
+}
+
+/// Waits until every queued line is written, for at most one second.
+pub fn flush() {
+    let deadline = deadline_in(FLUSH_TIMEOUT);
+    for queue in QUEUES.get().into_iter().flatten() {
+        queue.flush(deadline);
+    }
+}
+
+/// Lines that an output has lost because it stalled or failed, summed over all outputs.
+pub(crate) fn dropped_lines() -> u64 {
+    QUEUES
+        .get()
+        .into_iter()
+        .flatten()
+        .map(|queue| queue.dropped())
+        .sum()
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "bounds a wait for real I/O, outside any runtime"
+)]
+fn deadline_in(timeout: Duration) -> Instant {
+    Instant::now() + timeout
 }
 
 /// Makes a panic a log line, and the death of the process. Release builds abort anyway; without this, others would live
@@ -57,6 +98,7 @@ pub fn die_of_panics() {
             .unwrap_or_default();
         let place = panic.location().map(ToString::to_string).unwrap_or_default();
         tracing::error!(target: FATAL, place, panic = message, "this process must stop: a promise within it was broken");
+        flush();
         std::process::abort();
     }));
 }
@@ -89,74 +131,26 @@ fn filter(level: LogLevel) -> Targets {
         .with_target(FATAL, LevelFilter::ERROR)
 }
 
-/// Where a line goes.
-enum Output {
-    Stderr,
-    Stdout,
-    File(File),
-    #[cfg(test)]
-    Memory(std::sync::Arc<parking_lot::Mutex<Vec<u8>>>),
-}
-
-impl Output {
-    fn open(output: &LogOutput) -> Result<Self, String> {
-        Ok(match output {
-            LogOutput::Stderr => Self::Stderr,
-            LogOutput::Stdout => Self::Stdout,
-            LogOutput::File(path) => {
-                let file = OpenOptions::new()
-                    .append(true)
-                    .create(true)
-                    .mode(FILE_MODE)
-                    .open(path);
-                Self::File(
-                    file.map_err(|error| format!("cannot open log output {}: {error}", path.display()))?,
-                )
-            }
-        })
-    }
-
-    fn write(&self, line: &[u8]) -> io::Result<()> {
-        match self {
-            Self::Stderr => io::stderr().write_all(line),
-            Self::Stdout => {
-                let mut stdout = io::stdout().lock();
-                stdout.write_all(line)?;
-                stdout.flush()
-            }
-            Self::File(file) => (&*file).write_all(line),
-            #[cfg(test)]
-            Self::Memory(bytes) => {
-                bytes.lock().extend_from_slice(line);
-                Ok(())
-            }
-        }
-    }
-}
-
 /// The layer that turns events into lines.
 struct Writer {
     format: LogFormat,
-    outputs: Vec<Output>,
+    queues: Vec<Arc<Queue>>,
     sampler: Sampler,
 }
 
 impl Writer {
     fn open(settings: &LogSettings) -> Result<Self, String> {
-        let outputs = settings
-            .outputs
-            .iter()
-            .map(Output::open)
-            .collect::<Result<_, _>>()?;
-        Ok(Self::new(settings.format, outputs))
-    }
-
-    fn new(format: LogFormat, outputs: Vec<Output>) -> Self {
-        Self {
+        let format = settings.format;
+        let start = |output| {
+            let report = move |lines| line::drop_report(format, wall_clock(), lines);
+            Queue::start(Output::open(output)?, report)
+                .map_err(|error| format!("cannot start the logging thread: {error}"))
+        };
+        Ok(Self {
             format,
-            outputs,
+            queues: settings.outputs.iter().map(start).collect::<Result<_, _>>()?,
             sampler: Sampler::default(),
-        }
+        })
     }
 }
 
@@ -164,13 +158,13 @@ impl<S: Subscriber> Layer<S> for Writer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let now = wall_clock();
         let metadata = event.metadata();
-        if metadata.target() != FATAL && !self.sampler.admits(metadata.callsite(), now.as_secs()) {
+        let is_fatal = metadata.target() == FATAL;
+        if !is_fatal && !self.sampler.admits(metadata.callsite(), now.as_secs()) {
             return;
         }
         line::with_line(self.format, now, event, |line| {
-            for output in &self.outputs {
-                // Nowhere is left to tell of a failure.
-                let _ = output.write(line);
+            for queue in &self.queues {
+                queue.push(line, is_fatal);
             }
         });
     }
@@ -224,19 +218,26 @@ impl Sampler {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+    use std::io;
 
-    use parking_lot::Mutex;
     use tracing::{error, info, warn};
 
     use super::*;
+    use crate::config::LogOutput;
 
     fn logged(level: LogLevel, format: LogFormat, act: impl FnOnce()) -> Vec<String> {
-        let bytes = Arc::new(Mutex::new(Vec::new()));
-        let writer = Writer::new(format, vec![Output::Memory(bytes.clone())]);
+        let file = tempfile::NamedTempFile::new().expect("a scratch file");
+        let settings = LogSettings {
+            level,
+            format,
+            outputs: vec![LogOutput::File(file.path().to_owned())],
+        };
+        let writer = Writer::open(&settings).expect("the file opens");
+        let queue = writer.queues[0].clone();
         let subscriber = tracing_subscriber::registry().with(filter(level)).with(writer);
         tracing::subscriber::with_default(subscriber, act);
-        let text = String::from_utf8(bytes.lock().clone()).expect("lines are text");
+        queue.flush(deadline_in(Duration::from_secs(60)));
+        let text = std::fs::read_to_string(file.path()).expect("lines are text");
         text.lines().map(str::to_owned).collect()
     }
 

@@ -25,10 +25,12 @@ fn main() -> ExitCode {
     let environment: Vec<(String, String)> = std::env::vars_os()
         .map(|(name, value)| (text(name), text(value)))
         .collect();
-    match config::load(&arguments, &environment, config::default_route_address) {
+    let code = match config::load(&arguments, &environment, config::default_route_address) {
         Ok(loaded) => run(loaded, &arguments),
         Err(ending) => end(ending),
-    }
+    };
+    logging::flush();
+    code
 }
 
 fn run(Loaded { config, notes }: Loaded, arguments: &[String]) -> ExitCode {

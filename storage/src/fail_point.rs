@@ -7,7 +7,7 @@
 //!
 //! What a point does is a chain of terms, `2*off->sleep(50)->panic`: each term has an optional count of hits it is good
 //! for, and the last one needs none. `off` does nothing, `panic` panics, `sleep(100)` waits for so many milliseconds
-//! (gofail's `sleep("100ms")` is understood), `print` writes a line to standard error.
+//! (gofail's `sleep("100ms")` is understood), `print` writes a line to the server's log.
 
 /// Every point and where it is.
 pub const POINTS: &[(&str, &str)] = &[
@@ -154,7 +154,7 @@ pub(crate) const fn same(one: &str, other: &str) -> bool {
 }
 
 #[cfg(debug_assertions)]
-pub use armed::{Refused, any_armed, arm, arm_from_environment, armed, disarm, hit, hits};
+pub use armed::{Refused, any_armed, arm, arm_from_environment, armed, disarm, hit, hits, print_with};
 
 #[cfg(debug_assertions)]
 mod armed {
@@ -279,8 +279,19 @@ mod armed {
             Action::Off => {}
             Action::Panic => panic!("failpoint panic: {name}"),
             Action::Sleep(time) => std::thread::sleep(time),
-            Action::Print => eprintln!("failpoint print: {name}"),
+            Action::Print => match PRINTER.get() {
+                Some(print) => print(name),
+                None => eprintln!("failpoint print: {name}"),
+            },
         }
+    }
+
+    static PRINTER: std::sync::OnceLock<fn(&str)> = std::sync::OnceLock::new();
+
+    /// Makes the `print` action call `print` with the point's name instead of writing to stderr, which can block. Only
+    /// the first call has an effect.
+    pub fn print_with(print: fn(&str)) {
+        PRINTER.get_or_init(|| print);
     }
 
     fn known(name: &str) -> Result<&'static str, Refused> {

@@ -122,6 +122,11 @@ impl Endpoints {
         self.member().metrics(&mut text);
         self.shared.counters.write(&mut text);
         process::write(&mut text);
+        text.counter(
+            "kelson_log_dropped_lines_total",
+            "Log lines dropped because a log output was blocked or failing.",
+            crate::logging::dropped_lines(),
+        );
         let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
         reply(StatusCode::OK, kind, text.finish())
     }

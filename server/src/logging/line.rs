@@ -21,10 +21,27 @@ pub(super) fn with_line(format: LogFormat, at: Duration, event: &Event<'_>, writ
         if let Ok(mut line) = line.try_borrow_mut() {
             line.clear();
             event.record(&mut *line);
-            line.assemble(format, at, event.metadata());
+            let metadata = event.metadata();
+            let caller = Caller(
+                metadata.file().unwrap_or_default(),
+                metadata.line().unwrap_or_default(),
+            );
+            line.assemble(format, at, level_name(metadata), &caller);
             write(line.text.as_bytes());
         }
     });
+}
+
+/// Builds the line that reports `lines` dropped lines. It is no event, because it goes to one output only and at every
+/// `--log-level`.
+pub(super) fn drop_report(format: LogFormat, at: Duration, lines: u64) -> String {
+    let mut line = Line {
+        message: "dropped log lines because the log output was blocked or failing".to_owned(),
+        fields: format!(r#","dropped-lines":{lines}"#),
+        ..Line::default()
+    };
+    line.assemble(format, at, "warn", &Caller(file!(), line!()));
+    line.text
 }
 
 /// The parts of a line. Fields are JSON already, `,"key":value` each; `error` stands apart because it comes last.
@@ -44,14 +61,10 @@ impl Line {
         self.error.clear();
     }
 
-    fn assemble(&mut self, format: LogFormat, at: Duration, metadata: &Metadata<'_>) {
+    fn assemble(&mut self, format: LogFormat, at: Duration, level: &str, caller: &Caller<'_>) {
         let mut stamp = Stamp::default();
         stamp.set(at);
-        let caller = Caller(
-            metadata.file().unwrap_or_default(),
-            metadata.line().unwrap_or_default(),
-        );
-        let (level, text) = (level_name(metadata), &mut self.text);
+        let text = &mut self.text;
         let written = match format {
             LogFormat::Json => write!(
                 text,
