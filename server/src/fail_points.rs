@@ -12,6 +12,7 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
@@ -26,6 +27,8 @@ use tokio::net::TcpListener;
 const ADDRESS: &str = "GOFAIL_HTTP";
 /// Longest terms that are read.
 const TERMS_BYTES_MAX: usize = 4096;
+/// Pause after a failed accept, so that a lack of descriptors does not make the listener spin.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Arms what the environment names, and listens if it says so. The error is for the log; the process must end.
 ///
@@ -62,11 +65,19 @@ pub fn start() -> Result<(), String> {
 async fn serve(listener: std::net::TcpListener) -> std::io::Result<()> {
     let listener = TcpListener::from_std(listener)?;
     loop {
-        let (stream, _) = listener.accept().await?;
+        let stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
+            Err(error) => {
+                tracing::debug!(%error, "failed to accept a connection for fail points, trying again");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
+            }
+        };
         let connection = hyper::server::conn::http1::Builder::new()
             .keep_alive(false)
             .serve_connection(TokioIo::new(stream), service_fn(answer));
-        // One client at a time is enough. One that hangs up has had its answer or does not want it.
+        // One client at a time is enough, and takes one descriptor of the reserve.
+        // One that hangs up has had its answer or does not want it.
         let _ = connection.await;
     }
 }

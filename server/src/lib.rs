@@ -3,6 +3,7 @@
 pub mod config;
 pub mod convert;
 pub mod data_dir;
+pub mod descriptors;
 #[cfg(debug_assertions)]
 pub mod fail_points;
 pub mod http;

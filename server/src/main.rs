@@ -4,6 +4,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use kelson_server::config::{self, Ending, Loaded, LogSettings, usage};
+use kelson_server::descriptors;
 use kelson_server::logging::{self, FATAL};
 use kelson_server::offline;
 use kelson_server::server;
@@ -46,7 +47,7 @@ fn run(Loaded { config, notes }: Loaded, arguments: &[String]) -> ExitCode {
     if let Err(cause) = kelson_server::fail_points::start() {
         return end(Ending::Invalid(cause));
     }
-    raise_descriptor_limit();
+    descriptors::start(config.max_wals);
     turn_size_limits_into_errors();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -59,21 +60,6 @@ fn run(Loaded { config, notes }: Loaded, arguments: &[String]) -> ExitCode {
     // What still runs is reading for clients that are gone.
     runtime.shutdown_background();
     code
-}
-
-/// Allows as many connections and files as the system lets this process have, as Go's runtime does.
-fn raise_descriptor_limit() {
-    let mut limit = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
-    };
-    // SAFETY: the pointer is to a live value of the right type.
-    if unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) } != 0 {
-        return;
-    }
-    limit.rlim_cur = limit.rlim_max;
-    // SAFETY: as above. When it fails, the former limit stays, and with it a server that works.
-    unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) };
 }
 
 /// A write beyond a limit on file sizes becomes a failed write, which has a path and a log line, instead of a signal.

@@ -197,7 +197,13 @@ fn builder(settings: Http2Settings) -> Builder<TokioExecutor> {
 }
 
 /// Serves one connection to its end.
-async fn connection<G: Grpc>(accepted: Accepted, builder: Arc<Builder<TokioExecutor>>, site: Arc<Site<G>>) {
+async fn connection<G: Grpc>(
+    mut accepted: Accepted,
+    builder: Arc<Builder<TokioExecutor>>,
+    site: Arc<Site<G>>,
+) {
+    // Declared first, so that it is dropped after the socket.
+    let _permit = accepted.take_permit();
     let stop = site.stop.clone();
     let shaken = tokio::select! {
         biased;

@@ -6,24 +6,24 @@ use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpSocket, UnixListener};
 
 use super::stream::{Socket, Stream};
 use crate::config::urls::Url;
+use crate::descriptors::{self, Permit, Pool, budget};
 use crate::tls::{self, Acceptor, Endpoint, Rejected, Rejections};
 
 /// Connections the kernel may hold before they are accepted. Source: Linux `net.core.somaxconn`, as Go uses it.
 const BACKLOG: u32 = 4096;
-/// Pause after an accept that failed for want of descriptors or memory.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// A bound socket.
 pub struct Listener {
     socket: Listening,
     address: String,
     security: Option<Arc<TlsSite>>,
+    /// Where its connections take their permits first.
+    pool: &'static Pool,
 }
 
 enum Listening {
@@ -68,6 +68,7 @@ impl Listener {
                 socket: Listening::Tcp(socket),
                 address,
                 security,
+                pool: &budget().client,
             });
         }
         let path = Path::new(url.authority());
@@ -75,7 +76,16 @@ impl Listener {
             socket: bind_unix(path)?,
             address: path.display().to_string(),
             security,
+            pool: &budget().client,
         })
+    }
+
+    /// Makes this a metrics listener: it has a pool of its own, and uses the clients' pool when that is full.
+    pub(crate) fn for_metrics(self) -> Self {
+        Self {
+            pool: &budget().metrics,
+            ..self
+        }
     }
 
     /// Where it listens.
@@ -90,21 +100,26 @@ impl Listener {
 
     /// The next connection. Never fails: what is wrong with one connection, or for a while with all, is no reason to
     /// stop listening.
+    ///
+    /// Connections beyond the descriptor budget are closed immediately, so that their clients try another member instead
+    /// of waiting in the backlog.
     pub async fn accept(&self) -> Accepted {
         loop {
             match self.socket.accept().await {
                 Ok((socket, remote)) => {
-                    return Accepted {
-                        socket,
-                        remote,
-                        security: self.security.clone(),
-                    };
+                    match self.pool.try_acquire().or_else(|| budget().client.try_acquire()) {
+                        Some(permit) => {
+                            return Accepted {
+                                socket,
+                                remote,
+                                security: self.security.clone(),
+                                permit: Some(permit),
+                            };
+                        }
+                        None => self.pool.note_shed(),
+                    }
                 }
-                Err(error) if is_of_one_connection(&error) => {}
-                Err(error) => {
-                    tracing::warn!(%error, "failed to accept a connection, trying again");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                }
+                Err(error) => self.pool.recover_from(error).await,
             }
         }
     }
@@ -116,8 +131,7 @@ impl Listening {
         match self {
             Self::Tcp(listener) => {
                 let (stream, remote) = listener.accept().await?;
-                // A connection that is gone already shows when it is read.
-                let _ = stream.set_nodelay(true);
+                descriptors::configure(&stream);
                 Ok((Socket::Tcp(stream), Some(remote.ip())))
             }
             Self::Unix { listener, .. } => Ok((Socket::Unix(listener.accept().await?.0), None)),
@@ -130,9 +144,15 @@ pub struct Accepted {
     socket: Socket,
     remote: Option<IpAddr>,
     security: Option<Arc<TlsSite>>,
+    permit: Option<Permit>,
 }
 
 impl Accepted {
+    /// Takes the connection's permit, which otherwise returns to its pool when the handshake ends.
+    pub(super) fn take_permit(&mut self) -> Option<Permit> {
+        self.permit.take()
+    }
+
     /// Shakes hands where TLS is spoken. None: the client was turned away, and the log knows why.
     pub async fn handshake(self) -> Option<Stream> {
         let Some(site) = self.security else {
@@ -209,12 +229,4 @@ fn cause(error: &io::Error) -> String {
         io::ErrorKind::NotFound => "no such file or directory".to_owned(),
         _ => error.to_string(),
     }
-}
-
-fn is_of_one_connection(error: &io::Error) -> bool {
-    use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
-    matches!(
-        error.kind(),
-        ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted
-    )
 }

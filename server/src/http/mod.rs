@@ -122,6 +122,7 @@ impl Endpoints {
         self.member().metrics(&mut text);
         self.shared.counters.write(&mut text);
         process::write(&mut text);
+        crate::descriptors::budget().write_metrics(&mut text);
         text.counter(
             "kelson_log_dropped_lines_total",
             "Log lines dropped because a log output was blocked or failing.",

@@ -56,7 +56,10 @@ impl Listeners {
             client: bind(&listen.client, site(false))?,
             client_http: bind(&listen.client_http, site(false))?,
             // As in etcd, where the metrics listener is made like one for members.
-            metrics: bind(&listen.metrics, site(true))?,
+            metrics: bind(&listen.metrics, site(true))?
+                .into_iter()
+                .map(Listener::for_metrics)
+                .collect(),
         })
     }
 }

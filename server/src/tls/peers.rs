@@ -10,7 +10,7 @@ use kelson_raft::network::transport::{Listener, Reader, TcpTransport, Transport,
 use rustls::ClientConfig;
 use rustls::client::Resumption;
 use rustls_pki_types::ServerName;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio_rustls::{TlsConnector, TlsStream};
 
@@ -18,9 +18,7 @@ use super::key_pair::ReloadedPair;
 use super::verifiers::ServerVerifier;
 use super::{Acceptor, Endpoint, Policy, Rejected, Rejections, belongs_to, in_plain_words};
 use crate::config::security::TlsSettings;
-
-/// Handshakes under way on one listener. Members are few; whoever else knocks waits.
-const HANDSHAKES_MAX: usize = 64;
+use crate::descriptors::{PeerConnection, PeerListener, Slot};
 
 /// See the module.
 pub struct PeerTransport {
@@ -100,25 +98,39 @@ impl Transport for PeerTransport {
 
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         let site = self.site.clone().filter(|_| self.secure.contains(address));
-        let Some(site) = site else {
-            return TcpTransport.listen(address);
-        };
         Box::pin(async move {
-            let listener = SecureListener {
-                socket: TcpListener::bind(address).await?,
-                site,
-                handshakes: JoinSet::new(),
-            };
-            Ok(Box::new(listener) as Box<dyn Listener>)
+            let socket = PeerListener::bind(address).await?;
+            Ok(match site {
+                None => Box::new(ClearListener(socket)) as Box<dyn Listener>,
+                Some(site) => Box::new(SecureListener {
+                    socket,
+                    site,
+                    handshakes: JoinSet::new(),
+                }),
+            })
+        })
+    }
+}
+
+/// Accepts connections without TLS.
+struct ClearListener(PeerListener);
+
+impl Listener for ClearListener {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Reader, Writer)>> {
+        Box::pin(async move {
+            let connection = self.0.accept().await;
+            let (reader, writer) = connection.stream.into_split();
+            Ok(connection.slot.attach(reader, writer))
         })
     }
 }
 
 /// Shakes hands beside accepting, so that one silent client delays nobody.
 struct SecureListener {
-    socket: TcpListener,
+    socket: PeerListener,
     site: Arc<PeerSite>,
-    handshakes: JoinSet<Option<TlsStream<TcpStream>>>,
+    /// Each holds a slot of the peer pool, which bounds their number.
+    handshakes: JoinSet<Option<(TlsStream<TcpStream>, Arc<Slot>)>>,
 }
 
 impl Listener for SecureListener {
@@ -128,13 +140,13 @@ impl Listener for SecureListener {
                 tokio::select! {
                     biased;
                     Some(shaken) = self.handshakes.join_next() => {
-                        if let Ok(Some(stream)) = shaken {
-                            return Ok(halves(stream));
+                        if let Ok(Some((stream, slot))) = shaken {
+                            let (reader, writer) = tokio::io::split(stream);
+                            return Ok(slot.attach(reader, writer));
                         }
                     }
-                    accepted = self.socket.accept(), if self.handshakes.len() < HANDSHAKES_MAX => {
-                        let (stream, remote) = accepted?;
-                        self.handshakes.spawn(self.site.clone().handshake(stream, remote.ip()));
+                    connection = self.socket.accept() => {
+                        self.handshakes.spawn(self.site.clone().handshake_unless_evicted(connection));
                     }
                 }
             }
@@ -143,10 +155,20 @@ impl Listener for SecureListener {
 }
 
 impl PeerSite {
-    async fn handshake(self: Arc<Self>, stream: TcpStream, remote: IpAddr) -> Option<TlsStream<TcpStream>> {
+    async fn handshake_unless_evicted(
+        self: Arc<Self>,
+        PeerConnection { stream, remote, slot }: PeerConnection,
+    ) -> Option<(TlsStream<TcpStream>, Arc<Slot>)> {
+        let stream = tokio::select! {
+            biased;
+            () = slot.evicted() => None,
+            stream = self.handshake(stream, remote) => stream,
+        };
+        Some((stream?, slot))
+    }
+
+    async fn handshake(&self, stream: TcpStream, remote: IpAddr) -> Option<TlsStream<TcpStream>> {
         let shaken = async {
-            // A connection that is gone already shows when it is read.
-            let _ = stream.set_nodelay(true);
             let stream = self.acceptor.accept(stream).await?;
             let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
             if let (Some(certificate), true) = (certificate, self.checks_address) {

@@ -1,0 +1,107 @@
+//! The member's budget of file descriptors.
+//!
+//! A member that cannot open a WAL segment must stop, so accepted connections may not use all of `RLIMIT_NOFILE`. The
+//! limit is split once, at startup, into a reserve for the member's own files and outgoing connections and one pool each
+//! for the client, metrics and peer listeners. Every accepted connection holds a permit of a pool from before its TLS
+//! handshake until it is closed. The limit belongs to the process, so the budget does too.
+
+mod limit;
+mod peer_listener;
+mod peer_slots;
+mod pool;
+mod shares;
+
+use std::sync::OnceLock;
+
+pub(crate) use self::peer_listener::{PeerConnection, PeerListener};
+pub(crate) use self::peer_slots::{PeerSlots, Slot};
+pub(crate) use self::pool::{Permit, Pool, configure};
+use self::shares::Shares;
+use crate::http::metrics::Text;
+
+static BUDGET: OnceLock<Budget> = OnceLock::new();
+
+/// The pools of all listeners.
+pub(crate) struct Budget {
+    /// For `--listen-client-urls` and `--listen-client-http-urls`.
+    pub(crate) client: Pool,
+    /// For `--listen-metrics-urls`, so that probes and scrapes get through when `client` is exhausted.
+    pub(crate) metrics: Pool,
+    /// For `--listen-peer-urls`.
+    pub(crate) peer: PeerSlots,
+}
+
+/// Raises the soft limit on open files to the hard limit, as Go's runtime does, and splits it. Call it before any
+/// listener accepts. `max_wals` is `--max-wals`: each WAL segment stays open.
+pub fn start(max_wals: u64) {
+    limit::raise();
+    BUDGET.get_or_init(|| Budget::measure(max_wals));
+}
+
+/// The budget of this process. Without a call of [`start`], it is derived from the soft limit at the first use.
+pub(crate) fn budget() -> &'static Budget {
+    BUDGET.get_or_init(|| Budget::measure(0))
+}
+
+impl Budget {
+    fn measure(max_wals: u64) -> Self {
+        let limit = limit::current();
+        let available = limit.saturating_sub(limit::in_use());
+        let shares = Shares::of(available, usize::try_from(max_wals).unwrap_or(usize::MAX));
+        tracing::info!(
+            "fd-limit" = limit,
+            "reserved-for-files" = shares.files,
+            "client-connections" = shares.client,
+            "metrics-connections" = shares.metrics,
+            "peer-connections" = shares.peer,
+            "divided the file descriptor limit"
+        );
+        if available < shares::RECOMMENDED_MIN {
+            tracing::warn!(
+                "fd-limit" = limit,
+                available,
+                "recommended-minimum" = shares::RECOMMENDED_MIN,
+                "too few file descriptors for a full reserve; raise the limit on open files"
+            );
+        }
+        Self {
+            client: Pool::new("client", shares.client),
+            metrics: Pool::new("metrics", shares.metrics),
+            peer: PeerSlots::new(Pool::new("peer", shares.peer)),
+        }
+    }
+
+    /// Writes the metrics of all pools.
+    pub(crate) fn write_metrics(&self, text: &mut Text) {
+        let mut family = |name, kind, help, value: fn(&Pool) -> u64| {
+            text.family(name, kind, help);
+            for pool in [&self.client, &self.metrics, self.peer.pool()] {
+                text.sample(name, &[("listener", pool.name())], value(pool));
+            }
+        };
+        family(
+            "kelson_listener_connections",
+            "gauge",
+            "Accepted connections that are open.",
+            |pool| pool.in_use() as u64,
+        );
+        family(
+            "kelson_listener_connections_limit",
+            "gauge",
+            "Connections that the file descriptor limit allows.",
+            |pool| pool.capacity() as u64,
+        );
+        family(
+            "kelson_listener_shed_connections_total",
+            "counter",
+            "Connections closed because the connection limit was reached.",
+            Pool::shed_total,
+        );
+        family(
+            "kelson_listener_accept_errors_total",
+            "counter",
+            "Failed calls of accept.",
+            Pool::accept_errors_total,
+        );
+    }
+}
