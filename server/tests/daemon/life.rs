@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 
 use crate::process::{Daemon, PATIENCE, Ports, get};
 
-async fn client(ports: Ports) -> Channel {
+pub async fn client(ports: Ports) -> Channel {
     let endpoint = Channel::from_shared(format!("http://127.0.0.1:{}", ports.client)).expect("a URI");
     endpoint.timeout(PATIENCE).connect().await.expect("to connect")
 }

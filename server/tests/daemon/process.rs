@@ -20,7 +20,7 @@ pub struct Ended {
 }
 
 /// A command without the environment's settings.
-fn command(arguments: &[String]) -> Command {
+pub fn command(arguments: &[String]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kelson"));
     command.args(arguments).kill_on_drop(true).stdin(Stdio::null());
     for (name, _) in std::env::vars_os() {
@@ -122,8 +122,14 @@ pub struct Daemon {
 
 impl Daemon {
     pub fn start(arguments: &[String], environment: &[(&str, PathBuf)]) -> Self {
-        let mut child = command(arguments)
-            .envs(environment.iter().map(|(name, value)| (*name, value)))
+        let mut command = command(arguments);
+        command.envs(environment.iter().map(|(name, value)| (*name, value)));
+        Self::spawn(command)
+    }
+
+    /// Starts `command` and captures its log.
+    pub fn spawn(mut command: Command) -> Self {
+        let mut child = command
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
             .spawn()
@@ -178,7 +184,7 @@ impl Daemon {
         assert_eq!(done, 0);
     }
 
-    fn pid(&self) -> libc::pid_t {
+    pub fn pid(&self) -> libc::pid_t {
         libc::pid_t::try_from(self.child.id().expect("running")).expect("a process id")
     }
 
@@ -228,4 +234,48 @@ pub async fn get(port: u16, path: &str) -> (u16, String) {
         .parse()
         .expect("a number");
     (status, body.to_owned())
+}
+
+/// The value of the sample `name`, labels included, in `/metrics` on `port`.
+pub async fn metric(port: u16, name: &str) -> u64 {
+    let (_, text) = get(port, "/metrics").await;
+    let value = text
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    value.expect(name).parse().expect("an integer")
+}
+
+/// Polls `condition` until it holds. Panics with `what` after [`PATIENCE`].
+pub async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let polling = async {
+        while !condition().await {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, polling).await.expect(what);
+}
+
+/// Waits until `/health` on `port` reports a healthy member, without reading the member's log.
+pub async fn healthy(port: u16) {
+    eventually("a healthy member", async || {
+        TcpStream::connect(("127.0.0.1", port)).await.is_ok() && get(port, "/health").await.0 == 200
+    })
+    .await;
+}
+
+/// Sets the soft limit on `resource` of a running child process.
+pub fn set_soft_limit(pid: libc::pid_t, resource: libc::__rlimit_resource_t, soft: u64) {
+    let mut limit = libc::rlimit {
+        rlim_cur: 0,
+        rlim_max: 0,
+    };
+    // SAFETY: each pointer is null or to a live value of the right type.
+    unsafe {
+        assert_eq!(libc::prlimit(pid, resource, std::ptr::null(), &raw mut limit), 0);
+        limit.rlim_cur = soft;
+        assert_eq!(
+            libc::prlimit(pid, resource, &raw const limit, std::ptr::null_mut()),
+            0
+        );
+    }
 }
