@@ -7,7 +7,7 @@ pub(super) const RECOMMENDED_MIN: usize = 240;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Shares {
     /// The reserve: WAL segments, the database, snapshots, certificates, name lookups, listening sockets and connections
-    /// that this member dials. An idle member of three uses about 30.
+    /// that this member dials.
     pub(super) files: usize,
     /// Connections from peers. Each peer opens about five.
     pub(super) peer: usize,
