@@ -9,7 +9,7 @@ use std::process::ExitStatus;
 
 use serde_json::Value;
 use tempfile::TempDir;
-use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::net::unix::pipe::Receiver;
 use tokio::process::Child;
 
@@ -71,8 +71,9 @@ impl Stalled {
             .expect("a status")
     }
 
+    /// The content of the log file; empty until the member has created it.
     fn log_file(&self) -> String {
-        fs::read_to_string(self.scratch.path().join("log")).expect("a log file")
+        fs::read_to_string(self.scratch.path().join("log")).unwrap_or_default()
     }
 }
 
@@ -109,6 +110,28 @@ async fn the_member_aborts_on_a_panic() {
     assert_eq!(member.exit().await.signal(), Some(libc::SIGABRT));
     let log = member.log_file();
     assert!(log.contains("failpoint panic: raftBeforeSave"), "{log}");
+}
+
+#[tokio::test]
+#[cfg_attr(not(debug_assertions), ignore = "needs fail points")]
+async fn a_panic_reaches_a_reader_that_resumes_before_the_flush_deadline() {
+    const PANIC: &str = "failpoint panic: raftBeforeSave";
+    // On a busy machine this reader may miss the deadline. Without a flush, every attempt fails.
+    for _ in 0..5 {
+        let mut member = Stalled::start(&[], "raftBeforeSave=panic");
+        eventually("the panic", async || {
+            member.child.try_wait().unwrap().is_some() || member.log_file().contains(PANIC)
+        })
+        .await;
+        let mut pipe = Receiver::from_owned_fd(OwnedFd::from(member.pipe)).unwrap();
+        let mut log = String::new();
+        let read = tokio::time::timeout(PATIENCE, pipe.read_to_string(&mut log)).await;
+        read.unwrap().unwrap();
+        if log.contains(PANIC) {
+            return;
+        }
+    }
+    panic!("the panic never reached the pipe");
 }
 
 #[tokio::test]
