@@ -12,7 +12,7 @@ use kelson_storage::command::{Command, Proposal};
 use kelson_storage::error::Fault;
 use kelson_storage::limits::CacheBudget;
 use kelson_storage::revision::LogPosition;
-use kelson_storage::store::StoreReader;
+use kelson_storage::store::{ResponseReads, StoreReader};
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -296,6 +296,15 @@ impl Node {
     /// Replicates `command` and answers from this member's own apply. Works on every member; hides leader changes;
     /// gives up 5 s + 2 election timeouts after the call.
     pub async fn propose(&self, command: Command) -> Result<Outcome, ProposeError> {
+        self.propose_with(command, ResponseReads::Inline).await
+    }
+
+    /// As [`Node::propose`], with a choice of how apply reads the records of the response.
+    pub async fn propose_with(
+        &self,
+        command: Command,
+        reads: ResponseReads,
+    ) -> Result<Outcome, ProposeError> {
         let wait = {
             let mut outbox = self.inner.outbox.lock();
             if self.inner.stopping.load(Ordering::Relaxed) {
@@ -310,7 +319,7 @@ impl Node {
             if !outbox.has_room(bytes.len()) {
                 return Err(ProposeError::TooManyRequests);
             }
-            outbox.push(bytes.freeze(), Instant::now())
+            outbox.push(bytes.freeze(), reads, Instant::now())
         };
         self.inner.to_leader.wake();
         wait.await.unwrap_or(Err(ProposeError::Stopped))

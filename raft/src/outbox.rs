@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kelson_storage::applied::Outcome;
 use kelson_storage::command::CommandId;
+use kelson_storage::store::ResponseReads;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -26,6 +27,7 @@ type Answer = oneshot::Sender<Result<Outcome, ProposeError>>;
 struct Slot {
     /// None once answered: the slot only waits for older ones to be answered too.
     answer: Option<Answer>,
+    reads: ResponseReads,
     bytes: Bytes,
     since: Instant,
 }
@@ -81,12 +83,14 @@ impl Outbox {
     pub(crate) fn push(
         &mut self,
         bytes: Bytes,
+        reads: ResponseReads,
         now: Instant,
     ) -> oneshot::Receiver<Result<Outcome, ProposeError>> {
         let (answer, wait) = oneshot::channel();
         self.bytes += bytes.len();
         self.slots.push_back(Slot {
             answer: Some(answer),
+            reads,
             bytes,
             since: now,
         });
@@ -96,6 +100,16 @@ impl Outbox {
     /// Number of commands without an outcome.
     pub(crate) fn len(&self) -> usize {
         self.slots.len()
+    }
+
+    /// Returns how apply reads the response to `id`: not at all, unless a caller on this member still waits for it.
+    pub(crate) fn response_reads(&self, id: CommandId) -> ResponseReads {
+        let is_ours = id.origin == self.origin && id.session == self.session;
+        let index = id.seq.checked_sub(self.low).filter(|_| is_ours);
+        index
+            .and_then(|index| self.slots.get(usize::try_from(index).ok()?))
+            .filter(|slot| slot.answer.as_ref().is_some_and(|answer| !answer.is_closed()))
+            .map_or(ResponseReads::Skip, |slot| slot.reads)
     }
 
     /// Delivers an outcome that this member's apply computed. Not ours, or given up: nothing happens.
@@ -226,7 +240,10 @@ mod tests {
         now: Instant,
     ) -> (CommandId, oneshot::Receiver<Result<Outcome, ProposeError>>) {
         let (id, _) = outbox.next_id();
-        (id, outbox.push(Bytes::from(id.seq.to_string()), now))
+        (
+            id,
+            outbox.push(Bytes::from(id.seq.to_string()), ResponseReads::Inline, now),
+        )
     }
 
     #[tokio::test(start_paused = true)]
@@ -287,6 +304,21 @@ mod tests {
         );
         assert!(outbox.is_stuck(start + 5 * patience, patience));
         assert!(!outbox.is_stuck(start + 5 * patience, patience), "said once");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_response_is_read_only_while_its_caller_waits() {
+        let mut outbox = Outbox::new(7, 2);
+        let (id, wait) = propose(&mut outbox, Instant::now());
+        let (completed, _wait) = propose(&mut outbox, Instant::now());
+        outbox.complete(completed, outcome(2));
+        assert_eq!(outbox.response_reads(id), ResponseReads::Inline);
+        let (replayed, foreign) = (CommandId { session: 1, ..id }, CommandId { origin: 8, ..id });
+        for other in [replayed, foreign, completed, CommandId { seq: 0, ..id }] {
+            assert_eq!(outbox.response_reads(other), ResponseReads::Skip, "{other:?}");
+        }
+        drop(wait);
+        assert_eq!(outbox.response_reads(id), ResponseReads::Skip);
     }
 
     #[tokio::test(start_paused = true)]

@@ -16,7 +16,7 @@ use kelson_storage::limits::{CacheBudget, UNWRITTEN_BYTES_MAX};
 use kelson_storage::reached;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::snapshot;
-use kelson_storage::store::{ApplySink, MemberRecord, Store};
+use kelson_storage::store::{ApplySink, MemberRecord, ResponseReads, Store};
 use kelson_storage::tables::Tables;
 use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
@@ -118,6 +118,10 @@ struct Sink<'a> {
 }
 
 impl ApplySink for Sink<'_> {
+    fn response_reads(&mut self, id: CommandId) -> ResponseReads {
+        self.feeds.outbox.lock().response_reads(id)
+    }
+
     fn outcome(&mut self, id: CommandId, outcome: Outcome) {
         self.tally.outcome(id, &outcome);
         self.feeds.outbox.lock().complete(id, outcome);

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use crate::command::AlarmKind;
 use crate::error::Rejected;
 use crate::revision::Revision;
+use crate::store::DeferredResponse;
 
 /// What one command did, on every replica alike.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +46,9 @@ pub enum Applied {
     Alarm(Vec<(u64, AlarmKind)>),
     /// Nothing to tell.
     Done,
+    /// A put, delete or transaction whose records are still to be read. Only a sink that chooses
+    /// [`ResponseReads::Defer`](crate::store::ResponseReads::Defer) receives it.
+    Deferred(Box<DeferredResponse>),
 }
 
 /// What a delete removed.

@@ -3,12 +3,18 @@
 //! Everything but the records themselves comes from one index root, so a read shares nothing with the writer. A read
 //! at an older revision walks from each key's newest record back through the key's history.
 
+mod cursor;
+mod sorted;
+
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub(crate) use self::cursor::Cursor;
+pub use self::cursor::RangeSize;
+pub use self::sorted::SortLimits;
 use super::index::{IndexRoot, KeyMeta};
 use crate::applied::RangeResult;
 use crate::command::{Range, SortOrder, SortTarget};
@@ -19,6 +25,15 @@ use crate::tables::Row;
 
 /// Index entries looked at before their records are looked up, all at once.
 const BITE_KEYS: usize = 256;
+
+/// Bytes of encoded keys at which a scan batch ends early. A key can be as large as a request.
+const BATCH_KEY_BYTES: usize = 64 * 1024;
+
+/// Past records that are loaded in one lookup. Their size is unknown until then, so this bounds the memory of a scan.
+const TRACE_RECORDS: usize = 8;
+
+/// Bytes of memory that a key in a result takes in addition to its record.
+pub(crate) const FOUND_BYTES: usize = size_of::<Found>();
 
 /// Changes that are looked at for a count at an older revision, per key in the range now, before walking the range is
 /// taken to be cheaper.
@@ -151,10 +166,15 @@ impl RangeRead {
 }
 
 /// A key that is alive at the read's revision.
+#[derive(Default)]
 struct Found {
     create: u64,
     modified: Revision,
     version: u64,
+    /// Bytes of the stored record.
+    stored_bytes: u32,
+    /// Bytes of the record in the result; fewer than are stored if the range is `keys_only`.
+    returned_bytes: u32,
     /// What the reply will hold, or has to be made from; none: still to be looked up.
     kv: Option<Bytes>,
 }
@@ -177,52 +197,81 @@ fn has_filters(range: &Range) -> bool {
         || range.max_create_revision != 0
 }
 
+/// Returns the limit of `range`; `None` if it has none.
+fn limit_of(range: &Range) -> Option<usize> {
+    usize::try_from(range.limit).ok().filter(|limit| *limit > 0)
+}
+
+/// Returns how many matching keys, in scan order, the result of `range` is chosen from.
+fn candidates_max(range: &Range) -> usize {
+    // The scan may stop early when what it finds first is what the answer starts with; and, oddly, for other
+    // targets without an order (API specification 3.4).
+    let by_key = range.sort_target == SortTarget::Key;
+    let cut = by_key || (range.sort_order == SortOrder::None && !has_filters(range));
+    limit_of(range)
+        .filter(|_| cut)
+        .map_or(usize::MAX, |limit| limit.saturating_add(1))
+}
+
+/// Returns the bytes of memory that `found` takes once its records are loaded.
+fn loaded_bytes(found: &[Found]) -> usize {
+    let record = |found: &Found| found.kv.as_ref().map_or(found.stored_bytes as usize, Bytes::len);
+    found.iter().map(|found| FOUND_BYTES + record(found)).sum()
+}
+
 impl<R: Records> Reading<'_, R> {
     /// Answers `range`. Its revision must be neither compacted nor in the future.
     pub fn range(&self, range: &Range) -> Result<RangeRead, Fault> {
-        let span = Span::of(&range.key, &range.range_end);
-        let at = match u64::try_from(range.revision) {
-            Ok(revision) if revision > 0 => revision,
-            _ => self.present,
-        };
+        let mut unlimited = usize::MAX;
+        let read = self.range_within(range, &mut unlimited)?;
+        Ok(read.expect("no result is larger than the address space"))
+    }
+
+    /// Reads `range` and subtracts the size of the result from `allowance`. Returns `None`, without loading the
+    /// records, if the result or its sort needs more memory than that.
+    pub(crate) fn range_within(
+        &self,
+        range: &Range,
+        allowance: &mut usize,
+    ) -> Result<Option<RangeRead>, Fault> {
         let mut read = RangeRead::default();
+        let mut scan = Scan::of(self, range);
+        let (span, at) = (scan.span, scan.at);
         if range.count_only {
             read.result.count = self.count(span, at, &mut read)?;
-            return Ok(read);
+            return Ok(Some(read));
         }
         let by_key = range.sort_target == SortTarget::Key;
-        let limit = usize::try_from(range.limit).ok().filter(|limit| *limit > 0);
-        // The scan may stop early when what it finds first is what the answer starts with; and, oddly, for other
-        // targets without an order (API specification 3.4).
-        let cut = by_key || (range.sort_order == SortOrder::None && !has_filters(range));
-        let wanted = limit
-            .filter(|_| cut)
-            .map_or(usize::MAX, |limit| limit.saturating_add(1));
-        let mut scan = Scan::new(self, span, at, by_key && range.sort_order == SortOrder::Descend);
-        scan.encode_keys = range.keys_only && range.sort_target != SortTarget::Value;
-        // Without filters little is thrown away, so that the first bite need not be larger than what is wanted.
-        scan.bite = if has_filters(range) {
-            BITE_KEYS
-        } else {
-            BITE_KEYS.min(wanted)
-        };
+        let by_value = range.sort_target == SortTarget::Value;
+        let (limit, wanted) = (limit_of(range), candidates_max(range));
+        scan.encode_keys = range.keys_only && !by_value;
+        scan.keep_bytes = *allowance;
         let mut found: Vec<Found> = Vec::new();
-        let mut visible = 0;
+        let (mut visible, mut held) = (0, 0);
         while found.len() < wanted {
             let Some(bite) = scan.next(&mut read)? else {
                 break;
             };
             visible += bite.len() as u64;
+            let before = found.len();
             found.extend(bite.into_iter().filter(|found| found.matches(range)));
-            // Some were not there yet at an older revision. It may be most of them, and each bite walks down the index.
-            scan.bite = BITE_KEYS.min(2 * scan.bite);
+            found.truncate(wanted);
+            // A sort by metadata loads only the records that its limit keeps.
+            let loads_all = by_key || by_value || limit.is_none() || scan.encode_keys;
+            held += if loads_all {
+                loaded_bytes(&found[before..])
+            } else {
+                FOUND_BYTES * (found.len() - before)
+            };
+            if held > *allowance {
+                return Ok(None);
+            }
         }
         read.result.count = if scan.is_finished() {
             visible
         } else {
             self.count(span, at, &mut read)?
         };
-        found.truncate(wanted);
         if !by_key {
             self.sort(&mut found, range, &mut read)?;
         }
@@ -230,6 +279,10 @@ impl<R: Records> Reading<'_, R> {
             read.result.more = found.len() > limit;
             found.truncate(limit);
         }
+        let Some(left) = allowance.checked_sub(loaded_bytes(&found)) else {
+            return Ok(None);
+        };
+        *allowance = left;
         self.load(&mut found, &mut read)?;
         let reply = found.into_iter().filter_map(|found| found.kv);
         read.result.kvs = if range.keys_only {
@@ -237,7 +290,7 @@ impl<R: Records> Reading<'_, R> {
         } else {
             reply.collect()
         };
-        Ok(read)
+        Ok(Some(read))
     }
 
     /// Number of keys alive at main revision `at`.
@@ -330,7 +383,11 @@ struct Scan<'a, 'r, R> {
     span: Span<'r>,
     at: u64,
     backwards: bool,
+    /// The sort target if the result is `keys_only`, which decides whether it has leases.
+    keys_only: Option<SortTarget>,
     encode_keys: bool,
+    /// Bytes of past records that may still be kept, to save loading them again.
+    keep_bytes: usize,
     /// Only how many there are matters: a key that has changed since, but was created before and is still there, need not be
     /// traced back.
     counts_only: bool,
@@ -353,12 +410,30 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
             span,
             at,
             backwards,
+            keys_only: None,
             encode_keys: false,
+            keep_bytes: 0,
             counts_only: false,
             bite: BITE_KEYS,
             last: None,
             finished: false,
         }
+    }
+
+    /// A scan over the keys of `range`, at its revision, that keeps no records.
+    fn of(reading: &'a Reading<'a, R>, range: &'r Range) -> Self {
+        let at = match u64::try_from(range.revision) {
+            Ok(revision) if revision > 0 => revision,
+            _ => reading.present,
+        };
+        let backwards = range.sort_target == SortTarget::Key && range.sort_order == SortOrder::Descend;
+        let mut scan = Self::new(reading, Span::of(&range.key, &range.range_end), at, backwards);
+        scan.keys_only = range.keys_only.then_some(range.sort_target);
+        // Without filters little is thrown away, so that the first bite need not be larger than what is wanted.
+        if !has_filters(range) {
+            scan.bite = BITE_KEYS.min(candidates_max(range));
+        }
+        scan
     }
 
     /// Whether there is nothing behind what has been seen.
@@ -372,6 +447,8 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
             return Ok(None);
         }
         let seen = self.look();
+        // Some were not there yet at an older revision. It may be most of them, and each bite walks down the index.
+        self.bite = BITE_KEYS.min(2 * self.bite);
         let newer: Vec<_> = seen
             .iter()
             .filter_map(|seen| match seen {
@@ -399,7 +476,8 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
         let mut seen = Vec::new();
         let mut last: Option<Vec<u8>> = None;
         let (at, encode_keys, bite) = (self.at, self.encode_keys, self.bite.max(1));
-        let counts_only = self.counts_only;
+        let (counts_only, keys_only) = (self.counts_only, self.keys_only);
+        let mut key_bytes = 0;
         let visit = |key: &[u8], meta: &KeyMeta| {
             let was_there = counts_only && meta.live && meta.create <= at;
             if meta.modified.main > at && !was_there {
@@ -408,14 +486,19 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
                     create: meta.create,
                 }));
             } else if meta.live {
+                let blanked = keys_only.map(|target| key_only(key, meta, target));
+                let kv = blanked.filter(|_| encode_keys).map(|pair| pair.to_bytes());
+                key_bytes += kv.as_ref().map_or(0, Bytes::len);
                 seen.push(Seen::Alive(Found {
                     create: meta.create,
                     modified: meta.modified,
                     version: meta.version,
-                    kv: encode_keys.then(|| key_only(key, meta)),
+                    stored_bytes: meta.bytes,
+                    returned_bytes: blanked.map_or(meta.bytes, |pair| pair.encoded_len() as u32),
+                    kv,
                 }));
             }
-            if seen.len() < bite {
+            if seen.len() < bite && key_bytes < BATCH_KEY_BYTES {
                 return ControlFlow::Continue(());
             }
             last = Some(key.to_vec());
@@ -443,43 +526,60 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
     }
 
     /// Finds what keys whose newest record is too new looked like at the revision.
-    fn trace(&self, newer: &[Newest], read: &mut RangeRead) -> Result<Vec<Option<Found>>, Fault> {
+    fn trace(&mut self, newer: &[Newest], read: &mut RangeRead) -> Result<Vec<Option<Found>>, Fault> {
         let records = self.reading.records;
         let then = records.at_or_below(newer, self.at);
         let existed: Vec<_> = then.iter().copied().flatten().collect();
-        let mut rows = records.rows(&existed)?.into_iter();
-        let found = then.into_iter().map(|then| {
-            let revision = then?;
-            let Some(row) = rows.next().flatten() else {
-                read.gone = read.gone.max(Some(revision));
-                return None;
-            };
-            if row.tombstone {
-                return None;
+        let mut found = Vec::with_capacity(existed.len());
+        for revisions in existed.chunks(TRACE_RECORDS) {
+            for (revision, row) in revisions.iter().zip(records.rows(revisions)?) {
+                if row.is_none() {
+                    read.gone = read.gone.max(Some(*revision));
+                }
+                let live = row.filter(|row| !row.tombstone);
+                found.push(live.map(|row| self.found_in(*revision, &row.kv)));
             }
-            let kv = KeyValue::decode(&row.kv).unwrap_or_default();
-            Some(Found {
-                create: kv.create_revision as u64,
-                modified: revision,
-                version: kv.version as u64,
-                kv: Some(row.kv.clone()),
-            })
-        });
+        }
+        let mut found = found.into_iter();
+        let found = then.into_iter().map(|then| then.and_then(|_| found.next()?));
         Ok(found.collect())
+    }
+
+    /// Describes a past record, and keeps it if `keep_bytes` allows.
+    fn found_in(&mut self, modified: Revision, record: &Bytes) -> Found {
+        let pair = KeyValue::decode(record).unwrap_or_default();
+        let blanked = self.keys_only.map(|target| blank(record.clone(), target));
+        let returned_bytes = blanked.as_ref().unwrap_or(record).len() as u32;
+        let kv = blanked
+            .filter(|_| self.encode_keys)
+            .unwrap_or_else(|| record.clone());
+        let left = self.keep_bytes.checked_sub(kv.len());
+        self.keep_bytes = left.unwrap_or(self.keep_bytes);
+        Found {
+            create: pair.create_revision as u64,
+            modified,
+            version: pair.version as u64,
+            stored_bytes: record.len() as u32,
+            returned_bytes,
+            kv: left.map(|_| kv),
+        }
     }
 }
 
-/// What a reply without values holds for a key: what the index knows.
-fn key_only(key: &[u8], meta: &KeyMeta) -> Bytes {
+/// Returns what [`blank`] makes of a key's newest record, from the index alone.
+fn key_only<'k>(key: &'k [u8], meta: &KeyMeta, target: SortTarget) -> KeyValue<'k> {
     KeyValue {
         key,
         create_revision: meta.create as i64,
         mod_revision: meta.modified.main as i64,
         version: meta.version as i64,
         value: &[],
-        lease: 0,
+        lease: if target == SortTarget::Value {
+            meta.lease
+        } else {
+            0
+        },
     }
-    .to_bytes()
 }
 
 #[cfg(test)]

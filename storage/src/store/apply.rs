@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use super::response::Responder;
 use super::state::State;
 use crate::applied::{Applied, Deleted, Event, EventBatch, EventKind, Outcome, TxnApplied, TxnOpApplied};
 use crate::command::{AlarmAction, AlarmKind, Command, CommandId, DeleteRange, Proposal, Put, Txn, TxnOp};
@@ -10,7 +11,7 @@ use crate::error::{Fault, Rejected};
 use crate::key_value::{KeyValue, key_span};
 use crate::mutant;
 use crate::mvcc::index::{KeyMeta, Location};
-use crate::mvcc::range::{Records, Span};
+use crate::mvcc::range::Span;
 use crate::revision::Revision;
 use crate::tables::Row;
 use crate::txn::{self, Before, Decisions, Undecided};
@@ -32,7 +33,13 @@ type Executed<T> = Result<Result<T, Rejected>, Fault>;
 
 impl State {
     /// Applies one command that came in an entry of `term`.
-    pub fn apply(&mut self, proposal: Proposal, term: u64, effects: &mut Vec<Effect>) -> Result<(), Fault> {
+    pub fn apply(
+        &mut self,
+        proposal: Proposal,
+        term: u64,
+        mut responder: Responder<'_>,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Fault> {
         let Proposal { id, low, command } = proposal;
         // M41: a command that was sent again to the next leader happens twice.
         let admitted = self.sessions.admit(id, low) || mutant!("M41");
@@ -44,7 +51,7 @@ impl State {
         let before = self.revision;
         let result = match self.refused_by_alarm(&command) {
             Some(rejected) => Err(rejected),
-            None => self.execute(command, term, effects)?,
+            None => self.execute(command, term, &mut responder, effects)?,
         };
         if let Some(events) = self.finish_revision() {
             effects.push(Effect::Events(events));
@@ -57,23 +64,31 @@ impl State {
         let outcome = Outcome {
             revision: self.revision,
             term,
-            result,
+            result: result.map(|applied| responder.finish(self, applied)),
         };
         effects.push(Effect::Outcome(id, outcome));
         Ok(())
     }
 
-    fn execute(&mut self, command: Command, term: u64, effects: &mut Vec<Effect>) -> Executed<Applied> {
+    fn execute(
+        &mut self,
+        command: Command,
+        term: u64,
+        responder: &mut Responder<'_>,
+        effects: &mut Vec<Effect>,
+    ) -> Executed<Applied> {
         match command {
             Command::Put(put) => {
                 if let Err(rejected) = self.check_put(&put) {
                     return Ok(Err(rejected));
                 }
-                let prev_kv = self.put(&put)?;
+                let prev_kv = self.put(&put, responder)?;
                 Ok(Ok(Applied::Put { prev_kv }))
             }
-            Command::DeleteRange(delete) => Ok(Ok(Applied::DeleteRange(self.delete_range(&delete)?))),
-            Command::Txn(txn) => Ok(self.txn(&txn)?.map(Applied::Txn)),
+            Command::DeleteRange(delete) => {
+                Ok(Ok(Applied::DeleteRange(self.delete_range(&delete, responder)?)))
+            }
+            Command::Txn(txn) => Ok(self.txn(&txn, responder)?.map(Applied::Txn)),
             Command::Compact { revision } => Ok(self.compact(revision)),
             Command::LeaseGrant { id, ttl } => Ok(self.grant(id, ttl, effects)),
             Command::LeaseRevoke { id, expiry_term } => self.revoke(id, expiry_term, term, effects),
@@ -158,8 +173,9 @@ impl State {
         Ok(())
     }
 
-    /// Writes a key that may be written, and returns the pair before if it was asked for.
-    fn put(&mut self, put: &Put) -> Result<Option<bytes::Bytes>, Fault> {
+    /// Writes a key that may be written, and returns the pair before if `responder` reads it inline.
+    fn put(&mut self, put: &Put, responder: &mut Responder<'_>) -> Result<Option<bytes::Bytes>, Fault> {
+        let mut previous = responder.previous(self, put.prev_kv, &put.key, &bytes::Bytes::new())?;
         self.operations.puts += 1;
         let revision = self.next_revision();
         let located = self.located.take(&put.key).and_then(|location| {
@@ -172,12 +188,12 @@ impl State {
         };
         let live = newest.filter(|meta| meta.live);
         let before = match live {
-            Some(meta) if put.prev_kv || put.ignore_value => Some(self.record(meta.modified)?),
+            Some(meta) if put.ignore_value => Some(self.record(meta.modified)?),
             _ => None,
         };
         let value = match &before {
-            Some(before) if put.ignore_value => KeyValue::decode(&before.kv).unwrap_or_default().value,
-            _ => &put.value,
+            Some(before) => KeyValue::decode(&before.kv).unwrap_or_default().value,
+            None => &put.value,
         };
         let former_lease = live.map_or(0, |meta| meta.lease);
         let lease = if put.ignore_lease { former_lease } else { put.lease };
@@ -203,11 +219,15 @@ impl State {
         assert!(moved, "the lease was looked up before");
         let place = located.map(|(location, _)| location);
         self.write(&put.key, place, newest, meta, kv);
-        Ok(before.filter(|_| put.prev_kv).map(|row| row.kv.clone()))
+        Ok(previous.pop())
     }
 
     /// Deletes the live keys of a range, in key order.
-    fn delete_range(&mut self, delete: &DeleteRange) -> Result<Deleted, Fault> {
+    fn delete_range(
+        &mut self,
+        delete: &DeleteRange,
+        responder: &mut Responder<'_>,
+    ) -> Result<Deleted, Fault> {
         self.operations.deletes += 1;
         let mut keys = Vec::new();
         let span = Span::of(&delete.key, &delete.range_end);
@@ -217,17 +237,10 @@ impl State {
             }
             ControlFlow::Continue(())
         });
-        let mut deleted = Deleted {
+        let deleted = Deleted {
             deleted: keys.len() as u64,
-            prev_kvs: Vec::new(),
+            prev_kvs: responder.previous(self, delete.prev_kv, &delete.key, &delete.range_end)?,
         };
-        if delete.prev_kv {
-            let revisions: Vec<_> = keys.iter().map(|(_, meta)| meta.modified).collect();
-            for (row, revision) in self.rows(&revisions)?.into_iter().zip(revisions) {
-                let row = row.ok_or_else(|| self.row_missing(revision))?;
-                deleted.prev_kvs.push(row.kv.clone());
-            }
-        }
         if mutant!("M26") && keys.is_empty() {
             // A delete that deleted nothing takes a revision.
             self.revision += 1;
@@ -309,7 +322,7 @@ impl State {
         });
     }
 
-    fn txn(&mut self, txn: &Txn) -> Executed<TxnApplied> {
+    fn txn(&mut self, txn: &Txn, responder: &mut Responder<'_>) -> Executed<TxnApplied> {
         let before = Before {
             state: self.reading(),
             compacted: self.compacted,
@@ -320,7 +333,7 @@ impl State {
             Ok(decisions)
         });
         match decided {
-            Ok(decisions) => self.run_txn(txn, &decisions).map(Ok),
+            Ok(decisions) => self.run_txn(txn, &decisions, responder).map(Ok),
             Err(Undecided::Rejected(rejected)) => {
                 if mutant!("M23") && rejected == Rejected::LeaseNotFound {
                     // A transaction that did nothing takes a revision.
@@ -331,7 +344,7 @@ impl State {
                     && self.check_put(first).is_ok()
                 {
                     // A transaction that is refused keeps its first write.
-                    self.put(first)?;
+                    self.put(first, responder)?;
                 }
                 Ok(Err(rejected))
             }
@@ -340,10 +353,15 @@ impl State {
         }
     }
 
-    fn run_txn(&mut self, txn: &Txn, decisions: &Decisions) -> Result<TxnApplied, Fault> {
+    fn run_txn(
+        &mut self,
+        txn: &Txn,
+        decisions: &Decisions,
+        responder: &mut Responder<'_>,
+    ) -> Result<TxnApplied, Fault> {
         let mut decisions = decisions.iter();
         let before = self.operations.sum();
-        let applied = self.run_branch(txn, &mut decisions)?;
+        let applied = self.run_branch(txn, &mut decisions, responder)?;
         self.operations.txns += u64::from(self.operations.sum() > before + 1);
         assert!(
             decisions.next().is_none() || mutant!("M25"),
@@ -356,6 +374,7 @@ impl State {
         &mut self,
         txn: &Txn,
         decisions: &mut dyn Iterator<Item = bool>,
+        responder: &mut Responder<'_>,
     ) -> Result<TxnApplied, Fault> {
         let succeeded = decisions
             .next()
@@ -369,26 +388,20 @@ impl State {
             responses.push(match op {
                 TxnOp::Range(range) => {
                     self.operations.ranges += 1;
-                    let reading = self.reading();
-                    let read = reading.range(range)?;
-                    let revision = reading.present;
-                    if let Some(missing) = read.damaged(self.compacted) {
-                        return Err(self.row_missing(missing));
-                    }
                     TxnOpApplied::Range {
-                        revision,
-                        result: read.result,
+                        revision: self.reading().present,
+                        result: responder.range(self, range)?,
                     }
                 }
                 TxnOp::Put(put) => {
-                    let prev_kv = self.put(put)?;
+                    let prev_kv = self.put(put, responder)?;
                     TxnOpApplied::Put {
                         revision: self.revision + 1,
                         prev_kv,
                     }
                 }
                 TxnOp::DeleteRange(delete) => {
-                    let deleted = self.delete_range(delete)?;
+                    let deleted = self.delete_range(delete, responder)?;
                     TxnOpApplied::DeleteRange {
                         revision: self.reading().present,
                         deleted,
@@ -399,11 +412,11 @@ impl State {
                     let state = self.reading();
                     let compacted = self.compacted;
                     let now = Before { state, compacted }.decide(nested).unwrap_or_default();
-                    TxnOpApplied::Txn(self.run_branch(nested, &mut now.iter())?)
+                    TxnOpApplied::Txn(self.run_branch(nested, &mut now.iter(), responder)?)
                 }
                 TxnOp::Txn(nested) => {
                     crate::reached!("txn_of_nested_branches");
-                    TxnOpApplied::Txn(self.run_branch(nested, decisions)?)
+                    TxnOpApplied::Txn(self.run_branch(nested, decisions, responder)?)
                 }
             });
         }

@@ -446,6 +446,9 @@ impl Checkpointer {
             bite.waits = true;
             return Ok(bite);
         }
+        if is_pinned {
+            self.shared.pins.expire_below(compaction.target);
+        }
         if compaction.looks_next() {
             compaction.look(&self.shared, self.generation, &captured.tables)?;
         } else {

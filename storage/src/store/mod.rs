@@ -3,7 +3,8 @@
 //!
 //! The state lives behind one lock. Apply takes it for at most [`COMMANDS_PER_LOCK`] commands and hands it over fairly;
 //! a reader takes it to copy a root pointer, or to look up records in memory. The database is never read or written
-//! under it, but for records that a transaction or a `prev_kv` needs and that are no longer in memory.
+//! under it, except for records that a value comparison, an `ignore_value` or an inline response read
+//! ([`ResponseReads`]) needs and that are no longer in memory.
 //!
 //! A second lock is held for the whole of each log entry, so that the [`Checkpointer`] sees the state between entries
 //! only: what it writes is the state at exactly one log position. Order of locks: entry, then state, then pins.
@@ -14,8 +15,10 @@ mod hash_kv;
 mod index_file;
 mod located;
 mod pins;
+mod query;
 mod reader;
 mod recovery;
+mod response;
 mod rolling_hash;
 mod sessions;
 mod state;
@@ -42,11 +45,14 @@ use crate::revision::LogPosition;
 use crate::tables::Tables;
 
 pub use checkpointer::{CheckpointStep, Checkpointer, IndexFileAge};
+pub use query::{RangeCursor, RangeQuery};
 pub use reader::{ReadView, StoreReader};
 pub use recovery::Opening;
+pub use response::{DeferredResponse, ResponseReads};
 
 use apply::Effect;
 use pins::Pins;
+use response::Responder;
 use state::State;
 
 /// Commands that apply runs before it lets readers at the state.
@@ -78,6 +84,11 @@ pub struct MemberRecord {
 
 /// Who wants to know what apply did. Called in log order, on the applying thread; must not block.
 pub trait ApplySink {
+    /// Chooses how the records of a command's response are read. Called before the command is applied, without the
+    /// state lock, and also for a duplicate that apply then drops.
+    fn response_reads(&mut self, _id: CommandId) -> ResponseReads {
+        ResponseReads::Inline
+    }
     /// The outcome of one command.
     fn outcome(&mut self, id: CommandId, outcome: Outcome);
     /// A lease was granted (its full TTL starts now).
@@ -88,6 +99,9 @@ pub trait ApplySink {
 
 /// Nobody wants to know.
 impl ApplySink for () {
+    fn response_reads(&mut self, _id: CommandId) -> ResponseReads {
+        ResponseReads::Skip
+    }
     fn outcome(&mut self, _id: CommandId, _outcome: Outcome) {}
     fn lease_granted(&mut self, _id: i64, _ttl: i64) {}
     fn lease_revoked(&mut self, _id: i64) {}
@@ -277,12 +291,21 @@ impl Store {
         while !finished {
             self.decoded.extend(proposals.by_ref().take(COMMANDS_PER_LOCK));
             finished = self.decoded.len() < COMMANDS_PER_LOCK;
+            let mut reads = [ResponseReads::Skip; COMMANDS_PER_LOCK];
+            for (reads, proposal) in reads.iter_mut().zip(&self.decoded) {
+                if let Ok(proposal) = proposal
+                    && response::may_read(&proposal.command)
+                {
+                    *reads = sink.response_reads(proposal.id);
+                }
+            }
             let mut state = self.shared.state.lock();
             state.check_follows(at);
             state.locate(self.decoded.iter().flatten().map(|proposal| &proposal.command));
-            for proposal in self.decoded.drain(..) {
+            for (proposal, reads) in self.decoded.drain(..).zip(reads) {
                 let proposal = proposal.map_err(|error| state.unreadable(at, &error))?;
-                state.apply(proposal, at.term, &mut self.effects)?;
+                let responder = Responder::new(&self.shared, reads);
+                state.apply(proposal, at.term, responder, &mut self.effects)?;
             }
             // M05: the entry that raises an alarm leaves the applied position behind.
             if finished && (!mutant!("M05") || state.alarms.is_empty()) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
@@ -9,6 +10,8 @@ use parking_lot::Mutex;
 #[derive(Debug, Default)]
 pub(super) struct Pins {
     at: Mutex<BTreeMap<u64, usize>>,
+    /// Pins below this revision protect nothing: a compaction has stopped waiting for them.
+    expired_below: AtomicU64,
 }
 
 /// One long read. It ends when this is dropped.
@@ -19,8 +22,8 @@ pub(super) struct Pin {
 }
 
 impl Pins {
-    /// Pins what is alive at `revision`. To be called under the lock of the state that is at this revision: no compaction
-    /// beyond it can have begun.
+    /// Pins what is alive at `revision`. To be called under the lock of a state whose compact revision is not above it:
+    /// no compaction beyond it can have begun.
     pub fn pin(self: &Arc<Self>, revision: u64) -> Pin {
         *self.at.lock().entry(revision).or_default() += 1;
         Pin {
@@ -32,6 +35,18 @@ impl Pins {
     /// The oldest revision that is pinned.
     pub fn oldest(&self) -> Option<u64> {
         self.at.lock().first_key_value().map(|(revision, _)| *revision)
+    }
+
+    /// Records that a compaction at `target` proceeds despite older pins. To be called before it deletes anything.
+    pub fn expire_below(&self, target: u64) {
+        self.expired_below.fetch_max(target, Ordering::SeqCst);
+    }
+}
+
+impl Pin {
+    /// Whether every compaction beyond the pinned revision has waited so far.
+    pub fn holds(&self) -> bool {
+        self.revision >= self.pins.expired_below.load(Ordering::SeqCst)
     }
 }
 

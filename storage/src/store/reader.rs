@@ -9,9 +9,11 @@ use bytes::Bytes;
 use parking_lot::MutexGuard;
 
 use super::pins::Pin;
+use super::query::{Basis, RangeQuery, named_revision};
+use super::response::DeferredResponse;
 use super::state::row_missing;
 use super::{DatabaseSize, HashKv, HistoryBite, MemberRecord, Operations, ReadError, Shared, hash_kv};
-use crate::applied::{Event, EventBatch, EventKind, RangeResult, TxnApplied};
+use crate::applied::{Applied, Event, EventBatch, EventKind, RangeResult, TxnApplied};
 use crate::command::{AlarmKind, Range, Txn};
 use crate::error::{Fault, Rejected};
 use crate::event_ring::EventRing;
@@ -290,7 +292,7 @@ impl Shared {
 
 impl Shared {
     /// What `of_memory` or `of_tables` make of the records of `revisions`, in that order.
-    fn look_up<T>(
+    pub(super) fn look_up<T>(
         &self,
         revisions: &[Revision],
         of_memory: impl Fn(&Arc<Row>) -> T,
@@ -380,9 +382,19 @@ impl ReadView {
     /// Rejected as compacted when a compaction has forgotten the revision; also, rarely, for a read at the view's own
     /// revision, when the store has moved on and compacted past the view: such a read is to be repeated on a new one.
     pub fn range(&self, range: &Range) -> Result<RangeResult, ReadError> {
-        let named = u64::try_from(range.revision)
-            .ok()
-            .filter(|revision| *revision > 0);
+        let mut unlimited = usize::MAX;
+        let result = self.range_within(range, &mut unlimited)?;
+        Ok(result.expect("no result is larger than the address space"))
+    }
+
+    /// Reads a range as [`ReadView::range`] does and subtracts the size of the result from `allowance`. Returns `None`,
+    /// without loading the records, if the read needs more memory than that.
+    pub fn range_within(
+        &self,
+        range: &Range,
+        allowance: &mut usize,
+    ) -> Result<Option<RangeResult>, ReadError> {
+        let named = named_revision(range);
         if named > Some(self.revision) {
             crate::reached!("read_of_future");
             return Err(Rejected::FutureRevision.into());
@@ -395,10 +407,12 @@ impl ReadView {
         if at < self.revision {
             crate::reached!("read_of_the_past");
         }
-        let read = self.reading().range(range)?;
+        let Some(read) = self.reading().range_within(range, allowance)? else {
+            return Ok(None);
+        };
         let is_incomplete = read.lost.is_some() || read.gone.is_some();
         if at == self.revision && !is_incomplete {
-            return Ok(read.result);
+            return Ok(Some(read.result));
         }
         // Only now: a compaction may have cut the history while it was walked.
         let state = self.shared.state.lock();
@@ -407,20 +421,77 @@ impl ReadView {
         }
         match read.damaged(state.compacted) {
             Some(revision) => Err(row_missing(&state.tables, revision).into()),
-            None => Ok(read.result),
+            None => Ok(Some(read.result)),
         }
+    }
+
+    /// Binds `range` to this view, to be read in batches. Rejected if its revision is in the future, or if that
+    /// revision (the view's, if it names none) is compacted. A later compaction can fail the query.
+    pub fn query(&self, range: &Range) -> Result<RangeQuery, ReadError> {
+        self.bind(range, false)
+    }
+
+    /// As [`ReadView::query`], and later compactions wait for the query, up to
+    /// [`COMPACTION_DEFERRALS_MAX`](crate::limits::COMPACTION_DEFERRALS_MAX) of their steps.
+    pub fn pinned_query(&self, range: &Range) -> Result<RangeQuery, ReadError> {
+        self.bind(range, true)
+    }
+
+    fn bind(&self, range: &Range, pins: bool) -> Result<RangeQuery, ReadError> {
+        let at = named_revision(range).unwrap_or(self.revision);
+        if at > self.revision {
+            return Err(Rejected::FutureRevision.into());
+        }
+        let basis = Basis {
+            root: self.root.clone(),
+            present: self.revision,
+            complete: self.revision,
+        };
+        let state = self.shared.state.lock();
+        if state.compacted > Some(at) {
+            return Err(Rejected::Compacted.into());
+        }
+        Ok(RangeQuery::new(&self.shared, &state, basis, range, pins))
     }
 
     /// Answers a transaction that only reads ([`txn::is_read_only`]), all on this view.
     pub fn txn(&self, txn: &Txn) -> Result<TxnApplied, ReadError> {
+        txn::run_reads(txn, self.decide(txn)?, self.revision, |range| self.range(range))
+    }
+
+    /// As [`ReadView::txn`], but returns `None` if the ranges need more than `bytes_max` of memory together.
+    pub fn txn_within(&self, txn: &Txn, mut bytes_max: usize) -> Result<Option<TxnApplied>, ReadError> {
+        // The error `None` ends the transaction at the first range that does not fit.
+        let applied = txn::run_reads(txn, self.decide(txn)?, self.revision, |range| {
+            self.range_within(range, &mut bytes_max)
+                .map_err(Some)?
+                .ok_or(None)
+        });
+        applied.map(Some).or_else(|error| error.map_or(Ok(None), Err))
+    }
+
+    /// Decides a read-only transaction on this view and returns its ranges as pinned queries.
+    pub fn defer_txn(&self, txn: &Txn) -> Result<DeferredResponse, ReadError> {
+        let mut reads = Vec::new();
+        let outline = txn::run_reads(txn, self.decide(txn)?, self.revision, |range| {
+            reads.push((reads.len(), self.pinned_query(range)?));
+            Ok::<_, ReadError>(RangeResult::default())
+        })?;
+        Ok(DeferredResponse {
+            outline: Applied::Txn(outline),
+            reads,
+        })
+    }
+
+    /// Returns whether the comparisons of a read-only transaction hold, after checking the chosen branch.
+    fn decide(&self, txn: &Txn) -> Result<bool, ReadError> {
         let before = Before {
             state: self.reading(),
             compacted: self.shared.state.lock().compacted,
         };
         let decisions = before.decide(txn).map_err(|undecided| self.explain(undecided))?;
         before.check(txn, &decisions, |_| true)?;
-        let succeeded = decisions.iter().next().unwrap_or_default();
-        txn::run_reads(txn, succeeded, self.revision, |range| self.range(range))
+        Ok(decisions.iter().next().unwrap_or_default())
     }
 
     fn reading(&self) -> Reading<'_, Shared> {

@@ -79,7 +79,7 @@ impl Fixture {
         }
     }
 
-    fn reopen(self) -> Self {
+    pub(super) fn reopen(self) -> Self {
         let Self {
             directory,
             store,

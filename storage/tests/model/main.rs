@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, reason = "all of this is a test")]
 
 mod coverage;
+mod deferred;
 mod generate;
 mod history;
 mod model;
@@ -97,6 +98,7 @@ struct Run {
     checkpointer: Checkpointer,
     reader: StoreReader,
     log: Vec<(u64, Entry)>,
+    outcomes: Vec<(CommandId, Outcome)>,
     term: u64,
     session: u64,
     seq: u64,
@@ -147,6 +149,7 @@ impl Run {
             reader: store.reader(),
             store,
             log: Vec::new(),
+            outcomes: Vec::new(),
             term: 1,
             session: 1,
             seq: 0,
@@ -162,6 +165,8 @@ impl Run {
             self.compare_state();
         }
         self.compare_with_other_batching();
+        let hash = self.store.rolling_hash();
+        deferred::compare(self.directory.path(), &self.log, &self.outcomes, hash);
     }
 
     fn step(&mut self, step: Step) {
@@ -240,6 +245,7 @@ impl Run {
         }
         let told = self.append(Entry::Batch(proposals));
         assert_eq!(told.outcomes, expected);
+        self.outcomes.extend(expected);
         // The last word on each lease is what is true now.
         let last_words: BTreeMap<_, _> = told.leases.into_iter().collect();
         for (id, ttl) in last_words {
@@ -309,6 +315,10 @@ impl Run {
             .map(|()| self.model.range(range));
         COVERAGE.read(&expected);
         assert_eq!(answer(self.reader.view().range(range)), expected, "{range:?}");
+        match (answer(self.reader.view().query(range)), expected) {
+            (Ok(query), Ok(expected)) => deferred::compare_batches(&query, &expected),
+            (query, expected) => assert_eq!(query.err(), expected.err(), "{range:?}"),
+        }
     }
 
     fn query_held(&self, range: &Range) {

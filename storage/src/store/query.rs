@@ -1,0 +1,220 @@
+//! [`RangeQuery`]: one range bound to the state it reads, to be evaluated later and off the applying thread.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::ReadError;
+use super::Shared;
+use super::pins::Pin;
+use super::state::{State, row_missing};
+use crate::applied::RangeResult;
+use crate::command::{Range, SortTarget};
+use crate::error::{Fault, Rejected};
+use crate::mvcc::index::IndexRoot;
+use crate::mvcc::range::{Cursor, Newest, RangeRead, RangeSize, Reading, Records, SortLimits, Span};
+use crate::revision::Revision;
+use crate::tables::Row;
+
+/// A range and an index root. It holds no records, and clones are cheap.
+///
+/// Its reads are rejected as compacted if a compaction has removed what they need. A pinned query makes compactions
+/// wait, for up to [`COMPACTION_DEFERRALS_MAX`](crate::limits::COMPACTION_DEFERRALS_MAX) of their steps.
+#[derive(Clone)]
+pub struct RangeQuery(Arc<Query>);
+
+struct Query {
+    shared: Arc<Shared>,
+    range: Range,
+    root: IndexRoot,
+    /// The main revision that `root` shows, possibly only in part.
+    present: u64,
+    /// A compaction above this revision may remove records or history that the query needs.
+    floor: u64,
+    pin: Option<Pin>,
+    generation: u64,
+}
+
+impl Query {
+    fn uses_history(&self) -> bool {
+        named_revision(&self.range).is_some_and(|named| named < self.present)
+    }
+}
+
+/// The index as a query sees it.
+pub(super) struct Basis {
+    pub root: IndexRoot,
+    /// The main revision that `root` shows, possibly only in part.
+    pub present: u64,
+    /// The newest main revision that `root` shows in full.
+    pub complete: u64,
+}
+
+impl RangeQuery {
+    /// Binds `range` to `basis`. The caller has locked `state` and checked that the range's revision is readable.
+    pub(super) fn new(shared: &Arc<Shared>, state: &State, basis: Basis, range: &Range, pins: bool) -> Self {
+        let floor = named_revision(range).map_or(basis.complete, |named| named.min(basis.complete));
+        Self(Arc::new(Query {
+            shared: Arc::clone(shared),
+            // Copied, because the keys of a command are slices of its whole log entry.
+            range: Range {
+                key: Bytes::copy_from_slice(&range.key),
+                range_end: Bytes::copy_from_slice(&range.range_end),
+                ..range.clone()
+            },
+            root: basis.root,
+            present: basis.present,
+            floor,
+            pin: pins.then(|| shared.pins.pin(floor)),
+            generation: state.generation,
+        }))
+    }
+
+    /// The number of keys in the range at the index root's revision: an estimate of the cost of a scan.
+    pub fn keys(&self) -> u64 {
+        Span::of(&self.0.range.key, &self.0.range.range_end).count(&self.0.root)
+    }
+
+    /// Whether the result is ordered by something other than the key, so that reading it needs scratch memory.
+    pub fn is_sorted(&self) -> bool {
+        self.0.range.sort_target != SortTarget::Key && !self.0.range.count_only
+    }
+
+    /// Whether the index alone decides which records the result has, and their order.
+    pub fn is_index_only(&self) -> bool {
+        !self.0.uses_history() && self.0.range.sort_target != SortTarget::Value
+    }
+
+    /// Returns the whole result and subtracts its size from `allowance`, or `None` if it needs more memory than that.
+    pub fn read_within(&self, allowance: &mut usize) -> Result<Option<RangeResult>, ReadError> {
+        self.checked(|reading, range, read| {
+            let whole = reading.range_within(range, allowance)?;
+            Ok(whole.map(|whole| {
+                *read = whole;
+                std::mem::take(&mut read.result)
+            }))
+        })
+    }
+
+    /// Returns the size of the result without holding its records. A sort uses about `scratch_bytes` of memory.
+    pub fn measure(&self, scratch_bytes: usize) -> Result<RangeSize, ReadError> {
+        self.checked(|reading, range, read| reading.measure(range, scratch_bytes, read))
+    }
+
+    /// Returns a cursor at the first record of the result.
+    pub fn cursor(&self) -> RangeCursor {
+        RangeCursor {
+            query: self.clone(),
+            cursor: Cursor::default(),
+        }
+    }
+
+    /// Runs `run`, then checks that no compaction or corruption has affected what it read.
+    fn checked<T>(
+        &self,
+        run: impl FnOnce(&Reading<'_, Unshared<'_>>, &Range, &mut RangeRead) -> Result<T, Fault>,
+    ) -> Result<T, ReadError> {
+        let query = &*self.0;
+        let reading = Reading {
+            root: &query.root,
+            present: query.present,
+            records: &Unshared(&query.shared),
+        };
+        let mut read = RangeRead::default();
+        let result = run(&reading, &query.range, &mut read)?;
+        if !query.uses_history() && read.lost.is_none() && read.gone.is_none() {
+            return Ok(result);
+        }
+        let state = query.shared.state.lock();
+        // A pin does not protect against an installed snapshot, which the leader may have compacted.
+        let is_protected = state.generation == query.generation && query.pin.as_ref().is_some_and(Pin::holds);
+        if state.compacted > Some(query.floor) && !is_protected {
+            return Err(Rejected::Compacted.into());
+        }
+        match read.damaged(state.compacted) {
+            Some(revision) => Err(row_missing(&state.tables, revision).into()),
+            None => Ok(result),
+        }
+    }
+}
+
+impl fmt::Debug for RangeQuery {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter
+            .debug_struct("RangeQuery")
+            .field("range", &self.0.range)
+            .field("present", &self.0.present)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A query equals only its own clones.
+impl PartialEq for RangeQuery {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for RangeQuery {}
+
+/// A position in the result of a [`RangeQuery`].
+pub struct RangeCursor {
+    query: RangeQuery,
+    cursor: Cursor,
+}
+
+impl RangeCursor {
+    /// The query that this cursor reads.
+    pub fn query(&self) -> &RangeQuery {
+        &self.query
+    }
+
+    /// Returns the next encoded `mvccpb.KeyValue`s: as many as fit in `bytes_max` of memory, but at least one.
+    /// The batch is empty at the end of the result. After an error the cursor must not be used again.
+    pub fn next_batch(&mut self, bytes_max: usize, limits: SortLimits) -> Result<Vec<Bytes>, ReadError> {
+        let cursor = &mut self.cursor;
+        self.query
+            .checked(|reading, range, read| cursor.next_batch(reading, range, bytes_max, limits, read))
+    }
+}
+
+/// Returns the revision that `range` names; `None` if it reads the newest.
+pub(super) fn named_revision(range: &Range) -> Option<u64> {
+    u64::try_from(range.revision)
+        .ok()
+        .filter(|revision| *revision > 0)
+}
+
+/// The store's records, with those from the overlay copied. A record in the overlay shares its buffer with its
+/// neighbours, so a slow client would otherwise keep much more memory alive than its records' size.
+struct Unshared<'a>(&'a Shared);
+
+impl Records for Unshared<'_> {
+    fn rows(&self, revisions: &[Revision]) -> Result<Vec<Option<Arc<Row>>>, Fault> {
+        self.0.rows(revisions)
+    }
+
+    fn pairs(&self, revisions: &[Revision]) -> Result<Vec<Option<Bytes>>, Fault> {
+        // The copy is made after the lookup, which holds the state lock.
+        let found = self
+            .0
+            .look_up(revisions, |row| (row.kv.clone(), true), |row| (row.kv, false))?;
+        let unshare = |(kv, is_shared): (Bytes, bool)| {
+            if is_shared {
+                Bytes::copy_from_slice(&kv)
+            } else {
+                kv
+            }
+        };
+        Ok(found.into_iter().map(|found| found.map(unshare)).collect())
+    }
+
+    fn at_or_below(&self, keys: &[Newest], main: u64) -> Vec<Option<Revision>> {
+        self.0.at_or_below(keys, main)
+    }
+
+    fn count_change(&self, from: u64, to: u64, span: Span<'_>, changes_max: usize) -> Option<i64> {
+        self.0.count_change(from, to, span, changes_max)
+    }
+}

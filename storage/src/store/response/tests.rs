@@ -1,0 +1,144 @@
+use super::super::tests::{Fixture, put};
+use super::*;
+use crate::applied::Outcome;
+use crate::codec::encode_batch;
+use crate::command::{CommandId, DeleteRange, Proposal, Put, Txn, TxnOp};
+use crate::error::Rejected;
+use crate::limits::COMPACTION_DEFERRALS_MAX;
+use crate::revision::{LogPosition, Revision};
+use crate::store::ApplySink;
+use crate::tables::WriteBatch;
+
+const DEFER: ResponseReads = ResponseReads::Defer { inline_bytes: 0 };
+
+struct Sink(ResponseReads, Option<Applied>);
+
+impl ApplySink for Sink {
+    fn response_reads(&mut self, _id: CommandId) -> ResponseReads {
+        self.0
+    }
+    fn outcome(&mut self, _id: CommandId, outcome: Outcome) {
+        self.1 = outcome.result.ok();
+    }
+    fn lease_granted(&mut self, _id: i64, _ttl: i64) {}
+    fn lease_revoked(&mut self, _id: i64) {}
+}
+
+fn apply(fixture: &mut Fixture, command: Command, reads: ResponseReads) -> Result<Applied, Fault> {
+    let index = fixture.store.applied().unwrap().index + 1;
+    let id = CommandId {
+        origin: 2,
+        session: 1,
+        seq: index,
+    };
+    let batch = encode_batch([&Proposal {
+        id,
+        low: index,
+        command,
+    }]);
+    let mut sink = Sink(reads, None);
+    let at = LogPosition { term: 1, index };
+    fixture.store.apply_batch(at, &batch, &mut sink)?;
+    Ok(sink.1.unwrap())
+}
+
+fn range_of_a(revision: i64) -> TxnOp {
+    TxnOp::Range(Range {
+        key: "a".into(),
+        revision,
+        ..Range::default()
+    })
+}
+
+fn txn(success: Vec<TxnOp>) -> Txn {
+    Txn {
+        success,
+        ..Txn::default()
+    }
+}
+
+/// The record of key `a` is removed from the database, so any attempt to read it is a fault.
+#[test]
+fn apply_reads_no_record_for_a_response_that_is_skipped_or_deferred() {
+    let put_a = Put {
+        key: "a".into(),
+        prev_kv: true,
+        ..Put::default()
+    };
+    let delete_a = DeleteRange {
+        key: "a".into(),
+        prev_kv: true,
+        ..DeleteRange::default()
+    };
+    let operations = [
+        range_of_a(0),
+        range_of_a(2),
+        TxnOp::Txn(txn(vec![range_of_a(0)])),
+        TxnOp::Put(put_a.clone()),
+        TxnOp::DeleteRange(delete_a.clone()),
+    ];
+    let txns = operations.map(|operation| Command::Txn(txn(vec![operation])));
+    for command in txns
+        .into_iter()
+        .chain([Command::Put(put_a), Command::DeleteRange(delete_a)])
+    {
+        for reads in [ResponseReads::Skip, DEFER, ResponseReads::Inline] {
+            let mut fixture = Fixture::new();
+            fixture.run(put("a", "1")).unwrap();
+            fixture.checkpointer.step(true).unwrap();
+            let mut fixture = fixture.reopen();
+            let tables = fixture.store.reader().tables();
+            let removal = WriteBatch {
+                deletes: vec![Revision::new(2, 0)],
+                meta: tables.meta().unwrap(),
+                ..WriteBatch::default()
+            };
+            tables.write(&removal, true).unwrap();
+            let has_read = apply(&mut fixture, command.clone(), reads).is_err();
+            assert_eq!(has_read, reads == ResponseReads::Inline, "{reads:?} {command:?}");
+        }
+    }
+}
+
+/// Returns a store that has applied a deferred read of revision 2, and then a compaction at revision 4.
+fn compacted_after_a_deferred_read() -> (Fixture, Box<DeferredResponse>) {
+    let mut fixture = Fixture::new();
+    for value in ["1", "2", "3"] {
+        fixture.run(put("a", value)).unwrap();
+    }
+    let read = Command::Txn(txn(vec![range_of_a(2)]));
+    let Applied::Deferred(deferred) = apply(&mut fixture, read, DEFER).unwrap() else {
+        panic!("a read of a named revision is deferred");
+    };
+    fixture.run(Command::Compact { revision: 4 }).unwrap();
+    (fixture, deferred)
+}
+
+fn assert_compacted(deferred: &DeferredResponse) {
+    let read = deferred.read_within(usize::MAX);
+    assert!(
+        matches!(read, Err(ReadError::Rejected(Rejected::Compacted))),
+        "{read:?}"
+    );
+}
+
+#[test]
+fn a_deferred_read_delays_compaction_and_fails_once_compaction_stops_waiting() {
+    let (mut fixture, deferred) = compacted_after_a_deferred_read();
+    for _ in 0..COMPACTION_DEFERRALS_MAX {
+        assert!(fixture.checkpointer.step(false).unwrap().compaction_pending);
+    }
+    let result = deferred.reads[0].1.read_within(&mut { usize::MAX });
+    assert!(result.unwrap().unwrap().kvs[0].ends_with(b"1"));
+    while fixture.checkpointer.step(true).unwrap().compaction_pending {}
+    assert_compacted(&deferred);
+}
+
+#[test]
+fn a_deferred_read_fails_after_a_snapshot_that_lacks_its_history() {
+    let (mut fixture, deferred) = compacted_after_a_deferred_read();
+    let (mut leader, _) = compacted_after_a_deferred_read();
+    while leader.checkpointer.step(true).unwrap().compaction_pending {}
+    fixture.replace_by(&mut leader);
+    assert_compacted(&deferred);
+}
