@@ -148,6 +148,7 @@ impl Server {
         }
         let mut vital = JoinSet::new();
         let (context, faults) = services(&config, &node, &mut vital);
+        context.set_response_memory_bytes(config.response_memory_bytes);
         endpoints.serve(Running {
             node: node.clone(),
             watch_hub: context.watch_hub.clone(),

@@ -7,7 +7,8 @@ use crate::error::Rejected;
 use crate::revision::Revision;
 use crate::store::DeferredResponse;
 
-/// What one command did, on every replica alike.
+/// What one command did. It is the same on every replica, except for the records that
+/// [`ResponseReads`](crate::store::ResponseReads) skips or defers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
     /// The store's main revision after the command: the reply header's.

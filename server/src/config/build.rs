@@ -15,6 +15,7 @@ use super::{
     AutoCompaction, ClusterSettings, Config, Keepalive, Limits, Listen, LogFormat, LogLevel, LogOutput,
     LogSettings,
 };
+use crate::services::budget::{RESPONSE_MEMORY_BYTES_DEFAULT, RESPONSE_MEMORY_BYTES_MIN};
 
 /// Longest election timeout, in milliseconds. Source: etcd `maxElectionMs`.
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
@@ -86,6 +87,7 @@ pub(super) fn config(
         ),
         max_wals: values.uint("max-wals"),
         cache_bytes: or_default(values.uint("cache-bytes"), CACHE_BYTES_DEFAULT),
+        response_memory_bytes: response_memory_bytes(values)?,
         watch_progress_notify_interval: non_zero(values.duration("watch-progress-notify-interval").length())
             .unwrap_or(WATCH_PROGRESS_INTERVAL_DEFAULT)
             .max(WATCH_PROGRESS_INTERVAL_MIN),
@@ -117,6 +119,19 @@ fn data_dir(values: &Values, name: &str, notes: &mut Vec<Note>) -> PathBuf {
         data_dir: data_dir.clone(),
     });
     data_dir.into()
+}
+
+fn response_memory_bytes(values: &Values) -> Result<u64, String> {
+    let bytes = or_default(
+        values.uint("response-memory-bytes"),
+        RESPONSE_MEMORY_BYTES_DEFAULT,
+    );
+    if bytes < RESPONSE_MEMORY_BYTES_MIN {
+        return Err(format!(
+            "--response-memory-bytes must be at least {RESPONSE_MEMORY_BYTES_MIN} (set to {bytes})"
+        ));
+    }
+    Ok(bytes)
 }
 
 fn limits(values: &Values) -> Limits {

@@ -58,6 +58,8 @@ pub struct Config {
     pub max_wals: u64,
     /// Bytes kept in memory so as not to be read again.
     pub cache_bytes: u64,
+    /// `--response-memory-bytes`: the budget for responses that clients have not read yet.
+    pub response_memory_bytes: u64,
     /// `--watch-progress-notify-interval`, never zero.
     pub watch_progress_notify_interval: Duration,
     /// `--warning-apply-duration`.

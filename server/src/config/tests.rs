@@ -29,6 +29,14 @@ fn refused(line: &str) -> String {
 }
 
 #[test]
+fn the_response_budget_has_a_default_and_a_minimum() {
+    assert_eq!(loaded("").config.response_memory_bytes, 1 << 30);
+    let smallest = loaded("--response-memory-bytes=16777216");
+    assert_eq!(smallest.config.response_memory_bytes, 16 << 20);
+    assert!(refused("--response-memory-bytes=16777215").contains("must be at least 16777216"));
+}
+
+#[test]
 fn defaults_are_etcds() {
     let Loaded { config, notes } = loaded("");
     assert_eq!(config.name, "default");

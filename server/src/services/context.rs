@@ -9,7 +9,7 @@ use kelson_raft::node::Node;
 use kelson_storage::applied::{Applied, Outcome};
 use kelson_storage::command::Command;
 use kelson_storage::error::Fault;
-use kelson_storage::store::{ReadError, StoreReader};
+use kelson_storage::store::{ReadError, ResponseReads, StoreReader};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
 use super::GRPC_OVERHEAD_BYTES;
+use super::budget::{Reservation, ResponseBudget};
 use super::grpc::meter::GrpcMeters;
 use super::request_meters::{RequestKind, RequestMeters};
 use crate::lease::LeaseKeeper;
@@ -31,8 +32,8 @@ const QUOTA_BYTES_DEFAULT: i64 = 2 * 1024 * 1024 * 1024;
 /// request itself. A request of `max_request_bytes` minus this is the largest accepted.
 const COMMAND_OVERHEAD_BYTES: usize = 18;
 
-/// Reads that may run beside the runtime at once; the others wait. Each one may hold a whole range in memory.
-const LONG_READS_MAX: usize = 4;
+/// Reads that may run beside the runtime at once; the others wait. Each one may use a share of the budget's scratch pool.
+pub(super) const LONG_READS_MAX: usize = 4;
 
 /// Long lists that may hold a window of records at once, so that slow clients do not add up to much memory. The others
 /// read a piece at a time, at a higher cost.
@@ -73,6 +74,8 @@ pub struct ServiceContext {
     pub faults: mpsc::UnboundedSender<Fault>,
     /// This member's quota refused something since its NOSPACE alarm was last seen cleared.
     pub(super) quota_used_up: AtomicBool,
+    /// Bounds the memory of responses.
+    pub(super) budget: ResponseBudget,
     lease_ids: Mutex<StdRng>,
     long_reads: Arc<Semaphore>,
     windows: Arc<Semaphore>,
@@ -88,13 +91,15 @@ impl ServiceContext {
         seed: u64,
     ) -> (Self, mpsc::UnboundedReceiver<Fault>) {
         let (faults, reported) = mpsc::unbounded_channel();
+        let requests = Arc::<RequestMeters>::default();
         let context = Self {
             node,
             watch_hub,
             leases,
             limits,
             grpc: Arc::default(),
-            requests: Arc::default(),
+            budget: requests.budget.clone(),
+            requests,
             tasks: TaskTracker::new(),
             faults,
             quota_used_up: AtomicBool::new(false),
@@ -103,6 +108,16 @@ impl ServiceContext {
             windows: Arc::new(Semaphore::new(WINDOWS_MAX)),
         };
         (context, reported)
+    }
+
+    /// Sets the memory budget for responses, in bytes. To be called before the first request.
+    pub fn set_response_memory_bytes(&self, bytes: u64) {
+        self.budget.set_limit(bytes);
+    }
+
+    /// Reserves memory for a response, waiting up to the request timeout. Refused with ResourceExhausted.
+    pub(super) async fn reserve(&self, bytes: usize) -> Result<Reservation, ClientError> {
+        self.budget.reserve(bytes, self.node.request_timeout()).await
     }
 
     /// The store, for reading.
@@ -137,8 +152,17 @@ impl ServiceContext {
 
     /// Replicates a command, and answers with the reply header and what the command did.
     pub async fn propose(&self, command: Command) -> Result<(ResponseHeader, Applied), ClientError> {
+        self.propose_with(command, ResponseReads::Inline).await
+    }
+
+    /// As [`ServiceContext::propose`], with a choice of how apply reads the records of the response.
+    pub(super) async fn propose_with(
+        &self,
+        command: Command,
+        reads: ResponseReads,
+    ) -> Result<(ResponseHeader, Applied), ClientError> {
         let (kind, began) = (RequestKind::of(&command), Instant::now());
-        let proposed = self.node.propose(command).await;
+        let proposed = self.node.propose_with(command, reads).await;
         self.requests.observe(kind, proposed.is_ok(), began.elapsed());
         let Outcome {
             revision,

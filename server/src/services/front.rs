@@ -10,17 +10,19 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use http::{HeaderMap, Method, StatusCode, header};
 use hyper::body::Body;
-use kelson_proto::etcdserverpb::{RangeRequest, TxnRequest};
+use kelson_proto::etcdserverpb::{RangeRequest, TxnRequest, WatchResponse};
 use prost::Message;
 use tokio::time::Instant;
 use tower::Service;
 
+use super::budget::Reservation;
 use super::gate::{self, Learner};
 use super::grpc::inbound::{Messages, check_encoding};
-use super::grpc::outbound::{ReplyBody, encode, failure, long_reply, reply, stream_reply};
-use super::kv::RangeReply;
+use super::grpc::outbound::{ReplyBody, chunked_stream_reply, encode, failure, reply, stream_reply};
+use super::kv::Reply;
 use super::{ServiceContext, auth, cluster, election, health, kv, lease, lock, maintenance, watch};
 use crate::status::ClientError;
 
@@ -119,6 +121,25 @@ macro_rules! unary {
     }};
 }
 
+/// Unary, for a handler that takes its response's memory from the budget itself.
+macro_rules! budgeted {
+    ($call:ident, $handler:path) => {{
+        let request = $call.messages.single().await?;
+        gate::admit(&$call.context, &$call.headers, Learner::Refuses)?;
+        $handler(&$call.context, request).await?.into_response().await
+    }};
+}
+
+/// Unary, for a handler without side effects whose response can be large: see [`repeat_until_reserved`].
+macro_rules! repeatable {
+    ($call:ident, $handler:path) => {{
+        let request = $call.messages.single().await?;
+        gate::admit(&$call.context, &$call.headers, Learner::Refuses)?;
+        let context = &*$call.context;
+        repeat_until_reserved(context, request, |request| $handler(context, request)).await
+    }};
+}
+
 /// Server stream: as unary, and the handler answers with a stream.
 macro_rules! server_stream {
     ($call:ident, $handler:path) => {{
@@ -135,10 +156,13 @@ macro_rules! server_stream {
 
 /// Both sides stream.
 macro_rules! both_stream {
-    ($call:ident, $handler:path) => {{
+    ($call:ident, $handler:path) => {
+        both_stream!($call, $handler, stream_reply)
+    };
+    ($call:ident, $handler:path, $reply:expr) => {{
         gate::admit(&$call.context, &$call.headers, Learner::Refuses)?;
         let replies = $handler($call.context.clone(), $call.messages.decoded());
-        Ok(stream_reply(gate::guard_stream(
+        Ok($reply(gate::guard_stream(
             &$call.context,
             &$call.headers,
             replies,
@@ -152,19 +176,19 @@ where
 {
     check_encoding(&call.headers)?;
     match path {
-        "/etcdserverpb.KV/Put" => unary!(call, kv::put),
+        "/etcdserverpb.KV/Put" => budgeted!(call, kv::put_reply),
         "/etcdserverpb.KV/Range" => {
             let request: RangeRequest = call.messages.single().await?;
             gate::admit(&call.context, &call.headers, request.serializable.into())?;
-            match kv::range_call(&call.context, request).await? {
-                RangeReply::Whole(response) => encode(response).await.map(reply),
-                RangeReply::Long(long) => long_reply(long.length, long.pieces),
-            }
+            kv::range_reply(&call.context, request)
+                .await?
+                .into_response()
+                .await
         }
         "/etcdserverpb.KV/Txn" => {
             let request = read_txn(&mut call).await?;
             gate::admit(&call.context, &call.headers, Learner::Refuses)?;
-            encode(kv::txn(&call.context, request).await?).await.map(reply)
+            kv::txn_reply(&call.context, request).await?.into_response().await
         }
         _ => Box::pin(dispatch_rarer(path, call)).await,
     }
@@ -175,17 +199,23 @@ where
     B: Body<Data = Bytes> + Send + Unpin + 'static,
 {
     match path {
-        "/etcdserverpb.KV/DeleteRange" => unary!(call, kv::delete_range),
+        "/etcdserverpb.KV/DeleteRange" => budgeted!(call, kv::delete_range_reply),
         "/etcdserverpb.KV/Compact" => unary!(call, kv::compact),
-        "/etcdserverpb.KV/RangeStream" => server_stream!(call, kv::range_stream),
+        "/etcdserverpb.KV/RangeStream" => {
+            gate::admit(&call.context, &call.headers, Learner::Refuses)?;
+            let request = call.messages.single().await?;
+            let (chunks, reservation) = kv::open_range_stream(call.context.clone(), request).await?;
+            let chunks = gate::guard_stream(&call.context, &call.headers, chunks);
+            Ok(stream_reply(chunks).map(|body| body.holding(reservation)))
+        }
 
-        "/etcdserverpb.Watch/Watch" => both_stream!(call, watch::watch),
+        "/etcdserverpb.Watch/Watch" => both_stream!(call, watch::watch, watch_reply),
 
         "/etcdserverpb.Lease/LeaseGrant" => unary!(call, lease::grant),
         "/etcdserverpb.Lease/LeaseRevoke" => unary!(call, lease::revoke),
         "/etcdserverpb.Lease/LeaseKeepAlive" => both_stream!(call, lease::keep_alive),
-        "/etcdserverpb.Lease/LeaseTimeToLive" => unary!(call, lease::time_to_live),
-        "/etcdserverpb.Lease/LeaseLeases" => unary!(call, lease::leases),
+        "/etcdserverpb.Lease/LeaseTimeToLive" => repeatable!(call, lease::time_to_live),
+        "/etcdserverpb.Lease/LeaseLeases" => repeatable!(call, lease::leases),
 
         "/etcdserverpb.Cluster/MemberList" => unary!(call, cluster::member_list),
         "/etcdserverpb.Cluster/MemberAdd" => unary!(call, cluster::member_add),
@@ -214,7 +244,7 @@ where
 
         "/v3electionpb.Election/Campaign" => unary!(call, election::campaign),
         "/v3electionpb.Election/Proclaim" => unary!(call, election::proclaim),
-        "/v3electionpb.Election/Leader" => unary!(call, election::leader),
+        "/v3electionpb.Election/Leader" => repeatable!(call, election::leader),
         "/v3electionpb.Election/Observe" => server_stream!(call, election::observe),
         "/v3electionpb.Election/Resign" => unary!(call, election::resign),
 
@@ -222,6 +252,37 @@ where
         "/grpc.health.v1.Health/Watch" => server_stream!(call, health::watch),
 
         _ => Err(unknown_path(path)),
+    }
+}
+
+fn watch_reply(
+    responses: BoxStream<'static, Result<WatchResponse, ClientError>>,
+) -> http::Response<ReplyBody> {
+    chunked_stream_reply(responses, watch::detach_events)
+}
+
+/// Calls a handler whose response size is unknown in advance. If the budget has no room, the response is dropped and
+/// the handler is called again once the memory is reserved, so that a waiting request holds no response.
+async fn repeat_until_reserved<R, M, F>(
+    context: &ServiceContext,
+    request: R,
+    handler: impl Fn(R) -> F,
+) -> Answer
+where
+    R: Clone,
+    M: Message + 'static,
+    F: Future<Output = Result<M, ClientError>>,
+{
+    let mut reserved = Reservation::default();
+    loop {
+        let message = handler(request.clone()).await?;
+        let bytes = message.encoded_len();
+        if let Some(reservation) = reserved.try_resize(&context.budget, bytes) {
+            return Reply::Whole(message, reservation).into_response().await;
+        }
+        drop(message);
+        // With a margin, so that a response that keeps growing is not repeated forever.
+        reserved = context.reserve(bytes + bytes / 8).await?;
     }
 }
 

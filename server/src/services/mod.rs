@@ -4,6 +4,7 @@
 //! before every handler, [`grpc`] reads and writes the messages.
 
 pub mod auth;
+pub mod budget;
 pub mod cluster;
 mod context;
 pub mod election;

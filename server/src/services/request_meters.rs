@@ -5,6 +5,8 @@ use std::time::Duration;
 use kelson_raft::meters::Histogram;
 use kelson_storage::command::Command;
 
+use super::budget::ResponseBudget;
+
 /// What is told apart, under etcd's names. Source: etcd `getRequestType` and the two kinds of reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
@@ -99,6 +101,8 @@ pub struct RequestMeters {
     pub hash: Histogram,
     /// Hashes of the history.
     pub hash_kv: Histogram,
+    /// The response budget, whose usage is exported with these metrics.
+    pub(crate) budget: ResponseBudget,
 }
 
 impl Default for RequestMeters {
@@ -112,6 +116,7 @@ impl Default for RequestMeters {
             ranges: ByFate::new(Duration::from_micros(100), 20),
             hash: hashes(),
             hash_kv: hashes(),
+            budget: ResponseBudget::default(),
         }
     }
 }

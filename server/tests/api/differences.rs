@@ -29,7 +29,7 @@ pub enum Difference {
     DefragmentFinishesCompaction,
     /// Free pages go back to the file system as holes, unless `--reclaim-space=false`. etcd has neither.
     SpaceReclamation,
-    /// What bad input may cost: Kelson's bound on memory, and what it logs of it, are promises of its own.
+    /// What bad input and unread responses may cost: Kelson's bound on memory, and what it logs of it, are promises of its own.
     BoundedMemory,
     /// The port and the protocol of members among themselves.
     PeerProtocol,

@@ -24,6 +24,7 @@ mod members;
 mod metrics;
 mod range;
 mod range_stream;
+mod response_memory;
 mod txn;
 mod txn_checks;
 mod watch;

@@ -126,6 +126,13 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 "Files of the log, 64 MiB each, that may hold what a checkpoint covers; 0: any number.",
             ),
             flag(
+                "response-memory-bytes",
+                Uint,
+                "0",
+                Served,
+                "Memory for responses that clients have not read yet; 0: 1 GiB; at least 16 MiB. Kelson's own.",
+            ),
+            flag(
                 "cache-bytes",
                 Uint,
                 "0",

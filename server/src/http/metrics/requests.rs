@@ -1,6 +1,7 @@
 //! Metrics of requests and of what the store does for them.
 
 use super::Text;
+use crate::services::budget::BudgetUsage;
 use crate::services::request_meters::{ByFate, RequestMeters};
 
 /// Writes them. Every series is there from the start.
@@ -23,6 +24,30 @@ pub(super) fn write(text: &mut Text, meters: &RequestMeters) {
         "etcd_mvcc_hash_rev_duration_seconds",
         "Hashes of the history.",
         &meters.hash_kv,
+    );
+    response_budget(text, meters.budget.usage());
+}
+
+fn response_budget(text: &mut Text, usage: BudgetUsage) {
+    text.gauge(
+        "kelson_response_memory_limit_bytes",
+        "The memory budget for responses.",
+        usage.limit_bytes,
+    );
+    text.gauge(
+        "kelson_response_memory_bytes",
+        "Memory reserved for responses that clients have not read yet.",
+        usage.reserved_bytes,
+    );
+    text.gauge(
+        "kelson_response_memory_waiting_requests",
+        "Requests that wait for response memory.",
+        usage.waiting,
+    );
+    text.counter(
+        "kelson_response_memory_refused_total",
+        "Requests refused for lack of response memory.",
+        usage.refused,
     );
 }
 

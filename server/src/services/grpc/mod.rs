@@ -6,6 +6,7 @@
 pub mod inbound;
 pub mod meter;
 pub mod outbound;
+pub(crate) mod repeated;
 
 /// Bytes before each message: one flag, four of length.
 const PREFIX_BYTES: usize = 5;

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::fmt::Write as _;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -14,6 +15,8 @@ use prost::Message;
 
 use super::PREFIX_BYTES;
 use super::meter::CallMeter;
+use super::repeated::{CHUNK_BYTES, FIELD_PREFIX_BYTES_MAX, RepeatedField};
+use crate::services::budget::Reservation;
 use crate::status::{ClientError, Code};
 
 /// Replies of a stream that are ready at the same moment share frames of about this many bytes.
@@ -25,24 +28,44 @@ const ENCODE_INLINE_BYTES_MAX: usize = 1024 * 1024;
 /// Largest reply. Source: etcd sets gRPC's send limit to `math.MaxInt32`.
 const REPLY_BYTES_MAX: usize = i32::MAX as usize;
 
+/// Bytes that hyper buffers for one stream before it stops taking frames. Source: its `DEFAULT_MAX_SEND_BUF_SIZE`.
+pub(crate) const SEND_BUFFER_BYTES: usize = 400 * 1024;
+
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 const CONTENT_TYPE_GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const STATUS_OK: HeaderValue = HeaderValue::from_static("0");
 
 /// The body of a gRPC reply.
-pub struct ReplyBody(State);
+pub struct ReplyBody(State, Option<Arc<Reservation>>);
+
+/// A data frame that keeps its response's reservation alive until the HTTP/2 layer has written or dropped it.
+struct Reserved {
+    data: Bytes,
+    _reservation: Arc<Reservation>,
+}
+
+impl AsRef<[u8]> for Reserved {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
 
 impl ReplyBody {
     /// No bytes and no status: for replies that are not gRPC's.
     pub fn empty() -> Self {
-        Self(State::End)
+        Self(State::End, None)
+    }
+
+    /// Keeps `reservation` until the body and all its frames are gone: the client has read them or has left.
+    pub(crate) fn holding(self, reservation: Reservation) -> Self {
+        Self(self.0, (!reservation.is_empty()).then(|| Arc::new(reservation)))
     }
 
     /// Has `meter` count what goes out, and the end of the call.
     pub fn metered(self, meter: Option<CallMeter>) -> Self {
         let Some(meter) = meter else { return self };
-        Self(match self.0 {
+        let state = match self.0 {
             State::Stream(source, _) => State::Stream(source, Some(Box::new(meter))),
             State::Single(message) => {
                 meter.tally().sent(1, message.len());
@@ -57,7 +80,8 @@ impl ReplyBody {
                 }))
             }
             state => state,
-        })
+        };
+        Self(state, self.1)
     }
 }
 
@@ -116,8 +140,19 @@ pub fn stream_reply<M>(messages: BoxStream<'static, Result<M, ClientError>>) -> 
 where
     M: Message + 'static,
 {
+    chunked_stream_reply(messages, |_| RepeatedField::default())
+}
+
+/// As [`stream_reply`], for messages that can be very long. `detach` removes the bulk of a long message, which is then
+/// encoded a chunk at a time. An unread stream thus holds no second copy of it.
+pub(crate) fn chunked_stream_reply<M: Message + 'static>(
+    messages: BoxStream<'static, Result<M, ClientError>>,
+    detach: fn(&mut M) -> RepeatedField,
+) -> http::Response<ReplyBody> {
     let source = Encoded {
         messages: Some(messages),
+        detach,
+        detached: RepeatedField::default(),
         failed: None,
     };
     response(State::Stream(Box::new(source), None))
@@ -131,7 +166,7 @@ pub fn failure(error: &ClientError) -> http::Response<ReplyBody> {
 }
 
 fn response(state: State) -> http::Response<ReplyBody> {
-    let mut response = http::Response::new(ReplyBody(state));
+    let mut response = http::Response::new(ReplyBody(state, None));
     response
         .headers_mut()
         .insert(header::CONTENT_TYPE, CONTENT_TYPE_GRPC);
@@ -163,27 +198,49 @@ fn append<M: Message>(message: &M, length: usize, frame: &mut BytesMut) -> Resul
 
 /// What stands before a message of `length` bytes.
 fn put_prefix(length: usize, frame: &mut BytesMut) -> Result<(), ClientError> {
-    let prefix = u32::try_from(length)
+    let prefix = check_length(length)?;
+    frame.put_u8(0);
+    frame.put_u32(prefix);
+    Ok(())
+}
+
+/// Returns `length` as gRPC encodes it; ResourceExhausted if no message can be that long.
+pub(crate) fn check_length(length: usize) -> Result<u32, ClientError> {
+    u32::try_from(length)
         .ok()
         .filter(|_| length <= REPLY_BYTES_MAX)
         .ok_or_else(|| {
             let text =
                 format!("grpc: trying to send message larger than max ({length} vs. {REPLY_BYTES_MAX})");
             ClientError::other(Code::ResourceExhausted, text)
-        })?;
-    frame.put_u8(0);
-    frame.put_u32(prefix);
-    Ok(())
+        })
 }
 
 struct Encoded<M> {
     /// None once it has ended.
     messages: Option<BoxStream<'static, Result<M, ClientError>>>,
+    detach: fn(&mut M) -> RepeatedField,
+    /// The part of the current message that has not been encoded.
+    detached: RepeatedField,
     /// How it ended, if badly, and the client has not been told.
     failed: Option<ClientError>,
 }
 
 impl<M: Message> Encoded<M> {
+    /// Appends `message`, or its beginning if it is long.
+    fn append(&mut self, mut message: M, frame: &mut BytesMut) -> Result<(), ClientError> {
+        let length = message.encoded_len();
+        if length <= CHUNK_BYTES {
+            return append(&message, length, frame);
+        }
+        check_length(length)?;
+        self.detached = (self.detach)(&mut message);
+        frame.reserve(PREFIX_BYTES + message.encoded_len());
+        put_prefix(length, frame)?;
+        message.encode_raw(frame);
+        Ok(())
+    }
+
     fn end(&mut self, error: Option<ClientError>) {
         self.messages = None;
         self.failed = error;
@@ -198,11 +255,16 @@ impl<M: Message> FrameSource for Encoded<M> {
     ) -> Poll<Option<Result<usize, ClientError>>> {
         let mut count = 0;
         while frame.len() < STREAM_FRAME_BYTES {
+            if !self.detached.is_empty() {
+                frame.reserve(CHUNK_BYTES + FIELD_PREFIX_BYTES_MAX - frame.len());
+                self.detached.fill(frame);
+                continue;
+            }
             let Some(messages) = &mut self.messages else {
                 break;
             };
             match messages.as_mut().poll_next(cx) {
-                Poll::Ready(Some(Ok(message))) => match append(&message, message.encoded_len(), frame) {
+                Poll::Ready(Some(Ok(message))) => match self.append(message, frame) {
                     Ok(()) => count += 1,
                     Err(error) => self.end(Some(error)),
                 },
@@ -275,6 +337,10 @@ impl Body for ReplyBody {
             }
         };
         self.0 = next;
+        let frame = match self.1.clone() {
+            Some(_reservation) => frame.map_data(|data| Bytes::from_owner(Reserved { data, _reservation })),
+            None => frame,
+        };
         Poll::Ready(Some(Ok(frame)))
     }
 

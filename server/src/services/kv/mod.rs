@@ -1,13 +1,22 @@
 //! KV: Range, RangeStream, Put, DeleteRange, Txn, Compact.
+//!
+//! The `*_reply` handlers serve clients and keep their responses within the member's budget. [`range`], [`put`],
+//! [`delete_range`] and [`txn`] return whole messages, of any size, to callers inside the process.
 
 mod deep_txn;
-mod long_range;
+mod estimate;
+mod layout;
 mod range_stream;
 mod read_txn;
+mod reply;
+mod streamed;
+mod windows;
+mod write;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt;
 use kelson_proto::etcdserverpb as pb;
 use kelson_storage::applied::Applied;
 use kelson_storage::command::{Command, Range, Txn};
@@ -16,9 +25,13 @@ use prost::Message;
 use tokio::time::Instant;
 
 pub use self::deep_txn::explain_undecodable_txn;
-pub use self::long_range::LongReply;
+pub(crate) use self::range_stream::open_range_stream;
 pub use self::range_stream::range_stream;
 use self::read_txn::ReadPath;
+pub(crate) use self::reply::Reply;
+use self::reply::WHOLE_BYTES_MAX;
+pub use self::streamed::LongReply;
+use self::write::WriteResponse;
 use super::request_meters::RequestKind;
 use super::{ServiceContext, quota};
 use crate::convert;
@@ -43,6 +56,23 @@ pub async fn range_call(
     context: &Arc<ServiceContext>,
     request: pb::RangeRequest,
 ) -> Result<RangeReply, ClientError> {
+    Ok(match range_reply(context, request).await? {
+        Reply::Whole(response, _) => RangeReply::Whole(response),
+        Reply::Streamed(mut long, reservation) => {
+            let holding = move |_: &_| {
+                let _kept_until_the_stream_ends = &reservation;
+            };
+            long.pieces = long.pieces.inspect(holding).boxed();
+            RangeReply::Long(long)
+        }
+    })
+}
+
+/// Serves Range.
+pub(crate) async fn range_reply(
+    context: &Arc<ServiceContext>,
+    request: pb::RangeRequest,
+) -> Result<Reply<pb::RangeResponse>, ClientError> {
     let began = Instant::now();
     let answered = answer_range(context, request).await;
     // A long answer has only been begun.
@@ -54,18 +84,40 @@ pub async fn range_call(
 async fn answer_range(
     context: &Arc<ServiceContext>,
     request: pb::RangeRequest,
-) -> Result<RangeReply, ClientError> {
+) -> Result<Reply<pb::RangeResponse>, ClientError> {
     let range = begin_range(context, request).await?;
-    if !range.range_end.is_empty() && long_range::is_long(&context.reader().view(), &range) {
-        let view = context.reader().pinned_view();
-        // The revision that was asked for may be of the past by now.
-        if long_range::is_long(&view, &range) {
-            return long_range::answer(context, view, range)
-                .await
-                .map(RangeReply::Long);
-        }
+    match whole_range(context, &range).await? {
+        Some(reply) => Ok(reply),
+        None => Box::pin(stream_range(context, range)).await,
     }
-    read_range(context, range).await.map(RangeReply::Whole)
+}
+
+/// Returns the response in memory; `None` if it is long, or if the budget has no room for it at the moment.
+async fn whole_range(
+    context: &ServiceContext,
+    range: &Range,
+) -> Result<Option<Reply<pb::RangeResponse>>, ClientError> {
+    let began = Instant::now();
+    let within = |view: &ReadView, range: &Range| view.range_within(range, &mut { WHOLE_BYTES_MAX });
+    let answered = read(context, range, is_big, within).await;
+    if !matches!(answered, Ok((_, None))) {
+        context.requests.ranges.observe(answered.is_ok(), began.elapsed());
+    }
+    let (revision, result) = answered?;
+    let response = result.map(|result| convert::range_reply(context.header_at(revision), result));
+    Ok(response.and_then(|response| Reply::try_whole(context, response)))
+}
+
+async fn stream_range(
+    context: &Arc<ServiceContext>,
+    range: Range,
+) -> Result<Reply<pb::RangeResponse>, ClientError> {
+    let (revision, query) = read(context, &range, |_, _| false, ReadView::pinned_query).await?;
+    let outline = pb::RangeResponse {
+        header: Some(context.header_at(revision)),
+        ..Default::default()
+    };
+    reply::stream_read(context, outline, vec![(0, query)]).await
 }
 
 /// Reads a range of keys at one revision.
@@ -153,14 +205,23 @@ fn keys_in(view: &ReadView, range: &Range) -> u64 {
 
 /// Writes one key.
 pub async fn put(context: &ServiceContext, request: pb::PutRequest) -> Result<pb::PutResponse, ClientError> {
+    write::in_memory(context, put_command(context, request).await?).await
+}
+
+/// Serves Put.
+pub(crate) async fn put_reply(
+    context: &Arc<ServiceContext>,
+    request: pb::PutRequest,
+) -> Result<Reply<pb::PutResponse>, ClientError> {
+    write::budgeted(context, put_command(context, request).await?).await
+}
+
+async fn put_command(context: &ServiceContext, request: pb::PutRequest) -> Result<Command, ClientError> {
     quota::admit(context, quota::put_cost(&request)).await?;
     let encoded_bytes = request.encoded_len();
     let put = convert::put(request)?;
     context.check_request_size(encoded_bytes)?;
-    match context.propose(Command::Put(put)).await? {
-        (header, Applied::Put { prev_kv }) => Ok(convert::put_reply(header, prev_kv)),
-        (_, other) => Err(convert::unexpected(&other)),
-    }
+    Ok(Command::Put(put))
 }
 
 /// Deletes a range of keys. Works with the quota used up.
@@ -168,58 +229,104 @@ pub async fn delete_range(
     context: &ServiceContext,
     request: pb::DeleteRangeRequest,
 ) -> Result<pb::DeleteRangeResponse, ClientError> {
+    write::in_memory(context, delete_command(context, request)?).await
+}
+
+/// Serves DeleteRange.
+pub(crate) async fn delete_range_reply(
+    context: &Arc<ServiceContext>,
+    request: pb::DeleteRangeRequest,
+) -> Result<Reply<pb::DeleteRangeResponse>, ClientError> {
+    write::budgeted(context, delete_command(context, request)?).await
+}
+
+fn delete_command(context: &ServiceContext, request: pb::DeleteRangeRequest) -> Result<Command, ClientError> {
     let encoded_bytes = request.encoded_len();
     let delete = convert::delete_range(request)?;
     context.check_request_size(encoded_bytes)?;
-    match context.propose(Command::DeleteRange(delete)).await? {
-        (header, Applied::DeleteRange(deleted)) => Ok(convert::delete_range_reply(header, deleted)),
-        (_, other) => Err(convert::unexpected(&other)),
-    }
+    Ok(Command::DeleteRange(delete))
 }
 
 /// Compares, then runs one of two branches. What only reads does not enter the log.
 pub async fn txn(context: &ServiceContext, request: pb::TxnRequest) -> Result<pb::TxnResponse, ClientError> {
+    let (path, txn) = checked_txn(context, request).await?;
+    if path == ReadPath::Log {
+        return write::in_memory(context, Command::Txn(txn)).await;
+    }
+    let reading = async {
+        let (revision, applied) = read(context, &txn, is_big_txn, ReadView::txn).await?;
+        Ok(convert::txn_reply(context.header_at(revision), applied))
+    };
+    run_read_txn(context, path, reading).await
+}
+
+/// Serves Txn.
+pub(crate) async fn txn_reply(
+    context: &Arc<ServiceContext>,
+    request: pb::TxnRequest,
+) -> Result<Reply<pb::TxnResponse>, ClientError> {
+    let (path, txn) = checked_txn(context, request).await?;
+    if path == ReadPath::Log {
+        return write::budgeted(context, Command::Txn(txn)).await;
+    }
+    let reading = async {
+        let within = |view: &ReadView, txn: &Txn| view.txn_within(txn, WHOLE_BYTES_MAX);
+        let (revision, applied) = read(context, &txn, is_big_txn, within).await?;
+        let response = applied.map(|applied| convert::txn_reply(context.header_at(revision), applied));
+        match response.and_then(|response| Reply::try_whole(context, response)) {
+            Some(reply) => Ok(reply),
+            None => Box::pin(stream_read_txn(context, &txn)).await,
+        }
+    };
+    run_read_txn(context, path, reading).await
+}
+
+/// Checks a transaction, and returns it with the place where it runs.
+async fn checked_txn(
+    context: &ServiceContext,
+    request: pb::TxnRequest,
+) -> Result<(ReadPath, Txn), ClientError> {
     quota::admit(context, quota::txn_cost(&request)).await?;
     let path = ReadPath::of(&request);
-    let encoded_bytes = if path == ReadPath::Log {
-        request.encoded_len()
-    } else {
-        0
-    };
+    let encoded_bytes = (path == ReadPath::Log).then(|| request.encoded_len());
     let txn = convert::txn(request, context.limits.max_txn_ops)?;
-    match path {
-        ReadPath::Local | ReadPath::ReadIndex => {
-            let began = Instant::now();
-            let answered = answer_read_txn(context, path, txn).await;
-            let requests = &context.requests;
-            requests.observe(RequestKind::ReadonlyTxn, answered.is_ok(), began.elapsed());
-            answered
-        }
-        ReadPath::Log => {
-            context.check_request_size(encoded_bytes)?;
-            match context.propose(Command::Txn(txn)).await? {
-                (header, Applied::Txn(applied)) => Ok(convert::txn_reply(header, applied)),
-                (_, other) => Err(convert::unexpected(&other)),
-            }
-        }
+    if let Some(encoded_bytes) = encoded_bytes {
+        context.check_request_size(encoded_bytes)?;
     }
+    Ok((path, txn))
 }
 
-async fn answer_read_txn(
+/// Runs `reading` after the read barrier that `path` requires, and records the duration.
+async fn run_read_txn<T>(
     context: &ServiceContext,
     path: ReadPath,
-    txn: Txn,
-) -> Result<pb::TxnResponse, ClientError> {
-    if path == ReadPath::ReadIndex {
-        context.node.read_index().await?;
-    }
-    read_txn(context, txn).await
+    reading: impl Future<Output = Result<T, ClientError>>,
+) -> Result<T, ClientError> {
+    let began = Instant::now();
+    let barrier = match path {
+        ReadPath::ReadIndex => context.node.read_index().await,
+        _ => Ok(()),
+    };
+    let answered = match barrier {
+        Ok(()) => reading.await,
+        Err(error) => Err(error.into()),
+    };
+    let requests = &context.requests;
+    requests.observe(RequestKind::ReadonlyTxn, answered.is_ok(), began.elapsed());
+    answered
 }
 
-async fn read_txn(context: &ServiceContext, txn: Txn) -> Result<pb::TxnResponse, ClientError> {
-    let is_big = |view: &ReadView, txn: &Txn| read_txn::ranges(txn).any(|range| is_big(view, &range));
-    let (revision, applied) = read(context, &txn, is_big, ReadView::txn).await?;
-    Ok(convert::txn_reply(context.header_at(revision), applied))
+async fn stream_read_txn(
+    context: &Arc<ServiceContext>,
+    txn: &Txn,
+) -> Result<Reply<pb::TxnResponse>, ClientError> {
+    let (revision, deferred) = read(context, txn, is_big_txn, ReadView::defer_txn).await?;
+    let outline = pb::TxnResponse::of(context.header_at(revision), deferred.outline)?;
+    reply::stream_read(context, outline, deferred.reads).await
+}
+
+fn is_big_txn(view: &ReadView, txn: &Txn) -> bool {
+    read_txn::ranges(txn).any(|range| is_big(view, &range))
 }
 
 /// Forgets history below a revision; with `physical`, answers once the rows are gone from this member's database.

@@ -6,35 +6,32 @@
 
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use kelson_proto::etcdserverpb as pb;
-use kelson_storage::applied::RangeResult;
 use kelson_storage::command::{Range, SortOrder, SortTarget};
+use kelson_storage::mvcc::range::{RangeSize, SortLimits};
 use kelson_storage::store::ReadView;
-use tokio::sync::OwnedSemaphorePermit;
 
-use super::long_range::keys_within;
+use super::windows::{self, Windows};
 use crate::convert;
 use crate::services::ServiceContext;
+use crate::services::budget::Reservation;
+use crate::services::grpc::outbound::SEND_BUFFER_BYTES;
+use crate::services::grpc::repeated::CHUNK_BYTES;
 use crate::status::ClientError;
 
 /// Keys in the first chunk. Source: etcd.
-const FIRST_CHUNK_KEYS: i64 = 10;
+const FIRST_CHUNK_KEYS: usize = 10;
 
 /// Most keys in one chunk, however small they are: a bite the runtime can take.
-const CHUNK_KEYS_MAX: i64 = 8192;
+const CHUNK_KEYS_MAX: usize = 8192;
 
-/// Chunks of more keys are read beside the runtime: each key can cost a page of the database.
-const INLINE_KEYS_MAX: i64 = 100;
+/// Chunks that the HTTP/2 layer holds, in addition to its send buffer, for a client that does not read.
+const CHUNKS_IN_FLIGHT: usize = 3;
 
-/// Records that are read at once have so many bytes together. A list of half a million records of 300 B held 14 MiB with that, 9 with 4 MiB
-/// and 17 with 8, which took a tenth less CPU than 4; what the allocator keeps comes on top.
-const WINDOW_BYTES: usize = 6 * 1024 * 1024;
-
-/// Chunks that are read at once when there are many, if [`WINDOW_BYTES`] is enough for them.
-const WINDOW_CHUNKS: i64 = 4;
+type ChunkStream = BoxStream<'static, Result<pb::RangeStreamResponse, ClientError>>;
 
 /// Whether the answer is in key order, ascending.
 pub(super) fn is_in_key_order(range: &Range) -> bool {
@@ -54,6 +51,18 @@ pub async fn range_stream(
     context: Arc<ServiceContext>,
     request: pb::RangeRequest,
 ) -> Result<BoxStream<'static, Result<pb::RangeStreamResponse, ClientError>>, ClientError> {
+    let (chunks, reservation) = open_range_stream(context, request).await?;
+    let holding = move |_: &_| {
+        let _kept_until_the_stream_ends = &reservation;
+    };
+    Ok(chunks.inspect(holding).boxed())
+}
+
+/// Opens the stream, and returns it with the reservation that must live until the client has read it.
+pub(crate) async fn open_range_stream(
+    context: Arc<ServiceContext>,
+    request: pb::RangeRequest,
+) -> Result<(ChunkStream, Reservation), ClientError> {
     let serializable = request.serializable;
     let mut range = convert::range(request)?;
     if !is_in_key_order(&range) {
@@ -69,124 +78,99 @@ pub async fn range_stream(
     if !serializable {
         context.node.read_index().await?;
     }
-    let view = context.reader().view();
+    let (revision, query) = super::read(&context, &range, |_, _| false, ReadView::query).await?;
+    let size = windows::measure(&context, &query).await?;
+    // Chunks have their full size only if memory is plentiful.
+    let full_bytes = context.limits.max_request_bytes.saturating_mul(2);
+    let reduced_bytes = full_bytes.min(CHUNK_BYTES);
+    let needed = memory_bytes(&size, reduced_bytes);
+    let mut reservation = context.reserve(needed).await?;
+    let is_full_size = reservation.try_add_spare(memory_bytes(&size, full_bytes) - needed);
     let chunks = Chunks {
-        left: range.limit,
-        range,
-        view,
         context,
-        count: None,
-        chunk_keys: FIRST_CHUNK_KEYS,
+        revision,
+        read_at: u64::try_from(range.revision)
+            .ok()
+            .filter(|named| *named > 0)
+            .unwrap_or(revision),
+        size,
+        // The result is in key order, so nothing is sorted.
+        windows: Windows::new(&query, size, SortLimits::new(0, 0)),
         window: Vec::new().into_iter(),
-        more_behind: false,
-        leave: None,
-        ended: false,
+        chunk_keys: FIRST_CHUNK_KEYS,
+        chunk_bytes_max: if is_full_size { full_bytes } else { reduced_bytes },
     };
-    Ok(futures::stream::unfold(chunks, |mut chunks| async move {
-        if chunks.ended {
-            return None;
-        }
-        let chunk = chunks.next_chunk().await;
-        chunks.ended |= chunk.is_err();
-        Some((chunk, chunks))
-    })
-    .boxed())
+    let chunks = futures::stream::try_unfold(Some(chunks), |chunks| async move {
+        let Some(mut chunks) = chunks else {
+            return Ok(None);
+        };
+        let chunk = chunks.next_chunk().await?;
+        Ok(Some((chunk, (!chunks.is_finished()).then_some(chunks))))
+    });
+    Ok((chunks.boxed(), reservation))
 }
 
-/// The smallest key above the last one of `kvs`.
-pub(super) fn key_after(kvs: &[Bytes]) -> Option<Bytes> {
-    let last = convert::key_of(kvs.last()?);
-    let mut next = BytesMut::with_capacity(last.len() + 1);
-    next.put_slice(&last);
-    next.put_u8(0);
-    Some(next.freeze())
+/// Returns the most memory that a stream of `size` holds with chunks of up to `chunk_bytes`.
+fn memory_bytes(size: &RangeSize, chunk_bytes: usize) -> usize {
+    let chunk_bytes = chunk_bytes.max(size.largest_record);
+    let in_flight = chunk_bytes
+        .saturating_mul(CHUNKS_IN_FLIGHT)
+        .saturating_add(SEND_BUFFER_BYTES);
+    windows::memory_bytes(size, chunk_bytes) + windows::memory_bytes(size, in_flight)
 }
 
 struct Chunks {
     context: Arc<ServiceContext>,
-    view: ReadView,
-    /// What is still to be read; its key moves on.
-    range: Range,
-    /// Keys the limit still allows; 0 or less: no limit.
-    left: i64,
-    /// Keys in the whole range; none before the first chunk.
-    count: Option<u64>,
-    chunk_keys: i64,
+    /// The revision in the header.
+    revision: u64,
+    /// The revision that is read.
+    read_at: u64,
+    size: RangeSize,
+    windows: Windows,
     /// Records that have been read, and are still to be sent.
     window: std::vec::IntoIter<Bytes>,
-    /// Whether there are more behind them.
-    more_behind: bool,
-    /// To hold as many of them.
-    leave: Option<OwnedSemaphorePermit>,
-    ended: bool,
+    chunk_keys: usize,
+    /// The most bytes of records in a chunk; a larger record is a chunk of its own.
+    chunk_bytes_max: usize,
 }
 
 impl Chunks {
-    async fn next_chunk(&mut self) -> Result<pb::RangeStreamResponse, ClientError> {
-        let result = self.read_chunk().await?;
-        let count = *self.count.get_or_insert(result.count);
-        let taken = i64::try_from(result.kvs.len()).unwrap_or(i64::MAX);
-        self.adapt(&result);
-        let limit_reached = self.left > 0 && taken >= self.left;
-        if self.left > 0 {
-            self.left -= taken.min(self.left);
-        }
-        self.ended = self.range.count_only || !result.more || limit_reached;
-        let reply = if self.ended {
-            let whole = RangeResult { count, ..result };
-            convert::range_reply(self.context.header_at(self.view.revision()), whole)
-        } else {
-            // A chunk with more behind it is not empty; without a key there is nothing to go on from.
-            self.range.key = key_after(&result.kvs).unwrap_or_else(|| self.range.range_end.clone());
-            pb::RangeResponse {
-                kvs: result.kvs,
-                ..Default::default()
-            }
-        };
-        Ok(pb::RangeStreamResponse {
-            range_response: Some(reply),
-        })
+    fn is_finished(&self) -> bool {
+        self.window.as_slice().is_empty() && self.windows.is_finished()
     }
 
-    async fn read_chunk(&mut self) -> Result<RangeResult, ClientError> {
-        let pinned = if self.range.revision > 0 {
-            self.range.revision.cast_unsigned()
-        } else {
-            self.view.revision()
-        };
-        if self
-            .context
-            .reader()
-            .compacted()
-            .is_some_and(|compacted| pinned < compacted)
-        {
+    async fn next_chunk(&mut self) -> Result<pb::RangeStreamResponse, ClientError> {
+        if self.context.reader().compacted() > Some(self.read_at) {
             return Err(ClientError::Compacted);
         }
         if self.window.as_slice().is_empty() {
-            let read = self.read_window().await?;
-            self.count.get_or_insert(read.count);
-            self.more_behind = read.more;
-            self.window = read.kvs.into_iter();
+            self.window = Vec::new().into_iter();
+            self.window = self
+                .windows
+                .next(&self.context, self.chunk_bytes_max)
+                .await?
+                .into_iter();
         }
-        let kvs = self.next_of_window();
-        let is_last = self.window.as_slice().is_empty();
-        if is_last {
-            self.leave = None;
+        let mut chunk = pb::RangeResponse {
+            kvs: self.next_of_window(),
+            ..Default::default()
+        };
+        self.adapt(&chunk.kvs);
+        if self.is_finished() {
+            chunk.header = Some(self.context.header_at(self.revision));
+            chunk.more = self.size.more;
+            chunk.count = self.size.count.cast_signed();
         }
-        Ok(RangeResult {
-            kvs,
-            count: self.count.unwrap_or_default(),
-            more: !is_last || self.more_behind,
+        Ok(pb::RangeStreamResponse {
+            range_response: Some(chunk),
         })
     }
 
     /// Records for a chunk: at least one, if there is one.
     fn next_of_window(&mut self) -> Vec<Bytes> {
-        let keys_max = usize::try_from(self.chunk_keys).unwrap_or(usize::MAX);
-        let bytes_max = self.chunk_bytes_max();
         let (mut kvs, mut bytes) = (Vec::new(), 0);
         while let Some(next) = self.window.as_slice().first()
-            && (kvs.is_empty() || (kvs.len() < keys_max && bytes + next.len() <= bytes_max))
+            && (kvs.is_empty() || (kvs.len() < self.chunk_keys && bytes + next.len() <= self.chunk_bytes_max))
         {
             bytes += next.len();
             kvs.extend(self.window.next());
@@ -194,45 +178,13 @@ impl Chunks {
         kvs
     }
 
-    /// Records of a chunk have at most so many bytes together; a longer one is a chunk of its own.
-    fn chunk_bytes_max(&self) -> usize {
-        self.context.limits.max_request_bytes.saturating_mul(2)
-    }
-
-    /// Reads the next chunk, or many if they are large.
-    async fn read_window(&mut self) -> Result<RangeResult, ClientError> {
-        let (mut keys, mut bytes) = (self.chunk_keys, self.chunk_bytes_max());
-        if keys > INLINE_KEYS_MAX {
-            self.leave = self.context.window();
-        }
-        if self.leave.is_some() {
-            (keys, bytes) = (keys * WINDOW_CHUNKS, WINDOW_BYTES.max(bytes));
-        }
-        if self.left > 0 {
-            keys = self.left.min(keys);
-        }
-        let mut chunk = self.range.clone();
-        chunk.limit = keys;
-        // How long the records of an older revision were is not known.
-        let is_known = chunk.revision <= 0 || chunk.revision.cast_unsigned() == self.view.revision();
-        if is_known && !chunk.keys_only && !chunk.count_only {
-            chunk.limit = keys_within(&self.view, &chunk, keys.unsigned_abs(), bytes).max(1);
-        }
-        if keys <= INLINE_KEYS_MAX && !self.range.count_only {
-            let read = self.view.range(&chunk);
-            return read.map_err(|error| self.context.read_failed(error));
-        }
-        let view = self.view.clone();
-        self.context.long_read(move || view.range(&chunk)).await
-    }
-
     /// Steers towards chunks of about the largest request, as etcd does.
-    fn adapt(&mut self, result: &RangeResult) {
-        let bytes: usize = result.kvs.iter().map(Bytes::len).sum();
+    fn adapt(&mut self, kvs: &[Bytes]) {
+        let bytes: usize = kvs.iter().map(Bytes::len).sum();
         let aim = self.context.limits.max_request_bytes;
         if bytes < aim / 2 {
             self.chunk_keys = (self.chunk_keys * 2).min(CHUNK_KEYS_MAX);
-        } else if bytes > aim * 2 {
+        } else if bytes > aim.saturating_mul(2) {
             self.chunk_keys = (self.chunk_keys / 2).max(1);
         }
     }

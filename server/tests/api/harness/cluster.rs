@@ -174,6 +174,11 @@ impl Cluster {
         self.members[index].process.as_ref()?.resident_bytes()
     }
 
+    /// The most memory that a member's process has held, in bytes; `None` as for [`Cluster::resident_bytes`].
+    pub fn peak_resident_bytes(&self, index: usize) -> Option<u64> {
+        self.members[index].process.as_ref()?.peak_resident_bytes()
+    }
+
     /// What a member logged; nothing if the test did not start it.
     pub fn log(&self, index: usize) -> String {
         let process = self.members[index].process.as_ref();

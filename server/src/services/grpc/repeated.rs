@@ -1,0 +1,96 @@
+//! [`RepeatedField`]: a repeated `bytes` field, encoded a chunk at a time so that no copy of all of it exists.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use prost::encoding::{WireType, encode_key, encode_varint};
+
+/// Bytes at which a chunk of a long message ends. It can exceed this by one tag and length.
+pub(crate) const CHUNK_BYTES: usize = 256 * 1024;
+
+/// The most bytes that a field's tag and length take.
+pub(crate) const FIELD_PREFIX_BYTES_MAX: usize = 16;
+
+/// The elements of a field that are still to be encoded.
+#[derive(Default)]
+pub(crate) struct RepeatedField {
+    number: u32,
+    elements: std::vec::IntoIter<Bytes>,
+    /// The rest of the element at which the previous chunk ended.
+    partial: Bytes,
+}
+
+impl RepeatedField {
+    /// The field `number` with these elements.
+    pub fn new(number: u32, elements: Vec<Bytes>) -> Self {
+        Self {
+            number,
+            elements: elements.into_iter(),
+            partial: Bytes::new(),
+        }
+    }
+
+    /// Bytes that are encoded already, and are copied as they are.
+    pub fn encoded(bytes: Bytes) -> Self {
+        Self {
+            partial: bytes,
+            ..Self::default()
+        }
+    }
+
+    /// Whether everything has been encoded.
+    pub fn is_empty(&self) -> bool {
+        self.partial.is_empty() && self.elements.as_slice().is_empty()
+    }
+
+    /// Appends to `chunk` until it has [`CHUNK_BYTES`] or the field ends.
+    pub fn fill(&mut self, chunk: &mut BytesMut) {
+        while chunk.len() < CHUNK_BYTES {
+            if self.partial.is_empty() {
+                let Some(element) = self.elements.next() else {
+                    break;
+                };
+                encode_key(self.number, WireType::LengthDelimited, chunk);
+                encode_varint(element.len() as u64, chunk);
+                self.partial = element;
+            }
+            let taken = self.partial.len().min(CHUNK_BYTES.saturating_sub(chunk.len()));
+            chunk.put_slice(&self.partial[..taken]);
+            self.partial.advance(taken);
+        }
+        if self.is_empty() {
+            // Frees the last element and the list's buffer.
+            *self = Self::default();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kelson_proto::etcdserverpb as pb;
+    use prost::Message;
+
+    use super::*;
+
+    #[test]
+    fn chunks_are_bounded_and_add_up_to_the_message_whatever_the_records_are() {
+        let mut lengths = vec![CHUNK_BYTES - 5, 200, 0, CHUNK_BYTES, 1 << 20, 0];
+        lengths.extend([40; 10_000]);
+        let kvs: Vec<Bytes> = lengths
+            .iter()
+            .map(|bytes| vec![*bytes as u8; *bytes].into())
+            .collect();
+        let mut field = RepeatedField::new(2, kvs.clone());
+        let mut message = Vec::new();
+        while !field.is_empty() {
+            let mut chunk = BytesMut::new();
+            field.fill(&mut chunk);
+            assert!(chunk.len() <= CHUNK_BYTES + FIELD_PREFIX_BYTES_MAX);
+            assert!(chunk.len() >= CHUNK_BYTES || field.is_empty());
+            message.extend_from_slice(&chunk);
+        }
+        let expected = pb::RangeResponse {
+            kvs,
+            ..Default::default()
+        };
+        assert!(message == expected.encode_to_vec());
+    }
+}
