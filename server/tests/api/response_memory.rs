@@ -1,10 +1,10 @@
 //! Long responses: their content, and the memory that they take on the member that responds and on the others.
 
 use bytes::Bytes;
+use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kelson_proto::etcdserverpb::request_op::Request as Op;
 use kelson_proto::etcdserverpb::response_op::Response as Done;
-use kelson_proto::etcdserverpb::{self as pb};
 use kelson_proto::mvccpb::KeyValue;
 use prost::Message;
 use tonic::{Code, Request, Status, Streaming};

@@ -8,7 +8,7 @@
 //! | large | 62.5% | larger reservations; optional buffers only while the pool stays at most half full |
 //! | scratch | 25% | sorts, in equal parts for the reads that may run concurrently |
 //!
-//! A response waits at most once and holds no reservation while it waits, so waiting cannot deadlock. Each pool serves
+//! A request holds no reservation while it waits for one, so waiting cannot deadlock. Each pool serves
 //! its queue in arrival order.
 
 #[cfg(test)]

@@ -63,7 +63,7 @@ async fn a_full_queue_and_a_timeout_refuse_everything_but_applied_writes() {
     }
     assert_eq!(budget.usage().refused, WAITING_MAX as u64 + 1);
     drop(held);
-    assert!(poll!(applied).is_ready());
+    assert!(tokio::time::timeout(TIMEOUT, applied).await.is_ok());
 }
 
 #[test]
