@@ -277,3 +277,38 @@ fn missing_records_are_told_apart() {
         "a live key lost its record"
     );
 }
+
+/// A pass that has evicted a large value has room for small ones that rank after it, and must not take them.
+#[test]
+fn a_sort_by_value_in_several_passes_skips_no_record_whatever_their_sizes() {
+    let mut state = State::default();
+    for number in 0..60 {
+        let padding = "v".repeat(number * 37 % 7 * 150);
+        let value = format!("{:02}{padding}", number * 23 % 30);
+        state.put(&format!("k{number:02}"), 1, &value, 0);
+    }
+    let reading = Reading {
+        root: state.index.view(),
+        present: state.present,
+        records: &state,
+    };
+    for sort_order in [SortOrder::Ascend, SortOrder::Descend] {
+        let range = Range {
+            key: "k".into(),
+            range_end: "l".into(),
+            sort_target: SortTarget::Value,
+            sort_order,
+            ..Range::default()
+        };
+        let expected = reading.range(&range).unwrap().result.kvs;
+        for scratch_bytes in [500, 1500, 4000] {
+            let limits = SortLimits::new(usize::MAX, scratch_bytes);
+            let mut read = RangeRead::default();
+            let sorted = Cursor::default().next_batch(&reading, &range, usize::MAX, limits, &mut read);
+            assert!(
+                sorted.unwrap() == expected,
+                "{sort_order:?} in {scratch_bytes} bytes"
+            );
+        }
+    }
+}
