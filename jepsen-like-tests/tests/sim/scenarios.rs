@@ -120,9 +120,16 @@ fn silent_connections_are_replaced_before_a_call_times_out() {
             ..plan
         }
     });
-    let latencies = reports.iter().flat_map(|report| report.history.operations());
-    // The calls that the end of the load cancels never return.
-    let returned = latencies.filter(|operation| operation.ret != u64::MAX);
+    for report in &reports {
+        // The end of the load cancels one call of each of the three clients.
+        assert!(
+            report.operations.2 <= 3,
+            "{} calls have no outcome",
+            report.operations.2
+        );
+    }
+    let operations = reports.iter().flat_map(|report| report.history.operations());
+    let returned = operations.filter(|operation| !operation.is_unknown());
     let slowest = returned
         .map(|operation| Duration::from_nanos(operation.ret - operation.call))
         .max();
