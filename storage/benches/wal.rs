@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
+use kelson_storage::disk::os::RealDisk;
 use kelson_storage::limits::WAL_SEGMENT_BYTES;
-use kelson_storage::real_disk::RealDisk;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::wal::{Wal, WalEntry, WalOptions};
 

@@ -5,29 +5,28 @@
 //! because a stored record, a reply and an event are the same bytes. (The clock that [`background`] looks at decides nothing but
 //! when a thread rests.)
 
-pub mod applied;
-pub mod background;
-pub mod codec;
 pub mod command;
-pub mod crc32c;
 pub mod disk;
 pub mod error;
-pub mod event_ring;
-pub mod fail_point;
+pub mod instrument;
 pub mod key_value;
-pub mod lease;
 pub mod limits;
-pub mod mutant;
 pub mod mvcc;
-mod prefetch;
-pub mod reached;
-pub mod read_only_disk;
-pub mod real_disk;
 pub mod revision;
 pub mod snapshot;
 pub mod store;
+pub mod sys;
 pub mod tables;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
-pub mod txn;
 pub mod wal;
+
+// Module paths of release 6d19d9b, kept for source compatibility.
+#[doc(hidden)]
+pub use self::{
+    command::codec,
+    disk::{os as real_disk, read_only as read_only_disk},
+    instrument::{coverage as reached, failpoint as fail_point, mutant},
+    store::{compare as txn, event_ring, leases as lease, outcome as applied},
+    sys::{crc32c, throttle as background},
+};

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kelson_storage::applied::Outcome;
-use kelson_storage::codec::encode_batch;
+use kelson_storage::command::codec::encode_batch;
 use kelson_storage::command::*;
+use kelson_storage::disk::os::RealDisk;
 use kelson_storage::limits::CacheBudget;
-use kelson_storage::real_disk::RealDisk;
 use kelson_storage::revision::LogPosition;
+use kelson_storage::store::outcome::Outcome;
 use kelson_storage::store::{ApplySink, Checkpointer, Store, StoreOptions};
 
 /// Bytes of the values that the store is filled with.

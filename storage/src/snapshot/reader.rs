@@ -13,9 +13,10 @@ use crate::disk::Disk;
 use crate::error::Fault;
 use crate::limits::SNAPSHOT_FRAME_BYTES;
 use crate::revision::Revision;
-use crate::tables::fields::Fields;
-use crate::tables::meta::{self, BadMeta};
-use crate::tables::{LeaseRow, Meta, Tables, WriteBatch, row};
+use crate::tables::schema::fields::Fields;
+use crate::tables::schema::meta::{self, BadMeta};
+use crate::tables::schema::row;
+use crate::tables::{LeaseRow, Meta, Tables, WriteBatch};
 
 /// Bytes of records that are collected before they are written to the new file.
 const WRITE_BYTES: usize = 4 * 1024 * 1024;

@@ -11,7 +11,8 @@ use crate::error::Fault;
 use crate::limits::SNAPSHOT_FRAME_BYTES;
 use crate::mutant;
 use crate::revision::Revision;
-use crate::tables::{Frozen, LeaseRow, Leases, Meta, Row, Rows, Tables, meta, row};
+use crate::tables::schema::{meta, row};
+use crate::tables::{Frozen, LeaseRow, Leases, Meta, Row, Rows, Tables};
 
 /// The part of the stream that a full frame carries.
 const PART_BYTES_MAX: usize = SNAPSHOT_FRAME_BYTES - FRAME_HEADER_BYTES;

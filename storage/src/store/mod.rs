@@ -10,21 +10,21 @@
 //! only: what it writes is the state at exactly one log position. Order of locks: entry, then state, then pins.
 
 mod apply;
-mod checkpointer;
-mod hash_kv;
+mod checkpoint;
+pub mod event_ring;
+mod hash;
 mod index_file;
-mod located;
+pub mod leases;
+pub mod outcome;
 mod pins;
 mod query;
 mod reader;
 mod recovery;
 mod response;
-mod rolling_hash;
 mod sessions;
 mod state;
 #[cfg(test)]
 mod tests;
-mod victims;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -33,24 +33,25 @@ use std::sync::atomic::AtomicU64;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::applied::{EventBatch, Outcome};
-use crate::codec::{DecodeError, decode_batch};
+use crate::command::codec::{DecodeError, decode_batch};
 use crate::command::{CommandId, Proposal};
 use crate::disk::Disk;
 use crate::error::{Fault, Rejected};
-use crate::event_ring::EventRing;
 use crate::limits::CacheBudget;
 use crate::mutant;
 use crate::revision::LogPosition;
 use crate::tables::Tables;
 
-pub use checkpointer::{CheckpointStep, Checkpointer, IndexFileAge};
+pub use apply::compare;
+pub use checkpoint::{CheckpointStep, Checkpointer, IndexFileAge};
 pub use query::{RangeCursor, RangeQuery};
 pub use reader::{ReadView, StoreReader};
 pub use recovery::Opening;
 pub use response::{DeferredResponse, ResponseReads};
 
 use apply::Effect;
+use event_ring::EventRing;
+use outcome::{EventBatch, Outcome};
 use pins::Pins;
 use response::Responder;
 use state::State;

@@ -7,9 +7,9 @@ use bytes::Bytes;
 
 use super::ReadError;
 use super::Shared;
+use super::outcome::RangeResult;
 use super::pins::Pin;
 use super::state::{State, row_missing};
-use crate::applied::RangeResult;
 use crate::command::{Range, SortTarget};
 use crate::error::{Fault, Rejected};
 use crate::mvcc::index::IndexRoot;

@@ -8,21 +8,21 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use parking_lot::MutexGuard;
 
+use super::apply::compare::{self, Before, Undecided};
+use super::event_ring::EventRing;
+use super::outcome::{Applied, Event, EventBatch, EventKind, RangeResult, TxnApplied};
 use super::pins::Pin;
 use super::query::{Basis, RangeQuery, named_revision};
 use super::response::DeferredResponse;
 use super::state::row_missing;
-use super::{DatabaseSize, HashKv, HistoryBite, MemberRecord, Operations, ReadError, Shared, hash_kv};
-use crate::applied::{Applied, Event, EventBatch, EventKind, RangeResult, TxnApplied};
+use super::{DatabaseSize, HashKv, HistoryBite, MemberRecord, Operations, ReadError, Shared, hash};
 use crate::command::{AlarmKind, Range, Txn};
 use crate::error::{Fault, Rejected};
-use crate::event_ring::EventRing;
 use crate::key_value::{KeyValue, key_of};
 use crate::mvcc::index::IndexRoot;
 use crate::mvcc::range::{Newest, Reading, Records, Span};
 use crate::revision::{LogPosition, Revision};
 use crate::tables::{Row, Tables};
-use crate::txn::{self, Before, Undecided};
 
 /// Records looked up in memory before apply gets its turn again.
 const ROWS_PER_LOCK: usize = 1024;
@@ -156,7 +156,7 @@ impl StoreReader {
 
     /// etcd's HashKV; 0 or less: at the current revision. Reads the whole history: call it off the runtime.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
-        hash_kv::hash_kv(&self.shared, revision)
+        hash::kv::hash_kv(&self.shared, revision)
     }
 
     /// The encoded `mvccpb.KeyValue` of one record; none if compaction has removed it.
@@ -454,15 +454,15 @@ impl ReadView {
         Ok(RangeQuery::new(&self.shared, &state, basis, range, pins))
     }
 
-    /// Answers a transaction that only reads ([`txn::is_read_only`]), all on this view.
+    /// Answers a transaction that only reads ([`compare::is_read_only`]), all on this view.
     pub fn txn(&self, txn: &Txn) -> Result<TxnApplied, ReadError> {
-        txn::run_reads(txn, self.decide(txn)?, self.revision, |range| self.range(range))
+        compare::run_reads(txn, self.decide(txn)?, self.revision, |range| self.range(range))
     }
 
     /// As [`ReadView::txn`], but returns `None` if the ranges need more than `bytes_max` of memory together.
     pub fn txn_within(&self, txn: &Txn, mut bytes_max: usize) -> Result<Option<TxnApplied>, ReadError> {
         // The error `None` ends the transaction at the first range that does not fit.
-        let applied = txn::run_reads(txn, self.decide(txn)?, self.revision, |range| {
+        let applied = compare::run_reads(txn, self.decide(txn)?, self.revision, |range| {
             self.range_within(range, &mut bytes_max)
                 .map_err(Some)?
                 .ok_or(None)
@@ -473,7 +473,7 @@ impl ReadView {
     /// Decides a read-only transaction on this view and returns its ranges as pinned queries.
     pub fn defer_txn(&self, txn: &Txn) -> Result<DeferredResponse, ReadError> {
         let mut reads = Vec::new();
-        let outline = txn::run_reads(txn, self.decide(txn)?, self.revision, |range| {
+        let outline = compare::run_reads(txn, self.decide(txn)?, self.revision, |range| {
             reads.push((reads.len(), self.pinned_query(range)?));
             Ok::<_, ReadError>(RangeResult::default())
         })?;

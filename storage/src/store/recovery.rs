@@ -9,13 +9,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Operations;
+use super::apply::key_hints::Located;
+use super::hash::rolling::RollingHash;
 use super::index_file::{Entry, Reader, Unfit};
-use super::located::Located;
-use super::rolling_hash::RollingHash;
+use super::leases::Leases;
 use super::state::{State, decode_extras};
 use crate::error::Fault;
 use crate::key_value::{KeyValue, RecordArena};
-use crate::lease::Leases;
 use crate::mutant;
 use crate::mvcc::history::History;
 use crate::mvcc::index::{Index, KeyMeta};

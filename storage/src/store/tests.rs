@@ -1,14 +1,14 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use super::event_ring::RingRead;
+use super::outcome::{Applied, Event, EventKind};
 use super::*;
-use crate::applied::{Applied, Event, EventKind};
-use crate::codec::encode_batch;
+use crate::command::codec::encode_batch;
 use crate::command::{Command, DeleteRange, Proposal, Put, Range, Txn, TxnOp};
-use crate::event_ring::RingRead;
+use crate::disk::os::RealDisk;
 use crate::key_value::KeyValue;
 use crate::limits::CacheBudget;
-use crate::real_disk::RealDisk;
 use crate::revision::Revision;
 use crate::testing::FaultyDisk;
 

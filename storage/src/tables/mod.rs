@@ -23,36 +23,25 @@ use crate::mutant;
 use crate::revision::Revision;
 use crate::store::DatabaseSize;
 
-mod block_file;
-mod block_layout;
-mod block_run;
-mod block_set;
-mod bulk;
-mod checksums;
-mod counts;
+mod block;
 mod engine;
-mod engine_format;
-pub(crate) mod fields;
-mod free_space;
-mod frozen;
-mod lease;
-pub(crate) mod meta;
-mod piece;
-mod place;
-pub(crate) mod row;
+mod install;
+mod read_txn;
+pub(crate) mod schema;
 #[cfg(test)]
 mod tests;
 
-use block_layout::BLOCK_BYTES;
-use bulk::BulkReader;
-use counts::Counts;
+use block::layout::BLOCK_BYTES;
+use engine::bulk_read::BulkReader;
+use engine::reclaim::FreeSpace;
 use engine::{Engine, LEASES, META, PIECES, PieceKey, REVISIONS, RevisionKey, STATE};
-use free_space::FreeSpace;
-pub(crate) use frozen::{Frozen, Leases, Rows};
-pub use lease::LeaseRow;
-pub use meta::Meta;
-pub use place::{install, remove_leftovers, temporary_beside};
-pub use row::Row;
+pub use install::{install, remove_leftovers, temporary_beside};
+pub(crate) use read_txn::{Frozen, Leases, Rows};
+use schema::counts::Counts;
+pub use schema::lease::LeaseRow;
+pub use schema::meta::Meta;
+pub use schema::row::Row;
+use schema::{lease, meta, overflow, row};
 
 /// Revisions that are walked over between two rows to delete, rather than to search for the second. Some pages' worth.
 const WALKED_MAINS: u64 = 32;
@@ -492,8 +481,8 @@ fn delete_rows(
         if mutant!("M47") {
             break;
         }
-        let all = piece::key(&key, 0)..=piece::key(&key, u32::MAX);
-        pieces.retain_in::<&[u8; piece::KEY_BYTES], _>(all.start()..=all.end(), |_, _| false)?;
+        let all = overflow::key(&key, 0)..=overflow::key(&key, u32::MAX);
+        pieces.retain_in::<&[u8; overflow::KEY_BYTES], _>(all.start()..=all.end(), |_, _| false)?;
     }
     Ok(())
 }
@@ -530,7 +519,7 @@ fn append_rows(
         let in_pieces = row::encode_entry(*revision, row, &mut value);
         end.insert_before(&key, value.as_slice())?;
         for (number, piece) in (0..).zip(in_pieces) {
-            pieces_end.insert_before(&piece::key(&key, number), piece)?;
+            pieces_end.insert_before(&overflow::key(&key, number), piece)?;
         }
         counts.row_added(&value);
     }
@@ -554,7 +543,7 @@ fn insert_rows(
             counts.row_removed(old.value());
         }
         for (number, piece) in (0..).zip(in_pieces) {
-            pieces.insert(&piece::key(&key, number), piece)?;
+            pieces.insert(&overflow::key(&key, number), piece)?;
         }
     }
     Ok(())

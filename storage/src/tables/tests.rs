@@ -6,7 +6,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
-use crate::real_disk::RealDisk;
+use crate::disk::os::RealDisk;
 use crate::testing::FaultyDisk;
 
 fn row(value: usize, previous: Option<Revision>) -> Arc<Row> {
@@ -346,7 +346,7 @@ proptest! {
                 // Checksum, flags and the key; with pieces, how many bytes they have and their keys.
                 let of_pieces = match in_pieces(row) {
                     0 => 0,
-                    pieces => 4 + pieces * piece::KEY_BYTES,
+                    pieces => 4 + pieces * overflow::KEY_BYTES,
                 };
                 row.kv.len() + 5 + Revision::ENCODED_BYTES + of_pieces
             });

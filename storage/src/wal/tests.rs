@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::segment::Name;
 use super::*;
-use crate::real_disk::RealDisk;
+use crate::disk::os::RealDisk;
 use crate::testing::FaultyDisk;
 
 fn options(directory: &Path) -> WalOptions {

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use kelson_storage::applied::{Applied, Outcome, RangeResult};
 use kelson_storage::command::Command;
 use kelson_storage::error::Rejected;
+use kelson_storage::store::outcome::{Applied, Outcome, RangeResult};
 
 pub static COVERAGE: Coverage = Coverage {
     txns: AtomicU64::new(0),

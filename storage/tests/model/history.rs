@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kelson_storage::applied::{Event, EventBatch};
 use kelson_storage::key_value::KeyValue;
+use kelson_storage::store::outcome::{Event, EventBatch};
 
 use crate::model::Model;
 

@@ -16,14 +16,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kelson_storage::applied::{EventBatch, Outcome};
-use kelson_storage::codec::encode_batch;
+use kelson_storage::command::codec::encode_batch;
 use kelson_storage::command::*;
+use kelson_storage::disk::os::RealDisk;
 use kelson_storage::error::Rejected;
-use kelson_storage::event_ring::RingRead;
 use kelson_storage::limits::CacheBudget;
-use kelson_storage::real_disk::RealDisk;
 use kelson_storage::revision::LogPosition;
+use kelson_storage::store::event_ring::RingRead;
+use kelson_storage::store::outcome::{EventBatch, Outcome};
 use kelson_storage::store::{
     ApplySink, Checkpointer, MemberRecord, ReadError, ReadView, Store, StoreOptions, StoreReader,
 };

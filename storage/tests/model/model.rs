@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kelson_storage::applied::{
-    Applied, Deleted, Event, EventBatch, EventKind, Outcome, RangeResult, TxnApplied, TxnOpApplied,
-};
 use kelson_storage::command::*;
 use kelson_storage::error::Rejected;
 use kelson_storage::key_value::KeyValue;
 use kelson_storage::revision::Revision;
 use kelson_storage::store::MemberRecord;
+use kelson_storage::store::outcome::{
+    Applied, Deleted, Event, EventBatch, EventKind, Outcome, RangeResult, TxnApplied, TxnOpApplied,
+};
 
 /// One change of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@
 
 use std::cmp::Ordering;
 
-use crate::prefetch::prefetch;
+use crate::sys::prefetch::prefetch;
 
 /// Longest shared prefix that is factored out, in bytes. A key that does not share it makes the node write it out for
 /// every key, so this bounds that rewrite to some tens of KiB even among keys of 1.5 MiB.

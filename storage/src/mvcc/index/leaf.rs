@@ -2,8 +2,8 @@
 
 use super::keys::{KEYS_MAX, PackedKeys};
 use super::{KeyMeta, Sum};
-use crate::prefetch::prefetch;
 use crate::revision::Revision;
+use crate::sys::prefetch::prefetch;
 
 /// Most keys in a leaf. Larger leaves cost more per copy, smaller ones more memory.
 pub(super) const LEAF_KEYS_MAX: usize = KEYS_MAX;

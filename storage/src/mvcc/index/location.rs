@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::leaf::Leaf;
 use super::node::Node;
 use super::{Index, IndexRoot, KeyMeta, Sum};
-use crate::prefetch::prefetch;
+use crate::sys::prefetch::prefetch;
 
 /// Live keys below which the tree is taken to be in the processor's caches. Tests have small trees, and look here all the same.
 const LARGE_FROM_KEYS: u64 = if cfg!(any(test, feature = "testing")) {

@@ -14,7 +14,7 @@ use crate::mvcc::history::History;
 use crate::mvcc::index::KeyMeta;
 use crate::mvcc::live_changes::LiveChanges;
 use crate::revision::Revision;
-use crate::tables::fields::Fields;
+use crate::tables::schema::fields::Fields;
 
 /// A key and its newest record.
 pub type Entry = (Bytes, KeyMeta);

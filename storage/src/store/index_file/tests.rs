@@ -4,7 +4,7 @@ use std::sync::Arc;
 use proptest::prelude::*;
 
 use super::path_beside;
-use crate::codec::encode_batch;
+use crate::command::codec::encode_batch;
 use crate::command::{Command, CommandId, DeleteRange, Proposal, Put, Range, Txn, TxnOp};
 use crate::disk::Disk;
 use crate::error::Fault;

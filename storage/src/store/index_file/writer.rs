@@ -8,7 +8,6 @@ use super::{
     CHANGES, END, ENTRIES, FORMAT_VERSION, FRAME_BYTES, FRAME_HEADER_BYTES, HEADER, LINKS, MAGIC, Moment,
     checksum, path_beside,
 };
-use crate::background;
 use crate::disk::{Disk, DiskFile};
 use crate::error::Fault;
 use crate::key_value::put_varint;
@@ -16,7 +15,8 @@ use crate::mvcc::history::History;
 use crate::mvcc::index::{IndexRoot, KeyMeta, common_len};
 use crate::mvcc::live_changes::LiveChanges;
 use crate::revision::Revision;
-use crate::tables::fields::PutFields;
+use crate::sys::throttle;
+use crate::tables::schema::fields::PutFields;
 use crate::tables::{install, temporary_beside};
 
 /// Bytes of a bite. They are sent to the device at once, so that the sync at the end of a large file does not make the log's
@@ -179,7 +179,7 @@ impl Writer {
             put_entry(frame, shared, key, meta);
             *entries += 1;
             if entries.is_multiple_of(ENTRIES_PER_REST) {
-                background::rest_if_due();
+                throttle::rest_if_due();
             }
             let last = last.get_or_insert_default();
             last.truncate(shared);
@@ -214,7 +214,7 @@ impl Writer {
         let mut mains = 0;
         let mut pause = Pause::Lock;
         while pause == Pause::Lock && self.frame.len() < FRAME_BYTES {
-            background::rest_if_due();
+            throttle::rest_if_due();
             history(&mut |history| {
                 let known = history.mains();
                 let end = known.end.min(self.revision + 1);

@@ -1,12 +1,12 @@
 use super::super::tests::{Fixture, put};
 use super::*;
-use crate::applied::Outcome;
-use crate::codec::encode_batch;
+use crate::command::codec::encode_batch;
 use crate::command::{CommandId, DeleteRange, Proposal, Put, Txn, TxnOp};
 use crate::error::Rejected;
 use crate::limits::COMPACTION_DEFERRALS_MAX;
 use crate::revision::{LogPosition, Revision};
 use crate::store::ApplySink;
+use crate::store::outcome::Outcome;
 use crate::tables::WriteBatch;
 
 const DEFER: ResponseReads = ResponseReads::Defer { inline_bytes: 0 };

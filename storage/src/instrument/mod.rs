@@ -1,0 +1,5 @@
+//! Test instrumentation.
+
+pub mod coverage;
+pub mod failpoint;
+pub mod mutant;

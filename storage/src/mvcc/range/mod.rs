@@ -1,0 +1,586 @@
+//! Range reads (API specification 3): which keys, in which order, how many, as of which revision.
+//!
+//! Everything but the records themselves comes from one index root, so a read shares nothing with the writer. A read
+//! at an older revision walks from each key's newest record back through the key's history.
+
+mod cursor;
+mod sorted;
+
+use std::cmp::Ordering;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+pub(crate) use self::cursor::Cursor;
+pub use self::cursor::RangeSize;
+pub use self::sorted::SortLimits;
+use super::index::{IndexRoot, KeyMeta};
+use crate::command::{Range, SortOrder, SortTarget};
+use crate::error::Fault;
+use crate::key_value::KeyValue;
+use crate::revision::Revision;
+use crate::store::outcome::RangeResult;
+use crate::tables::Row;
+
+/// Index entries looked at before their records are looked up, all at once.
+const BITE_KEYS: usize = 256;
+
+/// Bytes of encoded keys at which a scan batch ends early. A key can be as large as a request.
+const BATCH_KEY_BYTES: usize = 64 * 1024;
+
+/// Past records that are loaded in one lookup. Their size is unknown until then, so this bounds the memory of a scan.
+const TRACE_RECORDS: usize = 8;
+
+/// Bytes of memory that a key in a result takes in addition to its record.
+pub(crate) const FOUND_BYTES: usize = size_of::<Found>();
+
+/// Changes that are looked at for a count at an older revision, per key in the range now, before walking the range is
+/// taken to be cheaper.
+const CHANGES_PER_KEY: usize = 8;
+
+/// Which keys a request names (API specification 3.1).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Span<'a> {
+    /// One key.
+    Key(&'a [u8]),
+    /// From a key on, up to another one (exclusive) if there is one. May be empty or inverted: no keys then.
+    From(&'a [u8], Option<&'a [u8]>),
+}
+
+impl<'a> Span<'a> {
+    /// The meaning of etcd's `key` and `range_end`.
+    pub fn of(key: &'a [u8], range_end: &'a [u8]) -> Self {
+        match range_end {
+            [] => Self::Key(key),
+            [0] => Self::From(key, None),
+            end => Self::From(key, Some(end)),
+        }
+    }
+
+    /// Whether `key` is among them.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        match self {
+            Self::Key(only) => key == *only,
+            Self::From(start, end) => key >= *start && end.is_none_or(|end| key < end),
+        }
+    }
+
+    /// Number of live keys.
+    pub fn count(&self, root: &IndexRoot) -> u64 {
+        match self {
+            Self::Key(key) => u64::from(root.get(key).is_some_and(|meta| meta.live)),
+            Self::From(start, Some(end)) if end <= start => 0,
+            Self::From(start, end) => root.count(start, *end),
+        }
+    }
+
+    /// Bytes of the records of live keys.
+    pub fn bytes(&self, root: &IndexRoot) -> u64 {
+        match self {
+            Self::Key(key) => root
+                .get(key)
+                .filter(|meta| meta.live)
+                .map_or(0, |meta| meta.bytes.into()),
+            Self::From(start, Some(end)) if end <= start => 0,
+            Self::From(start, end) => root.bytes(start, *end),
+        }
+    }
+
+    /// Visits the index entries, those of deleted keys too.
+    pub fn for_each(&self, root: &IndexRoot, mut visit: impl FnMut(&[u8], &KeyMeta) -> ControlFlow<()>) {
+        match self {
+            Self::Key(key) => {
+                if let Some(meta) = root.get(key) {
+                    let _ = visit(key, &meta);
+                }
+            }
+            Self::From(start, Some(end)) if end <= start => {}
+            Self::From(start, end) => root.for_each(start, *end, visit),
+        }
+    }
+
+    fn for_each_rev(&self, root: &IndexRoot, visit: impl FnMut(&[u8], &KeyMeta) -> ControlFlow<()>) {
+        match self {
+            Self::Key(_) => self.for_each(root, visit),
+            Self::From(start, Some(end)) if end <= start => {}
+            Self::From(start, end) => root.for_each_rev(start, *end, visit),
+        }
+    }
+}
+
+/// What the index knows of a key: where a walk into its past begins.
+#[derive(Clone, Copy, Debug)]
+pub struct Newest {
+    /// Its newest record.
+    pub modified: Revision,
+    /// The main revision that created it; 0 if it is deleted.
+    pub create: u64,
+}
+
+/// Where records and the history of keys come from.
+pub trait Records {
+    /// The records of `revisions`, in that order; none for those that compaction has deleted, if it did so long ago.
+    fn rows(&self, revisions: &[Revision]) -> Result<Vec<Option<Arc<Row>>>, Fault>;
+    /// Their encoded pairs alone, which is less work where there are many.
+    fn pairs(&self, revisions: &[Revision]) -> Result<Vec<Option<Bytes>>, Fault> {
+        let rows = self.rows(revisions)?.into_iter();
+        Ok(rows.map(|row| Some(row?.kv.clone())).collect())
+    }
+    /// For each key, its newest revision that is at or below main revision `main`.
+    fn at_or_below(&self, keys: &[Newest], main: u64) -> Vec<Option<Revision>>;
+    /// How many more keys of `span` are alive at main revision `to` than at `from`, if that is known and takes no more
+    /// than looking at `changes_max` changes.
+    fn count_change(&self, from: u64, to: u64, span: Span<'_>, changes_max: usize) -> Option<i64>;
+}
+
+/// The state as of one revision.
+pub struct Reading<'a, R> {
+    /// The index.
+    pub root: &'a IndexRoot,
+    /// The main revision that `root` shows.
+    pub present: u64,
+    /// The records.
+    pub records: &'a R,
+}
+
+/// A range read that has been answered as far as the records go.
+#[derive(Debug, Default)]
+pub struct RangeRead {
+    /// The answer; right only if the caller finds the missing records harmless.
+    pub result: RangeResult,
+    /// A record of a live key was missing: compaction went past the read, or the data is damaged.
+    pub lost: Option<Revision>,
+    /// The newest record missing on a walk into the past. At or above the compact revision it must not be: below, it
+    /// was a deletion that compaction forgot.
+    pub gone: Option<Revision>,
+}
+
+impl RangeRead {
+    /// What the missing records mean, given the compact revision after the read: nothing, or the first that cannot
+    /// be missing.
+    pub fn damaged(&self, compacted: Option<u64>) -> Option<Revision> {
+        let below = |revision: &Revision| compacted.is_some_and(|compacted| revision.main < compacted);
+        self.lost.or(self.gone.filter(|revision| !below(revision)))
+    }
+}
+
+/// A key that is alive at the read's revision.
+#[derive(Default)]
+struct Found {
+    create: u64,
+    modified: Revision,
+    version: u64,
+    /// Bytes of the stored record.
+    stored_bytes: u32,
+    /// Bytes of the record in the result; fewer than are stored if the range is `keys_only`.
+    returned_bytes: u32,
+    /// What the reply will hold, or has to be made from; none: still to be looked up.
+    kv: Option<Bytes>,
+}
+
+impl Found {
+    fn matches(&self, range: &Range) -> bool {
+        let inside = |value: u64, min: i64, max: i64| {
+            let value = value as i64;
+            (min == 0 || value >= min) && (max == 0 || value <= max)
+        };
+        inside(self.modified.main, range.min_mod_revision, range.max_mod_revision)
+            && inside(self.create, range.min_create_revision, range.max_create_revision)
+    }
+}
+
+fn has_filters(range: &Range) -> bool {
+    range.min_mod_revision != 0
+        || range.max_mod_revision != 0
+        || range.min_create_revision != 0
+        || range.max_create_revision != 0
+}
+
+/// Returns the limit of `range`; `None` if it has none.
+fn limit_of(range: &Range) -> Option<usize> {
+    usize::try_from(range.limit).ok().filter(|limit| *limit > 0)
+}
+
+/// Returns how many matching keys, in scan order, the result of `range` is chosen from.
+fn candidates_max(range: &Range) -> usize {
+    // The scan may stop early when what it finds first is what the answer starts with; and, oddly, for other
+    // targets without an order (API specification 3.4).
+    let by_key = range.sort_target == SortTarget::Key;
+    let cut = by_key || (range.sort_order == SortOrder::None && !has_filters(range));
+    limit_of(range)
+        .filter(|_| cut)
+        .map_or(usize::MAX, |limit| limit.saturating_add(1))
+}
+
+/// Returns the bytes of memory that `found` takes once its records are loaded.
+fn loaded_bytes(found: &[Found]) -> usize {
+    let record = |found: &Found| found.kv.as_ref().map_or(found.stored_bytes as usize, Bytes::len);
+    found.iter().map(|found| FOUND_BYTES + record(found)).sum()
+}
+
+impl<R: Records> Reading<'_, R> {
+    /// Answers `range`. Its revision must be neither compacted nor in the future.
+    pub fn range(&self, range: &Range) -> Result<RangeRead, Fault> {
+        let mut unlimited = usize::MAX;
+        let read = self.range_within(range, &mut unlimited)?;
+        Ok(read.expect("no result is larger than the address space"))
+    }
+
+    /// Reads `range` and subtracts the size of the result from `allowance`. Returns `None`, without loading the
+    /// records, if the result or its sort needs more memory than that.
+    pub(crate) fn range_within(
+        &self,
+        range: &Range,
+        allowance: &mut usize,
+    ) -> Result<Option<RangeRead>, Fault> {
+        let mut read = RangeRead::default();
+        let mut scan = Scan::of(self, range);
+        let (span, at) = (scan.span, scan.at);
+        if range.count_only {
+            read.result.count = self.count(span, at, &mut read)?;
+            return Ok(Some(read));
+        }
+        let by_key = range.sort_target == SortTarget::Key;
+        let by_value = range.sort_target == SortTarget::Value;
+        let (limit, wanted) = (limit_of(range), candidates_max(range));
+        scan.encode_keys = range.keys_only && !by_value;
+        scan.keep_bytes = *allowance;
+        let mut found: Vec<Found> = Vec::new();
+        let (mut visible, mut held) = (0, 0);
+        while found.len() < wanted {
+            let Some(bite) = scan.next(&mut read)? else {
+                break;
+            };
+            visible += bite.len() as u64;
+            let before = found.len();
+            found.extend(bite.into_iter().filter(|found| found.matches(range)));
+            found.truncate(wanted);
+            // A sort by metadata loads only the records that its limit keeps.
+            let loads_all = by_key || by_value || limit.is_none() || scan.encode_keys;
+            held += if loads_all {
+                loaded_bytes(&found[before..])
+            } else {
+                FOUND_BYTES * (found.len() - before)
+            };
+            if held > *allowance {
+                return Ok(None);
+            }
+        }
+        read.result.count = if scan.is_finished() {
+            visible
+        } else {
+            self.count(span, at, &mut read)?
+        };
+        if !by_key {
+            self.sort(&mut found, range, &mut read)?;
+        }
+        if let Some(limit) = limit {
+            read.result.more = found.len() > limit;
+            found.truncate(limit);
+        }
+        let Some(left) = allowance.checked_sub(loaded_bytes(&found)) else {
+            return Ok(None);
+        };
+        *allowance = left;
+        self.load(&mut found, &mut read)?;
+        let reply = found.into_iter().filter_map(|found| found.kv);
+        read.result.kvs = if range.keys_only {
+            reply.map(|kv| blank(kv, range.sort_target)).collect()
+        } else {
+            reply.collect()
+        };
+        Ok(Some(read))
+    }
+
+    /// Number of keys alive at main revision `at`.
+    fn count(&self, span: Span<'_>, at: u64, read: &mut RangeRead) -> Result<u64, Fault> {
+        if at >= self.present {
+            return Ok(span.count(self.root));
+        }
+        let now = span.count(self.root);
+        let changes_max = usize::try_from(now)
+            .unwrap_or(usize::MAX)
+            .saturating_mul(CHANGES_PER_KEY);
+        let changes_max = changes_max.saturating_add(BITE_KEYS);
+        if let Some(change) = self.records.count_change(at, self.present, span, changes_max) {
+            return Ok(now
+                .checked_add_signed(-change)
+                .expect("no count was ever negative"));
+        }
+        let mut scan = Scan::new(self, span, at, false);
+        scan.counts_only = true;
+        let mut count = 0;
+        while let Some(bite) = scan.next(read)? {
+            count += bite.len() as u64;
+        }
+        Ok(count)
+    }
+
+    fn sort(&self, found: &mut [Found], range: &Range, read: &mut RangeRead) -> Result<(), Fault> {
+        if range.sort_target == SortTarget::Value {
+            self.load(found, read)?;
+        }
+        let value = |found: &Found| -> Bytes {
+            let kv = found.kv.clone().unwrap_or_default();
+            let value = KeyValue::decode(&kv).unwrap_or_default().value;
+            kv.slice_ref(value)
+        };
+        let in_order = |ordering: Ordering| match range.sort_order {
+            SortOrder::Descend => ordering.reverse(),
+            SortOrder::None | SortOrder::Ascend => ordering,
+        };
+        match range.sort_target {
+            SortTarget::Key => {}
+            SortTarget::Version => found.sort_by(|a, b| in_order(a.version.cmp(&b.version))),
+            SortTarget::Create => found.sort_by(|a, b| in_order(a.create.cmp(&b.create))),
+            SortTarget::Mod => found.sort_by(|a, b| in_order(a.modified.main.cmp(&b.modified.main))),
+            SortTarget::Value if range.sort_order == SortOrder::Descend => {
+                found.sort_by_cached_key(|found| std::cmp::Reverse(value(found)));
+            }
+            SortTarget::Value => found.sort_by_cached_key(value),
+        }
+        Ok(())
+    }
+
+    /// Looks up the records that are not there yet.
+    fn load(&self, found: &mut [Found], read: &mut RangeRead) -> Result<(), Fault> {
+        let missing: Vec<_> = found.iter_mut().filter(|found| found.kv.is_none()).collect();
+        let revisions: Vec<_> = missing.iter().map(|found| found.modified).collect();
+        let pairs = self.records.pairs(&revisions)?;
+        for (found, kv) in missing.into_iter().zip(pairs) {
+            if kv.is_none() {
+                read.lost = read.lost.max(Some(found.modified));
+            }
+            found.kv = kv;
+        }
+        Ok(())
+    }
+}
+
+/// Drops the value, and the lease unless the order was by value (as etcd 3.7 does, API specification 3.5).
+fn blank(kv: Bytes, target: SortTarget) -> Bytes {
+    match KeyValue::decode(&kv) {
+        Some(pair) if !pair.value.is_empty() || (pair.lease != 0 && target != SortTarget::Value) => {
+            KeyValue {
+                value: &[],
+                lease: if target == SortTarget::Value {
+                    pair.lease
+                } else {
+                    0
+                },
+                ..pair
+            }
+            .to_bytes()
+        }
+        _ => kv,
+    }
+}
+
+/// Walks the keys that are alive at one revision, in key order or against it, in bites.
+struct Scan<'a, 'r, R> {
+    reading: &'a Reading<'a, R>,
+    span: Span<'r>,
+    at: u64,
+    backwards: bool,
+    /// The sort target if the result is `keys_only`, which decides whether it has leases.
+    keys_only: Option<SortTarget>,
+    encode_keys: bool,
+    /// Bytes of past records that may still be kept, to save loading them again.
+    keep_bytes: usize,
+    /// Only how many there are matters: a key that has changed since, but was created before and is still there, need not be
+    /// traced back.
+    counts_only: bool,
+    bite: usize,
+    /// The last key looked at.
+    last: Option<Vec<u8>>,
+    finished: bool,
+}
+
+/// An index entry: alive at the revision, or to be traced back to it.
+enum Seen {
+    Alive(Found),
+    Newer(Newest),
+}
+
+impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
+    fn new(reading: &'a Reading<'a, R>, span: Span<'r>, at: u64, backwards: bool) -> Self {
+        Self {
+            reading,
+            span,
+            at,
+            backwards,
+            keys_only: None,
+            encode_keys: false,
+            keep_bytes: 0,
+            counts_only: false,
+            bite: BITE_KEYS,
+            last: None,
+            finished: false,
+        }
+    }
+
+    /// A scan over the keys of `range`, at its revision, that keeps no records.
+    fn of(reading: &'a Reading<'a, R>, range: &'r Range) -> Self {
+        let at = match u64::try_from(range.revision) {
+            Ok(revision) if revision > 0 => revision,
+            _ => reading.present,
+        };
+        let backwards = range.sort_target == SortTarget::Key && range.sort_order == SortOrder::Descend;
+        let mut scan = Self::new(reading, Span::of(&range.key, &range.range_end), at, backwards);
+        scan.keys_only = range.keys_only.then_some(range.sort_target);
+        // Without filters little is thrown away, so that the first bite need not be larger than what is wanted.
+        if !has_filters(range) {
+            scan.bite = BITE_KEYS.min(candidates_max(range));
+        }
+        scan
+    }
+
+    /// Whether there is nothing behind what has been seen.
+    fn is_finished(&self) -> bool {
+        self.finished
+    }
+
+    /// Some more live keys (maybe none of those looked at); `None` at the end.
+    fn next(&mut self, read: &mut RangeRead) -> Result<Option<Vec<Found>>, Fault> {
+        if self.finished {
+            return Ok(None);
+        }
+        let seen = self.look();
+        // Some were not there yet at an older revision. It may be most of them, and each bite walks down the index.
+        self.bite = BITE_KEYS.min(2 * self.bite);
+        let newer: Vec<_> = seen
+            .iter()
+            .filter_map(|seen| match seen {
+                Seen::Newer(newest) => Some(*newest),
+                Seen::Alive(_) => None,
+            })
+            .collect();
+        if newer.is_empty() {
+            let alive = seen.into_iter().filter_map(|seen| match seen {
+                Seen::Alive(found) => Some(found),
+                Seen::Newer(_) => None,
+            });
+            return Ok(Some(alive.collect()));
+        }
+        let mut traced = self.trace(&newer, read)?.into_iter();
+        let found = seen.into_iter().filter_map(|seen| match seen {
+            Seen::Alive(found) => Some(found),
+            Seen::Newer(_) => traced.next().flatten(),
+        });
+        Ok(Some(found.collect()))
+    }
+
+    /// Collects the next index entries that matter.
+    fn look(&mut self) -> Vec<Seen> {
+        let mut seen = Vec::new();
+        let mut last: Option<Vec<u8>> = None;
+        let (at, encode_keys, bite) = (self.at, self.encode_keys, self.bite.max(1));
+        let (counts_only, keys_only) = (self.counts_only, self.keys_only);
+        let mut key_bytes = 0;
+        let visit = |key: &[u8], meta: &KeyMeta| {
+            let was_there = counts_only && meta.live && meta.create <= at;
+            if meta.modified.main > at && !was_there {
+                seen.push(Seen::Newer(Newest {
+                    modified: meta.modified,
+                    create: meta.create,
+                }));
+            } else if meta.live {
+                let blanked = keys_only.map(|target| key_only(key, meta, target));
+                let kv = blanked.filter(|_| encode_keys).map(|pair| pair.to_bytes());
+                key_bytes += kv.as_ref().map_or(0, Bytes::len);
+                seen.push(Seen::Alive(Found {
+                    create: meta.create,
+                    modified: meta.modified,
+                    version: meta.version,
+                    stored_bytes: meta.bytes,
+                    returned_bytes: blanked.map_or(meta.bytes, |pair| pair.encoded_len() as u32),
+                    kv,
+                }));
+            }
+            if seen.len() < bite && key_bytes < BATCH_KEY_BYTES {
+                return ControlFlow::Continue(());
+            }
+            last = Some(key.to_vec());
+            ControlFlow::Break(())
+        };
+        // Go on behind the last key: the smallest key above it is the same with a zero byte appended.
+        let mut above;
+        let rest = match (&self.last, self.span) {
+            (Some(last), Span::From(start, _)) if self.backwards => Span::From(start, Some(last)),
+            (Some(last), Span::From(_, end)) => {
+                above = last.clone();
+                above.push(0);
+                Span::From(&above, end)
+            }
+            (_, span) => span,
+        };
+        if self.backwards {
+            rest.for_each_rev(self.reading.root, visit);
+        } else {
+            rest.for_each(self.reading.root, visit);
+        }
+        self.finished = last.is_none() || matches!(self.span, Span::Key(_));
+        self.last = last;
+        seen
+    }
+
+    /// Finds what keys whose newest record is too new looked like at the revision.
+    fn trace(&mut self, newer: &[Newest], read: &mut RangeRead) -> Result<Vec<Option<Found>>, Fault> {
+        let records = self.reading.records;
+        let then = records.at_or_below(newer, self.at);
+        let existed: Vec<_> = then.iter().copied().flatten().collect();
+        let mut found = Vec::with_capacity(existed.len());
+        for revisions in existed.chunks(TRACE_RECORDS) {
+            for (revision, row) in revisions.iter().zip(records.rows(revisions)?) {
+                if row.is_none() {
+                    read.gone = read.gone.max(Some(*revision));
+                }
+                let live = row.filter(|row| !row.tombstone);
+                found.push(live.map(|row| self.found_in(*revision, &row.kv)));
+            }
+        }
+        let mut found = found.into_iter();
+        let found = then.into_iter().map(|then| then.and_then(|_| found.next()?));
+        Ok(found.collect())
+    }
+
+    /// Describes a past record, and keeps it if `keep_bytes` allows.
+    fn found_in(&mut self, modified: Revision, record: &Bytes) -> Found {
+        let pair = KeyValue::decode(record).unwrap_or_default();
+        let blanked = self.keys_only.map(|target| blank(record.clone(), target));
+        let returned_bytes = blanked.as_ref().unwrap_or(record).len() as u32;
+        let kv = blanked
+            .filter(|_| self.encode_keys)
+            .unwrap_or_else(|| record.clone());
+        let left = self.keep_bytes.checked_sub(kv.len());
+        self.keep_bytes = left.unwrap_or(self.keep_bytes);
+        Found {
+            create: pair.create_revision as u64,
+            modified,
+            version: pair.version as u64,
+            stored_bytes: record.len() as u32,
+            returned_bytes,
+            kv: left.map(|_| kv),
+        }
+    }
+}
+
+/// Returns what [`blank`] makes of a key's newest record, from the index alone.
+fn key_only<'k>(key: &'k [u8], meta: &KeyMeta, target: SortTarget) -> KeyValue<'k> {
+    KeyValue {
+        key,
+        create_revision: meta.create as i64,
+        mod_revision: meta.modified.main as i64,
+        version: meta.version as i64,
+        value: &[],
+        lease: if target == SortTarget::Value {
+            meta.lease
+        } else {
+            0
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests;

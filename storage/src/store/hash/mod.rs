@@ -1,0 +1,4 @@
+//! Hashes of the state.
+
+pub(super) mod kv;
+pub(super) mod rolling;

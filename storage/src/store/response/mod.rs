@@ -1,0 +1,207 @@
+//! The reads that only a command's response needs: the ranges of a transaction, and `prev_kv`.
+//!
+//! They change no state and reject nothing, so each member decides for itself whether and when to make them.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::outcome::{Applied, RangeResult, TxnApplied, TxnOpApplied};
+use super::query::{Basis, RangeQuery, named_revision};
+use super::state::State;
+use super::{ReadError, Shared};
+use crate::command::{Command, Range};
+use crate::error::Fault;
+use crate::mvcc::range::{FOUND_BYTES, Span};
+
+/// How apply reads the records of one command's response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ResponseReads {
+    /// No client waits on this member. Nothing is read, and the outcome has empty ranges and no previous pairs.
+    Skip,
+    /// Apply reads everything, whatever its size.
+    Inline,
+    /// Apply reads what is small. If anything else remains, the outcome is [`Applied::Deferred`].
+    Defer {
+        /// Bytes that apply may read for this command.
+        inline_bytes: usize,
+    },
+}
+
+/// A response whose records have not all been read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DeferredResponse {
+    /// The response, with an empty result in place of each deferred read.
+    pub outline: Applied,
+    /// The deferred reads by operation number, ascending. Ranges, puts and deletes are numbered from 0 in
+    /// execution order, across nested transactions.
+    pub reads: Vec<(usize, RangeQuery)>,
+}
+
+impl DeferredResponse {
+    /// Returns the complete response, or `None` if its records need more than `bytes_max` of memory.
+    pub fn read_within(&self, mut bytes_max: usize) -> Result<Option<Applied>, ReadError> {
+        let mut results = Vec::with_capacity(self.reads.len());
+        for (operation, query) in &self.reads {
+            let Some(result) = query.read_within(&mut bytes_max)? else {
+                return Ok(None);
+            };
+            results.push((*operation, result));
+        }
+        let mut results = results.into_iter().peekable();
+        let mut operations = 0..;
+        let mut next = || {
+            let number = operations.next();
+            let found = results.next_if(|(operation, _)| Some(*operation) == number);
+            found.map(|(_, result)| result)
+        };
+        let mut applied = self.outline.clone();
+        match &mut applied {
+            Applied::Put { prev_kv } => *prev_kv = next().and_then(|mut result| result.kvs.pop()),
+            Applied::DeleteRange(deleted) => deleted.prev_kvs = next().unwrap_or_default().kvs,
+            Applied::Txn(txn) => fill(txn, &mut next),
+            _ => {}
+        }
+        Ok(Some(applied))
+    }
+}
+
+/// Fills in the deferred results. `next` is called once per operation and returns `None` if it was not deferred.
+fn fill(txn: &mut TxnApplied, next: &mut dyn FnMut() -> Option<RangeResult>) {
+    for response in &mut txn.responses {
+        if let TxnOpApplied::Txn(nested) = response {
+            fill(nested, next);
+            continue;
+        }
+        match (response, next()) {
+            (TxnOpApplied::Range { result, .. }, Some(read)) => *result = read,
+            (TxnOpApplied::Put { prev_kv, .. }, Some(mut read)) => *prev_kv = read.kvs.pop(),
+            (TxnOpApplied::DeleteRange { deleted, .. }, Some(read)) => deleted.prev_kvs = read.kvs,
+            _ => {}
+        }
+    }
+}
+
+/// Whether the response to `command` may contain records.
+pub(super) fn may_read(command: &Command) -> bool {
+    match command {
+        Command::Put(put) => put.prev_kv,
+        Command::DeleteRange(delete) => delete.prev_kv,
+        Command::Txn(_) => true,
+        _ => false,
+    }
+}
+
+/// Makes or defers the response reads of the command that is being applied.
+pub(super) struct Responder<'a> {
+    shared: &'a Arc<Shared>,
+    mode: ResponseReads,
+    /// Operations seen so far.
+    operations: usize,
+    /// Operation number, range and, unless the range names a revision, the index at that operation.
+    deferred: Vec<(usize, Range, Option<Basis>)>,
+}
+
+impl<'a> Responder<'a> {
+    pub fn new(shared: &'a Arc<Shared>, mode: ResponseReads) -> Self {
+        Self {
+            shared,
+            mode,
+            operations: 0,
+            deferred: Vec::new(),
+        }
+    }
+
+    /// Handles a put or delete, before it changes `state`. Returns the pairs it replaces if they are `wanted` and
+    /// read inline.
+    pub fn previous(
+        &mut self,
+        state: &State,
+        wanted: bool,
+        key: &Bytes,
+        range_end: &Bytes,
+    ) -> Result<Vec<Bytes>, Fault> {
+        if !wanted {
+            self.operations += 1;
+            return Ok(Vec::new());
+        }
+        let range = Range {
+            key: key.clone(),
+            range_end: range_end.clone(),
+            ..Range::default()
+        };
+        Ok(self.range(state, &range)?.kvs)
+    }
+
+    /// Handles a range. Returns its result if it is read inline, and an empty one otherwise.
+    pub fn range(&mut self, state: &State, range: &Range) -> Result<RangeResult, Fault> {
+        let operation = self.operations;
+        self.operations += 1;
+        let reading = state.reading();
+        match &mut self.mode {
+            ResponseReads::Skip => return Ok(RangeResult::default()),
+            ResponseReads::Inline => {}
+            ResponseReads::Defer { inline_bytes } => match inline_cost(state, range) {
+                Some(cost) if cost <= *inline_bytes => *inline_bytes -= cost,
+                cost => {
+                    let basis = cost.map(|_| Basis {
+                        root: state.index.root(),
+                        present: reading.present,
+                        complete: state.revision,
+                    });
+                    self.deferred.push((operation, range.clone(), basis));
+                    return Ok(RangeResult::default());
+                }
+            },
+        }
+        let read = reading.range(range)?;
+        match read.damaged(state.compacted) {
+            Some(missing) => Err(state.row_missing(missing)),
+            None => Ok(read.result),
+        }
+    }
+
+    /// Attaches the deferred reads to `applied` and pins their records. To be called once the command's revision is
+    /// complete, under the same lock, so that no compaction comes in between.
+    pub fn finish(self, state: &State, applied: Applied) -> Applied {
+        if self.deferred.is_empty() {
+            return applied;
+        }
+        let reads = self.deferred.into_iter().map(|(operation, range, basis)| {
+            // Counting keys at a past revision relies on a root that shows whole revisions.
+            let basis = basis.unwrap_or_else(|| Basis {
+                root: state.index.root(),
+                present: state.revision,
+                complete: state.revision,
+            });
+            let query = RangeQuery::new(self.shared, state, basis, &range, true);
+            (operation, query)
+        });
+        Applied::Deferred(Box::new(DeferredResponse {
+            outline: applied,
+            reads: reads.collect(),
+        }))
+    }
+}
+
+/// Returns an upper bound on the bytes that reading `range` takes; `None` if it names a revision, because the index
+/// has only the sizes of the newest records.
+fn inline_cost(state: &State, range: &Range) -> Option<usize> {
+    if named_revision(range).is_some() {
+        return None;
+    }
+    if range.count_only {
+        return Some(0);
+    }
+    let (span, root) = (Span::of(&range.key, &range.range_end), state.index.view());
+    let keys = match span {
+        Span::Key(_) => 1,
+        Span::From(..) => span.count(root),
+    };
+    Some(usize::try_from(span.bytes(root) + keys * FOUND_BYTES as u64).unwrap_or(usize::MAX))
+}
+
+#[cfg(test)]
+mod tests;

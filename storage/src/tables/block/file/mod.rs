@@ -1,0 +1,665 @@
+//! [`BlockFile`]: the file under the engine, with a checksum on every block that leaves the disk.
+//!
+//! redb trusts the pages it reads: a flipped bit comes back as another value, loses rows or trips an assertion. So for
+//! each of its 4,096-byte blocks a CRC-32 over the block's number and content is kept, and checked on every read. Damage
+//! becomes an error that names the byte, before the engine has seen it.
+//!
+//! ```text
+//! 0        superblock, written once: magic "KELSONDB" | format version u32 | block bytes u32 | crc32 of these 16 | zeros
+//! 4,096    redb's own header (320 bytes, inside one sector), with a crc32 of its first 60 bytes in bytes 60..64
+//! 8,192    groups: a page with the crc32(number u64 | content) of 1,024 blocks, then these blocks (numbers from 1)
+//! ```
+//!
+//! Integers are little-endian, as redb's are. Blocks lie at whole pages, so that writing one neither reads nor clears
+//! anything else of the system's cache. Checksums are kept in memory, a thousandth of the file, and go out before each
+//! sync; a block that is written without one after it may be left with the checksum of what was there before. So may
+//! one whose sync a crash cut short. No durable root refers to such a block, so nothing reads it; those that one refers
+//! to are not written again, so that their checksums are the same in each version of a page of them.
+//!
+//! The header is the one thing that is written in place. redb protects its two commit slots (bytes 64..320) with
+//! checksums of their own and leaves bytes 32..64 unused; the 64 bytes in front, which it does not protect, say which
+//! slot counts and how long the file is.
+
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use redb::StorageBackend;
+
+use super::checksums::{self, Checksums, Group};
+use super::layout::{
+    BLOCK_BYTES, GROUPS_START, SUPERBLOCK_BYTES, block_offset, blocks_of, blocks_touched, bytes_within,
+    file_length, group_of, group_offset, groups_for, place_in_group, runs,
+};
+use super::run::BlockRun;
+use super::set::BlockSet;
+use crate::disk::DiskFile;
+use crate::error::Fault;
+use crate::mutant;
+use crate::sys::throttle;
+
+const MAGIC: [u8; 8] = *b"KELSONDB";
+/// Version of the layout above; a file of another one is refused.
+const FORMAT_VERSION: u32 = 2;
+/// Bytes of redb's header.
+pub(in crate::tables) const HEADER_BYTES: usize = 320;
+const CRC_BYTES: usize = 4;
+/// The part of redb's header that its own checksums do not cover, our crc included.
+const HEADER_PREFIX_BYTES: usize = 64;
+const HEADER_CRC_AT: usize = HEADER_PREFIX_BYTES - CRC_BYTES;
+/// Scattered blocks come by one call if no more than so many that nobody asked for lie between two of them.
+const SKIPPED_BLOCKS_MAX: u64 = 3;
+/// Blocks that come by one call at most.
+const RUN_BLOCKS_MAX: u64 = 32;
+/// A sync of more blocks than this sends so many at a time before it, see [`DiskFile::write_back_in_parts`]: a device takes
+/// some milliseconds for them if they are scattered.
+const PART_BLOCKS: u64 = 16;
+/// More parts than so many cost more than they bring: they become larger, up to 1 MiB where large values are put without a pause.
+const PARTS_MAX: u64 = 64;
+/// How long all rests between the parts take at most.
+const RESTS_MAX: Duration = Duration::from_millis(250);
+/// Between the parts of more blocks than this there are no rests: who has so much to write would fall behind, and apply would
+/// wait for the database. With rests the longest puts of 64 KiB took 2.5 s.
+const RESTED_BLOCKS_MAX: u64 = 4096;
+
+/// A file of checked blocks, as redb's storage.
+///
+/// The first failure is the last thing that happens to it: everything after it fails too, so that no write or sync is
+/// ever repeated, and the failure is kept, because redb reports it as "previous I/O error" from then on.
+#[derive(Debug)]
+pub(in crate::tables) struct BlockFile {
+    file: Arc<dyn DiskFile>,
+    path: PathBuf,
+    /// Bytes the engine may address: whole blocks, the header's included. 0 until the engine has initialised itself.
+    length: AtomicU64,
+    checksums: Checksums,
+    run: BlockRun,
+    /// Every write marks its blocks here before it touches the file, and a hole is checked and punched with this lock held.
+    /// Taken before the locks of `run` and `failure`.
+    space: Mutex<Space>,
+    failure: Mutex<Option<Failure>>,
+}
+
+/// Which blocks can become holes.
+#[derive(Debug, Default)]
+struct Space {
+    /// Those that take no space.
+    holes: BlockSet,
+    /// Whether those are in it that there were when the file was opened.
+    holes_are_found: bool,
+    /// Those written since the sync of the newest durable commit.
+    uncommitted: BlockSet,
+    /// Whether the header has been written since the last sync. redb does that for a commit; it also syncs in the middle of a
+    /// write, to make a longer file durable.
+    commits: bool,
+    /// Whether the disk has reported that it does not punch holes.
+    holes_unsupported: bool,
+}
+
+impl Space {
+    /// Removes from `blocks` the holes and the blocks written since the newest durable commit.
+    fn keep_idle(&self, blocks: &mut BlockSet) {
+        blocks.remove_all(&self.holes);
+        // M46: what was written after the durable commit is taken for free.
+        if !mutant!("M46") {
+            blocks.remove_all(&self.uncommitted);
+        }
+    }
+}
+
+/// The first failure of a file; [`Fault`] holds an `io::Error`, which cannot be cloned.
+#[derive(Debug, Clone)]
+enum Failure {
+    Io {
+        operation: &'static str,
+        kind: io::ErrorKind,
+        code: Option<i32>,
+        text: String,
+    },
+    Damaged {
+        offset: u64,
+        what: &'static str,
+    },
+}
+
+impl BlockFile {
+    /// Starts a file: writes the superblock into an empty one. Durable with the engine's first sync.
+    pub(in crate::tables) fn create(file: Arc<dyn DiskFile>, path: &Path) -> Result<Self, Fault> {
+        let mut superblock = vec![0; SUPERBLOCK_BYTES as usize];
+        superblock[..8].copy_from_slice(&MAGIC);
+        superblock[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+        superblock[12..16].copy_from_slice(&(BLOCK_BYTES as u32).to_le_bytes());
+        let crc = crc32fast::hash(&superblock[..16]);
+        superblock[16..20].copy_from_slice(&crc.to_le_bytes());
+        file.set_length(0)
+            .and_then(|()| file.write_all_at(&superblock, 0))
+            .map_err(|error| Fault::io("write", path, error))?;
+        Ok(Self::over(file, path, 0))
+    }
+
+    /// Opens a file that the engine has initialised, and checks its superblock.
+    ///
+    /// # Errors
+    /// [`Fault::Unusable`] for a newer format, [`Fault::Damaged`] for anything else that is not such a file.
+    pub(in crate::tables) fn open(file: Arc<dyn DiskFile>, path: &Path) -> Result<Self, Fault> {
+        let stored = file.length().map_err(|error| Fault::io("measure", path, error))?;
+        if stored < GROUPS_START {
+            let what = "the file is too short to be a database";
+            return Err(Fault::damaged(path, stored, what));
+        }
+        let mut superblock = [0; 20];
+        file.read_exact_at(&mut superblock, 0)
+            .map_err(|error| Fault::io("read", path, error))?;
+        if superblock[..8] != MAGIC {
+            return Err(Fault::damaged(path, 0, "not a database: wrong magic"));
+        }
+        if u32_at(&superblock, 16) != crc32fast::hash(&superblock[..16]) {
+            return Err(Fault::damaged(path, 0, "superblock checksum mismatch"));
+        }
+        if u32_at(&superblock, 8) != FORMAT_VERSION || u32_at(&superblock, 12) != BLOCK_BYTES as u32 {
+            return Err(Fault::Unusable {
+                path: path.to_owned(),
+                what: format!(
+                    "file format {} is not the format {FORMAT_VERSION} of this version; start the version that wrote it",
+                    u32_at(&superblock, 8)
+                ),
+            });
+        }
+        let opened = Self::over(file, path, blocks_of(stored) * BLOCK_BYTES as u64);
+        opened.check_length()?;
+        Ok(opened)
+    }
+
+    /// Refuses a file that has been cut. redb makes a longer file durable before its header says so, and a shorter
+    /// one after; but after a crash it takes whatever length it finds for the right one.
+    ///
+    /// Syncs a file that is longer than its header specifies. A process that was killed while it extended the file leaves a
+    /// length that is not durable, and redb's recovery writes that length into the header without a sync in between.
+    fn check_length(&self) -> Result<(), Fault> {
+        let mut header = [0; HEADER_PREFIX_BYTES];
+        let read = self.read_header(0, &mut header);
+        if let Some(fault) = self.failure() {
+            return Err(fault);
+        }
+        read.map_err(|error| Fault::io("read", &self.path, error))?;
+        let [header_pages, region_pages, full_regions, last_region_pages] =
+            [16, 20, 24, 28].map(|at| u64::from(u32_at(&header, at)));
+        let last = match last_region_pages {
+            0 => 0,
+            pages => header_pages + pages,
+        };
+        let blocks = 1 + full_regions * (header_pages + region_pages) + last;
+        if blocks * BLOCK_BYTES as u64 == self.length() {
+            return Ok(());
+        }
+        if blocks * (BLOCK_BYTES as u64) < self.length() {
+            return self
+                .file
+                .sync()
+                .map_err(|error| Fault::io("sync", &self.path, error));
+        }
+        let what = format!("the file has been cut: it had {blocks} blocks");
+        Err(Fault::damaged(
+            &self.path,
+            file_length(self.length() / BLOCK_BYTES as u64),
+            what,
+        ))
+    }
+
+    fn over(file: Arc<dyn DiskFile>, path: &Path, length: u64) -> Self {
+        Self {
+            file,
+            path: path.to_owned(),
+            length: AtomicU64::new(length),
+            checksums: Checksums::default(),
+            run: BlockRun::default(),
+            space: Mutex::default(),
+            failure: Mutex::new(None),
+        }
+    }
+
+    /// Where the file is.
+    pub(in crate::tables) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Bytes that the engine may address.
+    pub(in crate::tables) fn length(&self) -> u64 {
+        self.length.load(Ordering::Acquire)
+    }
+
+    /// Fails if something has failed before.
+    fn check(&self) -> io::Result<()> {
+        match &*self.failure.lock() {
+            None => Ok(()),
+            Some(_) => Err(io::Error::other("an earlier access to the file failed")),
+        }
+    }
+
+    /// The first failure, as the fault that stops the member.
+    pub(in crate::tables) fn failure(&self) -> Option<Fault> {
+        Some(match self.failure.lock().clone()? {
+            Failure::Io {
+                operation,
+                kind,
+                code,
+                text,
+            } => {
+                let error = match code {
+                    Some(code) => io::Error::from_raw_os_error(code),
+                    None => io::Error::new(kind, text),
+                };
+                Fault::io(operation, &self.path, error)
+            }
+            Failure::Damaged { offset, what } => Fault::damaged(&self.path, offset, what),
+        })
+    }
+
+    /// Notes a failed system call and hands the error on.
+    fn failed(&self, operation: &'static str, error: io::Error) -> io::Error {
+        self.failure.lock().get_or_insert_with(|| Failure::Io {
+            operation,
+            kind: error.kind(),
+            code: error.raw_os_error(),
+            text: error.to_string(),
+        });
+        error
+    }
+
+    fn damaged(&self, offset: u64, what: &'static str) -> io::Error {
+        self.failure
+            .lock()
+            .get_or_insert(Failure::Damaged { offset, what });
+        io::Error::new(io::ErrorKind::InvalidData, what)
+    }
+
+    fn read_header(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        let mut prefix = [0; HEADER_PREFIX_BYTES];
+        self.file
+            .read_exact_at(&mut prefix, SUPERBLOCK_BYTES)
+            .map_err(|error| self.failed("read", error))?;
+        if u32_at(&prefix, HEADER_CRC_AT) != crc32fast::hash(&prefix[..HEADER_CRC_AT]) {
+            return Err(self.damaged(SUPERBLOCK_BYTES, "header checksum mismatch"));
+        }
+        self.file
+            .read_exact_at(out, SUPERBLOCK_BYTES + offset)
+            .map_err(|error| self.failed("read", error))
+    }
+
+    fn write_header(&self, data: &[u8]) -> io::Result<()> {
+        let mut header = data.to_vec();
+        let crc = crc32fast::hash(&header[..HEADER_CRC_AT]);
+        header[HEADER_CRC_AT..HEADER_PREFIX_BYTES].copy_from_slice(&crc.to_le_bytes());
+        self.space.lock().commits = true;
+        self.file
+            .write_all_at(&header, SUPERBLOCK_BYTES)
+            .map_err(|error| self.failed("write", error))
+    }
+
+    fn read_blocks(&self, first: u64, out: &mut [u8]) -> io::Result<()> {
+        self.read_run(first, out)?;
+        self.check_blocks(first, out)
+    }
+
+    /// Whether this is what was written to the blocks from `first` on.
+    fn check_blocks(&self, first: u64, content: &[u8]) -> io::Result<()> {
+        for (number, block) in (first..).zip(content.chunks_exact(BLOCK_BYTES)) {
+            if self.group(number)?.get(place_in_group(number)) != block_crc(number, block) {
+                return Err(self.damaged(block_offset(number), "block checksum mismatch"));
+            }
+        }
+        Ok(())
+    }
+
+    /// redb's header, whose commit slots only redb can check.
+    pub(in crate::tables) fn read_commits(&self, header: &mut [u8; HEADER_BYTES]) -> Result<(), Fault> {
+        let read = self.check().and_then(|()| self.read_header(0, header));
+        read.map_err(|error| self.fault(error))
+    }
+
+    /// The content of these blocks; none if there are not so many.
+    pub(in crate::tables) fn read_range(&self, blocks: Range<u64>) -> Result<Option<Vec<u8>>, Fault> {
+        let mut content = None;
+        self.read_checked(&[blocks], &mut Vec::new(), |_, read| {
+            content = Some(read.to_vec())
+        })?;
+        Ok(content)
+    }
+
+    /// As [`BlockFile::read_scattered`], but fails for a damaged block, and hands on none from there on.
+    pub(in crate::tables) fn read_checked(
+        &self,
+        wanted: &[Range<u64>],
+        buffer: &mut Vec<u8>,
+        mut visit: impl FnMut(usize, &[u8]),
+    ) -> Result<(), Fault> {
+        let mut checked = Ok(());
+        self.read_scattered(wanted, buffer, |place, content| {
+            if checked.is_ok() {
+                checked = self
+                    .check_blocks(wanted[place].start, content)
+                    .map(|()| visit(place, content));
+            }
+        })?;
+        checked.map_err(|error| self.fault(error))
+    }
+
+    /// Hands each of `wanted`, which must ascend, to `visit` with its place among them; none that is not in the file.
+    /// What lies close together comes by one call, by way of `buffer`. It may be damaged: to check blocks for a part of each that has
+    /// a checksum of its own was a tenth of a long list's CPU.
+    pub(in crate::tables) fn read_scattered(
+        &self,
+        wanted: &[Range<u64>],
+        buffer: &mut Vec<u8>,
+        mut visit: impl FnMut(usize, &[u8]),
+    ) -> Result<(), Fault> {
+        self.check().map_err(|error| self.fault(error))?;
+        let mut at = 0;
+        while let Some(first) = wanted.get(at) {
+            let mut run = first.clone();
+            let mut next = at + 1;
+            while let Some(blocks) = wanted.get(next)
+                && blocks.start >= run.end
+                && blocks.start - run.end <= SKIPPED_BLOCKS_MAX
+                && blocks.end - run.start <= RUN_BLOCKS_MAX
+                && group_of(blocks.end - 1) == group_of(run.start)
+            {
+                run.end = blocks.end;
+                next += 1;
+            }
+            let length =
+                usize::try_from(run.end - run.start).map_or(usize::MAX, |blocks| blocks * BLOCK_BYTES);
+            if self.covers_blocks(run.start * BLOCK_BYTES as u64, length) {
+                buffer.resize(buffer.len().max(length), 0);
+                self.read_run(run.start, &mut buffer[..length])
+                    .map_err(|error| self.fault(error))?;
+                for (place, blocks) in (at..).zip(&wanted[at..next]) {
+                    visit(place, &buffer[bytes_within(run.start, blocks)]);
+                }
+            }
+            at = next;
+        }
+        Ok(())
+    }
+
+    /// Fills `out` with the blocks from `first` on, as they are.
+    fn read_run(&self, first: u64, out: &mut [u8]) -> io::Result<()> {
+        throttle::rest_if_due();
+        let all = first..first + (out.len() / BLOCK_BYTES) as u64;
+        self.run
+            .settle(&*self.file, &all)
+            .map_err(|error| self.failed("write", error))?;
+        for (number, run) in runs(first, out.len()) {
+            self.file
+                .read_exact_at(&mut out[run], block_offset(number))
+                .map_err(|error| self.failed("read", error))?;
+        }
+        Ok(())
+    }
+
+    /// Bytes of the blocks written since the newest durable commit.
+    pub(in crate::tables) fn unsynced_bytes(&self) -> u64 {
+        self.space.lock().uncommitted.len() * BLOCK_BYTES as u64
+    }
+
+    /// Whether the file system takes blocks back.
+    pub(in crate::tables) fn makes_holes(&self) -> bool {
+        !self.space.lock().holes_unsupported
+    }
+
+    /// Removes from `blocks` the holes and the blocks written since the newest durable commit. The result is only good for
+    /// planning, because any thread that reads through redb can write a block at any time.
+    pub(in crate::tables) fn keep_idle(&self, blocks: &mut BlockSet) -> Result<(), Fault> {
+        let mut space = self.space.lock();
+        if !space.holes_are_found {
+            let mut found = self.find_holes().map_err(|error| self.fault(error))?;
+            // A write in flight has marked its blocks but may not have reached the file.
+            found.remove_all(&space.uncommitted);
+            space.holes.insert_all(&found);
+            space.holes_are_found = true;
+        }
+        space.keep_idle(blocks);
+        Ok(())
+    }
+
+    /// The blocks that take no space, by the file system.
+    fn find_holes(&self) -> io::Result<BlockSet> {
+        let mut holes = BlockSet::default();
+        holes.insert(1..self.length() / BLOCK_BYTES as u64);
+        self.settle()?;
+        let mut from = GROUPS_START;
+        while let Some(data) = self
+            .file
+            .next_data(from)
+            .map_err(|error| self.failed("look for holes in", error))?
+        {
+            holes.remove(blocks_touched(&data));
+            from = data.end;
+        }
+        Ok(holes)
+    }
+
+    /// Punches out those of `free` that have not been written since the newest durable commit, in which all of `free` must be
+    /// free. Returns `false` if the file system cannot punch holes, now or at all.
+    ///
+    /// The check and the punch are atomic against every write. Excluding write transactions is not enough: a redb read that
+    /// misses a full cache flushes pages of non-durable commits.
+    pub(in crate::tables) fn punch_unwritten(&self, free: Range<u64>) -> Result<bool, Fault> {
+        self.check().map_err(|error| self.fault(error))?;
+        let mut idle = BlockSet::default();
+        idle.insert(free);
+        let mut space = self.space.lock();
+        space.keep_idle(&mut idle);
+        for blocks in idle.runs() {
+            let bytes = (blocks.end - blocks.start) as usize * BLOCK_BYTES;
+            let punched = runs(blocks.start, bytes)
+                .try_for_each(|(number, run)| self.file.make_hole(block_offset(number), run.len() as u64));
+            if let Err(error) = punched {
+                return match error.kind() {
+                    // To note what is free takes space, too.
+                    io::ErrorKind::StorageFull
+                    | io::ErrorKind::QuotaExceeded
+                    | io::ErrorKind::Interrupted => Ok(false),
+                    io::ErrorKind::Unsupported => {
+                        space.holes_unsupported = true;
+                        Ok(false)
+                    }
+                    _ => Err(self.fault(self.failed("make a hole in", error))),
+                };
+            }
+            space.holes.insert(blocks);
+            crate::reached!("free_space_given_back");
+        }
+        // A reader that waits to write goes before the next punch.
+        MutexGuard::unlock_fair(space);
+        Ok(true)
+    }
+
+    fn fault(&self, error: io::Error) -> Fault {
+        let first = self.failure();
+        first.unwrap_or_else(|| Fault::io("read", &self.path, error))
+    }
+
+    fn write_blocks(&self, first: u64, data: &[u8]) -> io::Result<()> {
+        throttle::rest_if_due();
+        {
+            // Waits for a punch in progress; later ones skip these blocks.
+            let mut space = self.space.lock();
+            let blocks = first..first + (data.len() / BLOCK_BYTES) as u64;
+            space.holes.remove(blocks.clone());
+            space.uncommitted.insert(blocks);
+        }
+        for (number, run) in runs(first, data.len()) {
+            let content = &data[run];
+            let group = self.group(number)?;
+            self.run
+                .write(&*self.file, number, content)
+                .map_err(|error| self.failed("write", error))?;
+            for (number, block) in (number..).zip(content.chunks_exact(BLOCK_BYTES)) {
+                group.set(place_in_group(number), block_crc(number, block));
+            }
+            self.checksums.changed(group_of(number));
+        }
+        Ok(())
+    }
+
+    /// Brings into the file what has been written.
+    fn settle(&self) -> io::Result<()> {
+        self.run
+            .settle_all(&*self.file)
+            .map_err(|error| self.failed("write", error))
+    }
+
+    /// The checksums of the group of block `number`.
+    fn group(&self, number: u64) -> io::Result<Arc<Group>> {
+        let group = group_of(number);
+        if let Some(group) = self.checksums.get(group) {
+            return Ok(group);
+        }
+        let mut page = [0; checksums::PAGE_BYTES];
+        self.file
+            .read_exact_at(&mut page, group_offset(group))
+            .map_err(|error| self.failed("read", error))?;
+        Ok(self.checksums.load(group, &page))
+    }
+
+    fn resize(&self, length: u64) -> io::Result<()> {
+        self.settle()?;
+        let blocks = length.div_ceil(BLOCK_BYTES as u64);
+        self.file
+            .set_length(file_length(blocks))
+            .map_err(|error| self.failed("resize", error))?;
+        self.checksums.cut(groups_for(blocks));
+        let before = self.length.swap(length, Ordering::AcqRel) / BLOCK_BYTES as u64;
+        // What a file grows by takes no space before it is written.
+        self.space.lock().holes.insert(before.min(blocks)..blocks);
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.settle()?;
+        for (group, page) in self.checksums.take_changed() {
+            self.file
+                .write_all_at(&page, group_offset(group))
+                .map_err(|error| self.failed("write", error))?;
+        }
+        let (parts, rests_max) = {
+            let space = self.space.lock();
+            let rests = space.uncommitted.len() <= RESTED_BLOCKS_MAX;
+            (
+                parts(&space.uncommitted),
+                if rests { RESTS_MAX } else { Duration::ZERO },
+            )
+        };
+        self.file
+            .write_back_in_parts(&parts, rests_max)
+            .and_then(|()| self.file.sync())
+            .map_err(|error| self.failed("sync", error))?;
+        let mut space = self.space.lock();
+        if std::mem::take(&mut space.commits) {
+            space.uncommitted = BlockSet::default();
+        }
+        Ok(())
+    }
+
+    /// Whether `offset..offset + length` is whole blocks behind the header and inside the file.
+    fn covers_blocks(&self, offset: u64, length: usize) -> bool {
+        offset >= BLOCK_BYTES as u64
+            && offset.is_multiple_of(BLOCK_BYTES as u64)
+            && length.is_multiple_of(BLOCK_BYTES)
+            && offset + length as u64 <= self.length()
+    }
+}
+
+/// The file in parts with as many of `blocks` in each, at least [`PART_BLOCKS`], as far as they go; what is left of them makes
+/// no part.
+fn parts(blocks: &BlockSet) -> Vec<Range<u64>> {
+    let mut parts = Vec::new();
+    let all = blocks.len();
+    let blocks_each = PART_BLOCKS.max(all.div_ceil(PARTS_MAX));
+    let (mut from, mut wanting) = (0, blocks_each);
+    for run in blocks.runs() {
+        let mut next = run.start;
+        while next < run.end {
+            let taken = wanting.min(run.end - next);
+            next += taken;
+            wanting -= taken;
+            if wanting == 0 {
+                let end = block_offset(next - 1) + BLOCK_BYTES as u64;
+                parts.push(from..end);
+                (from, wanting) = (end, blocks_each);
+            }
+        }
+    }
+    parts
+}
+
+/// What redb owns of a [`BlockFile`]; [`crate::tables::Tables`] keeps the other handle, to learn what went wrong.
+#[derive(Debug)]
+pub(in crate::tables) struct Backend(pub(in crate::tables) Arc<BlockFile>);
+
+impl StorageBackend for Backend {
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.0.length())
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.0.check()?;
+        let end = offset + out.len() as u64;
+        if end <= BLOCK_BYTES as u64 {
+            self.0.read_header(offset, out)
+        } else if self.0.covers_blocks(offset, out.len()) {
+            self.0.read_blocks(offset / BLOCK_BYTES as u64, out)
+        } else {
+            // A page number from a sound block that points behind the end: the file has been cut.
+            Err(self
+                .0
+                .damaged(block_offset(offset / BLOCK_BYTES as u64), "a page is missing"))
+        }
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.0.check()?;
+        self.0.resize(len)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.0.check()?;
+        self.0.sync()
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.0.check()?;
+        if offset == 0 && (HEADER_PREFIX_BYTES..=BLOCK_BYTES).contains(&data.len()) {
+            self.0.write_header(data)
+        } else if self.0.covers_blocks(offset, data.len()) {
+            self.0.write_blocks(offset / BLOCK_BYTES as u64, data)
+        } else {
+            Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                format!("write of {} bytes at {offset} is not whole blocks", data.len()),
+            ))
+        }
+    }
+}
+
+fn block_crc(number: u64, content: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(&number.to_le_bytes());
+    hasher.update(content);
+    hasher.finalize()
+}
+
+fn u32_at(bytes: &[u8], at: usize) -> u32 {
+    let field = bytes[at..at + 4].try_into().expect("a slice of 4 bytes");
+    u32::from_le_bytes(field)
+}
+
+#[cfg(test)]
+mod redb_tests;
+#[cfg(test)]
+mod tests;
