@@ -11,6 +11,7 @@ pub mod error;
 pub mod instrument;
 pub mod key_value;
 pub mod limits;
+pub mod member;
 pub mod mvcc;
 pub mod revision;
 pub mod snapshot;
@@ -27,6 +28,12 @@ pub use self::{
     command::codec,
     disk::{os as real_disk, read_only as read_only_disk},
     instrument::{coverage as reached, failpoint as fail_point, mutant},
-    store::{compare as txn, event_ring, leases as lease, outcome as applied},
+    store::{compare as txn, event_ring, leases as lease},
     sys::{crc32c, throttle as background},
 };
+
+#[doc(hidden)]
+pub mod applied {
+    pub use crate::mvcc::range::RangeResult;
+    pub use crate::store::outcome::*;
+}

@@ -11,8 +11,8 @@ use crate::disk::Disk;
 use crate::disk::os::RealDisk;
 use crate::error::Fault;
 use crate::limits::SNAPSHOT_FRAME_BYTES;
+use crate::member::MemberRecord;
 use crate::revision::{LogPosition, Revision};
-use crate::store::MemberRecord;
 use crate::tables::{LeaseRow, Meta, Row, Tables, WriteBatch};
 
 fn disk() -> Arc<dyn Disk> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::store::outcome::EventBatch;
+use super::outcome::EventBatch;
 
 /// A queue of the newest revisions, bounded in bytes. Apply pushes and never waits; what falls out of the ring is
 /// read from history instead.

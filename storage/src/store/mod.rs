@@ -49,6 +49,9 @@ pub use reader::{ReadView, StoreReader};
 pub use recovery::Opening;
 pub use response::{DeferredResponse, ResponseReads};
 
+#[doc(hidden)]
+pub use crate::{member::MemberRecord, tables::DatabaseSize};
+
 use apply::Effect;
 use event_ring::EventRing;
 use outcome::{EventBatch, Outcome};
@@ -66,21 +69,6 @@ pub struct StoreOptions {
     pub database: PathBuf,
     /// What is kept in memory.
     pub cache: CacheBudget,
-}
-
-/// One member as the cluster knows it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MemberRecord {
-    /// Member id, never 0.
-    pub id: u64,
-    /// Empty until the member has published itself.
-    pub name: String,
-    /// Where its peers reach it.
-    pub peer_urls: Vec<String>,
-    /// Where clients reach it; empty until published.
-    pub client_urls: Vec<String>,
-    /// Whether it does not count for the quorum.
-    pub is_learner: bool,
 }
 
 /// Who wants to know what apply did. Called in log order, on the applying thread; must not block.
@@ -106,15 +94,6 @@ impl ApplySink for () {
     fn outcome(&mut self, _id: CommandId, _outcome: Outcome) {}
     fn lease_granted(&mut self, _id: i64, _ttl: i64) {}
     fn lease_revoked(&mut self, _id: i64) {}
-}
-
-/// Sizes of the database, in bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DatabaseSize {
-    /// Pages allocated (etcd's `dbSize`; never 0).
-    pub allocated: u64,
-    /// Bytes in use inside them (etcd's `dbSizeInUse`), at most `allocated`.
-    pub in_use: u64,
 }
 
 /// What was done since the process started. Source: etcd's `etcd_mvcc_*_total`.

@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 
+use super::DeferredResponse;
 use crate::command::AlarmKind;
 use crate::error::Rejected;
+use crate::mvcc::range::RangeResult;
 use crate::revision::Revision;
-use crate::store::DeferredResponse;
 
 /// What one command did. It is the same on every replica, except for the records that
 /// [`ResponseReads`](crate::store::ResponseReads) skips or defers.
@@ -96,17 +97,6 @@ pub enum TxnOpApplied {
     },
     /// A nested transaction; its header is all zero.
     Txn(TxnApplied),
-}
-
-/// What a range read found.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RangeResult {
-    /// Encoded `mvccpb.KeyValue`s: the stored bytes themselves unless `keys_only`.
-    pub kvs: Vec<Bytes>,
-    /// Whether the limit cut something off.
-    pub more: bool,
-    /// Keys in the range at the read revision, before limit and filters.
-    pub count: u64,
 }
 
 /// All changes of one main revision, in order: what a watcher sees at once or not at all.

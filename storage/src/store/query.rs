@@ -7,13 +7,14 @@ use bytes::Bytes;
 
 use super::ReadError;
 use super::Shared;
-use super::outcome::RangeResult;
 use super::pins::Pin;
 use super::state::{State, row_missing};
 use crate::command::{Range, SortTarget};
 use crate::error::{Fault, Rejected};
 use crate::mvcc::index::IndexRoot;
-use crate::mvcc::range::{Cursor, Newest, RangeRead, RangeSize, Reading, Records, SortLimits, Span};
+use crate::mvcc::range::{
+    Cursor, Newest, RangeRead, RangeResult, RangeSize, Reading, Records, SortLimits, Span,
+};
 use crate::revision::Revision;
 use crate::tables::Row;
 

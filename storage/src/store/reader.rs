@@ -10,19 +10,20 @@ use parking_lot::MutexGuard;
 
 use super::apply::compare::{self, Before, Undecided};
 use super::event_ring::EventRing;
-use super::outcome::{Applied, Event, EventBatch, EventKind, RangeResult, TxnApplied};
+use super::outcome::{Applied, Event, EventBatch, EventKind, TxnApplied};
 use super::pins::Pin;
 use super::query::{Basis, RangeQuery, named_revision};
 use super::response::DeferredResponse;
 use super::state::row_missing;
-use super::{DatabaseSize, HashKv, HistoryBite, MemberRecord, Operations, ReadError, Shared, hash};
+use super::{HashKv, HistoryBite, Operations, ReadError, Shared, hash};
 use crate::command::{AlarmKind, Range, Txn};
 use crate::error::{Fault, Rejected};
 use crate::key_value::{KeyValue, key_of};
+use crate::member::MemberRecord;
 use crate::mvcc::index::IndexRoot;
-use crate::mvcc::range::{Newest, Reading, Records, Span};
+use crate::mvcc::range::{Newest, RangeResult, Reading, Records, Span};
 use crate::revision::{LogPosition, Revision};
-use crate::tables::{Row, Tables};
+use crate::tables::{DatabaseSize, Row, Tables};
 
 /// Records looked up in memory before apply gets its turn again.
 const ROWS_PER_LOCK: usize = 1024;

@@ -5,17 +5,18 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::Operations;
 use super::apply::key_hints::Located;
 use super::hash::rolling::RollingHash;
 use super::index_file::Moment;
 use super::leases::Leases;
 use super::outcome::Event;
 use super::sessions::Sessions;
-use super::{MemberRecord, Operations};
 use crate::command::codec::DecodeError;
 use crate::command::{AlarmKind, Command};
 use crate::error::Fault;
 use crate::key_value::RecordArena;
+use crate::member::MemberRecord;
 use crate::mvcc::history::History;
 use crate::mvcc::index::Index;
 use crate::mvcc::live_changes::LiveChanges;

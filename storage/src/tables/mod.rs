@@ -21,7 +21,6 @@ use crate::disk::Disk;
 use crate::error::Fault;
 use crate::mutant;
 use crate::revision::Revision;
-use crate::store::DatabaseSize;
 
 mod block;
 mod engine;
@@ -72,6 +71,15 @@ pub struct WriteBatch {
     pub leases_removed: Vec<i64>,
     /// The state that the tables hold after this write.
     pub meta: Meta,
+}
+
+/// Sizes of the database, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DatabaseSize {
+    /// Pages allocated (etcd's `dbSize`; never 0).
+    pub allocated: u64,
+    /// Bytes in use inside them (etcd's `dbSizeInUse`), at most `allocated`.
+    pub in_use: u64,
 }
 
 /// How much the tables hold.

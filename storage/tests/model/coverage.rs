@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use kelson_storage::command::Command;
 use kelson_storage::error::Rejected;
-use kelson_storage::store::outcome::{Applied, Outcome, RangeResult};
+use kelson_storage::mvcc::range::RangeResult;
+use kelson_storage::store::outcome::{Applied, Outcome};
 
 pub static COVERAGE: Coverage = Coverage {
     txns: AtomicU64::new(0),

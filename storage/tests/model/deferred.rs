@@ -4,9 +4,10 @@ use std::path::Path;
 
 use kelson_storage::command::CommandId;
 use kelson_storage::command::codec::encode_batch;
+use kelson_storage::mvcc::range::RangeResult;
 use kelson_storage::mvcc::range::SortLimits;
 use kelson_storage::revision::LogPosition;
-use kelson_storage::store::outcome::{Applied, Outcome, RangeResult};
+use kelson_storage::store::outcome::{Applied, Outcome};
 use kelson_storage::store::{ApplySink, RangeQuery, ResponseReads, Store};
 
 use crate::{Entry, apply, open};

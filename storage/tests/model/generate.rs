@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use kelson_storage::command::*;
-use kelson_storage::store::MemberRecord;
+use kelson_storage::member::MemberRecord;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;

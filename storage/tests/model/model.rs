@@ -7,10 +7,11 @@ use bytes::Bytes;
 use kelson_storage::command::*;
 use kelson_storage::error::Rejected;
 use kelson_storage::key_value::KeyValue;
+use kelson_storage::member::MemberRecord;
+use kelson_storage::mvcc::range::RangeResult;
 use kelson_storage::revision::Revision;
-use kelson_storage::store::MemberRecord;
 use kelson_storage::store::outcome::{
-    Applied, Deleted, Event, EventBatch, EventKind, Outcome, RangeResult, TxnApplied, TxnOpApplied,
+    Applied, Deleted, Event, EventBatch, EventKind, Outcome, TxnApplied, TxnOpApplied,
 };
 
 /// One change of a key.

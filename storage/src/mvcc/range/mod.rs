@@ -20,7 +20,6 @@ use crate::command::{Range, SortOrder, SortTarget};
 use crate::error::Fault;
 use crate::key_value::KeyValue;
 use crate::revision::Revision;
-use crate::store::outcome::RangeResult;
 use crate::tables::Row;
 
 /// Index entries looked at before their records are looked up, all at once.
@@ -38,6 +37,17 @@ pub(crate) const FOUND_BYTES: usize = size_of::<Found>();
 /// Changes that are looked at for a count at an older revision, per key in the range now, before walking the range is
 /// taken to be cheaper.
 const CHANGES_PER_KEY: usize = 8;
+
+/// What a range read found.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RangeResult {
+    /// Encoded `mvccpb.KeyValue`s: the stored bytes themselves unless `keys_only`.
+    pub kvs: Vec<Bytes>,
+    /// Whether the limit cut something off.
+    pub more: bool,
+    /// Keys in the range at the read revision, before limit and filters.
+    pub count: u64,
+}
 
 /// Which keys a request names (API specification 3.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,45 +1,26 @@
 //! [`Checkpointer`]: writes behind apply. Takes what apply left between two log entries, writes it at once
 //! with the log position it belongs to, and deletes what compaction has forgotten, in bites.
-//!
-//! Which rows a compaction at `c` forgets is seen from the rows alone, in one pass in history order: every row up to
-//! `c` names the row of the same key before it, and that one is dead now; and a tombstone below `c` is dead itself. The
-//! links in memory say the same of what has happened since the start, so that of these rows only dead tombstones are read.
-//! What is left is each key's newest row up to `c`, without tombstones but those at `c` itself. The pass rests when it has
-//! found many, which are deleted in history order, too, and goes on then. It starts where the last finished compaction
-//! ended, and can be repeated after a crash: deleting a row twice is nothing.
 
+mod compaction;
 mod dead_rows;
+mod verify;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use parking_lot::MutexGuard;
 
-use self::dead_rows::Victims;
+use self::compaction::{Bite, Compaction};
 use super::index_file::{Moment, Writer as IndexFileWriter};
-use super::recovery::FIRST_REVISION;
 use super::{COMMANDS_PER_LOCK, Shared};
 use crate::error::Fault;
 use crate::fail_point;
-use crate::limits::{COMPACTION_DEFERRALS_MAX, COMPACTION_ROWS_PER_BITE};
 use crate::mutant;
-use crate::mvcc::history::History;
 use crate::revision::{LogPosition, Revision};
 use crate::tables::{LeaseRow, Rows, Tables, WriteBatch};
-
-/// Bytes of rows that one bite of a compaction looks at. More take a core for longer than a put takes: bites of 1 MiB made the
-/// slowest hundredth of puts twice as slow.
-const COMPACTION_BYTES_PER_BITE: usize = 192 * 1024;
-
-/// Links, and ends of revisions, that one bite of a compaction looks at while the state is locked.
-const COMPACTION_LINKS_PER_BITE: u64 = if cfg!(test) { 4 } else { 2048 };
 
 /// Durable steps after the last bite of a compaction by which redb has freed the pages of what went: it keeps them for the
 /// commit before, and for reads that began earlier.
 const FREED_AFTER: u8 = 3;
-
-/// Bytes of rows that one bite of a check reads.
-const CHECK_BYTES_PER_BITE: usize = 128 * 1024;
 
 /// The storage thread's half: takes what apply left and writes it to the database. One thread owns it.
 pub struct Checkpointer {
@@ -66,21 +47,6 @@ pub struct Checkpointer {
     index_file_failure: Option<Fault>,
     /// Rows that no start has read: they are read after it.
     unchecked: Option<Rows>,
-}
-
-/// A compaction under way.
-struct Compaction {
-    target: u64,
-    /// Where the pass over the rows stands.
-    next: Revision,
-    /// Bites put off for long reads.
-    deferred: u32,
-    /// What the pass has found.
-    gathered: Victims,
-    /// What goes next.
-    victims: Victims,
-    /// Whether the pass has come to its end.
-    all_seen: bool,
 }
 
 /// What one write-behind step did.
@@ -133,16 +99,6 @@ struct Captured {
     moment: Option<Moment>,
 }
 
-/// What one bite of a compaction found.
-#[derive(Default)]
-struct Bite {
-    deletes: Vec<Revision>,
-    /// Keys whose tombstone is among `deletes`, and that tombstone.
-    dead_keys: Vec<(Bytes, Revision)>,
-    /// Whether it was put off for a long read.
-    waits: bool,
-}
-
 impl Checkpointer {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
         let state = shared.state.lock();
@@ -176,17 +132,6 @@ impl Checkpointer {
         while self.index_file.is_some() {
             self.bite_of_index_file();
         }
-    }
-
-    /// Reads all rows, a bite with each step that follows. A start that read the index file instead does not know that
-    /// they are whole.
-    ///
-    /// # Errors
-    /// As [`Tables::scan`].
-    pub fn check_rows(&mut self) -> Result<(), Fault> {
-        let tables = Arc::clone(&self.shared.state.lock().tables);
-        self.unchecked = Some(tables.newest().rows(Revision::default())?);
-        Ok(())
     }
 
     /// The revision of the newest compaction whose rows are all deleted, durably or not.
@@ -411,61 +356,6 @@ impl Checkpointer {
         }
     }
 
-    /// Reads some of the rows that no start has read.
-    fn bite_of_check(&mut self) -> Result<(), Fault> {
-        let Some(rows) = &mut self.unchecked else {
-            return Ok(());
-        };
-        let mut bytes = 0;
-        while bytes < CHECK_BYTES_PER_BITE {
-            let Some((_, row)) = rows.next()? else {
-                crate::reached!("rows_checked_after_start");
-                self.unchecked = None;
-                break;
-            };
-            bytes += row.kv.len();
-        }
-        Ok(())
-    }
-
-    /// Looks for the next rows that the compaction under way forgets, and starts a compaction if one is due.
-    fn bite(&mut self, captured: &Captured) -> Result<Bite, Fault> {
-        let mut bite = Bite::default();
-        let scheduled = captured.batch.meta.compact_scheduled;
-        if self.compaction.is_none() && self.finished < scheduled {
-            self.compaction = scheduled.map(|target| Compaction::new(self.finished, target));
-        }
-        let Some(compaction) = &mut self.compaction else {
-            return Ok(bite);
-        };
-        if captured.written < compaction.target {
-            return Ok(bite);
-        }
-        let is_pinned = captured.pinned.is_some_and(|pinned| pinned < compaction.target);
-        if is_pinned && compaction.deferred < COMPACTION_DEFERRALS_MAX {
-            crate::reached!("compaction_waited_for_read");
-            compaction.deferred += 1;
-            bite.waits = true;
-            return Ok(bite);
-        }
-        if is_pinned {
-            self.shared.pins.expire_below(compaction.target);
-        }
-        if compaction.looks_next() {
-            compaction.look(&self.shared, self.generation, &captured.tables)?;
-        } else {
-            (bite.deletes, bite.dead_keys) = compaction.victims.take(COMPACTION_ROWS_PER_BITE);
-            if !compaction.victims.is_empty() {
-                crate::reached!("compaction_in_bites");
-            }
-        }
-        if compaction.all_seen && compaction.victims.is_empty() {
-            self.finished = Some(compaction.target);
-            self.compaction = None;
-        }
-        Ok(bite)
-    }
-
     /// Tells the state what the database holds now. `false` if the state was replaced meanwhile.
     fn settle(&self, captured: &Captured, bite: Bite, durable: bool) -> bool {
         let mut state = self.shared.state.lock();
@@ -499,160 +389,10 @@ impl Checkpointer {
     }
 }
 
-impl Compaction {
-    /// One at `target`, after one at `finished`.
-    fn new(finished: Option<u64>, target: u64) -> Self {
-        Self {
-            target,
-            next: Revision::new(finished.unwrap_or(0).max(FIRST_REVISION + 1), 0),
-            deferred: 0,
-            gathered: Victims::default(),
-            victims: Victims::default(),
-            all_seen: false,
-        }
-    }
-
-    /// Whether it has nothing to delete before it has seen more.
-    fn looks_next(&self) -> bool {
-        self.victims.is_empty() && !self.all_seen
-    }
-
-    /// Looks at the next records, and brings what they replace into order when there is enough of it.
-    fn look(&mut self, shared: &Shared, generation: u64, tables: &Tables) -> Result<(), Fault> {
-        let state = shared.state.lock();
-        let is_known = state.generation == generation && state.history.deletions_from() <= self.next.main;
-        let tombstones = is_known.then(|| self.look_at_links(&state.history));
-        MutexGuard::unlock_fair(state);
-        match tombstones {
-            Some(tombstones) => {
-                for revision in tombstones {
-                    if let Some(row) = tables.read(revision)? {
-                        self.gathered.add_dead_key(revision, &row);
-                    }
-                }
-            }
-            None => self.look_at_rows(tables)?,
-        }
-        if self.all_seen || self.gathered.is_full() {
-            self.victims = std::mem::take(&mut self.gathered);
-            self.victims.order();
-        }
-        Ok(())
-    }
-
-    /// Looks at the links of the next records. Returns those whose keys are dead.
-    fn look_at_links(&mut self, history: &History) -> Vec<Revision> {
-        let mut tombstones = Vec::new();
-        for _ in 0..COMPACTION_LINKS_PER_BITE {
-            let revision = self.next;
-            // After a restore with a higher revision there can be many main revisions without a record up to the target.
-            if revision.main > self.target || revision.main >= history.mains().end {
-                self.all_seen = true;
-                break;
-            }
-            if u64::from(revision.sub) >= history.links(revision.main) {
-                self.next = Revision::new(revision.main + 1, 0);
-                continue;
-            }
-            let (previous, is_deletion) = (history.previous(revision), history.is_deletion(revision));
-            if self.gathered.add(self.target, revision, previous, is_deletion) {
-                tombstones.push(revision);
-            }
-            self.next = Revision::new(revision.main, revision.sub + 1);
-            if tombstones.len() == COMPACTION_ROWS_PER_BITE {
-                break;
-            }
-        }
-        tombstones
-    }
-
-    /// Looks at the next rows: nothing in memory says what they replace.
-    fn look_at_rows(&mut self, tables: &Tables) -> Result<(), Fault> {
-        crate::reached!("compaction_looked_at_rows");
-        let rows = tables.read_from(self.next, COMPACTION_BYTES_PER_BITE)?;
-        self.all_seen = rows.is_empty();
-        for (revision, row) in rows {
-            if revision.main > self.target {
-                self.all_seen = true;
-                break;
-            }
-            self.next = Revision::new(revision.main, revision.sub + 1);
-            if self
-                .gathered
-                .add(self.target, revision, row.previous, row.tombstone)
-            {
-                self.gathered.add_dead_key(revision, &row);
-            }
-        }
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::tests::{Fixture, put};
     use super::*;
-    use crate::command::{Command, DeleteRange};
-
-    /// Everything that a compaction at `target` forgets. Links of another generation tell it nothing.
-    fn forgotten(fixture: &Fixture, target: u64, generation: u64) -> (Vec<Revision>, Vec<(Bytes, Revision)>) {
-        let mut compaction = Compaction::new(None, target);
-        while !compaction.all_seen {
-            let tables = fixture.store.reader().tables();
-            compaction
-                .look(&fixture.store.shared, generation, &tables)
-                .unwrap();
-        }
-        let (deletes, dead_keys) = compaction.victims.take(usize::MAX);
-        assert!(deletes.is_sorted());
-        (deletes, dead_keys)
-    }
-
-    /// A restore can make the revision higher by a billion, and compacts there.
-    #[test]
-    fn a_compaction_ends_with_the_last_record_however_far_its_revision_is() {
-        let mut history = History::new(2);
-        history.push(Revision::new(2, 0), None);
-        history.push_deletion(Revision::new(3, 0), Some(Revision::new(2, 0)));
-        let mut compaction = Compaction::new(None, 1 << 40);
-        let mut tombstones = Vec::new();
-        for _ in 0..3 {
-            tombstones.extend(compaction.look_at_links(&history));
-        }
-        assert!(compaction.all_seen);
-        assert_eq!(tombstones, [Revision::new(3, 0)]);
-    }
-
-    /// Before a start it is the links that say what a compaction forgets, and after it the rows.
-    #[test]
-    fn links_and_rows_say_the_same_of_what_a_compaction_forgets() {
-        let mut fixture = Fixture::new();
-        let mut tombstones = 0;
-        for number in 0..200_u32 {
-            let key = ["a", "b", "c", "d", "e"][(number * number / 7 % 5) as usize];
-            let is_deletion = number % 3 == 0;
-            tombstones += u32::from(is_deletion);
-            let delete = DeleteRange {
-                key: key.into(),
-                ..DeleteRange::default()
-            };
-            let command = if is_deletion {
-                Command::DeleteRange(delete)
-            } else {
-                put(key, "1")
-            };
-            fixture.run(command).unwrap();
-        }
-        fixture.checkpointer.step(true).unwrap();
-        let generation = fixture.checkpointer.generation;
-        let revision = fixture.store.reader().revision();
-        for target in 0..=revision {
-            let by_links = forgotten(&fixture, target, generation);
-            assert_eq!(by_links, forgotten(&fixture, target, generation + 1), "{target}");
-        }
-        let (rows, dead_keys) = forgotten(&fixture, revision, generation);
-        assert!(rows.len() > 100 && !dead_keys.is_empty() && dead_keys.len() < tombstones as usize);
-    }
 
     /// A member installs snapshots on the thread that writes checkpoints, so that this cannot happen there; whoever moves
     /// one of them must not find a position of the old state taken for durable in the new one.

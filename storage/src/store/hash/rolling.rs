@@ -11,8 +11,8 @@
 //! lease, alarm or member differ here (but for a chance of about 2^-32 per differing record).
 
 use crate::command::{AlarmKind, CommandId};
+use crate::member::MemberRecord;
 use crate::mvcc::index::KeyMeta;
-use crate::store::MemberRecord;
 
 /// See the module.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

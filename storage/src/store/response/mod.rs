@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::outcome::{Applied, RangeResult, TxnApplied, TxnOpApplied};
+use super::outcome::{Applied, TxnApplied, TxnOpApplied};
 use super::query::{Basis, RangeQuery, named_revision};
 use super::state::State;
 use super::{ReadError, Shared};
 use crate::command::{Command, Range};
 use crate::error::Fault;
-use crate::mvcc::range::{FOUND_BYTES, Span};
+use crate::mvcc::range::{FOUND_BYTES, RangeResult, Span};
 
 /// How apply reads the records of one command's response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use super::fields::{Fields, PutFields};
 use super::overflow::{self, PIECE_BYTES};
 use super::row;
 use crate::revision::Revision;
-use crate::store::DatabaseSize;
+use crate::tables::DatabaseSize;
 use crate::tables::engine::format::{self, LEAF_HEAD_BYTES, VALUE_END_BYTES};
 
 const PAGE_BYTES: u64 = format::PAGE_BYTES as u64;

@@ -14,8 +14,8 @@ use bytes::Bytes;
 use super::counts::Counts;
 use super::fields::{Fields, PutFields};
 use crate::command::AlarmKind;
+use crate::member::MemberRecord;
 use crate::revision::LogPosition;
-use crate::store::MemberRecord;
 
 /// Version of the rows' and records' layout. A database with a higher one is refused. Format 1 had no pieces; what it
 /// wrote is read as it is.

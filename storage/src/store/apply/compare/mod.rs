@@ -9,9 +9,9 @@ use crate::error::{Fault, Rejected};
 use crate::key_value::KeyValue;
 use crate::mutant;
 use crate::mvcc::index::KeyMeta;
-use crate::mvcc::range::{Reading, Records, Span};
+use crate::mvcc::range::{RangeResult, Reading, Records, Span};
 use crate::revision::Revision;
-use crate::store::outcome::{RangeResult, TxnApplied, TxnOpApplied};
+use crate::store::outcome::{TxnApplied, TxnOpApplied};
 
 /// Whether every operation of both branches is a read. Such a transaction needs no log entry: a nested one always
 /// does, even when it only reads.

@@ -1,0 +1,208 @@
+//! Put, delete and compact.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use crate::command::{DeleteRange, Put};
+use crate::error::{Fault, Rejected};
+use crate::key_value::{KeyValue, key_span};
+use crate::mutant;
+use crate::mvcc::index::{KeyMeta, Location};
+use crate::mvcc::range::Span;
+use crate::revision::Revision;
+use crate::store::outcome::{Applied, Deleted, Event, EventKind};
+use crate::store::response::Responder;
+use crate::store::state::State;
+use crate::tables::Row;
+
+impl State {
+    pub(super) fn check_put(&self, put: &Put) -> Result<(), Rejected> {
+        if put.lease != 0 && self.leases.ttl(put.lease).is_none() {
+            return Err(Rejected::LeaseNotFound);
+        }
+        let keeps = put.ignore_value || put.ignore_lease;
+        if keeps && !self.index.get(&put.key).is_some_and(|meta| meta.live) {
+            return Err(Rejected::KeyNotFound);
+        }
+        Ok(())
+    }
+
+    /// Writes a key that may be written, and returns the pair before if `responder` reads it inline.
+    pub(super) fn put(
+        &mut self,
+        put: &Put,
+        responder: &mut Responder<'_>,
+    ) -> Result<Option<bytes::Bytes>, Fault> {
+        let mut previous = responder.previous(self, put.prev_kv, &put.key, &bytes::Bytes::new())?;
+        self.operations.puts += 1;
+        let revision = self.next_revision();
+        let located = self.located.take(&put.key).and_then(|location| {
+            let meta = self.index.view().get_at(location, &put.key)?;
+            Some((location, meta))
+        });
+        let newest = match located {
+            Some((_, meta)) => meta,
+            None => self.index.get(&put.key),
+        };
+        let live = newest.filter(|meta| meta.live);
+        let before = match live {
+            Some(meta) if put.ignore_value => Some(self.record(meta.modified)?),
+            _ => None,
+        };
+        let value = match &before {
+            Some(before) => KeyValue::decode(&before.kv).unwrap_or_default().value,
+            None => &put.value,
+        };
+        let former_lease = live.map_or(0, |meta| meta.lease);
+        let lease = if put.ignore_lease { former_lease } else { put.lease };
+        let create = live.map_or(revision.main, |meta| meta.create);
+        let version = live.map_or(1, |meta| meta.version + 1);
+        let kv = self.arena.encode(&KeyValue {
+            key: &put.key,
+            create_revision: create as i64,
+            mod_revision: revision.main as i64,
+            version: version as i64,
+            value,
+            lease,
+        });
+        let meta = KeyMeta {
+            create,
+            modified: revision,
+            version,
+            lease,
+            bytes: u32::try_from(kv.len()).expect("requests are limited far below 4 GiB"),
+            live: true,
+        };
+        let moved = self.leases.move_key(&put.key, former_lease, lease);
+        assert!(moved, "the lease was looked up before");
+        let place = located.map(|(location, _)| location);
+        self.write(&put.key, place, newest, meta, kv);
+        Ok(previous.pop())
+    }
+
+    /// Deletes the live keys of a range, in key order.
+    pub(super) fn delete_range(
+        &mut self,
+        delete: &DeleteRange,
+        responder: &mut Responder<'_>,
+    ) -> Result<Deleted, Fault> {
+        self.operations.deletes += 1;
+        let mut keys = Vec::new();
+        let span = Span::of(&delete.key, &delete.range_end);
+        span.for_each(self.index.view(), |key, meta| {
+            if meta.live {
+                keys.push((bytes::Bytes::copy_from_slice(key), *meta));
+            }
+            ControlFlow::Continue(())
+        });
+        let deleted = Deleted {
+            deleted: keys.len() as u64,
+            prev_kvs: responder.previous(self, delete.prev_kv, &delete.key, &delete.range_end)?,
+        };
+        if mutant!("M26") && keys.is_empty() {
+            // A delete that deleted nothing takes a revision.
+            self.revision += 1;
+        }
+        for (key, meta) in keys {
+            self.delete(&key, meta);
+        }
+        Ok(deleted)
+    }
+
+    /// Writes the tombstone of a live key.
+    pub(super) fn delete(&mut self, key: &[u8], live: KeyMeta) {
+        let revision = self.next_revision();
+        let kv = self.arena.encode(&KeyValue {
+            key,
+            mod_revision: revision.main as i64,
+            ..KeyValue::default()
+        });
+        self.leases.move_key(key, live.lease, 0);
+        let dead = KeyMeta {
+            create: 0,
+            modified: revision,
+            version: 0,
+            lease: 0,
+            bytes: u32::try_from(kv.len()).expect("requests are limited far below 4 GiB"),
+            live: false,
+        };
+        self.write(key, None, Some(live), dead, kv);
+    }
+
+    /// Makes older revisions unreadable. Rows go later, by and by (API specification 8.1).
+    pub(super) fn compact(&mut self, revision: i64) -> Result<Applied, Rejected> {
+        let never = -1;
+        if revision <= self.compacted.map_or(never, |compacted| compacted as i64) {
+            return Err(Rejected::Compacted);
+        }
+        let revision = u64::try_from(revision).expect("-1 and below are compacted");
+        if revision > self.revision {
+            return Err(Rejected::FutureRevision);
+        }
+        crate::fail_point!("compactBeforeCommitScheduledCompact");
+        self.hash.replace_compacted(self.compacted, Some(revision));
+        self.compacted = Some(revision);
+        crate::fail_point!("compactAfterCommitScheduledCompact");
+        Ok(Applied::Compact)
+    }
+
+    /// The record of a live key.
+    fn record(&self, revision: Revision) -> Result<Arc<Row>, Fault> {
+        if let Some(row) = self.overlay.get(revision) {
+            return Ok(Arc::clone(row));
+        }
+        let row = self.tables.read(revision)?;
+        row.map(Arc::new).ok_or_else(|| self.row_missing(revision))
+    }
+
+    /// Makes `meta` and its record the newest of `key`, everywhere. `place` is where the key belongs in the index, if that is known.
+    fn write(
+        &mut self,
+        key: &[u8],
+        place: Option<Location>,
+        former: Option<KeyMeta>,
+        meta: KeyMeta,
+        kv: bytes::Bytes,
+    ) {
+        let previous = former.map(|meta| meta.modified);
+        let live = former.filter(|meta| meta.live);
+        self.hash.add_record(&kv);
+        self.hash.replace_key(key, live.as_ref(), Some(&meta));
+        if meta.live {
+            self.history.push(meta.modified, previous);
+        } else {
+            self.history.push_deletion(meta.modified, previous);
+        }
+        if live.is_some() != meta.live {
+            self.live_changes.push(meta.modified.main, key, meta.live);
+        }
+        match place {
+            Some(place) => self.index.insert_at(place, key, meta),
+            None => {
+                self.index.insert(key, meta);
+            }
+        }
+        let key = kv.slice(key_span(&kv).expect("a record starts with its key"));
+        let row = Row {
+            tombstone: !meta.live,
+            previous,
+            kv: kv.clone(),
+        };
+        self.overlay.push(meta.modified, Arc::new(row));
+        if self.events.is_empty() {
+            // Most requests change one key, and the ring keeps this for long: no room for three more.
+            self.events.reserve_exact(1);
+        }
+        self.events.push(Event {
+            kind: if meta.live {
+                EventKind::Put
+            } else {
+                EventKind::Delete
+            },
+            revision: meta.modified,
+            key,
+            kv,
+            previous: live.map(|meta| meta.modified),
+        });
+    }
+}

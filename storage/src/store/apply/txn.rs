@@ -1,0 +1,113 @@
+//! Transactions.
+
+use super::Executed;
+use super::compare::{self, Before, Decisions, Undecided};
+use crate::command::{Txn, TxnOp};
+use crate::error::{Fault, Rejected};
+use crate::mutant;
+use crate::store::outcome::{TxnApplied, TxnOpApplied};
+use crate::store::response::Responder;
+use crate::store::state::State;
+
+impl State {
+    pub(super) fn txn(&mut self, txn: &Txn, responder: &mut Responder<'_>) -> Executed<TxnApplied> {
+        let before = Before {
+            state: self.reading(),
+            compacted: self.compacted,
+        };
+        let lease_exists = |id| self.leases.ttl(id).is_some();
+        let decided = before.decide(txn).and_then(|decisions| {
+            before.check(txn, &decisions, lease_exists)?;
+            Ok(decisions)
+        });
+        match decided {
+            Ok(decisions) => self.run_txn(txn, &decisions, responder).map(Ok),
+            Err(Undecided::Rejected(rejected)) => {
+                if mutant!("M23") && rejected == Rejected::LeaseNotFound {
+                    // A transaction that did nothing takes a revision.
+                    self.revision += 1;
+                }
+                if mutant!("M24")
+                    && let Some(TxnOp::Put(first)) = txn.success.first()
+                    && self.check_put(first).is_ok()
+                {
+                    // A transaction that is refused keeps its first write.
+                    self.put(first, responder)?;
+                }
+                Ok(Err(rejected))
+            }
+            Err(Undecided::Fault(fault)) => Err(fault),
+            Err(Undecided::Lost(revision)) => Err(self.row_missing(revision)),
+        }
+    }
+
+    fn run_txn(
+        &mut self,
+        txn: &Txn,
+        decisions: &Decisions,
+        responder: &mut Responder<'_>,
+    ) -> Result<TxnApplied, Fault> {
+        let mut decisions = decisions.iter();
+        let before = self.operations.sum();
+        let applied = self.run_branch(txn, &mut decisions, responder)?;
+        self.operations.txns += u64::from(self.operations.sum() > before + 1);
+        assert!(
+            decisions.next().is_none() || mutant!("M25"),
+            "a decided transaction was not run"
+        );
+        Ok(applied)
+    }
+
+    fn run_branch(
+        &mut self,
+        txn: &Txn,
+        decisions: &mut dyn Iterator<Item = bool>,
+        responder: &mut Responder<'_>,
+    ) -> Result<TxnApplied, Fault> {
+        let succeeded = decisions
+            .next()
+            .expect("one decision per transaction on the path");
+        let branch = compare::branch(txn, succeeded);
+        // Each put makes one event. Growing by doubling would copy those that are there, and leave room that the ring keeps.
+        let puts = branch.iter().filter(|op| matches!(op, TxnOp::Put(_))).count();
+        self.events.reserve_exact(puts);
+        let mut responses = Vec::with_capacity(branch.len());
+        for op in branch {
+            responses.push(match op {
+                TxnOp::Range(range) => {
+                    self.operations.ranges += 1;
+                    TxnOpApplied::Range {
+                        revision: self.reading().present,
+                        result: responder.range(self, range)?,
+                    }
+                }
+                TxnOp::Put(put) => {
+                    let prev_kv = self.put(put, responder)?;
+                    TxnOpApplied::Put {
+                        revision: self.revision + 1,
+                        prev_kv,
+                    }
+                }
+                TxnOp::DeleteRange(delete) => {
+                    let deleted = self.delete_range(delete, responder)?;
+                    TxnOpApplied::DeleteRange {
+                        revision: self.reading().present,
+                        deleted,
+                    }
+                }
+                TxnOp::Txn(nested) if mutant!("M25") => {
+                    // Its compares see what its siblings have just written.
+                    let state = self.reading();
+                    let compacted = self.compacted;
+                    let now = Before { state, compacted }.decide(nested).unwrap_or_default();
+                    TxnOpApplied::Txn(self.run_branch(nested, &mut now.iter(), responder)?)
+                }
+                TxnOp::Txn(nested) => {
+                    crate::reached!("txn_of_nested_branches");
+                    TxnOpApplied::Txn(self.run_branch(nested, decisions, responder)?)
+                }
+            });
+        }
+        Ok(TxnApplied { succeeded, responses })
+    }
+}
