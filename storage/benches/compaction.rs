@@ -1,5 +1,5 @@
 //! What compaction costs, by the number of keys that live on beside what is forgotten: CPU time of the storage thread per
-//! dead revision, and the longest bite, which is how long a checkpoint is held up.
+//! dead revision, and the longest step, which is how long a checkpoint is held up.
 
 #![allow(clippy::unwrap_used, missing_docs, reason = "a benchmark")]
 
@@ -28,7 +28,7 @@ fn overwrite(bench: &mut Bench, keys: u64, revision: u64) -> u64 {
     revision + DEAD
 }
 
-/// Compacts to `revision`. Returns what that took in all, and in its longest bite.
+/// Compacts to `revision`. Returns what that took in all, and in its longest step.
 fn compact(bench: &mut Bench, revision: u64) -> (Duration, Duration) {
     let command = Command::Compact {
         revision: revision as i64,
@@ -60,12 +60,12 @@ fn bench(criterion: &mut Criterion) {
             // However many are asked for, whole compactions are measured, and their mean is reported.
             bencher.iter_custom(|revisions| {
                 revision = overwrite(&mut bench, keys, revision);
-                let (total, bite) = compact(&mut bench, revision);
-                longest = longest.max(bite);
+                let (total, step) = compact(&mut bench, revision);
+                longest = longest.max(step);
                 total.div_f64(DEAD as f64 / revisions as f64)
             });
         });
-        println!("compaction among {keys} keys: longest bite {longest:?}");
+        println!("compaction among {keys} keys: longest step {longest:?}");
     }
     group.finish();
 }

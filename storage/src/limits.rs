@@ -59,7 +59,10 @@ impl Default for CacheBudget {
 
 /// Rows that one bite of a compaction deletes. Half of etcd's `--compaction-batch-limit`, so that a bite takes a core for less
 /// time than a put takes.
-pub const COMPACTION_ROWS_PER_BITE: usize = 500;
+pub const COMPACTION_ROWS_PER_BATCH: usize = 500;
+
+#[doc(hidden)]
+pub const COMPACTION_ROWS_PER_BITE: usize = COMPACTION_ROWS_PER_BATCH;
 
 /// Bites of a compaction that are put off for a long read that still needs what they would delete. They come every 4 ms then,
 /// so this is a minute; a read that takes longer is told that its revision has been compacted.

@@ -1,4 +1,4 @@
-//! [`reached!`](crate::reached!): marks on paths that are taken rarely, so that a test campaign can say which of them
+//! [`cover!`](crate::cover!): marks on paths that are taken rarely, so that a test campaign can say which of them
 //! it has taken at all. A path that no campaign takes is a path that nothing tests.
 //!
 //! Each mark counts in memory ([`counts`]); with `KELSON_REACHED` in the environment each hit is also a line with the
@@ -221,7 +221,7 @@ pub const MARKS: &[(&str, &str)] = &[
 /// Counts that a rare path was taken; nothing in builds without debug assertions.
 #[cfg(debug_assertions)]
 #[macro_export]
-macro_rules! reached {
+macro_rules! cover {
     ($name:literal) => {
         $crate::instrument::coverage::hit(const { $crate::instrument::coverage::place_of($name) });
     };
@@ -230,9 +230,18 @@ macro_rules! reached {
 /// Counts that a rare path was taken; nothing in builds without debug assertions.
 #[cfg(not(debug_assertions))]
 #[macro_export]
-macro_rules! reached {
+macro_rules! cover {
     ($name:literal) => {
         const { $crate::instrument::coverage::place_of($name) };
+    };
+}
+
+/// Alias of [`cover!`](crate::cover!).
+#[doc(hidden)]
+#[macro_export]
+macro_rules! reached {
+    ($name:literal) => {
+        $crate::cover!($name);
     };
 }
 
@@ -273,7 +282,7 @@ mod counting {
 
     static COUNTS: [AtomicU64; MARKS.len()] = [const { AtomicU64::new(0) }; MARKS.len()];
 
-    /// What [`reached!`](crate::reached!) does.
+    /// What [`cover!`](crate::cover!) does.
     pub fn hit(place: usize) {
         let before = COUNTS[place].fetch_add(1, Ordering::Relaxed);
         if before < LINES_MAX
@@ -311,7 +320,7 @@ mod counting {
             let of = |wanted: &str| counts().find(|(name, _)| *name == wanted).map(|(_, count)| count);
             // Nothing in this crate's tests passes it.
             assert_eq!(of("member_differs"), Some(0));
-            crate::reached!("member_differs");
+            crate::cover!("member_differs");
             crate::reached!("member_differs");
             assert_eq!(of("member_differs"), Some(2));
             assert_eq!(of("nothing"), None);

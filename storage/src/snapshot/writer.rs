@@ -12,7 +12,7 @@ use crate::limits::SNAPSHOT_FRAME_BYTES;
 use crate::mutant;
 use crate::revision::Revision;
 use crate::tables::schema::{meta, row};
-use crate::tables::{Frozen, LeaseRow, Leases, Meta, Row, Rows, Tables};
+use crate::tables::{LeaseRow, Leases, Meta, ReadTxn, Row, Rows, Tables};
 
 /// The part of the stream that a full frame carries.
 const PART_BYTES_MAX: usize = SNAPSHOT_FRAME_BYTES - FRAME_HEADER_BYTES;
@@ -25,7 +25,7 @@ const PART_BYTES_MAX: usize = SNAPSHOT_FRAME_BYTES - FRAME_HEADER_BYTES;
 pub struct ImageWriter {
     meta: Meta,
     section: Section,
-    tables: Arc<Frozen>,
+    tables: Arc<ReadTxn>,
     /// What has been made of the stream and is not in a frame yet.
     pending: BytesMut,
     /// Bytes of the stream in frames.

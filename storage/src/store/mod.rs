@@ -141,12 +141,15 @@ pub enum ReadError {
 
 /// A stretch of history, for a watcher that is behind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct HistoryBite {
+pub struct HistoryBatch {
     /// Whole revisions, in order.
     pub batches: Vec<EventBatch>,
     /// Where to go on reading.
     pub next: u64,
 }
+
+#[doc(hidden)]
+pub use HistoryBatch as HistoryBite;
 
 /// The writer's half.
 pub struct Store {

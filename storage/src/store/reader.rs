@@ -15,7 +15,7 @@ use super::pins::Pin;
 use super::query::{Basis, RangeQuery, named_revision};
 use super::response::DeferredResponse;
 use super::state::row_missing;
-use super::{HashKv, HistoryBite, Operations, ReadError, Shared, hash};
+use super::{HashKv, HistoryBatch, Operations, ReadError, Shared, hash};
 use crate::command::{AlarmKind, Range, Txn};
 use crate::error::{Fault, Rejected};
 use crate::key_value::{KeyValue, key_of};
@@ -168,13 +168,13 @@ impl StoreReader {
 
     /// History from `from` (inclusive) to the present, at most about `bytes` of it and never a part of a revision.
     /// Rejected as compacted when `from` is below the compact revision.
-    pub fn history(&self, from: u64, bytes: usize) -> Result<HistoryBite, ReadError> {
+    pub fn history(&self, from: u64, bytes: usize) -> Result<HistoryBatch, ReadError> {
         let present = self.revision();
         if self.compacted() > Some(from) {
             return Err(Rejected::Compacted.into());
         }
         if from > present {
-            return Ok(HistoryBite {
+            return Ok(HistoryBatch {
                 batches: Vec::new(),
                 next: from,
             });
@@ -198,7 +198,7 @@ impl StoreReader {
                 .filter_map(|(revision, row)| event(*revision, row, compacted))
                 .collect(),
         });
-        Ok(HistoryBite {
+        Ok(HistoryBatch {
             batches: batches.collect(),
             next,
         })
@@ -397,16 +397,16 @@ impl ReadView {
     ) -> Result<Option<RangeResult>, ReadError> {
         let named = named_revision(range);
         if named > Some(self.revision) {
-            crate::reached!("read_of_future");
+            crate::cover!("read_of_future");
             return Err(Rejected::FutureRevision.into());
         }
         if named.is_some() && self.shared.state.lock().compacted > named {
-            crate::reached!("read_of_compacted");
+            crate::cover!("read_of_compacted");
             return Err(Rejected::Compacted.into());
         }
         let at = named.unwrap_or(self.revision);
         if at < self.revision {
-            crate::reached!("read_of_the_past");
+            crate::cover!("read_of_the_past");
         }
         let Some(read) = self.reading().range_within(range, allowance)? else {
             return Ok(None);

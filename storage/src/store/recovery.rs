@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Operations;
-use super::apply::key_hints::Located;
+use super::apply::key_hints::KeyHints;
 use super::hash::rolling::RollingHash;
 use super::index_file::{Entry, Reader, Unfit};
 use super::leases::Leases;
@@ -101,7 +101,7 @@ pub(super) fn recover(
             let revision = reader.revision();
             match checkpoint.read_index_file(reader) {
                 Ok(rebuilt) => {
-                    crate::reached!("index_file_taken");
+                    crate::cover!("index_file_taken");
                     file_revision = Some(revision);
                     (Some(rebuilt), None)
                 }
@@ -121,10 +121,10 @@ pub(super) fn recover(
         },
     };
     if unfit.is_some() {
-        crate::reached!("index_file_refused");
+        crate::cover!("index_file_refused");
     }
     if meta.compact_finished < meta.compact_scheduled {
-        crate::reached!("compaction_began_again");
+        crate::cover!("compaction_began_again");
     }
     let mut revision = meta.revision;
     if mutant!("M29") {
@@ -141,7 +141,7 @@ pub(super) fn recover(
         compact_finished: meta.compact_finished,
         index: rebuilt.index,
         history: rebuilt.history,
-        located: Located::default(),
+        key_hints: KeyHints::default(),
         live_changes: rebuilt.live_changes,
         overlay: Overlay::new(meta.revision, overlay_bytes),
         tables,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::Operations;
-use super::apply::key_hints::Located;
+use super::apply::key_hints::KeyHints;
 use super::hash::rolling::RollingHash;
 use super::index_file::Moment;
 use super::leases::Leases;
@@ -38,7 +38,7 @@ pub(super) struct State {
 
     pub index: Index,
     /// Where the index has the keys of the commands at hand.
-    pub located: Located,
+    pub key_hints: KeyHints,
     pub history: History,
     pub live_changes: LiveChanges,
     pub overlay: Overlay,
@@ -111,7 +111,7 @@ impl State {
 
     /// Gets ready for these commands.
     pub fn locate<'c>(&mut self, commands: impl Iterator<Item = &'c Command>) {
-        self.located = Located::of(self.index.view(), commands);
+        self.key_hints = KeyHints::of(self.index.view(), commands);
     }
 
     /// The state as readers inside apply see it, changes of the revision under way included.

@@ -383,19 +383,19 @@ fn a_compaction_looks_for_rows_without_writing() {
         fixture.run(put("a", value)).unwrap();
     }
     assert!(
-        !fixture.checkpointer.bite_without_commit().unwrap(),
+        !fixture.checkpointer.step_without_commit().unwrap(),
         "there is no compaction"
     );
     fixture.run(Command::Compact { revision: 6 }).unwrap();
     assert!(
-        !fixture.checkpointer.bite_without_commit().unwrap(),
+        !fixture.checkpointer.step_without_commit().unwrap(),
         "a step begins it, which writes its rows"
     );
     assert!(fixture.checkpointer.step(false).unwrap().compaction_pending);
     fixture.run(put("b", "1")).unwrap();
     let unwritten = fixture.store.reader().unwritten_bytes();
     let mut looks = 0;
-    while fixture.checkpointer.bite_without_commit().unwrap() {
+    while fixture.checkpointer.step_without_commit().unwrap() {
         looks += 1;
     }
     assert!(looks > 1);
@@ -557,7 +557,7 @@ fn snapshot_of_a_later_state_shows_through_the_handles_of_before() {
 /// deleted in the database and in memory still; the next pass, whose bites ended elsewhere, saw some of them, and had not been
 /// told that they were replaced.
 #[test]
-fn what_is_in_memory_is_read_from_there_wherever_a_bite_begins() {
+fn what_is_in_memory_is_read_from_there_wherever_a_batch_begins() {
     const ROUNDS: usize = 5;
     let write = |fixture: &mut Fixture| {
         for key in ["a", "b", "a", "c"].repeat(ROUNDS) {

@@ -9,18 +9,18 @@ use std::io;
 use std::time::{Duration, Instant};
 
 /// How long a thread in the background keeps its core. Longer: others wait for longer. Shorter: it wakes up more often.
-const TURN: Duration = Duration::from_micros(100);
+const SLICE: Duration = Duration::from_micros(100);
 
 /// How long it rests then, at least; whoever waits for the core has it at once.
-const REST: Duration = Duration::from_micros(50);
+const PAUSE: Duration = Duration::from_micros(50);
 
 /// A rest that takes longer says that there is always somebody who wants the cores. With more of them the thread would fall
 /// behind, and others would not gain what they wait for each other anyway.
-const REST_MAX: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(1);
 
 thread_local! {
     /// When this thread's turn began; none if it does not rest.
-    static TURN_BEGAN: Cell<Option<Instant>> = const { Cell::new(None) };
+    static SLICE_BEGAN: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
 /// The calling thread, which has nothing to do for others, begins a step. In it, it rests wherever it can; see the module.
@@ -28,31 +28,31 @@ thread_local! {
     clippy::disallowed_methods,
     reason = "decides nothing but when a thread rests; a simulation has none that calls this"
 )]
-pub fn begin_turn() {
-    TURN_BEGAN.set(Some(Instant::now()));
+pub fn enable() {
+    SLICE_BEGAN.set(Some(Instant::now()));
 }
 
 /// There is much to do, or somebody waits for it: the calling thread does not rest before its next step.
-pub fn hurry() {
-    TURN_BEGAN.set(None);
+pub fn disable() {
+    SLICE_BEGAN.set(None);
 }
 
 /// Rests if this thread is in the background and has had its core for long. To be called where nobody needs what it holds.
-#[expect(clippy::disallowed_methods, reason = "as for `begin_turn`")]
-pub(crate) fn rest_if_due() {
-    let Some(began) = TURN_BEGAN.get() else {
+#[expect(clippy::disallowed_methods, reason = "as for `enable`")]
+pub(crate) fn yield_if_due() {
+    let Some(began) = SLICE_BEGAN.get() else {
         return;
     };
     let due = Instant::now();
-    if due - began >= TURN {
-        std::thread::sleep(REST);
-        TURN_BEGAN.set(turn_after(due, Instant::now()));
+    if due - began >= SLICE {
+        std::thread::sleep(PAUSE);
+        SLICE_BEGAN.set(slice_after(due, Instant::now()));
     }
 }
 
 /// When the turn after a rest begins; none if there are to be no more rests in this step.
-fn turn_after(rest_began: Instant, now: Instant) -> Option<Instant> {
-    (now - rest_began <= REST_MAX).then_some(now)
+fn slice_after(pause_began: Instant, now: Instant) -> Option<Instant> {
+    (now - pause_began <= PAUSE_MAX).then_some(now)
 }
 
 /// The longest turn on a core that Linux gives, in nanoseconds.
@@ -68,7 +68,7 @@ const LONGEST_SLICE: u64 = 100_000_000;
 /// # Errors
 /// Where the system will not have it. Nothing is changed then.
 #[cfg(target_os = "linux")]
-pub fn give_way() -> io::Result<()> {
+pub fn set_long_slice() -> io::Result<()> {
     let mut attributes = get_attributes()?;
     attributes.sched_runtime = LONGEST_SLICE;
     // SAFETY: The structure is as long as its first field says, and lives until the call returns. 0 is the calling thread.
@@ -77,7 +77,7 @@ pub fn give_way() -> io::Result<()> {
 }
 
 #[cfg(not(target_os = "linux"))]
-pub fn give_way() -> io::Result<()> {
+pub fn set_long_slice() -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
@@ -101,25 +101,25 @@ mod tests {
     /// Readers and apply call what rests, too, and somebody waits for them.
     #[test]
     fn only_a_thread_that_has_begun_a_turn_rests() {
-        rest_if_due();
-        assert_eq!(TURN_BEGAN.get(), None);
-        begin_turn();
-        let began = TURN_BEGAN.get();
-        while TURN_BEGAN.get() == began {
-            rest_if_due();
+        yield_if_due();
+        assert_eq!(SLICE_BEGAN.get(), None);
+        enable();
+        let began = SLICE_BEGAN.get();
+        while SLICE_BEGAN.get() == began {
+            yield_if_due();
         }
-        begin_turn();
-        hurry();
-        assert_eq!(TURN_BEGAN.get(), None);
+        enable();
+        disable();
+        assert_eq!(SLICE_BEGAN.get(), None);
     }
 
     /// Where others never rest, each rest takes as long as their turns: a checkpoint of thousands of blocks would take seconds.
     #[test]
     fn a_long_rest_is_the_last_one_of_a_step() {
-        begin_turn();
-        let now = TURN_BEGAN.take().expect("it has just begun");
-        assert_eq!(turn_after(now, now + REST_MAX), Some(now + REST_MAX));
-        assert_eq!(turn_after(now, now + REST_MAX * 2), None);
+        enable();
+        let now = SLICE_BEGAN.take().expect("it has just begun");
+        assert_eq!(slice_after(now, now + PAUSE_MAX), Some(now + PAUSE_MAX));
+        assert_eq!(slice_after(now, now + PAUSE_MAX * 2), None);
     }
 
     /// A call that the system ignores would look like one that works.
@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn a_thread_that_gives_way_has_long_turns_and_the_priority_it_had() {
         let before = get_attributes().unwrap();
-        give_way().unwrap();
+        set_long_slice().unwrap();
         let after = get_attributes().unwrap();
         assert_eq!(
             (after.sched_policy, after.sched_nice),

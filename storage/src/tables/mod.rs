@@ -35,7 +35,7 @@ use engine::bulk_read::BulkReader;
 use engine::reclaim::FreeSpace;
 use engine::{Engine, LEASES, META, PIECES, PieceKey, REVISIONS, RevisionKey, STATE};
 pub use install::{install, remove_leftovers, temporary_beside};
-pub(crate) use read_txn::{Frozen, Leases, Rows};
+pub(crate) use read_txn::{Leases, ReadTxn, Rows};
 use schema::counts::Counts;
 pub use schema::lease::LeaseRow;
 pub use schema::meta::Meta;
@@ -118,7 +118,7 @@ pub struct Tables {
     engine: Engine,
     /// The newest commit, opened once so that a point read need not open a transaction. Replaced after every write,
     /// because it keeps the pages it shows from being reused.
-    newest: RwLock<Arc<Frozen>>,
+    newest: RwLock<Arc<ReadTxn>>,
     /// The newest durable commit, for long lists.
     bulk: Mutex<Bulk>,
     /// Its lock is the turn to write.
@@ -170,7 +170,7 @@ impl Tables {
     }
 
     fn over(engine: Engine) -> Result<Self, Fault> {
-        let newest = Frozen::newest(&engine.database, &engine.file)?;
+        let newest = ReadTxn::newest(&engine.database, &engine.file)?;
         let (_, counts) = newest.state()?;
         Ok(Self {
             bulk: Mutex::default(),
@@ -304,7 +304,7 @@ impl Tables {
         }
         *self.size.lock() = counts.size(self.engine.file.length());
         turn.is_durable = durable;
-        let newest = Arc::new(Frozen::newest(&self.engine.database, &self.engine.file)?);
+        let newest = Arc::new(ReadTxn::newest(&self.engine.database, &self.engine.file)?);
         *self.newest.write() = Arc::clone(&newest);
         self.renew_bulk(&turn, newest, durable)
     }
@@ -332,7 +332,7 @@ impl Tables {
     }
 
     /// `newest` is the newest commit now, of whoever's turn it is.
-    fn renew_bulk(&self, turn: &Turn, newest: Arc<Frozen>, durable: bool) -> Result<(), Fault> {
+    fn renew_bulk(&self, turn: &Turn, newest: Arc<ReadTxn>, durable: bool) -> Result<(), Fault> {
         let reader = match durable {
             true => BulkReader::of(newest, &self.engine.file)?.map(Arc::new),
             false => None,
@@ -369,7 +369,7 @@ impl Tables {
     }
 
     /// The newest commit, for as long as it is held.
-    pub(crate) fn newest(&self) -> Arc<Frozen> {
+    pub(crate) fn newest(&self) -> Arc<ReadTxn> {
         self.newest.read().clone()
     }
 }

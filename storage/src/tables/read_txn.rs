@@ -1,4 +1,4 @@
-//! [`Frozen`]: the tables as one commit left them. All reads go through it, and check what they return.
+//! [`ReadTxn`]: the tables as one commit left them. All reads go through it, and check what they return.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ type LeaseTable = ReadOnlyTable<i64, &'static [u8]>;
 type MetaTable = ReadOnlyTable<&'static str, &'static [u8]>;
 
 /// The tables as one commit left them. While it is held, the pages of that commit are not reused.
-pub(crate) struct Frozen {
+pub(crate) struct ReadTxn {
     file: Arc<BlockFile>,
     revisions: RevisionTable,
     /// A database of format 1 has none before its first write by this version.
@@ -29,7 +29,7 @@ pub(crate) struct Frozen {
     meta: MetaTable,
 }
 
-impl Frozen {
+impl ReadTxn {
     /// The newest commit.
     pub(super) fn newest(database: &Database, file: &Arc<BlockFile>) -> Result<Self, Fault> {
         let open = || -> Result<_, redb::Error> {
@@ -126,7 +126,7 @@ impl Frozen {
         })
     }
 
-    /// All leases, by id. Fails like [`Frozen::rows`].
+    /// All leases, by id. Fails like [`ReadTxn::rows`].
     pub(crate) fn leases(self: &Arc<Self>) -> Result<Leases, Fault> {
         let expected = self.state()?.1.leases;
         let range = self
@@ -160,7 +160,7 @@ impl Frozen {
 
 /// Rows in history order. After an error it must not be asked again.
 pub(crate) struct Rows {
-    tables: Arc<Frozen>,
+    tables: Arc<ReadTxn>,
     range: OwnedRange<RevisionKey, &'static [u8]>,
     found: u64,
     /// How many there must be in the end, if the range is the whole table.
@@ -185,7 +185,7 @@ impl Rows {
 
 /// Leases by id. After an error it must not be asked again.
 pub(crate) struct Leases {
-    tables: Arc<Frozen>,
+    tables: Arc<ReadTxn>,
     range: OwnedRange<i64, &'static [u8]>,
     found: u64,
     expected: u64,

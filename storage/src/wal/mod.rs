@@ -195,7 +195,7 @@ impl Wal {
             "what was purged had been committed and cannot become void"
         );
         if next_index(last_kept) < next_index(self.last) {
-            crate::reached!("wal_truncated");
+            crate::cover!("wal_truncated");
             self.last = last_kept;
             self.buffer(Operation::Truncate(last_kept));
         }
@@ -213,7 +213,7 @@ impl Wal {
         if next_index(Some(upto)) > next_index(self.purged) {
             self.purged = Some(upto);
             if next_index(Some(upto)) >= next_index(self.last) {
-                crate::reached!("wal_purge_beyond_end");
+                crate::cover!("wal_purge_beyond_end");
                 self.last = Some(upto);
             }
             self.buffer(Operation::Purge(upto));
@@ -423,7 +423,7 @@ impl Wal {
         };
         let next = Active::create(&*self.disk, &self.options, spare, &header, &self.state)?;
         crate::fail_point!("walAfterRoll");
-        crate::reached!("wal_segment_rolled");
+        crate::cover!("wal_segment_rolled");
         let full = std::mem::replace(&mut self.active, next);
         self.closed.push_back(Closed {
             bytes: full.bytes(),
@@ -457,7 +457,7 @@ impl Wal {
         }
         let path = self.spares.new_path();
         if let Some(spare) = self.take_front(path)? {
-            crate::reached!("wal_segment_recycled");
+            crate::cover!("wal_segment_recycled");
             self.spares.put(spare);
         }
         Ok(())
@@ -467,7 +467,7 @@ impl Wal {
     fn retire_front(&mut self) -> Result<(), Fault> {
         let path = self.spares.last_path();
         if let Some(spare) = self.take_front(path)? {
-            crate::reached!("wal_segment_removed");
+            crate::cover!("wal_segment_removed");
             self.spares.retire(spare);
         }
         Ok(())

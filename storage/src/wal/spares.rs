@@ -176,7 +176,7 @@ impl Spares {
         // There may be room for the next one again.
         self.out_of_space = false;
         if spare.bytes < bytes {
-            crate::reached!("wal_segment_larger_than_usual");
+            crate::cover!("wal_segment_larger_than_usual");
             spare.bytes = bytes.next_multiple_of(SECTOR_BYTES as u64);
             spare
                 .file
@@ -308,7 +308,7 @@ impl Spares {
     fn unless_full<T>(&mut self, result: Result<T, Fault>) -> Result<Option<T>, Fault> {
         self.out_of_space = matches!(&result, Err(Fault::Io { source, .. }) if is_full(source));
         if self.out_of_space {
-            crate::reached!("wal_disk_full");
+            crate::cover!("wal_disk_full");
             return Ok(None);
         }
         result.map(Some)

@@ -184,8 +184,8 @@ impl Run {
                 let step = self.checkpointer.step(durable).unwrap();
                 assert_eq!(step.durable, self.store.applied().filter(|_| durable));
             }
-            Step::Bite => {
-                self.checkpointer.bite_without_commit().unwrap();
+            Step::WithoutCommit => {
+                self.checkpointer.step_without_commit().unwrap();
             }
             Step::Restart { session } => self.restart(session),
             Step::Install => self.install(),
@@ -349,10 +349,10 @@ impl Run {
         }
         let (mut next, mut batches) = (from, Vec::<EventBatch>::new());
         while next <= self.model.revision {
-            let bite = self.reader.history(next, bytes).unwrap();
-            assert!(bite.next > next);
-            batches.extend(bite.batches);
-            next = bite.next;
+            let batch = self.reader.history(next, bytes).unwrap();
+            assert!(batch.next > next);
+            batches.extend(batch.batches);
+            next = batch.next;
         }
         assert_eq!(batches, self.model.history(from));
         assert_eq!(self.reader.history(next, bytes).unwrap().batches, []);

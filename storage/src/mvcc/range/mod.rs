@@ -23,7 +23,7 @@ use crate::revision::Revision;
 use crate::tables::Row;
 
 /// Index entries looked at before their records are looked up, all at once.
-const BITE_KEYS: usize = 256;
+const BATCH_KEYS: usize = 256;
 
 /// Bytes of encoded keys at which a scan batch ends early. A key can be as large as a request.
 const BATCH_KEY_BYTES: usize = 64 * 1024;
@@ -259,12 +259,12 @@ impl<R: Records> Reading<'_, R> {
         let mut found: Vec<Found> = Vec::new();
         let (mut visible, mut held) = (0, 0);
         while found.len() < wanted {
-            let Some(bite) = scan.next(&mut read)? else {
+            let Some(batch) = scan.next(&mut read)? else {
                 break;
             };
-            visible += bite.len() as u64;
+            visible += batch.len() as u64;
             let before = found.len();
-            found.extend(bite.into_iter().filter(|found| found.matches(range)));
+            found.extend(batch.into_iter().filter(|found| found.matches(range)));
             found.truncate(wanted);
             // A sort by metadata loads only the records that its limit keeps.
             let loads_all = by_key || by_value || limit.is_none() || scan.encode_keys;
@@ -312,7 +312,7 @@ impl<R: Records> Reading<'_, R> {
         let changes_max = usize::try_from(now)
             .unwrap_or(usize::MAX)
             .saturating_mul(CHANGES_PER_KEY);
-        let changes_max = changes_max.saturating_add(BITE_KEYS);
+        let changes_max = changes_max.saturating_add(BATCH_KEYS);
         if let Some(change) = self.records.count_change(at, self.present, span, changes_max) {
             return Ok(now
                 .checked_add_signed(-change)
@@ -321,8 +321,8 @@ impl<R: Records> Reading<'_, R> {
         let mut scan = Scan::new(self, span, at, false);
         scan.counts_only = true;
         let mut count = 0;
-        while let Some(bite) = scan.next(read)? {
-            count += bite.len() as u64;
+        while let Some(batch) = scan.next(read)? {
+            count += batch.len() as u64;
         }
         Ok(count)
     }
@@ -387,7 +387,7 @@ fn blank(kv: Bytes, target: SortTarget) -> Bytes {
     }
 }
 
-/// Walks the keys that are alive at one revision, in key order or against it, in bites.
+/// Walks the keys that are alive at one revision, in key order or against it, in batches.
 struct Scan<'a, 'r, R> {
     reading: &'a Reading<'a, R>,
     span: Span<'r>,
@@ -401,7 +401,7 @@ struct Scan<'a, 'r, R> {
     /// Only how many there are matters: a key that has changed since, but was created before and is still there, need not be
     /// traced back.
     counts_only: bool,
-    bite: usize,
+    batch_keys: usize,
     /// The last key looked at.
     last: Option<Vec<u8>>,
     finished: bool,
@@ -424,7 +424,7 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
             encode_keys: false,
             keep_bytes: 0,
             counts_only: false,
-            bite: BITE_KEYS,
+            batch_keys: BATCH_KEYS,
             last: None,
             finished: false,
         }
@@ -439,9 +439,9 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
         let backwards = range.sort_target == SortTarget::Key && range.sort_order == SortOrder::Descend;
         let mut scan = Self::new(reading, Span::of(&range.key, &range.range_end), at, backwards);
         scan.keys_only = range.keys_only.then_some(range.sort_target);
-        // Without filters little is thrown away, so that the first bite need not be larger than what is wanted.
+        // Without filters little is thrown away, so that the first batch need not be larger than what is wanted.
         if !has_filters(range) {
-            scan.bite = BITE_KEYS.min(candidates_max(range));
+            scan.batch_keys = BATCH_KEYS.min(candidates_max(range));
         }
         scan
     }
@@ -457,8 +457,8 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
             return Ok(None);
         }
         let seen = self.look();
-        // Some were not there yet at an older revision. It may be most of them, and each bite walks down the index.
-        self.bite = BITE_KEYS.min(2 * self.bite);
+        // Some were not there yet at an older revision. It may be most of them, and each batch walks down the index.
+        self.batch_keys = BATCH_KEYS.min(2 * self.batch_keys);
         let newer: Vec<_> = seen
             .iter()
             .filter_map(|seen| match seen {
@@ -485,7 +485,7 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
     fn look(&mut self) -> Vec<Seen> {
         let mut seen = Vec::new();
         let mut last: Option<Vec<u8>> = None;
-        let (at, encode_keys, bite) = (self.at, self.encode_keys, self.bite.max(1));
+        let (at, encode_keys, batch_keys) = (self.at, self.encode_keys, self.batch_keys.max(1));
         let (counts_only, keys_only) = (self.counts_only, self.keys_only);
         let mut key_bytes = 0;
         let visit = |key: &[u8], meta: &KeyMeta| {
@@ -508,7 +508,7 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
                     kv,
                 }));
             }
-            if seen.len() < bite && key_bytes < BATCH_KEY_BYTES {
+            if seen.len() < batch_keys && key_bytes < BATCH_KEY_BYTES {
                 return ControlFlow::Continue(());
             }
             last = Some(key.to_vec());

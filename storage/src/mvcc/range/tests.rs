@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::mvcc::index::Index;
 
-/// A few keys with one record each, and counts of the records looked up and of the bites that were traced back.
+/// A few keys with one record each, and counts of the records looked up and of the batches that were traced back.
 #[derive(Default)]
 struct State {
     index: Index,
@@ -192,7 +192,7 @@ fn limited_read_looks_up_what_it_answers() {
 
 /// Two keys at a time, `limit=1` took 29 ms to find that of ten thousand keys one had been there.
 #[test]
-fn a_limited_read_gets_over_keys_that_came_later_in_large_bites() {
+fn a_limited_read_gets_over_keys_that_came_later_in_large_batches() {
     let mut state = State::default();
     state.put("5000", 1, "first", 0);
     for number in 0..10_000 {
@@ -208,7 +208,7 @@ fn a_limited_read_gets_over_keys_that_came_later_in_large_bites() {
         };
         let result = state.read(&then).result;
         assert_eq!((result.count, result.more, result.kvs.len()), (1, false, 1));
-        assert!(state.traced.get() < 60, "{} bites", state.traced.get());
+        assert!(state.traced.get() < 60, "{} batches", state.traced.get());
     }
 }
 

@@ -1,4 +1,4 @@
-//! [`Located`]: the keys that the commands at hand will put, found in the index all at once.
+//! [`KeyHints`]: the keys that the commands at hand will put, found in the index all at once.
 
 use crate::command::{Command, TxnOp};
 use crate::mvcc::index::{IndexRoot, Location};
@@ -6,14 +6,14 @@ use crate::mvcc::index::{IndexRoot, Location};
 /// Where keys were found, in the order in which they will be put. A hint: commands that are refused, or take their other branch,
 /// do not ask for theirs, and what was found may be elsewhere by the time it is asked for.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Located {
+pub(in crate::store) struct KeyHints {
     /// Each key is told from others by where its bytes are: all lie in one entry of the log, one behind the other.
     found: Vec<(usize, Option<Location>)>,
     /// How many are behind us.
     passed: usize,
 }
 
-impl Located {
+impl KeyHints {
     /// Looks for the keys that these commands put.
     pub fn of<'c>(index: &IndexRoot, commands: impl Iterator<Item = &'c Command>) -> Self {
         let mut keys: Vec<&[u8]> = Vec::new();
@@ -89,7 +89,7 @@ mod tests {
                 })
             })
             .collect();
-        let mut located = Located::of(index.view(), commands.iter());
+        let mut located = KeyHints::of(index.view(), commands.iter());
         let mut found = |at: usize| {
             let location = located.take(&entry[at..=at])?;
             index.view().get_at(location, &entry[at..=at])

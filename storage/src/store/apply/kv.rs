@@ -36,7 +36,7 @@ impl State {
         let mut previous = responder.previous(self, put.prev_kv, &put.key, &bytes::Bytes::new())?;
         self.operations.puts += 1;
         let revision = self.next_revision();
-        let located = self.located.take(&put.key).and_then(|location| {
+        let located = self.key_hints.take(&put.key).and_then(|location| {
             let meta = self.index.view().get_at(location, &put.key)?;
             Some((location, meta))
         });

@@ -29,14 +29,14 @@ impl State {
     ) -> Executed<Applied> {
         // M38: a leader that was replaced ends leases that the new one has renewed.
         if expiry_term.is_some_and(|counted_in| counted_in != term) && !mutant!("M38") {
-            crate::reached!("lease_expiry_of_former_term");
+            crate::cover!("lease_expiry_of_former_term");
             return Ok(Err(Rejected::ExpiryStale));
         }
         let Some(keys) = self.leases.keys(id) else {
             return Ok(Err(Rejected::LeaseNotFound));
         };
         if expiry_term.is_some() && !keys.is_empty() {
-            crate::reached!("lease_ended_with_keys");
+            crate::cover!("lease_ended_with_keys");
         }
         for key in keys {
             let live = self.index.get(&key).filter(|meta| meta.live && meta.lease == id);

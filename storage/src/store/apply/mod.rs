@@ -46,7 +46,7 @@ impl State {
         let admitted = self.sessions.admit(id, low) || mutant!("M41");
         self.hash.add_command(id, low, admitted);
         if !admitted {
-            crate::reached!("apply_second_copy_dropped");
+            crate::cover!("apply_second_copy_dropped");
             return Ok(());
         }
         let before = self.revision;
@@ -130,7 +130,7 @@ impl State {
             return Some(Rejected::Corrupt);
         }
         if grows && active(AlarmKind::NoSpace) {
-            crate::reached!("nospace_refused_at_apply");
+            crate::cover!("nospace_refused_at_apply");
             return Some(Rejected::NoSpace);
         }
         None

@@ -103,7 +103,7 @@ impl State {
                     TxnOpApplied::Txn(self.run_branch(nested, &mut now.iter(), responder)?)
                 }
                 TxnOp::Txn(nested) => {
-                    crate::reached!("txn_of_nested_branches");
+                    crate::cover!("txn_of_nested_branches");
                     TxnOpApplied::Txn(self.run_branch(nested, decisions, responder)?)
                 }
             });

@@ -10,10 +10,10 @@
 use bytes::Bytes;
 use parking_lot::MutexGuard;
 
-use super::dead_rows::Victims;
+use super::dead_rows::DeadRows;
 use super::{Captured, Checkpointer};
 use crate::error::Fault;
-use crate::limits::{COMPACTION_DEFERRALS_MAX, COMPACTION_ROWS_PER_BITE};
+use crate::limits::{COMPACTION_DEFERRALS_MAX, COMPACTION_ROWS_PER_BATCH};
 use crate::mvcc::history::History;
 use crate::revision::Revision;
 use crate::store::Shared;
@@ -22,10 +22,10 @@ use crate::tables::Tables;
 
 /// Bytes of rows that one bite of a compaction looks at. More take a core for longer than a put takes: bites of 1 MiB made the
 /// slowest hundredth of puts twice as slow.
-const COMPACTION_BYTES_PER_BITE: usize = 192 * 1024;
+const COMPACTION_BYTES_PER_STEP: usize = 192 * 1024;
 
 /// Links, and ends of revisions, that one bite of a compaction looks at while the state is locked.
-const COMPACTION_LINKS_PER_BITE: u64 = if cfg!(test) { 4 } else { 2048 };
+const COMPACTION_LINKS_PER_STEP: u64 = if cfg!(test) { 4 } else { 2048 };
 
 /// A compaction under way.
 pub(super) struct Compaction {
@@ -35,16 +35,16 @@ pub(super) struct Compaction {
     /// Bites put off for long reads.
     deferred: u32,
     /// What the pass has found.
-    gathered: Victims,
+    gathered: DeadRows,
     /// What goes next.
-    victims: Victims,
+    dead_rows: DeadRows,
     /// Whether the pass has come to its end.
     all_seen: bool,
 }
 
 /// What one bite of a compaction found.
 #[derive(Default)]
-pub(super) struct Bite {
+pub(super) struct DeleteBatch {
     pub deletes: Vec<Revision>,
     /// Keys whose tombstone is among `deletes`, and that tombstone.
     pub dead_keys: Vec<(Bytes, Revision)>,
@@ -54,24 +54,24 @@ pub(super) struct Bite {
 
 impl Checkpointer {
     /// Looks for the next rows that the compaction under way forgets, and starts a compaction if one is due.
-    pub(super) fn bite(&mut self, captured: &Captured) -> Result<Bite, Fault> {
-        let mut bite = Bite::default();
+    pub(super) fn compaction_step(&mut self, captured: &Captured) -> Result<DeleteBatch, Fault> {
+        let mut dead = DeleteBatch::default();
         let scheduled = captured.batch.meta.compact_scheduled;
         if self.compaction.is_none() && self.finished < scheduled {
             self.compaction = scheduled.map(|target| Compaction::new(self.finished, target));
         }
         let Some(compaction) = &mut self.compaction else {
-            return Ok(bite);
+            return Ok(dead);
         };
         if captured.written < compaction.target {
-            return Ok(bite);
+            return Ok(dead);
         }
         let is_pinned = captured.pinned.is_some_and(|pinned| pinned < compaction.target);
         if is_pinned && compaction.deferred < COMPACTION_DEFERRALS_MAX {
-            crate::reached!("compaction_waited_for_read");
+            crate::cover!("compaction_waited_for_read");
             compaction.deferred += 1;
-            bite.waits = true;
-            return Ok(bite);
+            dead.waits = true;
+            return Ok(dead);
         }
         if is_pinned {
             self.shared.pins.expire_below(compaction.target);
@@ -79,16 +79,16 @@ impl Checkpointer {
         if compaction.looks_next() {
             compaction.look(&self.shared, self.generation, &captured.tables)?;
         } else {
-            (bite.deletes, bite.dead_keys) = compaction.victims.take(COMPACTION_ROWS_PER_BITE);
-            if !compaction.victims.is_empty() {
-                crate::reached!("compaction_in_bites");
+            (dead.deletes, dead.dead_keys) = compaction.dead_rows.take(COMPACTION_ROWS_PER_BATCH);
+            if !compaction.dead_rows.is_empty() {
+                crate::cover!("compaction_in_bites");
             }
         }
-        if compaction.all_seen && compaction.victims.is_empty() {
+        if compaction.all_seen && compaction.dead_rows.is_empty() {
             self.finished = Some(compaction.target);
             self.compaction = None;
         }
-        Ok(bite)
+        Ok(dead)
     }
 }
 
@@ -99,15 +99,15 @@ impl Compaction {
             target,
             next: Revision::new(finished.unwrap_or(0).max(FIRST_REVISION + 1), 0),
             deferred: 0,
-            gathered: Victims::default(),
-            victims: Victims::default(),
+            gathered: DeadRows::default(),
+            dead_rows: DeadRows::default(),
             all_seen: false,
         }
     }
 
     /// Whether it has nothing to delete before it has seen more.
     pub(super) fn looks_next(&self) -> bool {
-        self.victims.is_empty() && !self.all_seen
+        self.dead_rows.is_empty() && !self.all_seen
     }
 
     /// Looks at the next records, and brings what they replace into order when there is enough of it.
@@ -127,8 +127,8 @@ impl Compaction {
             None => self.look_at_rows(tables)?,
         }
         if self.all_seen || self.gathered.is_full() {
-            self.victims = std::mem::take(&mut self.gathered);
-            self.victims.order();
+            self.dead_rows = std::mem::take(&mut self.gathered);
+            self.dead_rows.order();
         }
         Ok(())
     }
@@ -136,7 +136,7 @@ impl Compaction {
     /// Looks at the links of the next records. Returns those whose keys are dead.
     fn look_at_links(&mut self, history: &History) -> Vec<Revision> {
         let mut tombstones = Vec::new();
-        for _ in 0..COMPACTION_LINKS_PER_BITE {
+        for _ in 0..COMPACTION_LINKS_PER_STEP {
             let revision = self.next;
             // After a restore with a higher revision there can be many main revisions without a record up to the target.
             if revision.main > self.target || revision.main >= history.mains().end {
@@ -152,7 +152,7 @@ impl Compaction {
                 tombstones.push(revision);
             }
             self.next = Revision::new(revision.main, revision.sub + 1);
-            if tombstones.len() == COMPACTION_ROWS_PER_BITE {
+            if tombstones.len() == COMPACTION_ROWS_PER_BATCH {
                 break;
             }
         }
@@ -161,8 +161,8 @@ impl Compaction {
 
     /// Looks at the next rows: nothing in memory says what they replace.
     fn look_at_rows(&mut self, tables: &Tables) -> Result<(), Fault> {
-        crate::reached!("compaction_looked_at_rows");
-        let rows = tables.read_from(self.next, COMPACTION_BYTES_PER_BITE)?;
+        crate::cover!("compaction_looked_at_rows");
+        let rows = tables.read_from(self.next, COMPACTION_BYTES_PER_STEP)?;
         self.all_seen = rows.is_empty();
         for (revision, row) in rows {
             if revision.main > self.target {
@@ -196,7 +196,7 @@ mod tests {
                 .look(&fixture.store.shared, generation, &tables)
                 .unwrap();
         }
-        let (deletes, dead_keys) = compaction.victims.take(usize::MAX);
+        let (deletes, dead_keys) = compaction.dead_rows.take(usize::MAX);
         assert!(deletes.is_sorted());
         (deletes, dead_keys)
     }

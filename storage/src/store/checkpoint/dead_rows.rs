@@ -1,4 +1,4 @@
-//! [`Victims`]: the rows that a compaction forgets, from when they are found until they are deleted.
+//! [`DeadRows`]: the rows that a compaction forgets, from when they are found until they are deleted.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::binary_heap::PeekMut;
@@ -25,7 +25,7 @@ const PER_DEAD_KEY: usize = 8;
 
 /// Rows that a compaction forgets.
 #[derive(Default)]
-pub(super) struct Victims {
+pub(super) struct DeadRows {
     /// Those found last, as they were found.
     unordered: Vec<Revision>,
     /// The others. The run with the first row of all is on top.
@@ -37,7 +37,7 @@ pub(super) struct Victims {
 /// Rows in history order; at least one.
 struct Run(vec::IntoIter<Revision>);
 
-impl Victims {
+impl DeadRows {
     /// Adds what a compaction at `target` forgets because of this record. Returns whether its key is dead and to be added, too.
     pub(super) fn add(
         &mut self,
@@ -56,7 +56,7 @@ impl Victims {
         // M27: a tombstone exactly at the compact revision goes, and watchers from there on miss it.
         let is_past = revision.main < target || mutant!("M27");
         if is_deletion && !is_past {
-            crate::reached!("compaction_of_tombstone_at_target");
+            crate::cover!("compaction_of_tombstone_at_target");
         }
         if is_deletion && is_past {
             self.push(revision);
@@ -154,17 +154,17 @@ mod tests {
         #[test]
         fn rows_go_in_history_order_however_they_were_found(
             found in proptest::collection::vec(0..1000_u64, 0..200),
-            bite in 1..50_usize,
+            batch_rows in 1..50_usize,
         ) {
-            let mut victims = Victims::default();
+            let mut dead_rows = DeadRows::default();
             let rows: Vec<_> = found.iter().map(|main| Revision::new(*main, 0)).collect();
             for row in &rows {
-                victims.push(*row);
+                dead_rows.push(*row);
             }
-            victims.order();
+            dead_rows.order();
             let mut taken = Vec::new();
-            while !victims.is_empty() {
-                taken.extend(victims.take(bite).0);
+            while !dead_rows.is_empty() {
+                taken.extend(dead_rows.take(batch_rows).0);
             }
             let mut ordered = rows;
             ordered.sort_unstable();

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use parking_lot::MutexGuard;
 
-use self::compaction::{Bite, Compaction};
+use self::compaction::{Compaction, DeleteBatch};
 use super::index_file::{Moment, Writer as IndexFileWriter};
 use super::{COMMANDS_PER_LOCK, Shared};
 use crate::error::Fault;
@@ -130,7 +130,7 @@ impl Checkpointer {
     /// Writes what is left of the index file under way. See [`Checkpointer::step`] for errors of the index file.
     pub fn finish_index_file(&mut self) {
         while self.index_file.is_some() {
-            self.bite_of_index_file();
+            self.index_file_step();
         }
     }
 
@@ -151,13 +151,13 @@ impl Checkpointer {
     /// error: a start can do without.
     pub fn step(&mut self, durable: bool) -> Result<CheckpointStep, Fault> {
         let mut captured = self.capture(durable);
-        let bite = self.bite(&captured)?;
-        captured.batch.deletes.clone_from(&bite.deletes);
+        let dead = self.compaction_step(&captured)?;
+        captured.batch.deletes.clone_from(&dead.deletes);
         captured.batch.meta.compact_finished = self.finished;
         captured.batch.meta.log_end = self.log_end;
         let applied = captured.batch.meta.applied;
         let stands = Some((applied, self.finished));
-        let is_new = stands != self.written || !bite.deletes.is_empty();
+        let is_new = stands != self.written || !dead.deletes.is_empty();
         if is_new || (durable && (self.unsynced || self.space_steps > 0)) {
             self.commit(&captured, durable)?;
             self.written = stands;
@@ -174,15 +174,15 @@ impl Checkpointer {
             self.unsynced_bytes = 0;
         }
         self.space_is_free = captured.tables.give_back_space()?;
-        let compaction_waits = bite.waits;
-        let current = self.settle(&captured, bite, durable);
+        let compaction_waits = dead.waits;
+        let current = self.settle(&captured, dead, durable);
         let compaction_pending = self.finished < captured.batch.meta.compact_scheduled;
         if let Some(moment) = captured.moment.take().filter(|_| current) {
             self.begin_index_file(moment);
         } else if self.index_file.is_some() {
-            self.bite_of_index_file();
+            self.index_file_step();
         } else if !compaction_pending {
-            self.bite_of_check()?;
+            self.verify_step()?;
         }
         Ok(CheckpointStep {
             durable: applied.filter(|_| durable && current),
@@ -203,7 +203,7 @@ impl Checkpointer {
     ///
     /// # Errors
     /// As [`Tables::read_from`], [`Tables::scan`] and [`Tables::give_back_space`].
-    pub fn bite_without_commit(&mut self) -> Result<bool, Fault> {
+    pub fn step_without_commit(&mut self) -> Result<bool, Fault> {
         let state = self.shared.state.lock();
         let is_current = state.generation == self.generation;
         let tables = Arc::clone(&state.tables);
@@ -215,14 +215,14 @@ impl Checkpointer {
             if !compaction.looks_next() {
                 return Ok(false);
             }
-            crate::reached!("compaction_looked_without_commit");
+            crate::cover!("compaction_looked_without_commit");
             // The step that began it has written all rows that it is about.
             compaction.look(&self.shared, self.generation, &tables)?;
         } else if self.index_file.is_some() {
-            crate::reached!("index_file_bitten_without_commit");
-            self.bite_of_index_file();
+            crate::cover!("index_file_bitten_without_commit");
+            self.index_file_step();
         } else if self.unchecked.is_some() {
-            self.bite_of_check()?;
+            self.verify_step()?;
         } else if !self.space_is_free {
             return Ok(false);
         }
@@ -230,6 +230,11 @@ impl Checkpointer {
             self.space_is_free = tables.give_back_space()?;
         }
         Ok(true)
+    }
+
+    #[doc(hidden)]
+    pub fn bite_without_commit(&mut self) -> Result<bool, Fault> {
+        self.step_without_commit()
     }
 
     /// Writes what was captured.
@@ -322,7 +327,7 @@ impl Checkpointer {
     }
 
     fn give_up_index_file(&mut self, fault: Fault) {
-        crate::reached!("index_file_given_up");
+        crate::cover!("index_file_given_up");
         self.index_file_failure = Some(fault);
     }
 
@@ -332,22 +337,22 @@ impl Checkpointer {
     }
 
     /// Writes a bite of the index file under way, and gives it up if that fails.
-    fn bite_of_index_file(&mut self) {
+    fn index_file_step(&mut self) {
         let Some(mut writer) = self.index_file.take() else {
             return;
         };
         let shared = &self.shared;
         let generation = self.generation;
         let mut is_current = true;
-        let bitten = writer.bite(&mut |visit| {
+        let finished = writer.step(&mut |visit| {
             let state = shared.state.lock();
             is_current &= state.generation == generation;
             visit(&state.history);
             MutexGuard::unlock_fair(state);
         });
-        match bitten {
+        match finished {
             Ok(true) if is_current => {
-                crate::reached!("index_file_written");
+                crate::cover!("index_file_written");
                 shared.state.lock().index_file = Some(writer.revision());
             }
             Ok(false) if is_current => self.index_file = Some(writer),
@@ -357,10 +362,10 @@ impl Checkpointer {
     }
 
     /// Tells the state what the database holds now. `false` if the state was replaced meanwhile.
-    fn settle(&self, captured: &Captured, bite: Bite, durable: bool) -> bool {
+    fn settle(&self, captured: &Captured, dead: DeleteBatch, durable: bool) -> bool {
         let mut state = self.shared.state.lock();
         if state.generation != self.generation {
-            crate::reached!("checkpoint_of_replaced_state");
+            crate::cover!("checkpoint_of_replaced_state");
             return false;
         }
         state.overlay.mark_written(captured.batch.meta.revision);
@@ -372,7 +377,7 @@ impl Checkpointer {
             state.compact_finished = self.finished;
         }
         MutexGuard::unlock_fair(state);
-        for dead_keys in bite.dead_keys.chunks(COMMANDS_PER_LOCK) {
+        for dead_keys in dead.dead_keys.chunks(COMMANDS_PER_LOCK) {
             let mut state = self.shared.state.lock();
             if state.generation != self.generation {
                 return false;
@@ -407,7 +412,11 @@ mod tests {
         let captured = behind.checkpointer.capture(true);
         behind.replace_by(&mut ahead);
         let unwritten = behind.store.reader().unwritten_bytes();
-        assert!(!behind.checkpointer.settle(&captured, Bite::default(), true));
+        assert!(
+            !behind
+                .checkpointer
+                .settle(&captured, DeleteBatch::default(), true)
+        );
         assert_eq!(behind.store.reader().unwritten_bytes(), unwritten);
         behind.run(put("c", "4")).unwrap();
         let step = behind.checkpointer.step(true).unwrap();

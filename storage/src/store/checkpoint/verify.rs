@@ -7,7 +7,7 @@ use crate::error::Fault;
 use crate::revision::Revision;
 
 /// Bytes of rows that one bite of a check reads.
-const CHECK_BYTES_PER_BITE: usize = 128 * 1024;
+const VERIFY_BYTES_PER_STEP: usize = 128 * 1024;
 
 impl Checkpointer {
     /// Reads all rows, a bite with each step that follows. A start that read the index file instead does not know that
@@ -22,14 +22,14 @@ impl Checkpointer {
     }
 
     /// Reads some of the rows that no start has read.
-    pub(super) fn bite_of_check(&mut self) -> Result<(), Fault> {
+    pub(super) fn verify_step(&mut self) -> Result<(), Fault> {
         let Some(rows) = &mut self.unchecked else {
             return Ok(());
         };
         let mut bytes = 0;
-        while bytes < CHECK_BYTES_PER_BITE {
+        while bytes < VERIFY_BYTES_PER_STEP {
             let Some((_, row)) = rows.next()? else {
-                crate::reached!("rows_checked_after_start");
+                crate::cover!("rows_checked_after_start");
                 self.unchecked = None;
                 break;
             };

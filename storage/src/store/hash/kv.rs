@@ -17,7 +17,7 @@ use crate::tables::Row;
 const BUCKET: &[u8] = b"key";
 
 /// Bytes of rows read at a time.
-const BITE_BYTES: usize = 1024 * 1024;
+const BATCH_BYTES: usize = 1024 * 1024;
 
 /// See [`crate::store::StoreReader::hash_kv`].
 pub(in crate::store) fn hash_kv(shared: &Shared, revision: i64) -> Result<HashKv, ReadError> {
@@ -139,7 +139,7 @@ fn hash_rows(shared: &Shared, at: u64, forgotten: &Forgotten) -> Result<u32, Fau
 fn for_each_row(shared: &Shared, at: u64, mut visit: impl FnMut(Revision, &Row)) -> Result<(), Fault> {
     let mut from = Revision::default();
     loop {
-        let rows = shared.rows_from(from, BITE_BYTES)?;
+        let rows = shared.rows_from(from, BATCH_BYTES)?;
         let Some((last, _)) = rows.last() else {
             return Ok(());
         };

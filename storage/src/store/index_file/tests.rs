@@ -322,7 +322,7 @@ fn a_row_that_was_lost_before_the_file_is_missed_when_it_is_read() {
     assert!(matches!(read("a"), Err(ReadError::Fault(Fault::Damaged { .. }))));
 }
 
-/// Each bite of an index file was a transaction once: while one was written beside puts, and that takes a while with millions
+/// Each step of an index file was a transaction once: while one was written beside puts, and that takes a while with millions
 /// of keys, there were five times as many.
 #[test]
 fn an_index_file_is_written_and_rows_are_checked_without_a_transaction() {
@@ -332,23 +332,23 @@ fn an_index_file_is_written_and_rows_are_checked_without_a_transaction() {
     }
     member.checkpointer.write_index_file();
     assert!(member.checkpointer.step(true).unwrap().index_file_pending);
-    let bites = |member: &mut Member| {
+    let steps = |member: &mut Member| {
         member.run(put("unwritten", 0));
         let unwritten = member.store.reader().unwritten_bytes();
-        let mut bites = 0;
-        while member.checkpointer.bite_without_commit().unwrap() {
-            bites += 1;
+        let mut steps = 0;
+        while member.checkpointer.step_without_commit().unwrap() {
+            steps += 1;
         }
         assert_eq!(member.store.reader().unwritten_bytes(), unwritten);
-        bites
+        steps
     };
-    assert!(bites(&mut member) > 1);
+    assert!(steps(&mut member) > 1);
     assert!(member.disk.exists(&path_beside(Path::new(DATABASE))));
     assert!(!member.checkpointer.step(true).unwrap().index_file_pending);
 
     let mut member = member.restart();
     assert!(member.store.opening().from_index_file);
-    assert!(bites(&mut member) > 0);
+    assert!(steps(&mut member) > 0);
     assert!(!member.checkpointer.step(true).unwrap().check_pending);
 }
 
@@ -400,7 +400,7 @@ enum Step {
     Revoke,
     Compact(u64),
     Checkpoint(bool),
-    Bite,
+    WithoutCommit,
     WriteIndexFile,
     FinishIndexFile,
     Restart,
@@ -415,7 +415,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Revoke),
         3 => (0u64..6).prop_map(Step::Compact),
         6 => any::<bool>().prop_map(Step::Checkpoint),
-        4 => Just(Step::Bite),
+        4 => Just(Step::WithoutCommit),
         3 => Just(Step::WriteIndexFile),
         1 => Just(Step::FinishIndexFile),
         1 => Just(Step::Restart),
@@ -464,8 +464,8 @@ proptest! {
                 Step::Checkpoint(durable) => {
                     member.checkpointer.step(durable).unwrap();
                 }
-                Step::Bite => {
-                    member.checkpointer.bite_without_commit().unwrap();
+                Step::WithoutCommit => {
+                    member.checkpointer.step_without_commit().unwrap();
                 }
                 Step::WriteIndexFile => {
                     member.checkpointer.write_index_file();

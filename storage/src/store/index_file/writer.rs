@@ -1,4 +1,4 @@
-//! [`Writer`]: writes an index file, a bite at a time.
+//! [`Writer`]: writes an index file, a step at a time.
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -19,16 +19,16 @@ use crate::sys::throttle;
 use crate::tables::schema::fields::PutFields;
 use crate::tables::{install, temporary_beside};
 
-/// Bytes of a bite. They are sent to the device at once, so that the sync at the end of a large file does not make the log's
+/// Bytes of a step. They are sent to the device at once, so that the sync at the end of a large file does not make the log's
 /// syncs wait; and more would take a core for longer than a put takes.
 /// In tests, a frame or two.
-const BITE_BYTES: u64 = if cfg!(test) { 64 } else { 128 * 1024 };
+const STEP_BYTES: u64 = if cfg!(test) { 64 } else { 128 * 1024 };
 
 /// Links that are copied while the state is locked.
 const LINKS_PER_LOCK: u64 = if cfg!(test) { 2 } else { 1024 };
 
 /// Entries between two looks whether it is time to rest.
-const ENTRIES_PER_REST: u64 = 512;
+const ENTRIES_PER_YIELD: u64 = 512;
 
 /// An index file under way. Dropped before its end, it leaves nothing behind, or a temporary file that the next start
 /// removes.
@@ -123,8 +123,8 @@ impl Writer {
     ///
     /// # Errors
     /// Any failed system call. The file is void then, and the one before is still there, or the new one is, whole.
-    pub fn bite(&mut self, history: &mut WithHistory<'_>) -> Result<bool, Fault> {
-        let until = self.written + BITE_BYTES;
+    pub fn step(&mut self, history: &mut WithHistory<'_>) -> Result<bool, Fault> {
+        let until = self.written + STEP_BYTES;
         while self.written < until {
             match std::mem::replace(&mut self.section, Section::Ended) {
                 Section::Changes(changes) => self.put_changes(changes)?,
@@ -178,8 +178,8 @@ impl Writer {
             let shared = last.as_ref().map_or(0, |last| common_len(last, key));
             put_entry(frame, shared, key, meta);
             *entries += 1;
-            if entries.is_multiple_of(ENTRIES_PER_REST) {
-                throttle::rest_if_due();
+            if entries.is_multiple_of(ENTRIES_PER_YIELD) {
+                throttle::yield_if_due();
             }
             let last = last.get_or_insert_default();
             last.truncate(shared);
@@ -214,7 +214,7 @@ impl Writer {
         let mut mains = 0;
         let mut pause = Pause::Lock;
         while pause == Pause::Lock && self.frame.len() < FRAME_BYTES {
-            throttle::rest_if_due();
+            throttle::yield_if_due();
             history(&mut |history| {
                 let known = history.mains();
                 let end = known.end.min(self.revision + 1);

@@ -23,7 +23,7 @@ use super::{PIECES, REVISIONS};
 use crate::error::Fault;
 use crate::revision::Revision;
 use crate::tables::block::file::BlockFile;
-use crate::tables::read_txn::Frozen;
+use crate::tables::read_txn::ReadTxn;
 use crate::tables::schema::overflow;
 use crate::tables::schema::row::{self, Entry, Row, Unfinished};
 
@@ -33,7 +33,7 @@ const LEVELS_MAX: u32 = 16;
 /// The rows as one durable commit left them.
 pub(crate) struct BulkReader {
     /// Keeps the pages of the commit from being reused.
-    _tables: Arc<Frozen>,
+    _tables: Arc<ReadTxn>,
     rows: Tree<{ Revision::ENCODED_BYTES }>,
     /// None if no row has any.
     pieces: Option<Tree<{ overflow::KEY_BYTES }>>,
@@ -42,7 +42,7 @@ pub(crate) struct BulkReader {
 impl BulkReader {
     /// Of the newest commit, which is durable and is what `tables` shows. None if the table is empty, or not as
     /// expected.
-    pub(in crate::tables) fn of(tables: Arc<Frozen>, file: &Arc<BlockFile>) -> Result<Option<Self>, Fault> {
+    pub(in crate::tables) fn of(tables: Arc<ReadTxn>, file: &Arc<BlockFile>) -> Result<Option<Self>, Fault> {
         let Some(commit) = Commit::newest_durable(file)? else {
             return Ok(None);
         };

@@ -266,7 +266,7 @@ mod tests {
     use crate::revision::Revision;
     use crate::tables::block::layout::BLOCK_BYTES;
     use crate::tables::tests::step;
-    use crate::tables::{Frozen, Row, Tables, WriteBatch};
+    use crate::tables::{ReadTxn, Row, Tables, WriteBatch};
     use crate::testing::{DiskError, DiskOperation, FaultyDisk};
 
     type Model = BTreeMap<Revision, usize>;
@@ -307,7 +307,7 @@ mod tests {
     }
 
     /// What a commit shows; its blocks are checked as they come.
-    fn shown(commit: &Arc<Frozen>) -> Model {
+    fn shown(commit: &Arc<ReadTxn>) -> Model {
         let mut rows = commit.rows(Revision::default()).unwrap();
         let mut shown = Model::new();
         while let Some((at, row)) = rows.next().unwrap() {
@@ -477,7 +477,7 @@ mod tests {
             let tables = open(&disk);
             let mut model = Model::new();
             let mut durable = Model::new();
-            let mut kept: Vec<(Arc<Frozen>, Model)> = Vec::new();
+            let mut kept: Vec<(Arc<ReadTxn>, Model)> = Vec::new();
             let mut next = 2;
             for (number, step) in steps.into_iter().enumerate() {
                 let new: Model = (next..).zip(step.rows).map(|(main, bytes)| (Revision::new(main, 0), bytes)).collect();

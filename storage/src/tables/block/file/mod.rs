@@ -388,7 +388,7 @@ impl BlockFile {
 
     /// Fills `out` with the blocks from `first` on, as they are.
     fn read_run(&self, first: u64, out: &mut [u8]) -> io::Result<()> {
-        throttle::rest_if_due();
+        throttle::yield_if_due();
         let all = first..first + (out.len() / BLOCK_BYTES) as u64;
         self.run
             .settle(&*self.file, &all)
@@ -472,7 +472,7 @@ impl BlockFile {
                 };
             }
             space.holes.insert(blocks);
-            crate::reached!("free_space_given_back");
+            crate::cover!("free_space_given_back");
         }
         // A reader that waits to write goes before the next punch.
         MutexGuard::unlock_fair(space);
@@ -485,7 +485,7 @@ impl BlockFile {
     }
 
     fn write_blocks(&self, first: u64, data: &[u8]) -> io::Result<()> {
-        throttle::rest_if_due();
+        throttle::yield_if_due();
         {
             // Waits for a punch in progress; later ones skip these blocks.
             let mut space = self.space.lock();

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::*;
 use crate::disk::Disk;
 use crate::revision::Revision;
-use crate::tables::{Frozen, Row, Tables, WriteBatch};
+use crate::tables::{ReadTxn, Row, Tables, WriteBatch};
 use crate::testing::{DiskError, DiskOperation, FaultyDisk, Recording};
 
 const DATABASE: &str = "/d/db";
@@ -183,7 +183,7 @@ fn delete(tables: &Tables, mains: Range<u64>) {
     }
 }
 
-fn read(commit: &Frozen, mains: Range<u64>) -> Result<(), Fault> {
+fn read(commit: &ReadTxn, mains: Range<u64>) -> Result<(), Fault> {
     for main in mains {
         let row = commit.row(Revision::new(main, 0))?;
         assert!(row.is_some_and(|row| row.kv == value(main)), "row {main}");
