@@ -1,64 +1,19 @@
-//! CRC-32C (Castagnoli), as etcd's HashKV uses it. Eight bytes per step from tables made at compile time.
+//! CRC-32C (Castagnoli), the checksum of etcd's HashKV.
+//!
+//! A wrapper around the `crc32c` crate, which uses the CPU's CRC instructions on x86-64 (SSE 4.2) and AArch64
+//! if it detects them at run time, and lookup tables otherwise.
 
-/// The polynomial, bits reversed.
-const POLYNOMIAL: u32 = 0x82f6_3b78;
-
-const TABLES: [[u32; 256]; 8] = tables();
-
-const fn tables() -> [[u32; 256]; 8] {
-    let mut tables = [[0; 256]; 8];
-    let mut byte = 0;
-    while byte < 256 {
-        let mut crc = byte as u32;
-        let mut bit = 0;
-        while bit < 8 {
-            crc = (crc >> 1) ^ (POLYNOMIAL & 0u32.wrapping_sub(crc & 1));
-            bit += 1;
-        }
-        tables[0][byte] = crc;
-        byte += 1;
-    }
-    let mut table = 1;
-    while table < 8 {
-        let mut byte = 0;
-        while byte < 256 {
-            let shorter = tables[table - 1][byte];
-            tables[table][byte] = (shorter >> 8) ^ tables[0][(shorter & 0xff) as usize];
-            byte += 1;
-        }
-        table += 1;
-    }
-    tables
-}
-
-/// A checksum under way.
+/// An incremental CRC-32C. The default value is the checksum of empty input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Crc32c(u32);
 
 impl Crc32c {
-    /// Adds bytes.
+    /// Appends `bytes` to the checksummed input.
     pub fn update(&mut self, bytes: &[u8]) {
-        let mut crc = !self.0;
-        let mut words = bytes.chunks_exact(8);
-        for word in &mut words {
-            let low = u32::from_le_bytes(word[..4].try_into().expect("half of 8")) ^ crc;
-            let [a, b, c, d] = low.to_le_bytes().map(usize::from);
-            crc = TABLES[7][a]
-                ^ TABLES[6][b]
-                ^ TABLES[5][c]
-                ^ TABLES[4][d]
-                ^ TABLES[3][usize::from(word[4])]
-                ^ TABLES[2][usize::from(word[5])]
-                ^ TABLES[1][usize::from(word[6])]
-                ^ TABLES[0][usize::from(word[7])];
-        }
-        for byte in words.remainder() {
-            crc = (crc >> 8) ^ TABLES[0][usize::from(crc as u8 ^ byte)];
-        }
-        self.0 = !crc;
+        self.0 = crc32c::crc32c_append(self.0, bytes);
     }
 
-    /// The checksum of all bytes added.
+    /// Returns the checksum of the input so far.
     pub fn value(self) -> u32 {
         self.0
     }
@@ -82,6 +37,25 @@ mod tests {
         assert_eq!(crc32c(&[0xff; 32]), 0x62a8_ab43);
         let ascending: Vec<u8> = (0..32).collect();
         assert_eq!(crc32c(&ascending), 0x46dd_794e);
+    }
+
+    /// The crate aligns its input to 8 bytes, and has separate loops for blocks of 768 and 24,576 bytes.
+    #[test]
+    fn every_alignment_and_block_size_matches_the_bitwise_definition() {
+        let bitwise = |bytes: &[u8]| {
+            !bytes.iter().fold(u32::MAX, |crc, byte| {
+                (0..8).fold(crc ^ u32::from(*byte), |crc, _| {
+                    (crc >> 1) ^ ((crc & 1) * 0x82f6_3b78)
+                })
+            })
+        };
+        let bytes: Vec<u8> = (0..26_008_u32).map(|at| (at * at % 251) as u8).collect();
+        for start in 0..8 {
+            for length in [0, 1, 7, 8, 9, 767, 768, 777, 24_576, 26_000] {
+                let input = &bytes[start..start + length];
+                assert_eq!(crc32c(input), bitwise(input), "{length} bytes at {start}");
+            }
+        }
     }
 
     #[test]
