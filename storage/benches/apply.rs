@@ -1,6 +1,7 @@
-//! What one command costs in apply: everything between a committed entry's bytes and the outcomes, the events and the
-//! rows for the database. Writing behind is outside the measured time, which is CPU time of the applying thread: what
-//! else runs on the machine does not count.
+//! The cost of applying one command, from the bytes of a committed entry to the outcomes, events and rows.
+//!
+//! The metric is the CPU time of the applying thread, so it excludes checkpointing and other load on the
+//! machine.
 
 #![allow(clippy::unwrap_used, missing_docs, reason = "a benchmark")]
 

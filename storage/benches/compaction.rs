@@ -1,5 +1,5 @@
-//! What compaction costs, by the number of keys that live on beside what is forgotten: CPU time of the storage thread per
-//! dead revision, and the longest step, which is how long a checkpoint is held up.
+//! The cost of compaction by number of live keys: the storage thread's CPU time per dead revision, and the
+//! longest step, which is how long a checkpoint can be delayed.
 
 #![allow(clippy::unwrap_used, missing_docs, reason = "a benchmark")]
 

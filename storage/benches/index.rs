@@ -1,7 +1,7 @@
-//! What the index costs, by number of keys: insert, get, count, and a listing with limit 1.
+//! The cost of index operations by number of keys: insert, get, count, and a list with limit 1.
 //!
-//! Keys look like Kubernetes' (about 50 bytes) and are visited in an order without locality. Memory per key is printed
-//! beside the times, since it is the other half of the promise.
+//! Keys resemble those of Kubernetes (about 50 bytes) and are visited in an order without locality. Memory
+//! per key is printed with the times, because it is the index's other design goal.
 
 use std::hint::black_box;
 use std::ops::ControlFlow;

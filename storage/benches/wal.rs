@@ -1,4 +1,4 @@
-//! What one group commit costs, on the disk under `target/`: writing a group, writing and syncing it, reading back.
+//! The cost of a group commit on the disk that holds `target/`: a write, a write with fsync, and a read.
 
 use std::hint::black_box;
 use std::sync::Arc;

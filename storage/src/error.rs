@@ -1,5 +1,6 @@
-//! The two kinds of "no" that this crate can say: [`Rejected`] is an answer all replicas agree on,
-//! [`Fault`] is this member's own and must stop it. Refusals (no leader, too busy) are not made here.
+//! The crate's two error classes. [`Rejected`] is a deterministic result that all replicas agree on.
+//! [`Fault`] is local to this member, which must stop. Transient refusals (no leader, overload) arise in
+//! higher layers.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
-//! The one wire format this crate writes: `mvccpb.KeyValue` in protobuf's encoding, canonical (fields in order of
-//! their numbers, defaults left out), so that a stored record, a reply and an event are the same bytes.
+//! The protobuf encoding of `mvccpb.KeyValue`, the only wire format that this crate writes.
 //!
-//! A record of a deletion holds the key and the mod revision only.
+//! The encoding is canonical (fields in field-number order, defaults omitted), so a stored record, a response
+//! and a watch event are the same bytes. A tombstone holds only the key and the mod revision.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

@@ -1,9 +1,52 @@
-//! Kelson's replicated state and how it is kept: commands, the store, the index, the tables and the Raft log file.
+//! Kelson's replicated state machine and its on-disk formats: the MVCC key-value store, the checkpoint
+//! database and the write-ahead log (WAL) that holds the Raft log.
 //!
-//! Everything here is synchronous and deterministic. It knows no runtime, no clock, no chance, no network,
-//! no openraft and no protobuf service; the bytes of `mvccpb.KeyValue` are the one wire format it writes,
-//! because a stored record, a reply and an event are the same bytes. (The clock that [`background`] looks at decides nothing but
-//! when a thread rests.)
+//! The crate is synchronous and deterministic: the same log entries produce the same state on every member.
+//! It uses no async runtime, network or openraft type, and its results depend on no clock or random number
+//! (the clock in [`sys::throttle`] only decides when a background thread sleeps). The caller, `kelson-raft`,
+//! owns the threads. The only wire format written here is `mvccpb.KeyValue`, so that a stored record, a
+//! response and a watch event are the same bytes.
+//!
+//! # Layers
+//!
+//! A module imports only from the rows below its own.
+//!
+//! | Modules | Role |
+//! |---|---|
+//! | [`store`], [`snapshot`] | The state machine; a checkpoint as a stream of frames |
+//! | [`mvcc`] | In-memory key index, version history and range reads |
+//! | [`tables`], [`wal`] | The checkpoint database, on redb; the Raft log |
+//! | [`command`], [`disk`] | Replicated commands and their encoding; the file system interface |
+//! | [`error`], [`key_value`], [`limits`], [`member`], [`revision`] | Shared types and constants |
+//! | [`instrument`], [`sys`] | Fail points, coverage points and mutants; CPU and scheduler facilities |
+//!
+//! The `testing` feature adds the `testing` module, an in-memory disk with fault injection.
+//!
+//! # A write
+//!
+//! 1. [`command::codec`] encodes a batch of proposals as one Raft entry, and [`wal::Wal`] makes it durable.
+//! 2. Once the entry is committed, [`store::Store::apply_batch`] runs its commands in memory. It updates the
+//!    index, adds the new records to the overlay, and emits outcomes and watch events.
+//! 3. Later, on another thread, [`store::Checkpointer::step`] writes those records to [`tables::Tables`] in
+//!    one transaction with the log position that they belong to. The log may be purged only up to a position
+//!    that is durable there.
+//!
+//! # A read
+//!
+//! [`store::StoreReader::view`] takes a copy-on-write root of the index. A range read walks that root without
+//! a lock, and loads its records from the overlay or, if they were evicted, from the database.
+//!
+//! # Recovery
+//!
+//! [`store::Store::open`] rebuilds the index from the last durable checkpoint and verifies it against the
+//! checkpoint's hash. The caller then replays the log from [`store::Store::applied`].
+//!
+//! # Errors
+//!
+//! An [`error::Rejected`] is a deterministic result that every member computes and the client receives. An
+//! [`error::Fault`] is a local I/O error or corruption, after which the member must stop.
+//!
+//! `docs/internals/file-format.md` specifies the files.
 
 pub mod command;
 pub mod disk;

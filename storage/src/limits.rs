@@ -1,4 +1,4 @@
-//! Every bound of this crate, with its unit and its source.
+//! Size limits and memory budgets, each with its unit and, where it comes from etcd, its source.
 
 /// Largest client request, in bytes. Source: etcd `DefaultMaxRequestBytes`.
 pub const REQUEST_BYTES_DEFAULT: usize = 1536 * 1024;
@@ -57,15 +57,15 @@ impl Default for CacheBudget {
     }
 }
 
-/// Rows that one bite of a compaction deletes. Half of etcd's `--compaction-batch-limit`, so that a bite takes a core for less
-/// time than a put takes.
+/// Rows that a compaction deletes per transaction. Half of etcd's `--compaction-batch-limit`, so that one
+/// batch occupies a core for less than the latency of a put.
 pub const COMPACTION_ROWS_PER_BATCH: usize = 500;
 
 #[doc(hidden)]
 pub const COMPACTION_ROWS_PER_BITE: usize = COMPACTION_ROWS_PER_BATCH;
 
-/// Bites of a compaction that are put off for a long read that still needs what they would delete. They come every 4 ms then,
-/// so this is a minute; a read that takes longer is told that its revision has been compacted.
+/// Steps for which a compaction waits for a long read that still needs the rows it would delete. A waiting
+/// compaction steps every 4 ms, so this is one minute. A read that takes longer is rejected as compacted.
 pub const COMPACTION_DEFERRALS_MAX: u32 = 15_000;
 
 /// Bytes of one frame of a snapshot image.

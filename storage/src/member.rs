@@ -1,16 +1,16 @@
 //! [`MemberRecord`]: one entry of the replicated member list.
 
-/// One member as the cluster knows it.
+/// A cluster member, as recorded in the replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberRecord {
     /// Member id, never 0.
     pub id: u64,
-    /// Empty until the member has published itself.
+    /// The member's name; empty until it has published its attributes.
     pub name: String,
-    /// Where its peers reach it.
+    /// URLs for peer traffic.
     pub peer_urls: Vec<String>,
-    /// Where clients reach it; empty until published.
+    /// URLs for client traffic; empty until the member has published its attributes.
     pub client_urls: Vec<String>,
-    /// Whether it does not count for the quorum.
+    /// Whether the member is a learner, which does not count towards the quorum.
     pub is_learner: bool,
 }

@@ -1,4 +1,4 @@
-//! Where things stand: [`Revision`] in key history, [`LogPosition`] in the Raft log.
+//! The two kinds of position: [`Revision`] in the key history, and [`LogPosition`] in the Raft log.
 
 use std::fmt;
 

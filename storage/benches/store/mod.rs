@@ -1,4 +1,4 @@
-//! What benchmarks of the store share: one that is filled with keys, driven without a log.
+//! The fixture of the store benchmarks: a prefilled store that is driven without a log.
 
 use std::sync::Arc;
 use std::time::Duration;

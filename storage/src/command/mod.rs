@@ -1,7 +1,7 @@
-//! [`Command`]: everything that can be replicated, before it has happened.
+//! [`Command`]: a replicated operation before it is applied. [`codec`] encodes commands for the Raft log.
 //!
-//! A command carries all that is random or timed (lease ids, terms), because apply sees no clock and no chance.
-//! Requests have been validated by the proposer against everything that does not depend on state.
+//! A command carries every input that depends on time or randomness (lease ids, terms), because apply must be
+//! deterministic. The proposer has already done all validation that does not depend on the state.
 
 pub mod codec;
 
@@ -198,7 +198,7 @@ pub struct Range {
 /// etcd's `SortOrder`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SortOrder {
-    /// Ascending by the target, but a limit is applied in key order first (API specification 3.4).
+    /// Ascending by the target. As in etcd, a limit is applied in key order first, before the sort.
     #[default]
     None,
     /// Smallest first.

@@ -1,9 +1,11 @@
-//! [`Direct`]: writes that go from our memory to the device, past the system's cache (`O_DIRECT`).
+//! [`Direct`]: writes that bypass the page cache (`O_DIRECT`).
 //!
-//! For a write that is synced at once the cache is a detour: the system finds a page, fills it, and looks for it again to send it.
+//! For a write that is followed immediately by an fsync, the page cache is only overhead: the kernel finds a
+//! page, fills it, and looks it up again to write it back.
 //!
-//! Only whole pages go this way, for a device with sectors of that size refuses less, or reads the rest first. So the page in which
-//! the last write ended is kept for the next one, and the device gets the same bytes as it would from the cache.
+//! Only whole pages are written this way, because a device with page-sized sectors either rejects a smaller
+//! write or does a read-modify-write. The page in which the last write ended is therefore kept for the next
+//! write, and the device receives the same bytes as it would from the page cache.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -21,7 +23,8 @@ thread_local! {
     static PAGES: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// See the module. Whoever changes the file in another way must drop it.
+/// A direct I/O writer for one file. It caches the last page written, so it must be dropped when the file is
+/// changed in any other way.
 #[derive(Debug)]
 pub(super) struct Direct {
     /// The file once more; none where it cannot be written like this.

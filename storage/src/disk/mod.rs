@@ -1,8 +1,15 @@
-//! The disk, as far as Kelson touches it: a small trait, so that tests can own every byte and every sync.
+//! The file system interface: [`Disk`] and [`DiskFile`] are small traits, so that tests can control every
+//! write and fsync.
 //!
-//! What is assumed of a disk: a sync makes durable what was written to that file before; a directory sync makes
-//! durable its creations, renames and removals; a 512-byte sector is written whole or not at all (a half-written one
-//! is found by its checksum); a failed sync may have dropped what it should have written.
+//! [`os`] is the implementation for production, with direct I/O in `direct_io` and page cache write-back in
+//! `write_back`. [`read_only`] keeps all writes in memory, for offline tools.
+//!
+//! The crate assumes this of a disk:
+//!
+//! * An fsync of a file makes all earlier writes to that file durable.
+//! * An fsync of a directory makes the creations, renames and removals in it durable.
+//! * A 512-byte sector is written atomically. A torn sector is detected by its checksum.
+//! * A failed fsync may have dropped the data that it should have written.
 
 mod direct_io;
 pub mod os;

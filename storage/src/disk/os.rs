@@ -1,6 +1,8 @@
-//! The disk of the operating system behind [`Disk`]: positioned reads and writes, `fdatasync`, `flock`.
+//! [`RealDisk`]: the operating system's implementation of [`Disk`], with positioned reads and writes,
+//! `fdatasync` and `flock`.
 //!
-//! Files are made with mode 0600 and directories with 0700, because they hold every key and value of the cluster.
+//! Files are created with mode 0600 and directories with 0700, because they hold every key and value of the
+//! cluster.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;

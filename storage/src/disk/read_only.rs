@@ -1,9 +1,9 @@
-//! [`ReadOnlyDisk`]: the disk of the operating system with every write kept in memory, for tools that look at the files
-//! of a member that does not run.
+//! [`ReadOnlyDisk`]: a copy-on-write view of the file system, for tools that inspect the files of a stopped
+//! member.
 //!
-//! Recovery writes: it cuts torn tails, begins segments, finishes commits. Over this disk it does all that, so that a
-//! tool sees what a start would see and refuses what a start would refuse, while no byte, name or length on the real
-//! disk changes: files are opened for reading only. Zeros take no memory, so a spare segment costs nothing.
+//! Recovery writes: it truncates torn tails, starts segments and completes commits. This disk keeps those
+//! writes in memory, so a tool sees and rejects exactly what a startup would. Files are opened read-only, and
+//! no content, name or length changes on disk. Zeros take no memory, so a spare WAL segment costs nothing.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -20,7 +20,8 @@ use crate::disk::{Disk, DiskFile};
 /// Bytes that are kept or not kept together.
 const PAGE_BYTES: usize = 4096;
 
-/// See the module. One instance is one view: what is written through it is read through it.
+/// A disk that reads real files and keeps all changes in memory. A change is visible only through the
+/// instance that made it.
 #[derive(Debug, Default)]
 pub struct ReadOnlyDisk {
     /// What differs from the real disk, or has been opened; none for what was removed or renamed.

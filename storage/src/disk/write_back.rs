@@ -1,8 +1,8 @@
 //! Write-back of dirty pages with `sync_file_range`, and the classification of its errors.
 //!
-//! Waiting for write-back consumes the file's pending write-back error: the next `fdatasync` does not report it again. The
-//! error can be any errno of the block layer (`ENODATA`, `ETIMEDOUT`, `EREMOTEIO` and more), so every error is returned unless
-//! the system call itself is unavailable.
+//! Waiting for write-back consumes the file's pending write-back error: the next `fdatasync` does not report
+//! it again. The error can be any errno of the block layer (`ENODATA`, `ETIMEDOUT`, `EREMOTEIO` and more), so
+//! every error is returned unless the system call itself is unavailable.
 
 use std::fs::File;
 use std::io;

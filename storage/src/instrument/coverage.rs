@@ -1,11 +1,11 @@
-//! [`cover!`](crate::cover!): marks on paths that are taken rarely, so that a test campaign can say which of them
-//! it has taken at all. A path that no campaign takes is a path that nothing tests.
+//! Coverage points. [`cover!`](crate::cover!) marks a rarely taken path, so that a test campaign can report
+//! which of these paths it exercised and which remain untested.
 //!
-//! Each mark counts in memory ([`counts`]); with `KELSON_REACHED` in the environment each hit is also a line with the
-//! mark's name at the end of that file, at once, so that the count outlives a `kill -9`, and members and runs can share
-//! the file. Builds without debug assertions count nothing.
+//! Each point has a counter in memory ([`counts`]). If `KELSON_REACHED` names a file, each hit (up to 1,000
+//! per point and process) also appends the point's name to it, unbuffered. The counts therefore survive
+//! `kill -9`, and members and runs can share the file. Builds without debug assertions count nothing.
 
-/// Every mark and where it is.
+/// Every coverage point, sorted by name, with a description of its path.
 pub const MARKS: &[(&str, &str)] = &[
     (
         "apply_second_copy_dropped",
@@ -218,7 +218,7 @@ pub const MARKS: &[(&str, &str)] = &[
     ),
 ];
 
-/// Counts that a rare path was taken; nothing in builds without debug assertions.
+/// Counts a hit of the named coverage point. Does nothing in builds without debug assertions.
 #[cfg(debug_assertions)]
 #[macro_export]
 macro_rules! cover {
@@ -227,7 +227,7 @@ macro_rules! cover {
     };
 }
 
-/// Counts that a rare path was taken; nothing in builds without debug assertions.
+/// Counts a hit of the named coverage point. Does nothing in builds without debug assertions.
 #[cfg(not(debug_assertions))]
 #[macro_export]
 macro_rules! cover {
@@ -245,7 +245,7 @@ macro_rules! reached {
     };
 }
 
-/// The place of a mark in the list. A mark that is not there does not compile.
+/// Returns the index of a coverage point in [`MARKS`]. An unlisted name fails at compile time.
 pub const fn place_of(name: &str) -> usize {
     let mut place = 0;
     while place < MARKS.len() {

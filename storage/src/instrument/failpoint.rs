@@ -1,13 +1,14 @@
-//! [`fail_point!`](crate::fail_point!): places where a test can make a member die, or dawdle.
+//! Fail points. [`fail_point!`](crate::fail_point!) marks a place where a test can crash or delay a member.
 //!
-//! The shape is etcd's gofail: `GOFAIL_FAILPOINTS` arms points at the start, and with `GOFAIL_HTTP` the server lets them
-//! be armed while it runs (`server/src/fail_points.rs`). Where a point means what it means in etcd, it has etcd's name,
-//! so that robustness suites written for etcd find it. Builds without debug assertions have no fail points: there the
-//! macro is nothing at all. In the others an unarmed point costs one relaxed load.
+//! The interface is that of etcd's gofail: `GOFAIL_FAILPOINTS` arms points at startup, and with `GOFAIL_HTTP`
+//! the server accepts changes while it runs. A point that has an equivalent in etcd has etcd's name, so that
+//! robustness suites written for etcd find it. Without debug assertions the macro generates no code. With
+//! them, an unarmed point costs one relaxed load.
 //!
-//! What a point does is a chain of terms, `2*off->sleep(50)->panic`: each term has an optional count of hits it is good
-//! for, and the last one needs none. `off` does nothing, `panic` panics, `sleep(100)` waits for so many milliseconds
-//! (gofail's `sleep("100ms")` is understood), `print` writes a line to the server's log.
+//! A point is armed with a chain of terms, such as `2*off->sleep(50)->panic`. Each term has an optional count
+//! of the hits that it applies to; the last term needs none. `off` does nothing, `panic` panics, `sleep(100)`
+//! sleeps for 100 ms (gofail's `sleep("100ms")` is also accepted), and `print` writes a line to the server's
+//! log.
 
 /// Every point and where it is.
 pub const POINTS: &[(&str, &str)] = &[

@@ -1,9 +1,9 @@
-//! [`mutant!`](crate::mutant!): planted bugs, to see whether the tests would find them.
+//! Mutation testing. [`mutant!`](crate::mutant!) guards a deliberate bug, to check that the tests detect it.
 //!
-//! Each is one `if mutant!("M07")` at the place where the mistake could have been made; `jepsen-like-tests/src/mutants.rs`
-//! lists them all, with the checker that must find each, and `cargo xtask mutants` sends the checkers out. In an
-//! ordinary build the macro is the constant `false` and leaves nothing behind; only the feature `mutants` makes it ask
-//! which bug the environment wants.
+//! A mutant is an `if mutant!("M07")` at the place where the mistake could have been made.
+//! `jepsen-like-tests/src/mutants.rs` lists each with the checker that must detect it, and
+//! `cargo xtask mutants` runs those checkers. In an ordinary build the macro is the constant `false` and
+//! generates no code. With the `mutants` feature, `KELSON_MUTANT` selects the active mutant.
 
 /// Whether the planted bug of this number is switched on; `false` without the feature `mutants`.
 #[cfg(not(feature = "mutants"))]

@@ -1,4 +1,5 @@
-//! [`Chunked`]: an append-only list that is cut off from the front, in chunks that never move.
+//! [`Chunked`]: an append-only list that is truncated from the front. It is stored in chunks, so growth never
+//! moves its elements.
 
 use std::collections::VecDeque;
 

@@ -1,8 +1,8 @@
-//! [`History`]: for each record since the last compaction, the record of the same key before it.
+//! [`History`]: a link from each record since the last compaction to the previous record of the same key.
 //!
-//! The index knows only the newest record of a key. A read at an older revision starts there and follows these links
-//! back, and a compaction finds by them what it forgets. They are 12 bytes per record and 8 per main revision, in chunks
-//! that never move, found by number.
+//! The index holds only a key's newest record. A read at an older revision starts there and follows the links
+//! back, and a compaction uses them to find superseded records. They take 12 bytes per record and 8 per main
+//! revision, in chunks that never move and are indexed by revision.
 
 use std::ops::Range;
 

@@ -1,8 +1,9 @@
-//! [`LiveChanges`]: which keys came and went lately, so that a count at a recent revision need not walk the range.
+//! [`LiveChanges`]: a log of recent key creations and deletions, so that a count at a recent revision need
+//! not scan the range.
 //!
-//! The index counts the present. The count at an older revision `r` is that count minus what
-//! [`LiveChanges::count_delta_since`] says: keys created after `r` less keys deleted after `r`. The index file keeps them over a
-//! restart.
+//! The index counts keys at the current revision. The count at an older revision `r` is that count minus
+//! [`LiveChanges::count_delta_since`]: the keys created after `r` less the keys deleted after `r`. The index
+//! file preserves the log across a restart.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,5 +1,7 @@
-//! [`Overlay`]: the newest records in memory, by revision. Those the database does not hold yet are never dropped;
-//! the others are a cache for readers and watchers, bounded in bytes.
+//! [`Overlay`]: the newest records in memory, by revision.
+//!
+//! Records that the database does not hold yet are never evicted. The others are a cache for readers and
+//! watchers, bounded in bytes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

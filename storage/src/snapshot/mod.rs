@@ -1,20 +1,23 @@
-//! The snapshot image: a whole checkpoint as a stream of frames, for a member that is too far behind the log, and for
-//! backups. [`ImageWriter`] makes it, [`ImageReader`] builds a new database file from it, [`install`] puts that in place.
+//! Snapshots: a complete checkpoint as a stream of frames, for backups and for a member that is too far
+//! behind to catch up from the log.
+//!
+//! [`ImageWriter`] produces the stream, [`ImageReader`] builds a new database file from it, and [`install()`]
+//! atomically puts that file in place.
 //!
 //! ```text
-//! Frame:  number u32, from 0 | crc32 u32 | part of the stream, so that a frame has at most SNAPSHOT_FRAME_BYTES
+//! Frame:  number u32, from 0 | crc32 u32 | part of the stream; at most SNAPSHOT_FRAME_BYTES in total
 //! Stream: magic "KELSIMG\n" | version u32 | records
 //! Record: kind u8 | length u32 | body
 //!   1 state  the record of the `meta` table; the first one
 //!   2 lease  id i64 | TTL i64; all leases, ascending
 //!   3 row    main u64 | sub u32 | value as in the `rev` table; all rows, ascending
-//!   4 end    leases u64 | rows u64 | bytes of the stream in front of this record u64; the last one
+//!   4 end    leases u64 | rows u64 | stream bytes before this record u64; the last one
 //! ```
 //!
-//! Integers are big-endian. The crc of a frame covers its number and everything in the stream so far, so that a frame
-//! that is flipped, missing, repeated or from another image fails at once, and nothing is parsed before it is checked.
-//! A stream without its end, or with anything behind it, is no image. Neither side holds more than a few frames and the
-//! largest row.
+//! Integers are big-endian. A frame's CRC covers its number and the whole stream so far, so a frame that is
+//! corrupt, missing, repeated or from another snapshot fails immediately, and nothing is parsed before it is
+//! verified. A stream that lacks its end record, or continues after it, is rejected. Neither side buffers
+//! more than a few frames and the largest row.
 
 mod reader;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! [`ImageReader`]: a new database file from the frames of an image.
+//! [`ImageReader`]: verifies the frames of a snapshot and builds a new database file from them.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -99,7 +99,7 @@ impl ImageReader {
     }
 
     /// Ends the image: checks that it is whole, makes the file durable and closes it. Returns the state it holds.
-    /// [`super::install`] puts it in place.
+    /// [`super::install()`] puts it in place.
     ///
     /// # Errors
     /// [`Fault::Damaged`] if the end is missing, and whatever writing fails with. The file is removed then.

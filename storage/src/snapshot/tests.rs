@@ -1,4 +1,4 @@
-//! Round trips of images, and the many ways in which one can be wrong.
+//! Snapshot round trips, and the rejection of malformed streams.
 
 use std::path::Path;
 use std::sync::Arc;

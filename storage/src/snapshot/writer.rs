@@ -1,4 +1,4 @@
-//! [`ImageWriter`]: the frames of one checkpoint.
+//! [`ImageWriter`]: streams one checkpoint as snapshot frames.
 
 use std::sync::Arc;
 

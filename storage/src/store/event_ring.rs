@@ -1,4 +1,4 @@
-//! [`EventRing`]: the newest events, encoded once, shared by all watchers that keep up.
+//! [`EventRing`]: a buffer of the newest events, encoded once and shared by all synced watchers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 
 use super::outcome::EventBatch;
 
-/// A queue of the newest revisions, bounded in bytes. Apply pushes and never waits; what falls out of the ring is
-/// read from history instead.
+/// A queue of the newest revisions, bounded in bytes. Apply never waits for a watcher: one that needs evicted
+/// events reads them from history.
 pub struct EventRing {
     inner: Mutex<Inner>,
     bytes_max: usize,
@@ -19,17 +19,17 @@ struct Inner {
     bytes: usize,
 }
 
-/// What a reader of the ring gets.
+/// The result of [`EventRing::read_from`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RingRead {
-    /// All batches from the asked revision on; empty when there are none yet.
+    /// All batches from the requested revision on; empty if there are none yet.
     Batches(Vec<Arc<EventBatch>>),
-    /// The ring does not go back that far: read history.
+    /// The requested revision is older than the ring's content; the caller must read history.
     Behind,
 }
 
 impl EventRing {
-    /// An empty ring that holds at most `bytes_max` bytes, and always the newest batch.
+    /// Creates an empty ring of at most `bytes_max` bytes. The newest batch is kept even if it is larger.
     pub fn new(bytes_max: usize) -> Self {
         Self {
             inner: Mutex::new(Inner {
@@ -40,7 +40,7 @@ impl EventRing {
         }
     }
 
-    /// Adds the next revision. Called by apply alone, in order.
+    /// Appends the next revision and evicts the oldest as needed. Only apply calls this, in revision order.
     pub fn push(&self, batch: Arc<EventBatch>) {
         let mut inner = self.inner.lock();
         if let Some(last) = inner.batches.back() {
@@ -59,15 +59,15 @@ impl EventRing {
         }
     }
 
-    /// Forgets everything: the store was replaced by a snapshot, and its readers must go back to history.
+    /// Discards all events after a snapshot has replaced the store, so that watchers fall back to history.
     pub fn clear(&self) {
         let mut inner = self.inner.lock();
         inner.batches.clear();
         inner.bytes = 0;
     }
 
-    /// All batches from revision `from` (inclusive) on. `present` is the store's revision as the caller knows it:
-    /// with an empty ring it decides between "nothing new" and "behind".
+    /// Returns all batches from revision `from` (inclusive) on. `present` is the store's revision as the
+    /// caller knows it; if the ring is empty, it distinguishes "nothing new" from [`RingRead::Behind`].
     pub fn read_from(&self, from: u64, present: u64) -> RingRead {
         let inner = self.inner.lock();
         let Some(first) = inner.batches.front().map(|batch| batch.revision) else {

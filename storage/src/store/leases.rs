@@ -1,4 +1,5 @@
-//! [`Leases`]: which leases exist and which keys they hold. Time to live is data here, never a timer.
+//! [`Leases`]: the existing leases and their attached keys. A TTL is only data here; the server runs the
+//! expiry timers.
 
 use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use crate::error::Rejected;
 use crate::limits::LEASE_TTL_SECONDS_MAX;
 
-/// Hashing without chance, so that two runs of the same commands do the same work.
+/// A hasher with fixed keys, so that two runs of the same commands do the same work.
 type FixedHasher = BuildHasherDefault<DefaultHasher>;
 
 /// All leases. Every attached key belongs to exactly one lease, which exists.
@@ -27,7 +28,7 @@ struct Lease {
 }
 
 impl Leases {
-    /// Leases as a checkpoint holds them, without keys.
+    /// Restores leases from a checkpoint's ids and TTLs, with no keys attached.
     pub fn restore(leases: impl IntoIterator<Item = (i64, i64)>) -> Self {
         let by_id = leases
             .into_iter()
@@ -39,7 +40,7 @@ impl Leases {
         }
     }
 
-    /// Creates a lease of `ttl` seconds. The TTL is checked before the id (API specification 7.1).
+    /// Creates a lease of `ttl` seconds. As in etcd, an excessive TTL is reported before a duplicate id.
     pub fn grant(&mut self, id: i64, ttl: i64) -> Result<(), Rejected> {
         if ttl > LEASE_TTL_SECONDS_MAX {
             return Err(Rejected::LeaseTtlTooLarge);
@@ -52,7 +53,10 @@ impl Leases {
         Ok(())
     }
 
-    /// Removes a lease that holds no keys any more and returns its TTL.
+    /// Removes a lease and returns its TTL; `None` if it does not exist.
+    ///
+    /// # Panics
+    /// If keys are still attached to it.
     pub fn remove(&mut self, id: i64) -> Option<i64> {
         let lease = self.by_id.remove(&id)?;
         assert!(lease.keys.is_empty(), "lease {id} is removed while it holds keys");
@@ -82,7 +86,8 @@ impl Leases {
         self.by_id.iter().map(|(id, lease)| (*id, lease.ttl))
     }
 
-    /// Moves a key from one lease to another; 0 stands for none. `false` if the new one does not exist.
+    /// Moves a key from one lease to another, where 0 means no lease. Returns `false` if the new lease does
+    /// not exist.
     pub fn move_key(&mut self, key: &[u8], from: i64, to: i64) -> bool {
         if from == to {
             return true;
@@ -105,7 +110,8 @@ impl Leases {
             .is_some()
     }
 
-    /// What changed since the last call: id, and the TTL unless the lease is gone.
+    /// Returns the leases granted or revoked since the last call: each id with its TTL, or `None` if it was
+    /// revoked.
     pub fn take_changed(&mut self) -> Vec<(i64, Option<i64>)> {
         let changed = std::mem::take(&mut self.changed);
         changed.into_iter().map(|id| (id, self.ttl(id))).collect()

@@ -1,13 +1,27 @@
-//! [`Store`]: the replicated state machine. `apply` is its only writer; [`StoreReader`]s and [`ReadView`]s share its
-//! state without ever making it wait for long.
+//! [`Store`]: the replicated state machine. Apply is its only writer; [`StoreReader`]s and [`ReadView`]s
+//! share its state and block it only briefly.
 //!
-//! The state lives behind one lock. Apply takes it for at most [`COMMANDS_PER_LOCK`] commands and hands it over fairly;
-//! a reader takes it to copy a root pointer, or to look up records in memory. The database is never read or written
-//! under it, except for records that a value comparison, an `ignore_value` or an inline response read
-//! ([`ResponseReads`]) needs and that are no longer in memory.
+//! | Module | Role |
+//! |---|---|
+//! | `state`, [`leases`], `sessions` | The state in memory |
+//! | `apply`, [`compare`], [`outcome`] | Command execution and its results |
+//! | `reader`, `query`, `response`, `pins` | Immediate and deferred reads |
+//! | [`event_ring`] | Recent events, for watchers |
+//! | `checkpoint`, `index_file` | Background writes, compaction and verification |
+//! | `recovery` | Rebuilding the state from a checkpoint |
+//! | `hash` | HashKV, and the rolling hash that members compare |
 //!
-//! A second lock is held for the whole of each log entry, so that the [`Checkpointer`] sees the state between entries
-//! only: what it writes is the state at exactly one log position. Order of locks: entry, then state, then pins.
+//! # Locking
+//!
+//! One lock protects the state. Apply holds it for at most [`COMMANDS_PER_LOCK`] commands and then unlocks it
+//! fairly. A reader holds it to copy the index root or to look up records in memory. The database is never
+//! accessed under it, except to load an evicted record for a value comparison, an `ignore_value` or an inline
+//! response read ([`ResponseReads`]).
+//!
+//! A second lock, the entry lock, is held while a whole log entry is applied. The [`Checkpointer`] therefore
+//! sees the state only between entries, and writes the state at exactly one log position.
+//!
+//! Lock order: entry, state, pins.
 
 mod apply;
 mod checkpoint;
@@ -59,34 +73,35 @@ use pins::Pins;
 use response::Responder;
 use state::State;
 
-/// Commands that apply runs before it lets readers at the state.
+/// Most commands that apply runs before it releases the state lock to readers.
 pub const COMMANDS_PER_LOCK: usize = 32;
 
-/// What the store must know at start.
+/// Options for [`Store::open`].
 #[derive(Clone, Debug)]
 pub struct StoreOptions {
-    /// The database file.
+    /// Path of the database file.
     pub database: PathBuf,
-    /// What is kept in memory.
+    /// Sizes of the in-memory caches.
     pub cache: CacheBudget,
 }
 
-/// Who wants to know what apply did. Called in log order, on the applying thread; must not block.
+/// Receives the results of apply. Its methods are called in log order on the applying thread, and must not
+/// block.
 pub trait ApplySink {
-    /// Chooses how the records of a command's response are read. Called before the command is applied, without the
-    /// state lock, and also for a duplicate that apply then drops.
+    /// Chooses how the records of a command's response are read. Called before the command is applied,
+    /// without the state lock, and also for a duplicate that apply then drops.
     fn response_reads(&mut self, _id: CommandId) -> ResponseReads {
         ResponseReads::Inline
     }
-    /// The outcome of one command.
+    /// Reports the outcome of command `id`.
     fn outcome(&mut self, id: CommandId, outcome: Outcome);
-    /// A lease was granted (its full TTL starts now).
+    /// Reports that a lease was granted. Its full TTL, in seconds, starts now.
     fn lease_granted(&mut self, id: i64, ttl: i64);
-    /// A lease is gone.
+    /// Reports that a lease was revoked or has expired.
     fn lease_revoked(&mut self, id: i64);
 }
 
-/// Nobody wants to know.
+/// A sink that discards all results.
 impl ApplySink for () {
     fn response_reads(&mut self, _id: CommandId) -> ResponseReads {
         ResponseReads::Skip
@@ -96,16 +111,16 @@ impl ApplySink for () {
     fn lease_revoked(&mut self, _id: i64) {}
 }
 
-/// What was done since the process started. Source: etcd's `etcd_mvcc_*_total`.
+/// Operation counts since the process started. Source: etcd's `etcd_mvcc_*_total` metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Operations {
     /// Keys written.
     pub puts: u64,
-    /// Deletions of ranges.
+    /// Range deletions.
     pub deletes: u64,
-    /// Transactions of more than one operation.
+    /// Transactions that ran more than one operation.
     pub txns: u64,
-    /// Ranges read, inside of transactions and outside.
+    /// Range reads, inside and outside transactions.
     pub ranges: u64,
 }
 
@@ -115,60 +130,60 @@ impl Operations {
     }
 }
 
-/// etcd's HashKV answer.
+/// The result of etcd's HashKV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
-    /// CRC-32C as etcd computes it (API specification 8.4).
+    /// CRC-32C of the key history up to `hash_revision`, computed as etcd does.
     pub hash: u32,
-    /// -1 before the first compaction.
+    /// The compact revision; -1 before the first compaction.
     pub compact_revision: i64,
     /// The revision that was hashed.
     pub hash_revision: u64,
-    /// The store's revision.
+    /// The store's current revision.
     pub revision: u64,
 }
 
-/// Why a read gave no answer.
+/// Why a read failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// An answer for the client.
+    /// A deterministic rejection, to be returned to the client.
     #[error(transparent)]
     Rejected(#[from] Rejected),
-    /// This member's failure.
+    /// A local fault; the member must stop.
     #[error(transparent)]
     Fault(#[from] Fault),
 }
 
-/// A stretch of history, for a watcher that is behind.
+/// A batch of past events, for an unsynced watcher.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HistoryBatch {
-    /// Whole revisions, in order.
+    /// The events of complete revisions, in order.
     pub batches: Vec<EventBatch>,
-    /// Where to go on reading.
+    /// The main revision at which the next read starts.
     pub next: u64,
 }
 
 #[doc(hidden)]
 pub use HistoryBatch as HistoryBite;
 
-/// The writer's half.
+/// The write handle of the state machine: it applies committed log entries.
 pub struct Store {
     shared: Arc<Shared>,
     options: StoreOptions,
     log_end: u64,
     opening: Opening,
-    /// The commands that come next, read before the lock is taken.
+    /// The next commands, decoded before the state lock is taken.
     decoded: Vec<Result<Proposal, DecodeError>>,
-    /// What the commands under the lock did; told when it is released.
+    /// Effects of the commands run under the state lock, delivered once it is released.
     effects: Vec<Effect>,
 }
 
-/// What the halves share.
+/// The data shared by the store, its readers and the checkpointer.
 struct Shared {
     /// Held while one log entry is applied.
     entry: Mutex<()>,
     state: Mutex<State>,
-    /// Views that are read in pieces, over a long time.
+    /// Revisions that long reads still need.
     pins: Arc<Pins>,
     event_ring: Arc<EventRing>,
     /// Ranges read by clients.
@@ -178,10 +193,10 @@ struct Shared {
 }
 
 impl Store {
-    /// Opens the checkpoint, or makes an empty one, and rebuilds the index.
+    /// Opens the database, or creates an empty one, and rebuilds the in-memory state.
     ///
     /// # Errors
-    /// Those of [`Tables::open`], and [`Fault::Damaged`] if the rows are not the state that the checkpoint is of.
+    /// Those of [`Tables::open`], and [`Fault::Damaged`] if the rows do not match the checkpoint's hash.
     pub fn open(disk: Arc<dyn Disk>, options: StoreOptions) -> Result<Self, Fault> {
         let tables = Tables::open(disk.clone(), &options.database, options.cache.tables)?;
         let log_end = tables.meta()?.log_end;
@@ -205,11 +220,11 @@ impl Store {
         })
     }
 
-    /// Replaces everything by what a received database holds. Handles of readers and the checkpointer show the new
-    /// state from now on; watchers are sent back to history.
+    /// Replaces the state with that of a database built from a snapshot. Existing readers and the
+    /// checkpointer switch to the new state. The event ring is cleared, so watchers fall back to history.
     ///
     /// # Errors
-    /// As [`Store::open`]; the old state is kept then.
+    /// As for [`Store::open`]. The old state is kept in that case.
     pub fn replace(&mut self, tables: Tables) -> Result<(), Fault> {
         let entry = self.shared.entry.lock();
         let generation = self.shared.state.lock().generation + 1;
@@ -238,30 +253,31 @@ impl Store {
         self.shared.state.lock().hash.value()
     }
 
-    /// How the state came into memory when the store was opened.
+    /// How the state was loaded when the store was opened.
     pub fn opening(&self) -> &Opening {
         &self.opening
     }
 
-    /// Where apply stands; none before the first entry.
+    /// The position of the last applied entry; `None` before the first.
     pub fn applied(&self) -> Option<LogPosition> {
         self.shared.state.lock().applied
     }
 
-    /// Where the member's log ended on disk, at least, when the checkpoint that was opened was written.
+    /// A lower bound on the last durable log index at the time the opened checkpoint was written.
     pub fn log_end(&self) -> u64 {
         self.log_end
     }
 
-    /// The membership of the newest membership entry applied, as the raft crate encoded it, and its position.
+    /// The position and content of the last applied membership entry, as the raft crate encoded it.
     pub fn membership(&self) -> Option<(Option<LogPosition>, Bytes)> {
         self.shared.state.lock().membership.clone()
     }
 
-    /// Applies one committed entry that holds a batch of proposals, encoded by `codec::encode_batch`.
+    /// Applies one committed entry, a batch of proposals encoded by
+    /// [`encode_batch`](crate::command::codec::encode_batch).
     ///
     /// # Errors
-    /// After an error the store is between two states: it must not be used any more.
+    /// After an error the entry may be partly applied, and the store must not be used again.
     pub fn apply_batch(
         &mut self,
         at: LogPosition,
@@ -310,7 +326,7 @@ impl Store {
         Ok(())
     }
 
-    /// Applies an entry that holds nothing.
+    /// Applies a blank entry, which only advances the applied position.
     pub fn apply_blank(&mut self, at: LogPosition) -> Result<(), Fault> {
         let _entry = self.shared.entry.lock();
         let mut state = self.shared.state.lock();
@@ -319,7 +335,8 @@ impl Store {
         Ok(())
     }
 
-    /// Applies a membership entry. `members` carry id, peer URLs and the learner flag; names and client URLs are kept.
+    /// Applies a membership entry. `members` supplies ids, peer URLs and learner flags; existing members keep
+    /// their published names and client URLs.
     pub fn apply_membership(
         &mut self,
         at: LogPosition,
@@ -335,12 +352,12 @@ impl Store {
         Ok(())
     }
 
-    /// A handle for readers.
+    /// Returns a read handle.
     pub fn reader(&self) -> StoreReader {
         StoreReader::new(Arc::clone(&self.shared))
     }
 
-    /// A handle for the storage thread.
+    /// Returns the handle with which the storage thread writes checkpoints.
     pub fn checkpointer(&self) -> Checkpointer {
         Checkpointer::new(Arc::clone(&self.shared))
     }

@@ -1,4 +1,4 @@
-//! What commands did: answers for the client, events for the watchers.
+//! The results of applying commands: outcomes for clients, and events for watchers.
 
 use bytes::Bytes;
 
@@ -12,94 +12,97 @@ use crate::revision::Revision;
 /// [`ResponseReads`](crate::store::ResponseReads) skips or defers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// The store's main revision after the command: the reply header's.
+    /// The store's main revision after the command, for the response header.
     pub revision: u64,
-    /// Term of the entry the command came in: the reply header's.
+    /// The term of the command's log entry, for the response header.
     pub term: u64,
-    /// The answer.
+    /// The command's result, or why it was rejected.
     pub result: Result<Applied, Rejected>,
 }
 
-/// The answer of a command that was not rejected.
+/// The result of a command that was not rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Applied {
-    /// Written. The pair as it was before, encoded as `mvccpb.KeyValue`, if asked for and there.
+    /// A key was written.
     Put {
-        /// See above.
+        /// The previous encoded `mvccpb.KeyValue`, if it was requested and the key existed.
         prev_kv: Option<Bytes>,
     },
-    /// Deleted.
+    /// A range of keys was deleted.
     DeleteRange(Deleted),
-    /// Decided and run.
+    /// A transaction ran.
     Txn(TxnApplied),
     /// The compact revision took effect.
     Compact,
-    /// Granted.
+    /// A lease was granted.
     LeaseGrant {
         /// The lease's id.
         id: i64,
-        /// Seconds.
+        /// The granted TTL, in seconds.
         ttl: i64,
     },
-    /// Revoked, its keys deleted.
+    /// A lease was revoked and its keys were deleted.
     LeaseRevoke,
-    /// The alarms touched, or listed.
+    /// The alarms that were activated, deactivated or listed, as member id and kind.
     Alarm(Vec<(u64, AlarmKind)>),
-    /// Nothing to tell.
+    /// The command succeeded and returns no data.
     Done,
     /// A put, delete or transaction whose records are still to be read. Only a sink that chooses
     /// [`ResponseReads::Defer`](crate::store::ResponseReads::Defer) receives it.
     Deferred(Box<DeferredResponse>),
 }
 
-/// What a delete removed.
+/// The result of a range deletion.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Deleted {
-    /// Number of keys.
+    /// The number of keys deleted.
     pub deleted: u64,
-    /// The pairs as they were, encoded as `mvccpb.KeyValue`, in key order, if asked for.
+    /// The deleted pairs as encoded `mvccpb.KeyValue`s, in key order, if they were requested.
     pub prev_kvs: Vec<Bytes>,
 }
 
-/// What a transaction decided and did.
+/// The result of a transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TxnApplied {
     /// Whether the success branch ran.
     pub succeeded: bool,
-    /// One answer per operation of the branch that ran.
+    /// One result per operation of the branch that ran.
     pub responses: Vec<TxnOpApplied>,
 }
 
-/// The answer of one operation. `revision` is what the inner response header shows (API specification 2.4).
+/// The result of one operation of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TxnOpApplied {
     /// A read.
     Range {
-        /// See above.
+        /// The revision for this operation's response header. It is the transaction's new revision once this
+        /// or an earlier operation has changed a key, and the previous revision until then.
         revision: u64,
-        /// What was found.
+        /// The result of the read.
         result: RangeResult,
     },
     /// A write.
     Put {
-        /// See above.
+        /// The revision for this operation's response header. It is the transaction's new revision once this
+        /// or an earlier operation has changed a key, and the previous revision until then.
         revision: u64,
-        /// The pair as it was before, if asked for and there.
+        /// The previous encoded `mvccpb.KeyValue`, if it was requested and the key existed.
         prev_kv: Option<Bytes>,
     },
     /// A delete.
     DeleteRange {
-        /// See above.
+        /// The revision for this operation's response header. It is the transaction's new revision once this
+        /// or an earlier operation has changed a key, and the previous revision until then.
         revision: u64,
-        /// What was removed.
+        /// The result of the deletion.
         deleted: Deleted,
     },
-    /// A nested transaction; its header is all zero.
+    /// A nested transaction. Its response header is all zeros.
     Txn(TxnApplied),
 }
 
-/// All changes of one main revision, in order: what a watcher sees at once or not at all.
+/// All changes of one main revision, in order. A watcher receives them atomically.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventBatch {
     /// The main revision.
@@ -113,21 +116,21 @@ pub struct EventBatch {
 pub struct Event {
     /// Put or delete.
     pub kind: EventKind,
-    /// Where it stands in history.
+    /// The revision of the change.
     pub revision: Revision,
     /// The key (a slice of `kv`).
     pub key: Bytes,
     /// Encoded `mvccpb.KeyValue`: the whole pair of a put, key and mod revision of a delete.
     pub kv: Bytes,
-    /// The key's record before this one, if it was alive: where `prev_kv` is read from when somebody wants it.
+    /// The revision of the key's previous record, if the key was live. `prev_kv` is read from it on demand.
     pub previous: Option<Revision>,
 }
 
-/// What happened to the key.
+/// The kind of change that an [`Event`] reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {
-    /// Written.
+    /// A key was written.
     Put,
-    /// Deleted.
+    /// A key was deleted.
     Delete,
 }

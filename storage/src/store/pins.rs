@@ -1,4 +1,5 @@
-//! [`Pins`]: revisions whose records a long read still needs, so that a compaction waits a while before it deletes them.
+//! [`Pins`]: the revisions that long reads still need. A compaction waits for them, for a bounded time,
+//! before it deletes their records.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-/// How many long reads there are at each revision.
+/// The number of long reads at each revision.
 #[derive(Debug, Default)]
 pub(super) struct Pins {
     at: Mutex<BTreeMap<u64, usize>>,
@@ -14,7 +15,7 @@ pub(super) struct Pins {
     expired_below: AtomicU64,
 }
 
-/// One long read. It ends when this is dropped.
+/// The pin of one long read, released on drop.
 #[derive(Debug)]
 pub(super) struct Pin {
     pins: Arc<Pins>,
@@ -22,8 +23,8 @@ pub(super) struct Pin {
 }
 
 impl Pins {
-    /// Pins what is alive at `revision`. To be called under the lock of a state whose compact revision is not above it:
-    /// no compaction beyond it can have begun.
+    /// Pins the records that are live at `revision`. The caller must hold the state lock and have checked
+    /// that the compact revision is not above `revision`, so that no compaction past it has begun.
     pub fn pin(self: &Arc<Self>, revision: u64) -> Pin {
         *self.at.lock().entry(revision).or_default() += 1;
         Pin {
@@ -37,7 +38,8 @@ impl Pins {
         self.at.lock().first_key_value().map(|(revision, _)| *revision)
     }
 
-    /// Records that a compaction at `target` proceeds despite older pins. To be called before it deletes anything.
+    /// Records that a compaction at `target` proceeds despite older pins. To be called before it deletes
+    /// anything.
     pub fn expire_below(&self, target: u64) {
         self.expired_below.fetch_max(target, Ordering::SeqCst);
     }

@@ -20,8 +20,9 @@ use crate::tables::Row;
 
 /// A range and an index root. It holds no records, and clones are cheap.
 ///
-/// Its reads are rejected as compacted if a compaction has removed what they need. A pinned query makes compactions
-/// wait, for up to [`COMPACTION_DEFERRALS_MAX`](crate::limits::COMPACTION_DEFERRALS_MAX) of their steps.
+/// Its reads are rejected as compacted if a compaction has removed what they need. A pinned query makes
+/// compactions wait, for up to [`COMPACTION_DEFERRALS_MAX`](crate::limits::COMPACTION_DEFERRALS_MAX) of their
+/// steps.
 #[derive(Clone)]
 pub struct RangeQuery(Arc<Query>);
 
@@ -53,7 +54,8 @@ pub(super) struct Basis {
 }
 
 impl RangeQuery {
-    /// Binds `range` to `basis`. The caller has locked `state` and checked that the range's revision is readable.
+    /// Binds `range` to `basis`. The caller has locked `state` and checked that the range's revision is
+    /// readable.
     pub(super) fn new(shared: &Arc<Shared>, state: &State, basis: Basis, range: &Range, pins: bool) -> Self {
         let floor = named_revision(range).map_or(basis.complete, |named| named.min(basis.complete));
         Self(Arc::new(Query {
@@ -77,7 +79,8 @@ impl RangeQuery {
         Span::of(&self.0.range.key, &self.0.range.range_end).count(&self.0.root)
     }
 
-    /// Whether the result is ordered by something other than the key, so that reading it needs scratch memory.
+    /// Whether the result is ordered by something other than the key, so that reading it needs scratch
+    /// memory.
     pub fn is_sorted(&self) -> bool {
         self.0.range.sort_target != SortTarget::Key && !self.0.range.count_only
     }
@@ -87,7 +90,8 @@ impl RangeQuery {
         !self.0.uses_history() && self.0.range.sort_target != SortTarget::Value
     }
 
-    /// Returns the whole result and subtracts its size from `allowance`, or `None` if it needs more memory than that.
+    /// Returns the whole result and subtracts its size from `allowance`, or `None` if it needs more memory
+    /// than that.
     pub fn read_within(&self, allowance: &mut usize) -> Result<Option<RangeResult>, ReadError> {
         self.checked(|reading, range, read| {
             let whole = reading.range_within(range, allowance)?;
@@ -98,7 +102,8 @@ impl RangeQuery {
         })
     }
 
-    /// Returns the size of the result without holding its records. A sort uses about `scratch_bytes` of memory.
+    /// Returns the size of the result without holding its records. A sort uses about `scratch_bytes` of
+    /// memory.
     pub fn measure(&self, scratch_bytes: usize) -> Result<RangeSize, ReadError> {
         self.checked(|reading, range, read| reading.measure(range, scratch_bytes, read))
     }
@@ -171,8 +176,8 @@ impl RangeCursor {
         &self.query
     }
 
-    /// Returns the next encoded `mvccpb.KeyValue`s: as many as fit in `bytes_max` of memory, but at least one.
-    /// The batch is empty at the end of the result. After an error the cursor must not be used again.
+    /// Returns the next encoded `mvccpb.KeyValue`s: as many as fit in `bytes_max` of memory, but at least
+    /// one. The batch is empty at the end of the result. After an error the cursor must not be used again.
     pub fn next_batch(&mut self, bytes_max: usize, limits: SortLimits) -> Result<Vec<Bytes>, ReadError> {
         let cursor = &mut self.cursor;
         self.query
@@ -187,8 +192,8 @@ pub(super) fn named_revision(range: &Range) -> Option<u64> {
         .filter(|revision| *revision > 0)
 }
 
-/// The store's records, with those from the overlay copied. A record in the overlay shares its buffer with its
-/// neighbours, so a slow client would otherwise keep much more memory alive than its records' size.
+/// The store's records, with those from the overlay copied. A record in the overlay shares its buffer with
+/// its neighbours, so a slow client would otherwise keep much more memory alive than its records' size.
 struct Unshared<'a>(&'a Shared);
 
 impl Records for Unshared<'_> {

@@ -1,4 +1,4 @@
-//! The readers' halves: [`StoreReader`] for what is true now, [`ReadView`] for what was true at one revision.
+//! The read handles: [`StoreReader`] for the current state, and [`ReadView`] for the keys as of one revision.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -25,10 +25,10 @@ use crate::mvcc::range::{Newest, RangeResult, Reading, Records, Span};
 use crate::revision::{LogPosition, Revision};
 use crate::tables::{DatabaseSize, Row, Tables};
 
-/// Records looked up in memory before apply gets its turn again.
+/// Most records looked up in memory before the state lock is released to apply.
 const ROWS_PER_LOCK: usize = 1024;
 
-/// The readers' half. Cheap to clone, shared between threads.
+/// A read handle on the store's current state. It is cheap to clone and can be shared between threads.
 #[derive(Clone)]
 pub struct StoreReader {
     shared: Arc<Shared>,
@@ -39,7 +39,7 @@ impl StoreReader {
         Self { shared }
     }
 
-    /// The store as of now.
+    /// Returns a view of the keys at the current revision.
     pub fn view(&self) -> ReadView {
         let state = self.shared.state.lock();
         ReadView {
@@ -50,8 +50,8 @@ impl StoreReader {
         }
     }
 
-    /// As [`StoreReader::view`], for a read of what is alive that takes long: compactions wait for it, up to
-    /// [`COMPACTION_DEFERRALS_MAX`](crate::limits::COMPACTION_DEFERRALS_MAX) of their bites.
+    /// Returns a view for a long read at the current revision. Compactions wait for it, for up to
+    /// [`COMPACTION_DEFERRALS_MAX`](crate::limits::COMPACTION_DEFERRALS_MAX) of their steps.
     pub fn pinned_view(&self) -> ReadView {
         let state = self.shared.state.lock();
         ReadView {
@@ -72,12 +72,12 @@ impl StoreReader {
         self.shared.state.lock().compacted
     }
 
-    /// Where apply stands.
+    /// The position of the last applied entry; `None` before the first.
     pub fn applied(&self) -> Option<LogPosition> {
         self.shared.state.lock().applied
     }
 
-    /// Whether all rows that the compaction at `revision` forgets are deleted and that is durable.
+    /// Whether the compaction at `revision` has durably deleted all of its rows.
     pub fn compaction_finished(&self, revision: u64) -> bool {
         self.shared.state.lock().compact_finished >= Some(revision)
     }
@@ -109,53 +109,55 @@ impl StoreReader {
         self.shared.state.lock().members.values().cloned().collect()
     }
 
-    /// Ids of members that were removed and may never come back, sorted.
+    /// The sorted ids of removed members, which may never rejoin.
     pub fn removed_members(&self) -> Vec<u64> {
         self.shared.state.lock().removed_members.iter().copied().collect()
     }
 
-    /// `major.minor.0` that all members agreed to speak.
+    /// The cluster version, as `major.minor.0`; `None` until it is set.
     pub fn cluster_version(&self) -> Option<String> {
         self.shared.state.lock().cluster_version.clone()
     }
 
-    /// Sizes of the database.
+    /// The allocated and used size of the database.
     pub fn size(&self) -> DatabaseSize {
         self.tables().size()
     }
 
-    /// Counts a range that a client reads. Not done by the reads themselves: a long one is made of many.
+    /// Counts one client range request in [`StoreReader::operations`]. Reads do not count themselves, because
+    /// one request can consist of many.
     pub fn count_range(&self) {
         self.shared.ranges.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// What was done since the process started.
+    /// Operation counts since the process started.
     pub fn operations(&self) -> Operations {
         let mut operations = self.shared.state.lock().operations;
         operations.ranges += self.shared.ranges.load(Ordering::Relaxed);
         operations
     }
 
-    /// Bytes of records that the database does not hold yet. Whoever applies should wait while this is above the
-    /// overlay's budget: such records cannot be dropped.
+    /// Bytes of records that the database does not hold yet. They cannot be evicted, so the applying task
+    /// should wait while this exceeds [`UNWRITTEN_BYTES_MAX`](crate::limits::UNWRITTEN_BYTES_MAX).
     pub fn unwritten_bytes(&self) -> usize {
         self.shared.state.lock().overlay.unwritten_bytes()
     }
 
-    /// The database as the newest checkpoint left it, for making a snapshot image.
+    /// The database as of the newest checkpoint, from which snapshots are made.
     pub fn tables(&self) -> Arc<Tables> {
         Arc::clone(&self.shared.state.lock().tables)
     }
 
-    /// The rolling hash of the live state and the position it belongs to. Waits for the end of the entry that is
-    /// being applied.
+    /// The applied position and the rolling hash at that position. Waits until the current log entry is fully
+    /// applied.
     pub fn rolling_hash(&self) -> (Option<LogPosition>, u64) {
         let _entry = self.shared.entry.lock();
         let state = self.shared.state.lock();
         (state.applied, state.hash.value())
     }
 
-    /// etcd's HashKV; 0 or less: at the current revision. Reads the whole history: call it off the runtime.
+    /// Computes etcd's HashKV at `revision`, or at the current revision if it is 0 or less. It reads the
+    /// whole history, so it must not run on an async runtime's thread.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
         hash::kv::hash_kv(&self.shared, revision)
     }
@@ -166,8 +168,8 @@ impl StoreReader {
         Ok(row.map(|row| row.kv.clone()))
     }
 
-    /// History from `from` (inclusive) to the present, at most about `bytes` of it and never a part of a revision.
-    /// Rejected as compacted when `from` is below the compact revision.
+    /// Returns the events from main revision `from` (inclusive) on, in complete revisions, up to about
+    /// `bytes` of records. Rejected as compacted if `from` is below the compact revision.
     pub fn history(&self, from: u64, bytes: usize) -> Result<HistoryBatch, ReadError> {
         let present = self.revision();
         if self.compacted() > Some(from) {
@@ -204,12 +206,13 @@ impl StoreReader {
         })
     }
 
-    /// The newest events, encoded once, for watchers that keep up.
+    /// The buffer of recent events, for synced watchers.
     pub fn event_ring(&self) -> Arc<EventRing> {
         Arc::clone(&self.shared.event_ring)
     }
 
-    /// Makes rows end with a whole revision: drops the last one if it is cut, or completes it if it is the only one.
+    /// Makes `rows` end with a complete revision: drops a partial last one, or completes it if it is the only
+    /// one.
     fn complete_last_revision(&self, rows: &mut Vec<(Revision, Arc<Row>)>) -> Result<(), Fault> {
         while let Some((last, _)) = rows.last() {
             let last = *last;
@@ -230,7 +233,7 @@ impl StoreReader {
     }
 }
 
-/// Drops rows at the compact revision that it forgets: those of keys that changed again in it.
+/// Drops the rows at the compact revision that are superseded within that same revision.
 fn forget_replaced(rows: &mut Vec<(Revision, Arc<Row>)>, compacted: u64) {
     let at_it = rows.iter().take_while(|(revision, _)| revision.main == compacted);
     let replaced: HashSet<_> = at_it.filter_map(|(_, row)| row.previous).collect();
@@ -256,10 +259,11 @@ fn event(revision: Revision, row: &Row, compacted: Option<u64>) -> Option<Event>
 }
 
 impl Shared {
-    /// Rows from `from` on, in order, until there are more than `bytes`; at least one if there is one.
+    /// Returns rows from `from` on, in order, until they exceed `bytes`; at least one if any exists.
     ///
-    /// What is in memory is taken from there alone. The database may have deleted some of it, and whoever reads in bites,
-    /// and more than once, would see a row at one time and not at another.
+    /// Revisions that the overlay covers are read only from there. The database may already have deleted some
+    /// of their rows, and a caller that makes several batched passes would otherwise see a row in one pass
+    /// but not in another.
     pub(super) fn rows_from(
         &self,
         mut from: Revision,
@@ -292,7 +296,8 @@ impl Shared {
 }
 
 impl Shared {
-    /// What `of_memory` or `of_tables` make of the records of `revisions`, in that order.
+    /// Looks up the records of `revisions`, in that order, and maps each with `of_memory` or `of_tables`,
+    /// according to where it was found.
     pub(super) fn look_up<T>(
         &self,
         revisions: &[Revision],
@@ -344,7 +349,7 @@ impl Records for Shared {
     }
 }
 
-/// The store as of one revision. Holding it delays nobody.
+/// The store as of one revision. Holding a view does not block apply.
 #[derive(Clone)]
 pub struct ReadView {
     shared: Arc<Shared>,
@@ -355,18 +360,18 @@ pub struct ReadView {
 }
 
 impl ReadView {
-    /// The main revision it shows.
+    /// The main revision of this view.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// Bytes of the records of the keys that `range` names, whatever its limit. Costs two descents at any size.
+    /// Returns the total size in bytes of the live records in `range`, ignoring its limit. Takes two index
+    /// descents, regardless of the range's size.
     pub fn record_bytes(&self, range: &Range) -> u64 {
         Span::of(&range.key, &range.range_end).bytes(&self.root)
     }
 
-    /// Calls `visit` with the bytes of each record of the keys that `range` names and that are alive in this view, in key
-    /// order, until it breaks.
+    /// Calls `visit` with the size in bytes of each live record in `range`, in key order, until it breaks.
     pub fn for_each_size(&self, range: &Range, mut visit: impl FnMut(u32) -> ControlFlow<()>) {
         let span = Span::of(&range.key, &range.range_end);
         span.for_each(&self.root, |_, meta| {
@@ -378,18 +383,18 @@ impl ReadView {
         });
     }
 
-    /// Answers a range read at the view's revision, or at an older one that the request names.
+    /// Reads a range at the view's revision, or at an older one that the request names.
     ///
-    /// Rejected as compacted when a compaction has forgotten the revision; also, rarely, for a read at the view's own
-    /// revision, when the store has moved on and compacted past the view: such a read is to be repeated on a new one.
+    /// Rejected as compacted if that revision has been compacted. Rarely, this also happens at the view's own
+    /// revision, when the store has since been compacted past it; the caller should then retry on a new view.
     pub fn range(&self, range: &Range) -> Result<RangeResult, ReadError> {
         let mut unlimited = usize::MAX;
         let result = self.range_within(range, &mut unlimited)?;
         Ok(result.expect("no result is larger than the address space"))
     }
 
-    /// Reads a range as [`ReadView::range`] does and subtracts the size of the result from `allowance`. Returns `None`,
-    /// without loading the records, if the read needs more memory than that.
+    /// Reads a range as [`ReadView::range`] does and subtracts the size of the result from `allowance`.
+    /// Returns `None`, without loading the records, if the read needs more memory than that.
     pub fn range_within(
         &self,
         range: &Range,
@@ -426,8 +431,8 @@ impl ReadView {
         }
     }
 
-    /// Binds `range` to this view, to be read in batches. Rejected if its revision is in the future, or if that
-    /// revision (the view's, if it names none) is compacted. A later compaction can fail the query.
+    /// Binds `range` to this view, to be read in batches. Rejected if its revision is in the future, or if
+    /// that revision (the view's, if it names none) is compacted. A later compaction can fail the query.
     pub fn query(&self, range: &Range) -> Result<RangeQuery, ReadError> {
         self.bind(range, false)
     }
@@ -455,7 +460,7 @@ impl ReadView {
         Ok(RangeQuery::new(&self.shared, &state, basis, range, pins))
     }
 
-    /// Answers a transaction that only reads ([`compare::is_read_only`]), all on this view.
+    /// Runs a read-only transaction ([`compare::is_read_only`]) entirely on this view.
     pub fn txn(&self, txn: &Txn) -> Result<TxnApplied, ReadError> {
         compare::run_reads(txn, self.decide(txn)?, self.revision, |range| self.range(range))
     }

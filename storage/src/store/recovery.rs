@@ -1,4 +1,7 @@
-//! Making the state in memory again from a checkpoint, and finding out whether the checkpoint is whole.
+//! Recovery: rebuilds the in-memory state from a checkpoint, and verifies it against the checkpoint's rolling
+//! hash.
+//!
+//! If the index file is usable, only the rows after its revision are read. Otherwise all rows are.
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
@@ -27,19 +30,19 @@ use crate::tables::{LeaseRow, Meta, Row, Tables};
 /// The newest record of each key, while rows come in.
 type Newest = HashMap<Bytes, KeyMeta, BuildHasherDefault<DefaultHasher>>;
 
-/// The revision of a fresh database, at which nothing was written.
+/// The revision of an empty database. It has no rows.
 pub(super) const FIRST_REVISION: u64 = 1;
 
-/// How the state came into memory.
+/// How the state was loaded at startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Opening {
     /// Whether the index came from the index file.
     pub from_index_file: bool,
-    /// Why the index file that was there was not taken.
+    /// Why an existing index file was rejected.
     pub unfit: Option<String>,
-    /// Rows that were read.
+    /// The number of rows read.
     pub rows: u64,
-    /// Keys in the index, deleted ones included.
+    /// The number of keys in the index, including deleted ones.
     pub keys: u64,
 }
 
@@ -75,10 +78,11 @@ impl From<Unfit> for Failure {
     }
 }
 
-/// Builds the state that `tables` holds, with the help of the index file beside it, if one is given.
+/// Rebuilds the state that `tables` holds, using the index file if one is given and usable.
 ///
 /// # Errors
-/// [`Fault::Damaged`] if rows are missing or do not belong together (reliability rule R10).
+/// [`Fault::Damaged`] if rows are missing or inconsistent. A member must not start from a state that differs
+/// from the one that it checkpointed.
 pub(super) fn recover(
     tables: Arc<Tables>,
     index_file: Result<Option<Reader>, Unfit>,
@@ -187,12 +191,13 @@ impl Checkpoint<'_> {
         self.rebuild(entries, rows.live_changes, opening, |_| Ok(rows.history))
     }
 
-    /// From an index file and the rows after it.
+    /// Rebuilds from an index file and the rows after it.
     ///
-    /// The file says what was true at its revision, in the history of which this checkpoint is a later point. What can have
-    /// become of it since: keys have newer rows, which are read. Compaction has deleted older rows, of which the index does
-    /// not speak, and links, which are cut off here. It has deleted tombstones and with them their keys, which is found out
-    /// here. A key that was deleted since has that row still, as no compaction has reached beyond the file.
+    /// The file describes an earlier point in this checkpoint's history. Since then, keys may have gained
+    /// newer rows, which are read. Compaction may have deleted superseded rows, which the index does not
+    /// mention; links, which are truncated here; and tombstones with their keys, which is detected here. A
+    /// key deleted after the file's revision still has its tombstone, because no compaction has passed that
+    /// revision.
     fn read_index_file(&self, mut reader: Reader) -> Result<Rebuilt, Failure> {
         let compacted = self.meta.compact_scheduled.unwrap_or(0);
         let revision = reader.revision();
@@ -289,8 +294,8 @@ impl Checkpoint<'_> {
         })
     }
 
-    /// One pass over the rows from `from` on: newest record per key, in key order, and from `first_main` on the links, and the
-    /// changes after `live_changes`.
+    /// One pass over the rows from `from` on: newest record per key, in key order, and from `first_main` on
+    /// the links, and the changes after `live_changes`.
     fn read_rows(
         &self,
         from: Revision,

@@ -1,4 +1,5 @@
-//! [`Sessions`]: which commands have been applied, so that a second copy is dropped.
+//! [`Sessions`]: command deduplication. It records which commands have been applied, so that one that is
+//! resent after a leader change is applied at most once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,8 @@ pub struct Sessions {
     by_origin: BTreeMap<u64, Session>,
 }
 
-/// Everything below `next` is applied (or will never come); `next` is not; of what lies above, `above` is.
+/// The applied sequence numbers of one session. All below `next` are applied or abandoned, `next` is not
+/// applied, and `above` holds the higher ones that are.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Session {
     session: u64,
@@ -21,8 +23,8 @@ struct Session {
 }
 
 impl Sessions {
-    /// Notes that the command `id` is about to be applied; `false` if it is a second copy, or from a session that is
-    /// over. `low` is its origin's lowest sequence number without an outcome.
+    /// Records that command `id` is about to be applied. Returns `false` if it is a duplicate or belongs to
+    /// an earlier session. `low` is the lowest sequence number for which its origin still awaits an outcome.
     pub fn admit(&mut self, id: CommandId, low: u64) -> bool {
         let session = self.by_origin.entry(id.origin).or_default();
         if id.session < session.session {
@@ -38,7 +40,8 @@ impl Sessions {
         session.admit(id.seq)
     }
 
-    /// Appends the encoding: count u32, then per origin: origin, session, next u64, count u32, numbers above u64.
+    /// Appends the big-endian encoding: the number of origins (u32), then for each its origin, session and
+    /// `next` (u64), and `above` as a u32 count and u64 values.
     pub fn encode(&self, out: &mut impl BufMut) {
         out.put_u32(self.by_origin.len() as u32);
         for (origin, session) in &self.by_origin {
@@ -50,7 +53,7 @@ impl Sessions {
         }
     }
 
-    /// Reads what [`Sessions::encode`] wrote; `None` if it is not that.
+    /// Decodes the output of [`Sessions::encode`]; `None` if the input is truncated.
     pub fn decode(input: &mut impl Buf) -> Option<Self> {
         let mut sessions = Self::default();
         for _ in 0..input.try_get_u32().ok()? {

@@ -1,4 +1,4 @@
-//! [`State`]: the replicated state in memory, and what of it a checkpoint keeps besides rows.
+//! [`State`]: the replicated state in memory, and its encoding as checkpoint metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,26 +25,27 @@ use crate::mvcc::range::{Newest, Reading, Records, Span};
 use crate::revision::{LogPosition, Revision};
 use crate::tables::{Meta, Row, Tables};
 
-/// Everything that apply changes. At most one revision is under way (in `events`); while it is, the lock is held.
+/// Everything that apply changes. At most one revision is in progress (in `events`), and only while the state
+/// lock is held.
 pub(super) struct State {
     pub applied: Option<LogPosition>,
     pub membership: Option<(Option<LogPosition>, Bytes)>,
-    /// Main revision; never goes back.
+    /// The current main revision; never decreases.
     pub revision: u64,
-    /// The compact revision; at most `revision`, never goes back.
+    /// The compact revision; at most `revision`, and never decreases.
     pub compacted: Option<u64>,
-    /// The compact revision whose dead rows are gone from the disk for good.
+    /// The newest compaction whose dead rows are durably deleted.
     pub compact_finished: Option<u64>,
 
     pub index: Index,
-    /// Where the index has the keys of the commands at hand.
+    /// Index positions of the keys that the next commands put.
     pub key_hints: KeyHints,
     pub history: History,
     pub live_changes: LiveChanges,
     pub overlay: Overlay,
     pub tables: Arc<Tables>,
     pub arena: RecordArena,
-    /// Changes of the revision under way.
+    /// The changes of the revision in progress.
     pub events: Vec<Event>,
 
     pub leases: Leases,
@@ -54,18 +55,20 @@ pub(super) struct State {
     pub cluster_version: Option<String>,
     pub sessions: Sessions,
     pub hash: RollingHash,
-    /// Counted since the process started; no part of the replicated state.
+    /// Operation counts since the process started; not replicated.
     pub operations: Operations,
 
-    /// The revision that the index file on disk is of.
+    /// The revision of the index file on disk.
     pub index_file: Option<u64>,
-    /// Grows whenever the state is replaced by a snapshot.
+    /// Incremented whenever a snapshot replaces the state.
     pub generation: u64,
 }
 
 impl State {
+    /// Asserts that `at` directly follows the last applied entry.
+    ///
     /// # Panics
-    /// When `at` does not follow what has been applied: the log has a gap, and going on would split the cluster.
+    /// If it does not: the log has a gap, and continuing would make this member diverge.
     pub fn check_follows(&self, at: LogPosition) {
         match self.applied {
             Some(applied) => assert!(
@@ -76,7 +79,8 @@ impl State {
         }
     }
 
-    /// A committed entry that cannot be decoded: written by a later version, or damaged.
+    /// Returns the fault for a committed entry that cannot be decoded, because it is corrupt or from a later
+    /// version.
     pub fn unreadable(&self, at: LogPosition, error: &DecodeError) -> Fault {
         Fault::Unusable {
             path: self.tables.path().to_owned(),
@@ -84,12 +88,12 @@ impl State {
         }
     }
 
-    /// A row that must be there is not.
+    /// Returns the fault for a row that should exist but is missing.
     pub fn row_missing(&self, revision: Revision) -> Fault {
         row_missing(&self.tables, revision)
     }
 
-    /// The members as a membership entry lists them; what members have published about themselves is kept.
+    /// Sets the member list from a membership entry. Existing members keep their published attributes.
     pub fn set_members(&mut self, members: Vec<MemberRecord>) {
         let mut before = std::mem::take(&mut self.members);
         for mut member in members {
@@ -109,12 +113,12 @@ impl State {
         }
     }
 
-    /// Gets ready for these commands.
+    /// Looks up the keys that `commands` put, in one batch, and stores the hints.
     pub fn locate<'c>(&mut self, commands: impl Iterator<Item = &'c Command>) {
         self.key_hints = KeyHints::of(self.index.view(), commands);
     }
 
-    /// The state as readers inside apply see it, changes of the revision under way included.
+    /// Returns the state as reads inside apply see it, including the revision in progress.
     pub fn reading(&self) -> Reading<'_, Self> {
         Reading {
             root: self.index.view(),
@@ -123,7 +127,8 @@ impl State {
         }
     }
 
-    /// What an index file is made of. It is shared with the state, so that this takes microseconds however much it is.
+    /// Captures the content of an index file. The data is shared, not copied, so this takes microseconds at
+    /// any size.
     pub fn moment(&self) -> Moment {
         Moment {
             revision: self.revision,
@@ -132,7 +137,7 @@ impl State {
         }
     }
 
-    /// What a checkpoint keeps besides rows and leases.
+    /// Returns the checkpoint metadata: everything except rows and leases.
     pub fn meta(&self, compact_finished: Option<u64>) -> Meta {
         Meta {
             applied: self.applied,
@@ -189,7 +194,7 @@ impl Records for State {
     }
 }
 
-/// A row that must be there is not.
+/// Returns the fault for a row that should exist but is missing.
 pub(super) fn row_missing(tables: &Tables, revision: Revision) -> Fault {
     Fault::damaged(
         tables.path(),
@@ -210,7 +215,7 @@ fn encode_extras(sessions: &Sessions, hash: &RollingHash) -> Bytes {
     bytes.freeze()
 }
 
-/// Reads what [`encode_extras`] wrote; nothing at all is the state before the first checkpoint.
+/// Decodes the output of [`encode_extras`]. Empty input is the state before the first checkpoint.
 pub(super) fn decode_extras(mut bytes: &[u8]) -> Option<(Sessions, RollingHash)> {
     if bytes.is_empty() {
         return Some(Default::default());

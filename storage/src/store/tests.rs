@@ -1,3 +1,5 @@
+//! Tests of the store through its public interface, and the fixture that other test modules share.
+
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -293,7 +295,7 @@ fn batch_larger_than_a_lock_turn_is_applied_whole() {
     assert_eq!(batches.len(), proposals.len());
 }
 
-/// API specification 5.5: the two cases in which etcd's rule lets a key change twice in one revision.
+/// The two cases in which etcd's duplicate-key check lets a key change twice in one revision.
 #[test]
 fn key_may_change_twice_in_one_revision() {
     let mut fixture = Fixture::new();
@@ -374,7 +376,7 @@ fn long_value(bytes: usize) -> &'static str {
     Box::leak("x".repeat(bytes).into_boxed_str())
 }
 
-/// Each bite was a transaction once, also those that only read: they are most of them, and puts waited for the commits.
+/// Most compaction steps only read. They must not commit, because puts would wait for those commits.
 #[test]
 fn a_compaction_looks_for_rows_without_writing() {
     let value = long_value(100_000);
@@ -553,9 +555,9 @@ fn snapshot_of_a_later_state_shows_through_the_handles_of_before() {
     assert_eq!(reader.tables().meta().unwrap().revision, 5);
 }
 
-/// Members that were hashed while each compacted were taken for different. One pass of the hash did not see records that were
-/// deleted in the database and in memory still; the next pass, whose bites ended elsewhere, saw some of them, and had not been
-/// told that they were replaced.
+/// HashKV makes several passes whose batches end at different revisions. A row that is deleted in the
+/// database but still in memory must appear in all passes or in none; otherwise equal members get different
+/// hashes while they compact.
 #[test]
 fn what_is_in_memory_is_read_from_there_wherever_a_batch_begins() {
     const ROUNDS: usize = 5;

@@ -1,4 +1,5 @@
-//! CPU and scheduler facilities.
+//! CPU and scheduler facilities: hardware-accelerated [CRC-32C](self::crc32c), memory prefetching, and
+//! [throttling](throttle) of background threads. None of them changes a result.
 
 pub mod crc32c;
 pub(crate) mod prefetch;

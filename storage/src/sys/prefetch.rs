@@ -1,4 +1,4 @@
-//! Asks the processor for memory that will be needed soon, without waiting for it.
+//! Software prefetch: a non-blocking hint that the CPU should load memory into its cache.
 
 /// Bytes of a cache line.
 const LINE_BYTES: usize = 64;

@@ -1,29 +1,32 @@
-//! What a thread that works in the background does so that others need not wait for it.
+//! CPU throttling for background threads.
 //!
-//! Linux lets a thread that seldom wants a core finish what it is at, however long others have waited, unless that takes up to
-//! the next tick, 4 ms at 250 a second: it has had less of the core than they. So puts waited for each bite of a compaction to
-//! its end. Only a thread that rests leaves its core to those who wait.
+//! The Linux scheduler favors threads that have used little CPU, so a mostly idle background thread may run
+//! until the next tick (4 ms at HZ=250) while request threads wait. To bound that delay, background work
+//! sleeps for 50 µs after every 100 µs of work.
 
 use std::cell::Cell;
 use std::io;
 use std::time::{Duration, Instant};
 
-/// How long a thread in the background keeps its core. Longer: others wait for longer. Shorter: it wakes up more often.
+/// How long a throttled thread runs between pauses. A higher value delays other threads for longer; a lower
+/// one costs more wakeups.
 const SLICE: Duration = Duration::from_micros(100);
 
-/// How long it rests then, at least; whoever waits for the core has it at once.
+/// Minimum length of a pause, during which a waiting thread gets the core.
 const PAUSE: Duration = Duration::from_micros(50);
 
-/// A rest that takes longer says that there is always somebody who wants the cores. With more of them the thread would fall
-/// behind, and others would not gain what they wait for each other anyway.
+/// A pause longer than this shows that the cores are saturated, and ends throttling for the current step.
+/// Further pauses would make this thread fall behind without helping the others, which wait for each other
+/// anyway.
 const PAUSE_MAX: Duration = Duration::from_millis(1);
 
 thread_local! {
-    /// When this thread's turn began; none if it does not rest.
+    /// When this thread's current time slice began; `None` if the thread is not throttled.
     static SLICE_BEGAN: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// The calling thread, which has nothing to do for others, begins a step. In it, it rests wherever it can; see the module.
+/// Throttles the calling thread and starts its time slice. To be called before each step of background work
+/// that no request waits for.
 #[expect(
     clippy::disallowed_methods,
     reason = "decides nothing but when a thread rests; a simulation has none that calls this"
@@ -32,12 +35,14 @@ pub fn enable() {
     SLICE_BEGAN.set(Some(Instant::now()));
 }
 
-/// There is much to do, or somebody waits for it: the calling thread does not rest before its next step.
+/// Stops throttling the calling thread until the next [`enable`], because it has a backlog or a request is
+/// waiting for it.
 pub fn disable() {
     SLICE_BEGAN.set(None);
 }
 
-/// Rests if this thread is in the background and has had its core for long. To be called where nobody needs what it holds.
+/// Sleeps if the calling thread is throttled and has used up its time slice. The caller must hold no lock
+/// that another thread needs.
 #[expect(clippy::disallowed_methods, reason = "as for `enable`")]
 pub(crate) fn yield_if_due() {
     let Some(began) = SLICE_BEGAN.get() else {
@@ -50,23 +55,24 @@ pub(crate) fn yield_if_due() {
     }
 }
 
-/// When the turn after a rest begins; none if there are to be no more rests in this step.
+/// Returns the start of the time slice after a pause, or `None` if the pause was so long that throttling ends
+/// for this step.
 fn slice_after(pause_began: Instant, now: Instant) -> Option<Instant> {
     (now - pause_began <= PAUSE_MAX).then_some(now)
 }
 
-/// The longest turn on a core that Linux gives, in nanoseconds.
+/// The longest scheduler slice that Linux grants, in nanoseconds.
 #[cfg(target_os = "linux")]
 const LONGEST_SLICE: u64 = 100_000_000;
 
-/// Lets whatever else wakes have this thread's core at once, for longer turns of its own: its share of the cores stays what
-/// it is. Linux 6.12 and later; earlier ones take the call and do nothing.
+/// Requests the longest scheduler slice for the calling thread, so that threads that wake up preempt it
+/// immediately. Its share of the CPU is unchanged. Kernels before Linux 6.12 accept the call and ignore it.
 ///
-/// A lower priority would be of more help to others, but nothing would be left for this thread where they never rest, and
-/// without privileges there is no way back from it.
+/// A lower priority would help other threads more, but this thread would starve on saturated cores, and an
+/// unprivileged process cannot raise the priority again.
 ///
 /// # Errors
-/// Where the system will not have it. Nothing is changed then.
+/// If the kernel rejects the call. Nothing has changed in that case.
 #[cfg(target_os = "linux")]
 pub fn set_long_slice() -> io::Result<()> {
     let mut attributes = get_attributes()?;
@@ -81,7 +87,7 @@ pub fn set_long_slice() -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
-/// How the calling thread is scheduled.
+/// Returns the scheduling attributes of the calling thread.
 #[cfg(target_os = "linux")]
 fn get_attributes() -> io::Result<libc::sched_attr> {
     // SAFETY: It holds numbers only, for which zero is a value.

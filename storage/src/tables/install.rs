@@ -1,6 +1,7 @@
-//! Putting a whole database file in place: written under a temporary name, synced, renamed, directory synced.
+//! Atomic file installation: write under a temporary name, fsync, rename, fsync the directory.
 //!
-//! So a file under the real name is always complete, and a crash leaves at most a leftover that the next start removes.
+//! A file under its final name is therefore always complete. A crash leaves at most a temporary file, which
+//! the next startup removes.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,14 +1,20 @@
-//! [`Tables`]: the checkpoint of the applied state, in redb over our own checked blocks.
+//! [`Tables`]: the checkpoint of the applied state, stored in redb on top of a checksummed block layer.
 //!
-//! What it promises:
-//! * A write is whole or not there. After a crash the tables are exactly as one write left them: the last durable one,
-//!   or a later one that was under way to become durable. Nothing of a write is seen without all of it.
-//! * What was not written is never returned. Every record is checked, and every block that the engine reads; damage is a
-//!   [`Fault`] that names the file.
-//! * A read sees the newest write and waits for none.
+//! Guarantees:
 //!
-//! One file per table: `row`, `piece`, `lease`, `meta`; `block_file`, `block_layout`, `block_run`, `block_set` and `checksums` are what is below
-//! redb. `bulk` reads many rows without it, and `free_space` its allocator's state, by what `engine_format` says of its files.
+//! * Writes are atomic. After a crash the tables are exactly as one write left them: the last durable one, or
+//!   a later one whose durable commit was in progress.
+//! * Corrupt data is never returned. Every record is verified, and so is every block that redb reads.
+//!   Corruption is a [`Fault`] that names the file.
+//! * A read sees the newest completed write and does not wait for one in progress.
+//!
+//! | Module | Role |
+//! |---|---|
+//! | this one, `read_txn` | Write and read transactions |
+//! | `install` | Atomic installation of a complete file |
+//! | `schema` | The key and value encoding of each table |
+//! | `engine` | Opening redb, and all code that parses its internal format |
+//! | `block` | The checksummed file below redb |
 
 use std::ops::Bound;
 use std::path::Path;
@@ -73,12 +79,12 @@ pub struct WriteBatch {
     pub meta: Meta,
 }
 
-/// Sizes of the database, in bytes.
+/// The size of the database, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DatabaseSize {
-    /// Pages allocated (etcd's `dbSize`; never 0).
+    /// Bytes of allocated pages (etcd's `dbSize`); never 0.
     pub allocated: u64,
-    /// Bytes in use inside them (etcd's `dbSizeInUse`), at most `allocated`.
+    /// Bytes in use within the allocated pages (etcd's `dbSizeInUse`); at most `allocated`.
     pub in_use: u64,
 }
 

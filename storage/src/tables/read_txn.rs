@@ -1,4 +1,5 @@
-//! [`ReadTxn`]: the tables as one commit left them. All reads go through it, and check what they return.
+//! [`ReadTxn`]: a read transaction, which sees the tables as of one commit and verifies the records that it
+//! returns.
 
 use std::sync::Arc;
 

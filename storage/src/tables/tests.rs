@@ -1,4 +1,4 @@
-//! Tests of the tables.
+//! Tests of [`Tables`].
 
 use std::collections::BTreeMap;
 

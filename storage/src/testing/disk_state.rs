@@ -1,4 +1,4 @@
-//! What the faulty disk holds at one moment, and the failure that is planned for it.
+//! The state of a faulty disk: its files, and the failure that is scheduled for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

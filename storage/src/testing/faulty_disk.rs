@@ -1,8 +1,9 @@
-//! A disk in memory that keeps what was written apart from what was synced, and fails when told to.
+//! [`FaultyDisk`]: an in-memory disk that tracks written and synced data separately, and fails on demand.
 //!
-//! It is as bad as disks are allowed to be: a file's name is durable only after its directory was synced, even when
-//! the file was; unsynced renames are lost one by one; after a failed sync the data still reads as written but no
-//! later sync writes it. Directories themselves are durable at once.
+//! It has the worst behaviour that a real disk is allowed. A file's name is durable only after an fsync of
+//! its directory, even if the file itself was synced. Unsynced renames are lost independently of each other.
+//! After a failed fsync the data still reads back, but no later fsync makes it durable. Directories
+//! themselves are durable immediately.
 
 use std::collections::BTreeSet;
 use std::fmt;

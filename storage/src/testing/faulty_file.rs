@@ -1,4 +1,5 @@
-//! One file of the faulty disk: what is written, what of that a sync has made durable, and what a crash can leave.
+//! One file of the faulty disk: its written content, its durable content, and the states that a crash can
+//! leave.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

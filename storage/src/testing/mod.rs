@@ -1,4 +1,5 @@
-//! What tests of this crate and of others need: a disk that loses and damages what real ones do, and seeded chance.
+//! Test support for this crate and others: [`FaultyDisk`], an in-memory disk that simulates power loss, I/O
+//! errors and corruption, and [`Random`], a seeded random number generator.
 
 mod disk_state;
 mod faulty_disk;

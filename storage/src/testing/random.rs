@@ -1,4 +1,5 @@
-//! Seeded randomness for tests: the same seed, the same run, whatever the versions of the crates around.
+//! A seeded random number generator for tests. A seed gives the same sequence regardless of dependency
+//! versions.
 
 /// A generator of numbers that look random (splitmix64).
 #[derive(Clone, Debug)]

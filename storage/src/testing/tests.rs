@@ -1,4 +1,4 @@
-//! The faulty disk loses what was not synced, and nothing else.
+//! Tests that the faulty disk loses only unsynced data.
 
 use std::collections::BTreeSet;
 use std::io;

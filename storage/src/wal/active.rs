@@ -1,4 +1,5 @@
-//! The segment being written: records gather into a group, a group is one write, and no sector is written twice.
+//! The active segment. Records are buffered into a group, each group is one write, and no sector is written
+//! twice.
 
 use std::sync::Arc;
 

@@ -1,15 +1,24 @@
-//! The Raft log file: entries, the vote and what else a member must not forget, in append-only segments.
+//! The write-ahead log (WAL): Raft entries, the vote and a member's other persistent Raft state, in
+//! append-only segment files.
 //!
-//! One owner writes ([`Wal`]) and any number of readers read what has been flushed ([`WalReader`]). Promises:
+//! There is one writer ([`Wal`]), and any number of readers ([`WalReader`]) of what has been flushed.
+//! Guarantees:
 //!
-//! * What a [`Wal::flush`] with `sync` returned for is there after any crash. Of what was flushed without it or not
-//!   at all, a prefix is there, in the order it was given.
-//! * A byte that changed on disk is never returned: it is a [`Fault::Damaged`], at start or at the read.
-//! * After an error from any method the log accepts nothing more; the process must stop. It is never retried, because
-//!   the system may have dropped what it failed to write.
+//! * Everything covered by a successful [`Wal::flush`] with `sync` survives any crash. Of later records,
+//!   flushed or not, a prefix survives, in order.
+//! * Corrupt data is never returned. It is a [`Fault::Damaged`], at startup or on the read.
+//! * After an error from any method the log accepts no more writes, and the process must stop. A failed write
+//!   or fsync is never retried, because the kernel may have dropped the dirty pages.
 //!
-//! The format is described in `docs/file-format.md`. [`sector`] tells lost from damaged, [`record`] is the bytes,
-//! [`segment`] a file, [`active`] the file being written, [`spares`] the next ones, [`open`] and [`recovery`] the way back.
+//! | Module | Role |
+//! |---|---|
+//! | `sector` | Stamps that distinguish unwritten sectors from corrupt ones |
+//! | `record`, `segment` | The encoding of a record; the name and header of a file |
+//! | `active`, `spares` | The segment being written; preallocated segments |
+//! | `reader` | Entry lookup and reads |
+//! | `open`, `recovery` | Startup |
+//!
+//! `docs/internals/file-format.md` specifies the format.
 
 mod active;
 mod open;

@@ -1,4 +1,4 @@
-//! Opening a log: its lock, then either a first segment or what recovery finds.
+//! Opening the log: takes its lock, then creates the first segment or recovers the existing ones.
 
 use std::io;
 use std::path::Path;

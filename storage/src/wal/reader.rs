@@ -1,4 +1,4 @@
-//! Where each entry is, and reading entries back while the log is being written.
+//! The location of each entry, and reads that run concurrently with the writer.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -1,7 +1,8 @@
-//! Records: what the log is made of, byte by byte, and what reading one can tell.
+//! The encoding and validation of log records.
 //!
-//! A record is a 20-byte header and a payload. The header's checksum covers its place, the life of its segment, the
-//! checksum of the record before it and, through `payload_crc`, the payload; so a record passes in one place only.
+//! A record is a 20-byte header and a payload. The header's checksum covers the record's offset, the
+//! segment's generation, the previous record's checksum and, through `payload_crc`, the payload. A record is
+//! therefore valid at only one position.
 
 use bytes::Bytes;
 use crc32fast::Hasher;

@@ -1,9 +1,11 @@
-//! Reading the log back at start-up, and the rule that tells a write which never reached the disk from damage.
+//! Log recovery at startup, and the rule that distinguishes a torn write from corruption.
 //!
-//! All segments but the last were synced before the next was begun, and the next one's header says where they end: in
-//! them anything that is not a valid record is damage. In the last segment the log ends at the first record of which
-//! a sector was never written in this life of the file. That is a torn tail, and cut, unless a later group says that
-//! the place had been synced before. Sectors that were written and now hold something else are damage everywhere.
+//! Every segment except the last was synced before its successor was started, and the successor's header
+//! records where it ends. In those segments, anything other than a valid record is corruption.
+//!
+//! In the last segment, the log ends at the first record with a sector that was never written in this
+//! generation of the file. That is a torn tail and is truncated, unless a later group shows that the position
+//! had been synced. A sector that was written and has since changed is corruption in any segment.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;

@@ -1,9 +1,12 @@
-//! Sectors: how the log tells bytes that were never written from bytes that were written and then changed.
+//! Sector stamps, which distinguish data that was never written from data that was written and then
+//! corrupted.
 //!
-//! A segment is a row of 512-byte sectors. Each carries 508 bytes of data and ends in a stamp that names the
-//! generation (the life of the file) which wrote it. What a disk writes whole or not at all is a sector, so after a
-//! power loss a sector has either the stamp of its new life or of none or an older one. A stamp has a parity, so one
-//! flipped bit never turns it into another valid stamp. Offsets below are *data offsets*: they count data bytes only.
+//! A segment is a sequence of 512-byte sectors. Each holds 508 bytes of data and ends in a stamp with the
+//! generation that wrote it; a file gets a new generation each time it is reused. Sector writes are atomic,
+//! so after a power loss a sector has the current generation's stamp, an older one, or none. Stamps have
+//! parity, so a single bit flip never turns one into another valid stamp.
+//!
+//! Offsets in this module are *data offsets*: they exclude the stamps.
 
 use std::io;
 

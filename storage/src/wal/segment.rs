@@ -1,4 +1,4 @@
-//! Segments: the files of the log, their names, and the header that says what a file is and where it continues.
+//! Segment files: their names, and the header that identifies a segment and links it to its predecessor.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,8 +1,10 @@
-//! Spare segments: files that are filled with zeros once and then used again and again, because a sync of a file whose
-//! blocks and length do not change is several times faster, and because a full disk must not stop the log at once.
+//! Spare segments: files that are zero-filled once and then recycled. An fsync is several times faster if the
+//! file's blocks and length do not change, and the reserve keeps a full disk from stopping the log
+//! immediately.
 //!
-//! Zeros are written while nobody waits for the log. Under load a spare only gets its space: syncs take a little longer
-//! in such a segment's first life, but zeros would take as much from the disk as the entries do.
+//! Zeros are written only while the log is idle. Under load a spare is only allocated: fsyncs are a little
+//! slower in that segment's first generation, but zero-filling would take as much disk bandwidth as the
+//! entries do.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The log on a real disk: what is written comes back, in the running process and after a reopen.
+//! WAL tests: what is written reads back, both in the running process and after reopening.
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
-//! Power losses, failing calls and damaged bytes, against what must be left after a restart.
+//! Crash tests: what must survive a restart after power loss, I/O errors and corruption.
 //!
-//! `KELSON_CRASH_IMAGES` sets how many states of the disk are tried, about; `KELSON_CRASH_SEED` runs one seed only.
-//! A failure prints its seed.
+//! `KELSON_CRASH_IMAGES` sets the approximate number of crash images to try, and `KELSON_CRASH_SEED` runs a
+//! single seed. A failure prints its seed.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot be set up has failed")]
 

@@ -1,4 +1,4 @@
-//! How often the rare things happened: a generator that misses them proves nothing.
+//! Counts of rare cases, to check that the generator produces them.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

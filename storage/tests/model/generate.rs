@@ -1,7 +1,7 @@
-//! What is tried: few keys that differ in awkward ways, revisions drawn by their meaning, nested transactions.
+//! The input generator: a few keys chosen for edge cases, symbolic revisions, and nested transactions.
 //!
-//! Revisions are generated as small codes and made real when the state is known ([`resolve`]), so that compacted, just
-//! compacted, available, current and future ones are all common.
+//! Revisions are generated as small codes and resolved once the state is known ([`resolve`]), so that
+//! compacted, just compacted, available, current and future revisions are all frequent.
 
 use bytes::Bytes;
 use kelson_storage::command::*;
@@ -23,7 +23,7 @@ pub enum Step {
     Membership(Vec<MemberRecord>),
     /// Write behind.
     Checkpoint { durable: bool },
-    /// The next bite, if it leaves the database as it is.
+    /// Run the next background step if it needs no commit.
     WithoutCommit,
     /// The process dies and starts again; what the database lacks comes from the log.
     Restart { session: bool },
@@ -37,7 +37,7 @@ pub enum Step {
     HoldView,
     /// Read the view that was kept.
     QueryHeld(Range),
-    /// Read history in bites.
+    /// Read history in batches.
     History { from: i64, bytes: usize },
     /// Hash the history.
     HashKv { revision: i64 },
@@ -370,7 +370,8 @@ fn resolve_txn(txn: &mut Txn, model: &Model) {
     }
 }
 
-/// Whether proposers let a transaction through: API specification 5.5, for both branches.
+/// Whether both branches pass etcd's duplicate-key check, which a proposer runs before it replicates a
+/// transaction.
 pub fn is_legal(txn: &Txn) -> bool {
     changes(&txn.success).is_some() && changes(&txn.failure).is_some()
 }

@@ -1,4 +1,4 @@
-//! What the model shows of its history: what watchers get, and what HashKV covers.
+//! The model's history: the events that watchers receive, and the input of HashKV.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,8 @@ use kelson_storage::store::outcome::{Event, EventBatch};
 use crate::model::Model;
 
 impl Model {
-    /// What a watcher that starts at `from` gets (§6.4, §6.5): at the compact revision, what compaction kept.
+    /// The events for a watcher that starts at `from`. At the compact revision, only those that compaction
+    /// kept.
     pub fn history(&self, from: u64) -> Vec<EventBatch> {
         let is_kept = |event: &Event| {
             let versions = self.keys.get(&event.key);
@@ -28,7 +29,7 @@ impl Model {
         batches
     }
 
-    /// §8.4, bit by bit.
+    /// etcd's HashKV at revision `at`, with the CRC computed bit by bit.
     pub fn hash_kv(&self, at: u64) -> u32 {
         let mut stored = Vec::new();
         let mut kept = BTreeSet::new();

@@ -1,7 +1,7 @@
-//! Drives the store and a plain model of it with the same commands and compares everything anybody can see, over
-//! restarts, checkpoints at any moment, snapshots, and log entries of any size.
+//! Model-based test: runs the same commands on the store and on a reference model and compares all observable
+//! state, across restarts, checkpoints at any point, snapshots and log entries of any size.
 //!
-//! `KELSON_MODEL_RUNS` sets how many runs there are.
+//! `KELSON_MODEL_RUNS` sets the number of runs.
 
 #![allow(clippy::unwrap_used, reason = "all of this is a test")]
 

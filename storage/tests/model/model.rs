@@ -1,5 +1,5 @@
-//! What the store promises, as plainly as it can be said: every key with all its versions in one sorted map, every
-//! read a walk over all of it. Written from the API specification; section numbers are its.
+//! The reference model of etcd's key-value semantics: one sorted map holds every version of every key, and
+//! every read scans all of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,7 +65,7 @@ pub struct Model {
     pending: Vec<Event>,
 }
 
-/// What §3.1 says about `key` and `range_end`.
+/// Whether `key` and `range_end` select `candidate`.
 pub fn in_range(candidate: &[u8], key: &[u8], range_end: &[u8]) -> bool {
     match range_end {
         [] => candidate == key,
@@ -136,7 +136,7 @@ impl Model {
         id.seq >= session.low && session.applied.insert(id.seq)
     }
 
-    /// §8.8.
+    /// The rejection of `command` by an active alarm, if any.
     fn alarmed(&self, command: &Command) -> Option<Rejected> {
         fn puts(txn: &Txn) -> bool {
             txn.success.iter().chain(&txn.failure).any(|op| match op {
@@ -252,7 +252,7 @@ impl Model {
         }
     }
 
-    /// Keys attached to a lease (§7.7), sorted.
+    /// Keys attached to a lease, sorted.
     pub fn attached(&self, lease: i64) -> Vec<Bytes> {
         let keys = self
             .keys
@@ -273,7 +273,7 @@ impl Model {
         Revision::new(self.revision + 1, self.pending.len() as u32)
     }
 
-    /// §4.1, in this order.
+    /// The checks of a put, in etcd's order.
     fn check_put(&self, put: &Put) -> Result<(), Rejected> {
         if put.lease != 0 && !self.leases.contains_key(&put.lease) {
             return Err(Rejected::LeaseNotFound);
@@ -284,7 +284,7 @@ impl Model {
         Ok(())
     }
 
-    /// §2.2.
+    /// Writes a key and updates its revisions and version.
     fn put(&mut self, put: &Put) -> Option<Bytes> {
         let before = self.live(&put.key).cloned();
         let revision = self.next_revision();
@@ -327,7 +327,7 @@ impl Model {
         self.keys.entry(key.clone()).or_default().push(version);
     }
 
-    /// §4.2.
+    /// Deletes the live keys of a range.
     fn delete(&mut self, delete: &DeleteRange) -> Deleted {
         let keys: Vec<Bytes> = self.keys.keys().cloned().collect();
         let mut deleted = Deleted::default();
@@ -345,7 +345,7 @@ impl Model {
         deleted
     }
 
-    /// §8.1.
+    /// Compacts at `revision`, unless it is already compacted or in the future.
     fn compact(&mut self, revision: i64) -> Result<Applied, Rejected> {
         if revision > self.revision as i64 {
             return Err(Rejected::FutureRevision);
@@ -387,7 +387,7 @@ impl Model {
         then.collect()
     }
 
-    /// §3.6; `None` is "answer it".
+    /// Rejects a read at a compacted or future revision.
     pub fn check_revision(&self, revision: i64) -> Result<(), Rejected> {
         if revision > self.revision as i64 {
             return Err(Rejected::FutureRevision);
@@ -398,7 +398,8 @@ impl Model {
         Ok(())
     }
 
-    /// §3, at a revision that is there. Inside a transaction the present includes its own changes.
+    /// Reads a range at an available revision. Inside a transaction, the current revision includes the
+    /// transaction's own changes.
     pub fn range(&self, range: &Range) -> RangeResult {
         let present = self.revision + u64::from(!self.pending.is_empty());
         let at = if range.revision > 0 {
@@ -466,7 +467,7 @@ impl Model {
         }
     }
 
-    /// §5. Works on a copy, so that a rejection leaves nothing behind.
+    /// Runs a transaction on a copy of the state, so that a rejection changes nothing.
     pub fn txn(&mut self, txn: &Txn) -> Result<TxnApplied, Rejected> {
         let plan = self.plan(txn);
         self.check_txn(txn, &plan)?;
@@ -489,7 +490,7 @@ impl Model {
         }
     }
 
-    /// §5.2.
+    /// Evaluates one comparison.
     fn holds(&self, compare: &Compare) -> bool {
         let pairs = self.visible(&compare.key, &compare.range_end, self.revision);
         let relates = |ordering: std::cmp::Ordering| match compare.result {
@@ -522,7 +523,7 @@ impl Model {
         pairs.into_iter().all(|(_, version)| satisfies(version))
     }
 
-    /// §5.6.
+    /// Checks the operations of the chosen path against the state before the transaction.
     fn check_txn(&self, txn: &Txn, plan: &Plan) -> Result<(), Rejected> {
         let mut nested = plan.nested.iter();
         for op in if plan.succeeded {
@@ -544,7 +545,8 @@ impl Model {
         Ok(())
     }
 
-    /// §5.7, §2.4. Fails if a put is to keep a field of a key that the transaction has deleted (§5.5).
+    /// Runs the chosen path. Fails if a put is to keep the value or lease of a key that the transaction has
+    /// deleted.
     fn run(&mut self, txn: &Txn, plan: &Plan) -> Result<TxnApplied, Rejected> {
         let mut nested = plan.nested.iter();
         let mut responses = Vec::new();

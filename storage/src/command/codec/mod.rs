@@ -1,16 +1,19 @@
-//! The bytes of a batch of proposals: what a Raft entry holds and what a follower forwards to the leader.
+//! The binary encoding of a batch of proposals: the payload of a Raft entry, and what a follower forwards to
+//! the leader.
 //!
 //! ```text
-//! batch:    frame*                         (batches can be joined by appending one to the other)
-//! frame:    length u32 | proposal          (length of the proposal, without itself)
+//! batch:    frame*                         (the concatenation of two batches is a batch)
+//! frame:    length u32 | proposal          (the length excludes this field)
 //! proposal: origin u64 | session u64 | seq u64 | low u64 | command
-//! command:  kind u8 | fields in the order of their declaration
+//! command:  kind u8 | fields in declaration order
 //! ```
 //!
-//! Integers are little-endian; byte strings and lists start with a u32 length or count; a `bool` group is one byte of
-//! flags. Decoding copies nothing: keys and values are slices of the batch. Every encoding of a command is canonical,
-//! so equal commands have equal bytes. A kind or flag that this version does not know is an error, never skipped:
-//! a member that cannot read a committed command must not pretend to have applied it.
+//! Integers are little-endian. Byte strings and lists start with a u32 length or count, and a group of
+//! `bool`s is one byte of flags. Decoding is zero-copy: keys and values are slices of the batch. The encoding
+//! is canonical, so equal commands have equal bytes.
+//!
+//! An unknown kind or flag is an error and is never skipped: a member that cannot decode a committed command
+//! must not report it as applied.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

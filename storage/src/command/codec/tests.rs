@@ -1,3 +1,5 @@
+//! Tests of the batch encoding.
+
 use proptest::collection::vec;
 use proptest::prelude::*;
 

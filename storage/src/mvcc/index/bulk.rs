@@ -1,4 +1,4 @@
-//! Building a tree from sorted entries, leaf by leaf and then level by level.
+//! Bulk loading: builds a tree bottom-up from sorted entries.
 
 use std::sync::Arc;
 

@@ -1,9 +1,9 @@
-//! [`PackedKeys`]: a sorted run of byte strings in one buffer, the key half of every node.
+//! [`PackedKeys`]: the sorted keys of one node, prefix-compressed in a single buffer.
 //!
-//! The prefix all keys share is stored once, then the suffixes back to back. Of each suffix the first four bytes and the
-//! end are in lists of their own: a search counts the lesser heads, four cache lines of them, and looks at one end and one
-//! suffix to settle a tie. The lists lie in the node itself: at a million keys each allocation touched is a miss of cache and
-//! page table.
+//! The common prefix is stored once, followed by the suffixes. Separate arrays hold each suffix's first four
+//! bytes (its head) and its end offset. A search counts the smaller heads, which span four cache lines, and
+//! reads one offset and one suffix to break a tie. The arrays are inline in the node, because at a million
+//! keys every allocation touched costs a cache miss and a TLB miss.
 
 use std::cmp::Ordering;
 

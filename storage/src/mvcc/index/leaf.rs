@@ -1,4 +1,4 @@
-//! [`Leaf`]: a run of keys and their newest records.
+//! [`Leaf`]: a leaf node, with sorted keys and the metadata of their newest records.
 
 use super::keys::{KEYS_MAX, PackedKeys};
 use super::{KeyMeta, Sum};

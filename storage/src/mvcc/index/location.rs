@@ -1,4 +1,5 @@
-//! [`Location`]: where a lookup found a key, or the place for it, so that nobody has to look for it again a moment later.
+//! [`Location`]: the position at which a lookup found a key or would insert it, so that the write that
+//! follows needs no second search.
 
 use std::sync::Arc;
 

@@ -1,11 +1,12 @@
-//! [`Index`]: every key with its newest record, in memory, ordered, counted, and cheap to take a picture of.
+//! [`Index`]: the ordered in-memory map from each key to its newest record, with range counts and
+//! constant-time snapshots.
 //!
-//! A copy-on-write B+tree of `Arc` nodes. [`Index::root`] costs one reference count; after it the writer copies a
-//! node the first time it changes it (in place otherwise), so a reader and the writer share what neither changed.
-//! Inner nodes carry the number and bytes of the live keys below each child: counting a range costs two descents.
-//! Keys are packed ([`keys`]), records are plain values, and nothing is boxed per key.
+//! It is a copy-on-write B+tree of `Arc` nodes. [`Index::root`] costs one reference count increment. After
+//! that the writer copies a shared node the first time it changes it, and changes unshared nodes in place.
+//! Inner nodes store the number and size of the live keys below each child, so counting a range takes two
+//! descents. Keys are packed (`keys`) and record metadata is stored by value; there is no allocation per key.
 //!
-//! The tree is a function of the operations applied to it: the same on every member.
+//! The shape of the tree is a deterministic function of the operations applied to it.
 
 mod bulk;
 mod keys;

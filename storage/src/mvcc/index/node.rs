@@ -1,4 +1,4 @@
-//! [`Node`], [`Inner`] and [`Child`]: the shape of the tree above its leaves.
+//! [`Node`], [`Inner`] and [`Child`]: the tree's structure above the leaves.
 
 use std::sync::Arc;
 

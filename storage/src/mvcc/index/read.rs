@@ -1,6 +1,6 @@
-//! Descents that change nothing: lookup, sums below a bound, and walks in both directions.
+//! Read-only operations: lookup, prefix sums, and iteration in both directions.
 //!
-//! Walks recurse once per level of the tree, and there are six at a billion keys.
+//! Iteration recurses once per tree level; a billion keys need six levels.
 
 use std::ops::ControlFlow;
 

@@ -1,4 +1,5 @@
-//! The index against a `BTreeMap`, and the shape promises no model can see.
+//! Model tests of the index against a `BTreeMap`, and tests of the structural invariants that a model cannot
+//! observe.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};

@@ -1,6 +1,5 @@
-//! Insert and remove. Each copies the nodes on its path that a snapshot still holds, and changes the others in place.
-//!
-//! Both recurse once per level of the tree.
+//! Insertion and removal. Both copy the nodes on their path that a snapshot still references, change the
+//! others in place, and recurse once per tree level.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Incremental range reads: the size of a result first, then its records in batches of bounded size.
 //!
-//! The result is the one that [`Reading::range`] returns, but it is never in memory as a whole. A cursor in key order
-//! resumes the index scan after the last key. Any other order goes through [`super::sorted`].
+//! The result is the one that [`Reading::range`] returns, but it is never in memory as a whole. A cursor in
+//! key order resumes the index scan after the last key. Any other order goes through [`super::sorted`].
 
 use std::collections::VecDeque;
 

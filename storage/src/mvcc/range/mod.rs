@@ -1,7 +1,9 @@
-//! Range reads (API specification 3): which keys, in which order, how many, as of which revision.
+//! Range reads with the semantics of etcd's `RangeRequest`: key selection, filters, order, limit and
+//! revision.
 //!
-//! Everything but the records themselves comes from one index root, so a read shares nothing with the writer. A read
-//! at an older revision walks from each key's newest record back through the key's history.
+//! A read at the current revision takes everything except the records from one index root, so it does not
+//! contend with the writer. A read at an older revision follows the history links back from each key's newest
+//! record. `cursor` and `sorted` read large results in bounded memory.
 
 mod cursor;
 mod sorted;
@@ -38,7 +40,7 @@ pub(crate) const FOUND_BYTES: usize = size_of::<Found>();
 /// taken to be cheaper.
 const CHANGES_PER_KEY: usize = 8;
 
-/// What a range read found.
+/// The result of a range read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RangeResult {
     /// Encoded `mvccpb.KeyValue`s: the stored bytes themselves unless `keys_only`.
@@ -49,7 +51,7 @@ pub struct RangeResult {
     pub count: u64,
 }
 
-/// Which keys a request names (API specification 3.1).
+/// The keys that a request's `key` and `range_end` select.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Span<'a> {
     /// One key.
@@ -214,8 +216,8 @@ fn limit_of(range: &Range) -> Option<usize> {
 
 /// Returns how many matching keys, in scan order, the result of `range` is chosen from.
 fn candidates_max(range: &Range) -> usize {
-    // The scan may stop early when what it finds first is what the answer starts with; and, oddly, for other
-    // targets without an order (API specification 3.4).
+    // The scan may stop early when what it finds first is what the result starts with. etcd also
+    // stops early for other targets if the request has no sort order and no filters.
     let by_key = range.sort_target == SortTarget::Key;
     let cut = by_key || (range.sort_order == SortOrder::None && !has_filters(range));
     limit_of(range)
@@ -368,7 +370,8 @@ impl<R: Records> Reading<'_, R> {
     }
 }
 
-/// Drops the value, and the lease unless the order was by value (as etcd 3.7 does, API specification 3.5).
+/// Strips a record for `keys_only`. As in etcd 3.7, this drops the value, and also the lease unless the sort
+/// target is the value.
 fn blank(kv: Bytes, target: SortTarget) -> Bytes {
     match KeyValue::decode(&kv) {
         Some(pair) if !pair.value.is_empty() || (pair.lease != 0 && target != SortTarget::Value) => {

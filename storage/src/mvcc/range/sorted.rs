@@ -1,8 +1,9 @@
 //! Sorting a range in bounded memory, by repeated top-k selection.
 //!
-//! Each pass scans the whole range and keeps the smallest entries that rank after the previous pass, as many as the
-//! limits allow. A range that fits takes one pass. Only a sort by value reads records; the other targets are in the
-//! index. Between passes the sorter holds revisions and sizes, and the rank at which the next pass starts.
+//! Each pass scans the whole range and keeps the smallest entries that rank after the previous pass, as many
+//! as the limits allow. A range that fits takes one pass. Only a sort by value reads records; the other
+//! targets are in the index. Between passes the sorter holds revisions and sizes, and the rank at which the
+//! next pass starts.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

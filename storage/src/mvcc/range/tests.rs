@@ -1,3 +1,5 @@
+//! Tests of range reads.
+
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
@@ -104,7 +106,7 @@ fn state() -> State {
     state
 }
 
-/// API specification 3.4: the limit cuts in key order before the order by another target is made.
+/// Without a sort order, etcd applies the limit in key order and only then sorts by the target.
 #[test]
 fn without_an_order_the_limit_cuts_before_sorting() {
     let by_version = |sort_order| Range {

@@ -1,4 +1,4 @@
-//! Alarms and member attributes.
+//! Applies alarm commands and the publication of a member's name and client URLs.
 
 use crate::command::{AlarmAction, AlarmKind};
 use crate::error::Rejected;

@@ -1,20 +1,23 @@
-//! [`KeyHints`]: the keys that the commands at hand will put, found in the index all at once.
+//! [`KeyHints`]: the index positions of the keys that the next commands will put, found in one batched
+//! lookup.
 
 use crate::command::{Command, TxnOp};
 use crate::mvcc::index::{IndexRoot, Location};
 
-/// Where keys were found, in the order in which they will be put. A hint: commands that are refused, or take their other branch,
-/// do not ask for theirs, and what was found may be elsewhere by the time it is asked for.
+/// Index positions of keys, in the order in which they will be put. They are only hints: a command that is
+/// rejected or takes its failure branch does not use its own, and a key may have moved by the time its hint
+/// is used.
 #[derive(Debug, Default)]
 pub(in crate::store) struct KeyHints {
-    /// Each key is told from others by where its bytes are: all lie in one entry of the log, one behind the other.
+    /// Each key's address and position. The address identifies the key, because all keys are slices of one
+    /// log entry, in order.
     found: Vec<(usize, Option<Location>)>,
-    /// How many are behind us.
+    /// The number of hints already used or skipped.
     passed: usize,
 }
 
 impl KeyHints {
-    /// Looks for the keys that these commands put.
+    /// Looks up the keys that `commands` put.
     pub fn of<'c>(index: &IndexRoot, commands: impl Iterator<Item = &'c Command>) -> Self {
         let mut keys: Vec<&[u8]> = Vec::new();
         for command in commands {
@@ -37,7 +40,7 @@ impl KeyHints {
         }
     }
 
-    /// Where this key was, if it was looked for. Those before it will not be asked for again.
+    /// Returns the hint for `key`, if there is one, and discards the hints before it.
     pub fn take(&mut self, key: &[u8]) -> Option<Location> {
         let key = address(key);
         while let Some((address, location)) = self.found.get(self.passed)

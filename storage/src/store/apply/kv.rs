@@ -1,4 +1,4 @@
-//! Put, delete and compact.
+//! Applies puts, range deletions and compactions.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ impl State {
         Ok(())
     }
 
-    /// Writes a key that may be written, and returns the pair before if `responder` reads it inline.
+    /// Applies a put that has passed its checks. Returns the previous pair if `responder` reads it inline.
     pub(super) fn put(
         &mut self,
         put: &Put,
@@ -129,7 +129,8 @@ impl State {
         self.write(key, None, Some(live), dead, kv);
     }
 
-    /// Makes older revisions unreadable. Rows go later, by and by (API specification 8.1).
+    /// Sets the compact revision, which makes older revisions unreadable immediately. The checkpointer
+    /// deletes their rows in the background.
     pub(super) fn compact(&mut self, revision: i64) -> Result<Applied, Rejected> {
         let never = -1;
         if revision <= self.compacted.map_or(never, |compacted| compacted as i64) {
@@ -146,7 +147,7 @@ impl State {
         Ok(Applied::Compact)
     }
 
-    /// The record of a live key.
+    /// Loads the record of a live key from the overlay or the database.
     fn record(&self, revision: Revision) -> Result<Arc<Row>, Fault> {
         if let Some(row) = self.overlay.get(revision) {
             return Ok(Arc::clone(row));
@@ -155,7 +156,8 @@ impl State {
         row.map(Arc::new).ok_or_else(|| self.row_missing(revision))
     }
 
-    /// Makes `meta` and its record the newest of `key`, everywhere. `place` is where the key belongs in the index, if that is known.
+    /// Records `meta` and `kv` as the newest version of `key` in the hash, history, index, overlay and
+    /// events. `place` is the key's position in the index, if it is known.
     fn write(
         &mut self,
         key: &[u8],

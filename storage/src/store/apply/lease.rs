@@ -1,4 +1,5 @@
-//! Lease grant and revoke.
+//! Applies lease grants and revocations. An expiry is a revocation that is valid only in the term that
+//! proposed it.
 
 use super::{Effect, Executed};
 use crate::error::Rejected;
@@ -19,7 +20,7 @@ impl State {
         Ok(Applied::LeaseGrant { id, ttl })
     }
 
-    /// Ends a lease; its keys go in one revision, in key order.
+    /// Revokes a lease and deletes its keys in one revision, in key order.
     pub(super) fn revoke(
         &mut self,
         id: i64,

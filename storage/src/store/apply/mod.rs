@@ -1,4 +1,9 @@
-//! What each command does to the [`State`]. Nothing here knows a clock, chance, or which member this is.
+//! Command execution: how each command changes the [`State`].
+//!
+//! Apply is deterministic: it uses no clock, no randomness, and not the identity of this member. This file
+//! drops duplicates, enforces alarms, dispatches the command and closes its revision. The commands are in
+//! `kv`, `txn`, `lease` and `cluster`. `compare` chooses a transaction's branches, and `key_hints` batches
+//! the index lookups of consecutive puts.
 
 mod cluster;
 pub mod compare;
@@ -17,7 +22,7 @@ use crate::error::{Fault, Rejected};
 use crate::mutant;
 use crate::revision::Revision;
 
-/// What a command did that others must be told.
+/// A result of a command that is delivered after the state lock is released.
 pub(super) enum Effect {
     /// The changes of one revision.
     Events(Arc<EventBatch>),
@@ -25,15 +30,15 @@ pub(super) enum Effect {
     Outcome(CommandId, Outcome),
     /// A lease was granted.
     LeaseGranted { id: i64, ttl: i64 },
-    /// A lease is gone.
+    /// A lease was revoked or has expired.
     LeaseRevoked { id: i64 },
 }
 
-/// An answer of every replica, or this member's own failure.
+/// The inner `Err` is a rejection that every replica computes; the outer one is a local fault.
 type Executed<T> = Result<Result<T, Rejected>, Fault>;
 
 impl State {
-    /// Applies one command that came in an entry of `term`.
+    /// Applies one command from a log entry of `term`, unless it is a duplicate.
     pub fn apply(
         &mut self,
         proposal: Proposal,
@@ -112,7 +117,8 @@ impl State {
         }
     }
 
-    /// What active alarms forbid (API specification 8.8).
+    /// Returns the rejection of `command` by an active alarm. CORRUPT rejects every change to keys, leases or
+    /// the compact revision. NOSPACE rejects puts, lease grants, and transactions with a put in any branch.
     fn refused_by_alarm(&self, command: &Command) -> Option<Rejected> {
         if self.alarms.is_empty() {
             return None;
@@ -136,13 +142,13 @@ impl State {
         None
     }
 
-    /// Where the next change will stand.
+    /// Returns the revision of the next change.
     fn next_revision(&self) -> Revision {
         let sub = u32::try_from(self.events.len()).expect("a request has far fewer changes than 2^32");
         Revision::new(self.revision + 1, sub)
     }
 
-    /// Ends the revision under way, if anything changed.
+    /// Closes the revision in progress and returns its events; `None` if nothing changed.
     fn finish_revision(&mut self) -> Option<Arc<EventBatch>> {
         if self.events.is_empty() {
             return None;

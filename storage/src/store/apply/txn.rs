@@ -1,4 +1,4 @@
-//! Transactions.
+//! Applies transactions: runs the operations on the path that [`compare`] has chosen and checked.
 
 use super::Executed;
 use super::compare::{self, Before, Decisions, Undecided};

@@ -1,11 +1,13 @@
-//! Physical compaction.
+//! Physical compaction: finds the rows that a compaction has made unreadable, and deletes them in batches.
 //!
-//! Which rows a compaction at `c` forgets is seen from the rows alone, in one pass in history order: every row up to
-//! `c` names the row of the same key before it, and that one is dead now; and a tombstone below `c` is dead itself. The
-//! links in memory say the same of what has happened since the start, so that of these rows only dead tombstones are read.
-//! What is left is each key's newest row up to `c`, without tombstones but those at `c` itself. The pass rests when it has
-//! found many, which are deleted in history order, too, and goes on then. It starts where the last finished compaction
-//! ended, and can be repeated after a crash: deleting a row twice is nothing.
+//! One pass in revision order finds the dead rows of a compaction at `c`. Every row up to `c` names the
+//! previous row of its key, which is dead, and a tombstone below `c` is itself dead. What remains is each
+//! key's newest row up to `c`, without tombstones except those at `c`. For changes since startup the history
+//! links in memory give the same information, so of those rows only dead tombstones are read, for their keys.
+//!
+//! When the pass has collected enough rows, it pauses while they are deleted in revision order. It starts
+//! where the last finished compaction ended, and can be repeated after a crash because deletion is
+//! idempotent.
 
 use bytes::Bytes;
 use parking_lot::MutexGuard;
@@ -20,40 +22,41 @@ use crate::store::Shared;
 use crate::store::recovery::FIRST_REVISION;
 use crate::tables::Tables;
 
-/// Bytes of rows that one bite of a compaction looks at. More take a core for longer than a put takes: bites of 1 MiB made the
-/// slowest hundredth of puts twice as slow.
+/// Bytes of rows that a compaction scans per step. A larger step occupies a core for longer than the latency
+/// of a put: steps of 1 MiB doubled the p99 of puts.
 const COMPACTION_BYTES_PER_STEP: usize = 192 * 1024;
 
-/// Links, and ends of revisions, that one bite of a compaction looks at while the state is locked.
+/// History links and revision boundaries that a compaction scans per step, under the state lock.
 const COMPACTION_LINKS_PER_STEP: u64 = if cfg!(test) { 4 } else { 2048 };
 
-/// A compaction under way.
+/// A compaction in progress.
 pub(super) struct Compaction {
     target: u64,
-    /// Where the pass over the rows stands.
+    /// The next revision to scan.
     next: Revision,
-    /// Bites put off for long reads.
+    /// Steps deferred for long reads.
     deferred: u32,
-    /// What the pass has found.
+    /// Dead rows that the scan is still collecting.
     gathered: DeadRows,
-    /// What goes next.
+    /// Dead rows that are sorted and ready for deletion.
     dead_rows: DeadRows,
-    /// Whether the pass has come to its end.
+    /// Whether the scan is complete.
     all_seen: bool,
 }
 
-/// What one bite of a compaction found.
+/// The deletions of one compaction step.
 #[derive(Default)]
 pub(super) struct DeleteBatch {
     pub deletes: Vec<Revision>,
     /// Keys whose tombstone is among `deletes`, and that tombstone.
     pub dead_keys: Vec<(Bytes, Revision)>,
-    /// Whether it was put off for a long read.
+    /// Whether the step was deferred for a long read.
     pub waits: bool,
 }
 
 impl Checkpointer {
-    /// Looks for the next rows that the compaction under way forgets, and starts a compaction if one is due.
+    /// Starts a compaction if one is due, then either scans for dead rows or returns the next batch to
+    /// delete.
     pub(super) fn compaction_step(&mut self, captured: &Captured) -> Result<DeleteBatch, Fault> {
         let mut dead = DeleteBatch::default();
         let scheduled = captured.batch.meta.compact_scheduled;
@@ -93,7 +96,7 @@ impl Checkpointer {
 }
 
 impl Compaction {
-    /// One at `target`, after one at `finished`.
+    /// Starts a compaction at `target`; `finished` is the revision of the previous one.
     fn new(finished: Option<u64>, target: u64) -> Self {
         Self {
             target,
@@ -105,12 +108,13 @@ impl Compaction {
         }
     }
 
-    /// Whether it has nothing to delete before it has seen more.
+    /// Whether the next step must scan, because no rows are ready for deletion.
     pub(super) fn looks_next(&self) -> bool {
         self.dead_rows.is_empty() && !self.all_seen
     }
 
-    /// Looks at the next records, and brings what they replace into order when there is enough of it.
+    /// Scans the next records, and queues the dead rows for deletion once there are enough or the scan is
+    /// complete.
     pub(super) fn look(&mut self, shared: &Shared, generation: u64, tables: &Tables) -> Result<(), Fault> {
         let state = shared.state.lock();
         let is_known = state.generation == generation && state.history.deletions_from() <= self.next.main;
@@ -133,7 +137,7 @@ impl Compaction {
         Ok(())
     }
 
-    /// Looks at the links of the next records. Returns those whose keys are dead.
+    /// Scans the history links of the next records. Returns the dead tombstones among them.
     fn look_at_links(&mut self, history: &History) -> Vec<Revision> {
         let mut tombstones = Vec::new();
         for _ in 0..COMPACTION_LINKS_PER_STEP {
@@ -159,7 +163,7 @@ impl Compaction {
         tombstones
     }
 
-    /// Looks at the next rows: nothing in memory says what they replace.
+    /// Scans the next rows in the database, for revisions that the history in memory does not cover.
     fn look_at_rows(&mut self, tables: &Tables) -> Result<(), Fault> {
         crate::cover!("compaction_looked_at_rows");
         let rows = tables.read_from(self.next, COMPACTION_BYTES_PER_STEP)?;

@@ -1,4 +1,4 @@
-//! [`DeadRows`]: the rows that a compaction forgets, from when they are found until they are deleted.
+//! [`DeadRows`]: the rows that a compaction has found and not yet deleted.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::binary_heap::PeekMut;
@@ -12,23 +12,25 @@ use crate::mutant;
 use crate::revision::Revision;
 use crate::tables::Row;
 
-/// Rows to delete are gathered until there are so many, 32 MiB of them, and then go in history order: those that share a page
-/// go together then, however far apart the rows were that replaced them, and the page is written once. With an eighth of it
-/// members wrote about twice as much beside a compaction of 1.3 million rows that were replaced in no order.
+/// Dead rows collected before deletion starts (32 MiB of revisions). They are deleted in revision order, so
+/// rows that share a page go together, however far apart their successors are, and the page is written once.
+/// With 1/8 of this value, members wrote about twice as much during a compaction of 1.3 million rows that had
+/// been overwritten in random order.
 const MAX: usize = 2 * 1024 * 1024;
 
-/// So many are put in order at once. More: fewer runs to choose the next one from. Fewer: a core is taken for less time.
+/// Rows per sorted run. A higher value leaves fewer runs to merge; a lower one occupies a core for less time
+/// per sort.
 const PER_RUN: usize = if cfg!(test) { 16 } else { 32 * 1024 };
 
-/// A key whose tombstone goes takes as much memory as so many rows to delete.
+/// The memory cost of one dead key, as a number of dead rows.
 const PER_DEAD_KEY: usize = 8;
 
-/// Rows that a compaction forgets.
+/// The revisions of dead rows, kept as sorted runs that are merged when the rows are taken.
 #[derive(Default)]
 pub(super) struct DeadRows {
-    /// Those found last, as they were found.
+    /// The most recently found rows, not yet sorted.
     unordered: Vec<Revision>,
-    /// The others. The run with the first row of all is on top.
+    /// The sorted runs. The run with the lowest revision is on top.
     runs: BinaryHeap<Run>,
     /// Keys whose tombstone is among the rows, and that tombstone, in history order.
     dead_keys: VecDeque<(Bytes, Revision)>,
@@ -38,7 +40,8 @@ pub(super) struct DeadRows {
 struct Run(vec::IntoIter<Revision>);
 
 impl DeadRows {
-    /// Adds what a compaction at `target` forgets because of this record. Returns whether its key is dead and to be added, too.
+    /// Adds the rows that this record makes dead in a compaction at `target`. Returns `true` if the record is
+    /// itself a dead tombstone, whose key the caller must pass to [`DeadRows::add_dead_key`].
     pub(super) fn add(
         &mut self,
         target: u64,
@@ -71,7 +74,7 @@ impl DeadRows {
         }
     }
 
-    /// Puts those found last in their order, too. To be called before the first are taken.
+    /// Sorts the unsorted rows into a run. Must be called before [`DeadRows::take`].
     pub(super) fn order(&mut self) {
         if self.unordered.is_empty() {
             return;
@@ -81,7 +84,7 @@ impl DeadRows {
         self.runs.push(Run(run.into_iter()));
     }
 
-    /// Adds the key of a tombstone that goes.
+    /// Adds the key of a dead tombstone.
     pub(super) fn add_dead_key(&mut self, revision: Revision, tombstone: &Row) {
         let key = key_of(&tombstone.kv);
         self.dead_keys.extend(key.map(|key| (key, revision)));
@@ -91,13 +94,13 @@ impl DeadRows {
         self.unordered.is_empty() && self.runs.is_empty()
     }
 
-    /// Whether there are so many that they are to go before more are looked for.
+    /// Whether the memory limit is reached, so that these rows must be deleted before the scan continues.
     pub(super) fn is_full(&self) -> bool {
         PER_RUN * self.runs.len() + PER_DEAD_KEY * self.dead_keys.len() >= MAX
     }
 
-    /// Takes the first `rows` of all in history order, in which those of a key go oldest first: what a crash leaves of them is
-    /// found again. With them come the keys that end there.
+    /// Removes and returns the `rows` lowest revisions, and the keys whose tombstones are among them. Each
+    /// key's rows are thus deleted oldest first, so a scan after a crash finds those that remain.
     pub(super) fn take(&mut self, rows: usize) -> (Vec<Revision>, Vec<(Bytes, Revision)>) {
         let deletes: Vec<_> = std::iter::from_fn(|| self.pop()).take(rows).collect();
         let last = deletes.last().copied().unwrap_or_default();

@@ -1,5 +1,9 @@
-//! [`Checkpointer`]: writes behind apply. Takes what apply left between two log entries, writes it at once
-//! with the log position it belongs to, and deletes what compaction has forgotten, in bites.
+//! [`Checkpointer`]: write-behind from the in-memory state to the database.
+//!
+//! Each step captures the changes since the previous step, between two log entries, and writes them in one
+//! transaction with the log position that they belong to. A step also does a bounded amount of background
+//! work: compaction (`compaction`, `dead_rows`), writing the index file, row verification (`verify`) and hole
+//! punching. The caller decides when to step and which steps are durable.
 
 mod compaction;
 mod dead_rows;
@@ -18,84 +22,85 @@ use crate::mutant;
 use crate::revision::{LogPosition, Revision};
 use crate::tables::{LeaseRow, Rows, Tables, WriteBatch};
 
-/// Durable steps after the last bite of a compaction by which redb has freed the pages of what went: it keeps them for the
-/// commit before, and for reads that began earlier.
+/// Durable commits after a compaction's last deletion until redb has freed the pages. It retains them for the
+/// previous commit and for read transactions that began earlier.
 const FREED_AFTER: u8 = 3;
 
-/// The storage thread's half: takes what apply left and writes it to the database. One thread owns it.
+/// The storage thread's handle, which writes applied changes to the database. One thread owns it.
 pub struct Checkpointer {
     shared: Arc<Shared>,
-    /// The generation of the state that everything below is about.
+    /// The generation of the state that the other fields refer to.
     generation: u64,
     /// The log position and the finished compaction that the last step wrote.
     written: Option<(Option<LogPosition>, Option<u64>)>,
     /// Whether the database holds anything that is not durable.
     unsynced: bool,
     unsynced_bytes: u64,
-    /// Durable steps to come for the sake of space that can be given back.
+    /// Durable commits still needed before redb frees the pages of deleted rows.
     space_steps: u8,
-    /// Whether some can be given back now.
+    /// Whether there are free blocks to reclaim now.
     space_is_free: bool,
     /// The newest compaction that has nothing left to delete.
     finished: Option<u64>,
     compaction: Option<Compaction>,
-    /// Where the log ended on disk, as far as this half has been told.
+    /// The last durable log index reported by the caller.
     log_end: u64,
-    /// An index file is to be begun with the next durable step.
+    /// Whether the next durable step starts an index file.
     index_file_wanted: bool,
     index_file: Option<IndexFileWriter>,
     index_file_failure: Option<Fault>,
-    /// Rows that no start has read: they are read after it.
+    /// A scan of the rows that remain to be verified after startup.
     unchecked: Option<Rows>,
 }
 
-/// What one write-behind step did.
+/// The result of [`Checkpointer::step`]: what became durable, and what work remains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CheckpointStep {
-    /// The position that is durable now, if this step made one durable.
+    /// The log position that is durable in the database, if this step was durable.
     pub durable: Option<LogPosition>,
     /// Bytes of the rows written since the last durable step.
     pub unsynced_bytes: u64,
-    /// Bytes that the next durable step has to bring to the disk for those before it, as far as that is known.
+    /// Bytes of earlier steps that the next durable step must flush to disk, if known.
     pub unsynced_file_bytes: Option<u64>,
-    /// Whether a compaction has more to delete.
+    /// Whether a compaction has more rows to delete.
     pub compaction_pending: bool,
-    /// Whether it waits for a long read that needs what it would delete.
+    /// Whether the compaction is waiting for a long read that needs those rows.
     pub compaction_waits: bool,
-    /// Whether there is more of an index file to write.
+    /// Whether an index file is partly written.
     pub index_file_pending: bool,
-    /// Whether there are more rows to check.
+    /// Whether rows remain to be verified.
     pub check_pending: bool,
-    /// Whether there is more space to give back now.
+    /// Whether more free space can be reclaimed now.
     pub space_is_free: bool,
-    /// Whether durable steps will free more space, even with nothing new to write. They need not be soon.
+    /// Whether further durable steps will free more space, even with nothing new to write. They are not
+    /// urgent.
     pub space_pending: bool,
-    /// How much a start would have to do beside reading the index file.
+    /// How stale the index file is, which determines how many rows a startup must read.
     pub index_file: IndexFileAge,
 }
 
-/// How far the state has moved on from the index file on disk.
+/// How far the state has advanced past the index file on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct IndexFileAge {
-    /// Rows written since; a revision that has been compacted counts as one at most.
+    /// Rows written since the index file. A compacted revision counts as at most one.
     pub behind: u64,
-    /// Whether there is none, or a compaction has made it worthless.
+    /// Whether the index file is missing, or unusable because a compaction has passed its revision.
     pub void: bool,
-    /// Keys that exist.
+    /// The number of live keys.
     pub keys: u64,
-    /// Rows in the database.
+    /// The number of rows in the database.
     pub rows: u64,
 }
 
-/// The state between two log entries, as far as the database lacks it.
+/// The changes that the database lacks, captured between two log entries.
 struct Captured {
     tables: Arc<Tables>,
     batch: WriteBatch,
-    /// What the database held before.
+    /// The newest main revision that the database already holds.
     written: u64,
     /// The oldest revision that a long read needs.
     pinned: Option<u64>,
-    /// What an index file is made of, if one is to be written.
+    /// The content of the index file, if one is to be written.
     moment: Option<Moment>,
 }
 
@@ -122,33 +127,36 @@ impl Checkpointer {
         }
     }
 
-    /// Begins an index file with the next durable step. It is written by the steps that follow, a bite by each.
+    /// Requests an index file. The next durable step starts it, and each later step writes a part.
     pub fn write_index_file(&mut self) {
         self.index_file_wanted = true;
     }
 
-    /// Writes what is left of the index file under way. See [`Checkpointer::step`] for errors of the index file.
+    /// Writes the remainder of the index file in progress. [`Checkpointer::take_index_file_failure`] reports
+    /// a failure.
     pub fn finish_index_file(&mut self) {
         while self.index_file.is_some() {
             self.index_file_step();
         }
     }
 
-    /// The revision of the newest compaction whose rows are all deleted, durably or not.
+    /// The revision of the newest compaction whose rows are all deleted, though not necessarily durably.
     pub fn finished_compaction(&self) -> Option<u64> {
         self.finished
     }
 
-    /// The member's log is on disk up to the entry at `index`.
+    /// Records that the member's log is durable up to `index`. Later checkpoints store this for
+    /// [`Store::log_end`](super::Store::log_end).
     pub fn log_ends(&mut self, index: u64) {
         self.log_end = index;
     }
 
-    /// Writes all rows and the state that goes with them at once, durable or not, with one bite of a pending compaction.
+    /// Writes all new rows and the matching state in one transaction, with an fsync if `durable`, and
+    /// advances background work by one step.
     ///
     /// # Errors
-    /// After an error it is unknown what is on disk: the member must stop. An index file that cannot be written is no
-    /// error: a start can do without.
+    /// After an error the state on disk is unknown, and the member must stop. A failure to write the index
+    /// file is not an error, because startup does not need the file.
     pub fn step(&mut self, durable: bool) -> Result<CheckpointStep, Fault> {
         let mut captured = self.capture(durable);
         let dead = self.compaction_step(&captured)?;
@@ -198,11 +206,12 @@ impl Checkpointer {
         })
     }
 
-    /// Does the next bite if it commits nothing, and nothing else: of a compaction that only looks for rows, of an index file, or
-    /// of a check; and of the space to give back. `false`: it does not, or there is none; the next step has it.
+    /// Advances background work that needs no commit: a compaction's scan, the index file or row
+    /// verification, and hole punching. Returns `false` if there is no such work, or if the next piece of
+    /// work needs a [`Checkpointer::step`].
     ///
     /// # Errors
-    /// As [`Tables::read_from`], [`Tables::scan`] and [`Tables::give_back_space`].
+    /// As for [`Tables::read_from`], [`Tables::scan`] and [`Tables::give_back_space`].
     pub fn step_without_commit(&mut self) -> Result<bool, Fault> {
         let state = self.shared.state.lock();
         let is_current = state.generation == self.generation;
@@ -261,7 +270,7 @@ impl Checkpointer {
         Ok(())
     }
 
-    /// Takes what the database lacks. Waits for the end of the entry that is being applied.
+    /// Captures the changes that the database lacks. Waits until the current log entry is fully applied.
     fn capture(&mut self, durable: bool) -> Captured {
         let entry = self.shared.entry.lock();
         let mut state = self.shared.state.lock();
@@ -331,12 +340,12 @@ impl Checkpointer {
         self.index_file_failure = Some(fault);
     }
 
-    /// Why the newest index file was given up, to be told.
+    /// Takes the error that aborted the most recent index file, for the caller to log.
     pub fn take_index_file_failure(&mut self) -> Option<Fault> {
         self.index_file_failure.take()
     }
 
-    /// Writes a bite of the index file under way, and gives it up if that fails.
+    /// Writes the next part of the index file in progress, and abandons the file on an error.
     fn index_file_step(&mut self) {
         let Some(mut writer) = self.index_file.take() else {
             return;
@@ -361,7 +370,8 @@ impl Checkpointer {
         }
     }
 
-    /// Tells the state what the database holds now. `false` if the state was replaced meanwhile.
+    /// Updates the state with what the database now holds. Returns `false` if a snapshot replaced the state
+    /// after the capture.
     fn settle(&self, captured: &Captured, dead: DeleteBatch, durable: bool) -> bool {
         let mut state = self.shared.state.lock();
         if state.generation != self.generation {

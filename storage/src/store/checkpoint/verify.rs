@@ -1,4 +1,5 @@
-//! Background verification of rows.
+//! Background verification of the rows. A startup that uses the index file does not read them all, so their
+//! checksums are verified afterwards.
 
 use std::sync::Arc;
 
@@ -6,22 +7,22 @@ use super::Checkpointer;
 use crate::error::Fault;
 use crate::revision::Revision;
 
-/// Bytes of rows that one bite of a check reads.
+/// Bytes of rows verified per step.
 const VERIFY_BYTES_PER_STEP: usize = 128 * 1024;
 
 impl Checkpointer {
-    /// Reads all rows, a bite with each step that follows. A start that read the index file instead does not know that
-    /// they are whole.
+    /// Starts a verification of all rows, which later steps carry out incrementally. It is needed after a
+    /// startup from the index file, which does not detect corrupt rows.
     ///
     /// # Errors
-    /// As [`Tables::scan`](crate::tables::Tables::scan).
+    /// As for [`Tables::scan`](crate::tables::Tables::scan).
     pub fn check_rows(&mut self) -> Result<(), Fault> {
         let tables = Arc::clone(&self.shared.state.lock().tables);
         self.unchecked = Some(tables.newest().rows(Revision::default())?);
         Ok(())
     }
 
-    /// Reads some of the rows that no start has read.
+    /// Reads, and thereby verifies, the next [`VERIFY_BYTES_PER_STEP`] bytes of rows.
     pub(super) fn verify_step(&mut self) -> Result<(), Fault> {
         let Some(rows) = &mut self.unchecked else {
             return Ok(());

@@ -1,8 +1,11 @@
-//! etcd's HashKV (API specification 8.4): a checksum over the stored history that etcd's members, and ours, agree on
-//! whatever their compactions have physically deleted so far.
+//! etcd's HashKV: a checksum of the stored history on which etcd and Kelson members agree, regardless of how
+//! far their physical compactions have progressed.
 //!
-//! Not the same as etcd: a hash at a revision that was the target of a recent compaction is computed like any other;
-//! etcd remembers what it computed during that compaction and reports it with the compact revision before.
+//! It is a CRC-32C over the bucket name and, in revision order, each row's revision key and value as etcd
+//! stores them.
+//!
+//! One difference from etcd: the hash at the target of a recent compaction is computed like any other. etcd
+//! caches the hash from that compaction and reports it with the previous compact revision.
 
 use std::collections::HashSet;
 
@@ -13,13 +16,14 @@ use crate::store::{HashKv, ReadError, Shared};
 use crate::sys::crc32c::Crc32c;
 use crate::tables::Row;
 
-/// What etcd's hash starts with: the name of the bucket.
+/// The name of etcd's key bucket, which is the first input of the hash.
 const BUCKET: &[u8] = b"key";
 
 /// Bytes of rows read at a time.
 const BATCH_BYTES: usize = 1024 * 1024;
 
-/// See [`crate::store::StoreReader::hash_kv`].
+/// Computes the hash at `revision`, or at the current revision if it is 0 or less. Starts over if a
+/// compaction or a snapshot intervenes.
 pub(in crate::store) fn hash_kv(shared: &Shared, revision: i64) -> Result<HashKv, ReadError> {
     loop {
         let (present, compacted, generation) = {
@@ -54,12 +58,12 @@ pub(in crate::store) fn hash_kv(shared: &Shared, revision: i64) -> Result<HashKv
 /// Which rows the hash leaves out, among those at or below the compact revision.
 struct Forgotten {
     compacted: Option<u64>,
-    /// Replaced by a later row up to the compact revision: forgotten already, even if still on disk.
+    /// Rows superseded at or below the compact revision: logically compacted, even if still on disk.
     replaced_then: HashSet<Revision>,
     /// Replaced by a later row up to the hashed revision.
     replaced_later: HashSet<Revision>,
-    /// Whether a compaction at the hashed revision would keep any row. If not, etcd leaves out nothing but what is
-    /// forgotten already.
+    /// Whether a compaction at the hashed revision would keep any row. If not, etcd omits only the rows that
+    /// are already compacted.
     keeps_any: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Hashes of the state.
+//! Hashes of the replicated state. `kv` is etcd's HashKV, computed on request by scanning the history.
+//! `rolling` is Kelson's own hash, updated by every command and used for recovery and consistency checks.
 
 pub(super) mod kv;
 pub(super) mod rolling;

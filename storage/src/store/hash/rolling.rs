@@ -1,20 +1,24 @@
-//! [`RollingHash`]: a fingerprint of the replicated state, advanced by each apply and compared between members.
+//! [`RollingHash`]: a fingerprint of the replicated state, updated by each command and compared between
+//! members.
 //!
-//! It has two parts. `live` is a sum over what is alive now: per key its revisions, version, lease and size; leases;
-//! alarms; members; the cluster version; the compact revision. A sum has no order and things can be taken out of it,
-//! so the part can be made again from the index at start, which finds rows that the database has lost. It does not
-//! cover values, because taking an old value out would mean reading it. `log` covers them: it is folded over the
-//! bytes of every record and the fate of every command id since the cluster began. It cannot be made again, only
-//! carried along; a value that changes on disk later is found by the row's own checksum.
+//! It has two parts:
 //!
-//! Together: two members that have applied the same log position and ever disagreed about any record, command id,
-//! lease, alarm or member differ here (but for a chance of about 2^-32 per differing record).
+//! * `live` is a sum over the current state: each live key with its revisions, version, lease and size;
+//!   leases; alarms; members; the cluster version; the compact revision. A sum is order-independent and
+//!   supports removal, so startup can recompute it from the index and detect rows that the database has lost.
+//!   It excludes values, because removing an old value would require reading it.
+//! * `log` covers the values. It is folded over the bytes of every record, and over every command id and
+//!   whether it was applied, since the cluster was created. It cannot be recomputed, only carried forward. A
+//!   value that is later corrupted on disk is detected by its row's checksum.
+//!
+//! Two members at the same log position that have ever disagreed on a record, command id, lease, alarm or
+//! member have different hashes, except with a probability of about 2^-32 per differing record.
 
 use crate::command::{AlarmKind, CommandId};
 use crate::member::MemberRecord;
 use crate::mvcc::index::KeyMeta;
 
-/// See the module.
+/// An incrementally updated hash of the current state and of the history of records and commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RollingHash {
     live: u64,
@@ -22,22 +26,22 @@ pub struct RollingHash {
 }
 
 impl RollingHash {
-    /// With the part that only a checkpoint knows.
+    /// Returns a hash with the `log` part from a checkpoint and an empty `live` part.
     pub fn restore(log: u64) -> Self {
         Self { live: 0, log }
     }
 
-    /// Both parts as one number.
+    /// Returns both parts combined into one number.
     pub fn value(&self) -> u64 {
         mix(self.live ^ self.log.rotate_left(32))
     }
 
-    /// The part that [`RollingHash::restore`] needs.
+    /// Returns the `log` part, which a checkpoint stores for [`RollingHash::restore`].
     pub fn log(&self) -> u64 {
         self.log
     }
 
-    /// A key's newest state was replaced. Deleted states count for nothing.
+    /// Replaces a key's contribution. A deleted key contributes nothing.
     pub fn replace_key(&mut self, key: &[u8], old: Option<&KeyMeta>, new: Option<&KeyMeta>) {
         let key = hash_bytes(Kind::Key, key);
         let part = |meta: Option<&KeyMeta>| {
@@ -47,37 +51,37 @@ impl RollingHash {
         self.replace(part(old), part(new));
     }
 
-    /// A lease came or went.
+    /// Adds a granted lease.
     pub fn add_lease(&mut self, id: i64, ttl: i64) {
         self.replace(0, hash_lease(id, ttl));
     }
 
-    /// See [`RollingHash::add_lease`].
+    /// Removes a revoked lease.
     pub fn remove_lease(&mut self, id: i64, ttl: i64) {
         self.replace(hash_lease(id, ttl), 0);
     }
 
-    /// An alarm was raised.
+    /// Adds an activated alarm.
     pub fn add_alarm(&mut self, member: u64, kind: AlarmKind) {
         self.replace(0, hash_alarm(member, kind));
     }
 
-    /// An alarm was cleared.
+    /// Removes a deactivated alarm.
     pub fn remove_alarm(&mut self, member: u64, kind: AlarmKind) {
         self.replace(hash_alarm(member, kind), 0);
     }
 
-    /// A member came, changed or went.
+    /// Adds, updates or removes a member.
     pub fn replace_member(&mut self, old: Option<&MemberRecord>, new: Option<&MemberRecord>) {
         self.replace(old.map_or(0, hash_member), new.map_or(0, hash_member));
     }
 
-    /// A member can never come back.
+    /// Adds the id of a removed member, which may never rejoin.
     pub fn add_removed_member(&mut self, id: u64) {
         self.replace(0, hash_numbers(Kind::RemovedMember, &[id]));
     }
 
-    /// The cluster version was set.
+    /// Replaces the cluster version.
     pub fn replace_version(&mut self, old: Option<&str>, new: Option<&str>) {
         let part = |version: Option<&str>| {
             version.map_or(0, |version| hash_bytes(Kind::ClusterVersion, version.as_bytes()))
@@ -85,7 +89,7 @@ impl RollingHash {
         self.replace(part(old), part(new));
     }
 
-    /// The compact revision was set.
+    /// Replaces the compact revision.
     pub fn replace_compacted(&mut self, old: Option<u64>, new: Option<u64>) {
         let part = |compacted: Option<u64>| {
             compacted.map_or(0, |compacted| hash_numbers(Kind::Compacted, &[compacted]))
@@ -93,13 +97,13 @@ impl RollingHash {
         self.replace(part(old), part(new));
     }
 
-    /// A record was written.
+    /// Folds a newly written record into the `log` part.
     pub fn add_record(&mut self, encoded: &[u8]) {
         let checksum = u64::from(crc32fast::hash(encoded));
         self.fold(checksum << 32 | encoded.len() as u64 & 0xffff_ffff);
     }
 
-    /// A command arrived: it was applied, or dropped as a second copy.
+    /// Folds a command id into the `log` part, with whether it was applied or dropped as a duplicate.
     pub fn add_command(&mut self, id: CommandId, low: u64, admitted: bool) {
         let CommandId { origin, session, seq } = id;
         self.fold(hash_numbers(
@@ -117,7 +121,7 @@ impl RollingHash {
     }
 }
 
-/// Keeps hashes of different things apart.
+/// Domain separation tags for the kinds of hashed item.
 #[derive(Clone, Copy)]
 enum Kind {
     Key = 1,

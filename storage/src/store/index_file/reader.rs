@@ -1,4 +1,4 @@
-//! [`Reader`]: reads an index file, and trusts nothing in it.
+//! [`Reader`]: parses and validates an index file.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::tables::schema::fields::Fields;
 /// A key and its newest record.
 pub type Entry = (Bytes, KeyMeta);
 
-/// Why an index file is of no use.
+/// Why an index file cannot be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{path}: {why}", path = path.display())]
 pub struct Unfit {
@@ -27,7 +27,7 @@ pub struct Unfit {
     why: String,
 }
 
-/// An open index file. Its parts are read in their order: changes, entries, links.
+/// An open index file. Its sections must be read in order: changes, entries, links.
 pub struct Reader {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
@@ -86,12 +86,12 @@ impl Reader {
         Ok(Some(reader))
     }
 
-    /// The revision that it is of.
+    /// The main revision of the state in the file.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// Why this file is of no use.
+    /// Returns the error that rejects this file for the reason `why`.
     pub fn unfit(&self, why: impl Into<String>) -> Unfit {
         Unfit {
             path: self.path.clone(),
@@ -99,7 +99,7 @@ impl Reader {
         }
     }
 
-    /// The newest changes up to [`Reader::revision`].
+    /// Reads the key creations and deletions up to [`Reader::revision`].
     pub fn live_changes(&mut self) -> Result<LiveChanges, Unfit> {
         let mut changes = None;
         let mut frame = self.frame()?;
@@ -111,7 +111,7 @@ impl Reader {
         changes.ok_or_else(|| self.unfit("it has no changes"))
     }
 
-    /// The next entries, in key order; none behind the last.
+    /// Reads the next frame of entries, in key order; empty after the last.
     pub fn entries(&mut self) -> Result<Vec<Entry>, Unfit> {
         let frame = self.frame()?;
         if frame.kind != ENTRIES {
@@ -131,8 +131,8 @@ impl Reader {
         Ok(entries)
     }
 
-    /// The history up to [`Reader::revision`], and the end of the file. To be called behind the last entry. The file does not say
-    /// which records are deletions.
+    /// Reads the history up to [`Reader::revision`] and validates the end frame. Must be called after the
+    /// last entry. The file does not record which records are deletions.
     pub fn history(mut self) -> Result<History, Unfit> {
         let mut history = None;
         let mut frame = match self.next.take() {

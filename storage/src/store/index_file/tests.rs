@@ -1,3 +1,5 @@
+//! Tests of writing the index file and of starting from it.
+
 use std::path::Path;
 use std::sync::Arc;
 
@@ -322,8 +324,8 @@ fn a_row_that_was_lost_before_the_file_is_missed_when_it_is_read() {
     assert!(matches!(read("a"), Err(ReadError::Fault(Fault::Damaged { .. }))));
 }
 
-/// Each step of an index file was a transaction once: while one was written beside puts, and that takes a while with millions
-/// of keys, there were five times as many.
+/// Writing an index file takes a while with millions of keys. With a transaction per step, a member under
+/// writes would commit five times as often during that time.
 #[test]
 fn an_index_file_is_written_and_rows_are_checked_without_a_transaction() {
     let mut member = Member::new();

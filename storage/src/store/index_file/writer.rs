@@ -1,4 +1,4 @@
-//! [`Writer`]: writes an index file, a step at a time.
+//! [`Writer`]: writes an index file incrementally.
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -19,19 +19,19 @@ use crate::sys::throttle;
 use crate::tables::schema::fields::PutFields;
 use crate::tables::{install, temporary_beside};
 
-/// Bytes of a step. They are sent to the device at once, so that the sync at the end of a large file does not make the log's
-/// syncs wait; and more would take a core for longer than a put takes.
-/// In tests, a frame or two.
+/// Bytes written per step. Each step starts their write-back immediately, so that the final fsync of a large
+/// file does not delay the WAL's fsyncs. A larger step would occupy a core for longer than the latency of a
+/// put. In tests a step is one or two frames.
 const STEP_BYTES: u64 = if cfg!(test) { 64 } else { 128 * 1024 };
 
-/// Links that are copied while the state is locked.
+/// History links copied per acquisition of the state lock.
 const LINKS_PER_LOCK: u64 = if cfg!(test) { 2 } else { 1024 };
 
-/// Entries between two looks whether it is time to rest.
+/// Entries written between two checks of the CPU throttle.
 const ENTRIES_PER_YIELD: u64 = 512;
 
-/// An index file under way. Dropped before its end, it leaves nothing behind, or a temporary file that the next start
-/// removes.
+/// An index file in progress. Dropping it early removes its temporary file; if that fails, the next startup
+/// does.
 pub struct Writer {
     disk: Arc<dyn Disk>,
     target: PathBuf,
@@ -47,12 +47,12 @@ pub struct Writer {
     entries: u64,
     /// The first main revision whose links are in the file.
     first_main: u64,
-    /// Scratch: the frame under way.
+    /// The buffer of the frame being built.
     frame: Vec<u8>,
     installed: bool,
 }
 
-/// Hands the history to what it is given.
+/// A function that calls its argument with the history, under the state lock.
 pub type WithHistory<'a> = dyn FnMut(&mut dyn FnMut(&History)) + 'a;
 
 /// What comes next.
@@ -71,14 +71,14 @@ enum Section {
 enum Pause {
     /// Others want the lock.
     Lock,
-    /// What comes next has been forgotten.
+    /// The next links have been compacted away.
     Gap,
     /// There are no more.
     End,
 }
 
 impl Writer {
-    /// Begins the index file of the database at `database`, where `moment` is durable.
+    /// Starts the index file of `database`, in which `moment` must already be durable.
     pub fn begin(disk: Arc<dyn Disk>, database: &Path, moment: Moment) -> Result<Self, Fault> {
         let Moment {
             revision,
@@ -113,16 +113,17 @@ impl Writer {
         Ok(writer)
     }
 
-    /// The revision of the state that is written.
+    /// The main revision of the state being written.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// Writes the next bytes; true when the file is whole and has its name. `history` hands the history to what it is
-    /// given, for a moment.
+    /// Writes the next part of the file. Returns `true` once the file is complete and installed. `history`
+    /// gives brief access to the history.
     ///
     /// # Errors
-    /// Any failed system call. The file is void then, and the one before is still there, or the new one is, whole.
+    /// Any failed system call. The writer is then unusable, and the final name refers to either the previous
+    /// file or the complete new one.
     pub fn step(&mut self, history: &mut WithHistory<'_>) -> Result<bool, Fault> {
         let until = self.written + STEP_BYTES;
         while self.written < until {

@@ -18,7 +18,8 @@ use crate::mvcc::range::{FOUND_BYTES, RangeResult, Span};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ResponseReads {
-    /// No client waits on this member. Nothing is read, and the outcome has empty ranges and no previous pairs.
+    /// No client waits on this member. Nothing is read, and the outcome has empty ranges and no previous
+    /// pairs.
     Skip,
     /// Apply reads everything, whatever its size.
     Inline,
@@ -68,7 +69,8 @@ impl DeferredResponse {
     }
 }
 
-/// Fills in the deferred results. `next` is called once per operation and returns `None` if it was not deferred.
+/// Fills in the deferred results. `next` is called once per operation and returns `None` if it was not
+/// deferred.
 fn fill(txn: &mut TxnApplied, next: &mut dyn FnMut() -> Option<RangeResult>) {
     for response in &mut txn.responses {
         if let TxnOpApplied::Txn(nested) = response {
@@ -114,8 +116,8 @@ impl<'a> Responder<'a> {
         }
     }
 
-    /// Handles a put or delete, before it changes `state`. Returns the pairs it replaces if they are `wanted` and
-    /// read inline.
+    /// Handles a put or delete, before it changes `state`. Returns the pairs it replaces if they are `wanted`
+    /// and read inline.
     pub fn previous(
         &mut self,
         state: &State,
@@ -163,8 +165,8 @@ impl<'a> Responder<'a> {
         }
     }
 
-    /// Attaches the deferred reads to `applied` and pins their records. To be called once the command's revision is
-    /// complete, under the same lock, so that no compaction comes in between.
+    /// Attaches the deferred reads to `applied` and pins their records. To be called once the command's
+    /// revision is complete, under the same lock, so that no compaction comes in between.
     pub fn finish(self, state: &State, applied: Applied) -> Applied {
         if self.deferred.is_empty() {
             return applied;
@@ -186,8 +188,8 @@ impl<'a> Responder<'a> {
     }
 }
 
-/// Returns an upper bound on the bytes that reading `range` takes; `None` if it names a revision, because the index
-/// has only the sizes of the newest records.
+/// Returns an upper bound on the bytes that reading `range` takes; `None` if it names a revision, because the
+/// index has only the sizes of the newest records.
 fn inline_cost(state: &State, range: &Range) -> Option<usize> {
     if named_revision(range).is_some() {
         return None;

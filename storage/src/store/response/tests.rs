@@ -1,3 +1,5 @@
+//! Tests of skipped, inline and deferred response reads.
+
 use super::super::tests::{Fixture, put};
 use super::*;
 use crate::command::codec::encode_batch;

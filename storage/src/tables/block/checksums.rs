@@ -1,4 +1,5 @@
-//! [`Checksums`]: those of the blocks of a file, in memory, and what of them the file lacks.
+//! [`Checksums`]: the in-memory copy of a file's block checksums, with a record of which checksum pages are
+//! dirty.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -40,7 +41,7 @@ impl Group {
     }
 }
 
-/// See the module. Shared by threads that read and the one that writes.
+/// The cached checksum pages of one file, shared by the reading threads and the writer.
 #[derive(Default)]
 pub(in crate::tables) struct Checksums {
     /// By number, as far as they have been asked for.

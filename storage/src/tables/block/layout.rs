@@ -1,5 +1,4 @@
-//! Where the blocks of a [`BlockFile`](super::file::BlockFile) lie, and their checksums: the arithmetic of the layout
-//! that is drawn there.
+//! Offset arithmetic for the blocks and checksum pages of a [`BlockFile`](super::file::BlockFile).
 
 use std::ops::Range;
 

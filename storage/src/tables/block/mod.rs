@@ -1,4 +1,7 @@
-//! The block layer.
+//! The block layer: the storage backend below redb, which adds a checksum to every block.
+//!
+//! `file` implements the backend and documents the file layout, and `layout` computes its offsets.
+//! `checksums` caches the checksum pages, `run` coalesces adjacent writes, and `set` is a bitmap of blocks.
 
 mod checksums;
 pub(super) mod file;

@@ -1,7 +1,8 @@
-//! [`BlockRun`]: blocks that follow each other, written by one call.
+//! [`BlockRun`]: coalesces writes of consecutive blocks into one system call.
 //!
-//! redb writes each page by itself. The system takes 3 to 4 us for a page like that, and 1 us for each of sixteen that come
-//! together; pages that leave redb's buffer because it is full, and the pieces of a large row, mostly do follow each other.
+//! redb writes each page separately. That costs the kernel 3 to 4 µs per page, against 1 µs per page in a
+//! write of 16. Pages that redb evicts from its full write buffer, and the overflow pages of a large row, are
+//! mostly consecutive.
 
 use std::io;
 use std::ops::Range;

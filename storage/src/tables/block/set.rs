@@ -1,4 +1,4 @@
-//! [`BlockSet`]: a set of blocks of a file, a bit for each.
+//! [`BlockSet`]: a set of block numbers, stored as a bitmap.
 
 use std::ops::Range;
 

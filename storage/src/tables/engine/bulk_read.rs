@@ -1,13 +1,13 @@
-//! [`BulkReader`]: many rows of one durable commit in one pass over the file, beside the engine.
+//! [`BulkReader`]: reads many rows of one durable commit in a single pass over the file, bypassing redb.
 //!
-//! A long list wants rows from everywhere. Asked for one by one, each costs redb a walk from the root, and a page that its
-//! cache pays for with another. Here the tree is walked once for all of them, level by level, and pages that lie close
-//! together in the file come by one call, into memory that is used again.
+//! A large range read needs rows from all over the file. Through redb, each costs a descent from the root and
+//! evicts a page from the cache. This reader walks the tree once for all rows, level by level, and fetches
+//! nearby pages with one system call into a reused buffer. Rows with overflow pages are completed by a second
+//! walk, over the overflow table.
 //!
-//! Rows that have pieces wait for a second walk, over the table of those.
-//!
-//! What is not as expected is not found here, and left to the engine, which is asked for whatever is not found, and checks each block
-//! that it reads. Here branches are checked, but of leaves only what is taken: a row's checksum covers its revision, and its pieces.
+//! A row that cannot be parsed or verified counts as not found, and the caller looks it up through redb,
+//! where every block is verified. This reader verifies branch pages in full, but in a leaf only the rows that
+//! it takes: a row's checksum covers its revision and its overflow pages.
 
 use std::ops::Range;
 use std::sync::Arc;

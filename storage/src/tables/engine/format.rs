@@ -1,20 +1,24 @@
-//! redb's file format 3, as its design.md tells it: as much of it as is read beside the engine.
+//! A parser for the parts of redb's file format 3 that Kelson reads directly. Source: redb's
+//! `docs/design.md`.
 //!
-//! Integers are little-endian.
+//! Integers are little-endian, and `-` marks a field that is skipped.
 //!
 //! ```text
-//! header  byte 9: bit 0, the slot that counts | 16: header pages of a region u32 | 20: other pages of a region u32 |
-//!         64: slots of 128 bytes
+//! header  byte 9: bit 0 selects the current slot | 16: header pages per region u32 |
+//!         20: data pages per region u32 | 64: slots of 128 bytes
 //! slot    format u8 | has tables u8 | has system tables u8 | - 5 bytes | root of the table of tables |
 //!         root of the table of system tables | - 32 bytes | transaction u64
 //! root    page u64 | checksum 16 bytes | entries u64
-//! page    bits 0..20: number in its region, in pages of its size | 20..40: region | 59..64: log2 of the blocks that it has
-//! leaf    1 u8 | - u8 | entries u16 | ends of keys u32, unless all keys have one size | ends of values u32 | keys | values
-//! branch  2 u8 | - u8 | keys u16 | - u32 | checksums of children, 16 bytes | pages of children u64 | keys
-//! table   kind u8 | rows u64 | has a root u8 | root, its value in the table of tables
+//! page    bits 0..20: index in its region, in pages of its size | 20..40: region |
+//!         59..64: log2 of its size in blocks
+//! leaf    1 u8 | - u8 | entries u16 | key ends u32, unless keys have a fixed size | value ends u32 |
+//!         keys | values
+//! branch  2 u8 | - u8 | keys u16 | - u32 | child checksums, 16 bytes each | child pages u64 | keys
+//! table   kind u8 | rows u64 | has a root u8 | root        (a value in the table of tables)
 //! ```
 //!
-//! What is not as expected is nothing: whoever reads beside the engine can do without.
+//! Unexpected input yields `None`, not an error: every user of this parser is an optimization that can be
+//! skipped.
 
 use std::ops::Range;
 

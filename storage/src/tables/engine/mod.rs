@@ -1,4 +1,8 @@
-//! The redb side of the tables: names and types, opening and closing, and errors as faults.
+//! The interface to redb: table definitions, opening and closing, and the conversion of its errors to faults.
+//!
+//! The submodules hold all code that parses redb's file directly, and so depend on its exact version.
+//! `format` decodes headers and pages, `bulk_read` reads many rows in one pass, and `reclaim` punches holes
+//! where redb's allocator has free blocks.
 
 pub(super) mod bulk_read;
 pub(super) mod format;

@@ -1,23 +1,26 @@
-//! [`FreeSpace`]: gives blocks that the engine has no use for back to the file system, as holes in the file.
+//! [`FreeSpace`]: returns redb's free blocks to the file system by punching holes.
 //!
-//! redb keeps what is deleted for what is written next; its file never gets smaller while something lies at its end. After a
-//! compaction that may be most of the file. So after a durable commit the state of redb's allocator, which is a table of each
-//! such commit, is read, and the longest runs of blocks that are free in it become holes, a small one at a time until the next
-//! durable commit. Nothing refers to a free block: not this commit, nor the one before, nor what older reads still see. But redb
-//! may take it for what comes next, and does so before its commit returns: it tidies up after the sync. So what has been
-//! written since that sync stays. A page that redb has allocated but still buffers can be flushed at any time, also by a thread
-//! that only reads, so [`BlockFile::punch_unwritten`] checks and punches under the lock that every write takes. A hole reads as
-//! zeros, whose checksum is another one, and is filled by the next write to it.
+//! redb reuses freed pages but cannot shrink its file while the end is in use, so after a compaction most of
+//! the file may be free. Each durable commit stores redb's allocator state in a table. This module reads that
+//! table after the commit and punches the longest free runs, one small hole at a time, until the next durable
+//! commit. Some free blocks are kept for upcoming writes, because allocating them again each time would cost
+//! the file system more.
 //!
-//! `docs/file-format.md` lists what this module assumes of redb.
+//! A free block is referenced neither by this commit, nor by the previous one, nor by an open read
+//! transaction. But redb may reuse it, and does so even before its commit returns, in the cleanup after the
+//! fsync. Blocks written since that fsync are therefore never punched. A page that redb has allocated but
+//! still buffers can be flushed at any time, even by a reading thread, so [`BlockFile::punch_unwritten`]
+//! checks and punches under the lock that every write takes. A hole reads as zeros, which fail the block's
+//! checksum, and the next write to it fills it.
 //!
-//! Some free blocks stay, for what is written next: to allocate them anew each time would cost the file system more.
+//! `docs/internals/file-format.md` lists what this module assumes of redb.
 //!
 //! ```text
-//! table   "allocator_state": keys of 5 bytes: 3 u8 | region u32; or 5 u8 | - u32, whose value is the transaction u64
-//! region  highest order u8 | - 3 bytes | blocks u32 | ends of the sets of all orders u32 | sets
-//! set     levels u32 | ends of the levels u32 | levels, the last of which counts
-//! level   bits u32 | bits in words of 64: one that is not set is a free page of that order
+//! table   "allocator_state", with 5-byte keys: 3 u8 | region u32;
+//!         or 5 u8 | - u32, whose value is the transaction u64
+//! region  highest order u8 | - 3 bytes | blocks u32 | end offset of each order's set u32 | sets
+//! set     levels u32 | end offset of each level u32 | levels, of which only the last is read
+//! level   bits u32 | bits in 64-bit words; a clear bit is a free page of that order
 //! ```
 
 use std::ops::Range;
@@ -51,7 +54,7 @@ const RUN_BLOCKS_MIN: u64 = 16;
 /// of 4 MiB, one after the other, made syncs of the log take 2.4 ms instead of 0.2. Fewer: space comes back later.
 const HOLE_BLOCKS_MAX: u64 = 64;
 
-/// See the module. Belongs to the one who writes.
+/// The plan and progress of hole punching since the last durable commit. Owned by the writer.
 #[derive(Debug, Default)]
 pub(in crate::tables) struct FreeSpace {
     under_way: bool,

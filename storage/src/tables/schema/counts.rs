@@ -1,10 +1,11 @@
-//! [`Counts`]: how much the tables hold, kept up with every change and stored with every commit.
+//! [`Counts`]: the size of the tables, updated with every change and stored with every commit.
 //!
-//! redb can count its pages only by reading all of them (1.4 s for 800 MB), and the file is up to twice as long as what
-//! is used, because redb doubles it. So the pages are reckoned. A row's pieces have a page each. What is in the table of
-//! rows shares leaves: appending fills one leaf after the other, which is followed exactly; deleting leaves holes, and redb
-//! joins leaves before they are less than half full on average, so what is left takes at most twice its bytes. Mostly it takes
-//! much less, as old rows lie together: that is known once the engine's own record of its pages has been read.
+//! redb can count its pages only by reading all of them (1.4 s for 800 MB), and its file is up to twice the
+//! used size because it grows by doubling. The page count is therefore estimated. Each overflow chunk takes
+//! one page. Rows share leaves: appends fill one leaf after another, which is tracked exactly. Deletions
+//! leave gaps, but redb merges leaves before they are less than half full on average, so the remaining rows
+//! take at most twice their size. They usually take much less, because old rows are adjacent; the estimate is
+//! corrected once redb's allocator state has been read.
 
 use super::fields::{Fields, PutFields};
 use super::overflow::{self, PIECE_BYTES};

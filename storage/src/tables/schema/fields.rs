@@ -1,4 +1,4 @@
-//! Fields of our own records: big-endian integers, and bytes behind a u32 length.
+//! Encoding primitives for Kelson's records: big-endian integers, and byte strings with a u32 length prefix.
 
 /// Takes fields off the front of a record. `None`: the record is too short, or not what a field can be.
 pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);

@@ -1,11 +1,11 @@
-//! `lease`: for how long each lease was granted.
+//! The `lease` table: the granted TTL of each lease.
 //!
 //! ```text
 //! Key:   lease id, i64
 //! Value: crc32 u32 | granted TTL in seconds i64, big-endian
 //! ```
 //!
-//! The crc covers the id (big-endian) and the TTL.
+//! The CRC covers the id (big-endian) and the TTL.
 
 use super::fields::{Fields, PutFields};
 

@@ -1,13 +1,15 @@
-//! `meta`: the one record that says which state the other tables hold.
+//! The `meta` table: a single record that identifies the state held by the other tables.
 //!
 //! ```text
 //! Key:   "state"
 //! Value: crc32 u32 | format version u32 | counts | fields of Meta in the order of the struct
 //! ```
 //!
-//! Integers are big-endian; an optional field is a byte 0, or 1 and the field; bytes and lists have a u32 length in
-//! front. The crc covers everything behind it. The record is rewritten in every transaction, so each commit is the
-//! state at exactly one log position. Its counts of rows and leases tell a scan whether it has seen all of them.
+//! Integers are big-endian. An optional field is a 0 byte, or a 1 byte and the field. Byte strings and lists
+//! have a u32 length prefix. The CRC covers everything after it.
+//!
+//! Every transaction rewrites the record, so each commit is the state at exactly one log position. Its row
+//! and lease counts let a scan detect missing entries.
 
 use bytes::Bytes;
 

@@ -1,11 +1,12 @@
-//! `piece`: what does not fit a row's page, in pieces that fill one each.
+//! The `piece` table: overflow pages. The part of a record that does not fit in its row's page is split into
+//! chunks ("pieces") that fill one page each.
 //!
 //! ```text
-//! Key:   main u64 | sub u32 | number u32 from 0, big-endian, so that a row's pieces lie one behind the other
-//! Value: bytes of the row's KeyValue, PIECE_BYTES of them; the only piece of a row may be shorter
+//! Key:   main u64 | sub u32 | chunk number u32 from 0; big-endian, so that a row's chunks are adjacent
+//! Value: PIECE_BYTES bytes of the row's KeyValue; a row's only chunk may be shorter
 //! ```
 //!
-//! A piece has no checksum of its own: that of its row covers it.
+//! A chunk has no checksum of its own; the row's checksum covers it.
 
 use crate::revision::Revision;
 use crate::tables::engine::format::{LEAF_HEAD_BYTES, PAGE_BYTES, VALUE_END_BYTES};

@@ -1,13 +1,16 @@
-//! `rev`: what one change wrote. Append-only, but for compaction.
+//! The `rev` table: one row per put or delete. It is append-only, except for compaction.
 //!
 //! ```text
-//! Key:   main u64 | sub u32, big-endian, so that rows lie in history order
-//! Value: crc32 u32 | flags u8 | [previous main u64 | previous sub u32] | [bytes in pieces u32] | encoded mvccpb.KeyValue
-//! Flags: 1 tombstone, 2 the key had a previous revision, 4 the KeyValue ends in pieces (their brackets are there)
+//! Key:   main u64 | sub u32; big-endian, so that rows sort by revision
+//! Value: crc32 u32 | flags u8 | [previous main u64 | previous sub u32] | [overflow bytes u32] |
+//!        encoded mvccpb.KeyValue
+//! Flags: 1 tombstone, 2 has a previous revision, 4 continues in overflow pages
+//!        (2 and 4 each add their bracketed field)
 //! ```
 //!
-//! The crc covers the key and the value behind it, pieces and all, so a row that turns up under another revision is found
-//! too. What does not fit a page is in pieces (`piece`) that fill one each: redb would give it a power of two of pages.
+//! The CRC covers the key and the rest of the value, including the overflow, so it also detects a row stored
+//! under the wrong revision. Data that does not fit in one page goes to overflow pages (`overflow`), because
+//! redb would round its allocation up to a power of two of pages.
 
 use std::slice::Chunks;
 

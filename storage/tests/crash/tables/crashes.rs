@@ -1,4 +1,4 @@
-//! Power losses and failing calls.
+//! The database under power loss and I/O errors.
 
 use kelson_storage::snapshot::{ImageReader, ImageWriter, install, temporary_beside};
 use kelson_storage::testing::{DiskError, Recording};

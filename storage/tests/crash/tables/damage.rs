@@ -1,11 +1,13 @@
-//! Flipped bits, lost and old sectors, cut files. What opens must be the same as before; everything else is a fault
-//! that names the file. `KELSON_FLIPS` sets how many places are tried.
+//! The database under corruption: flipped bits, lost and stale sectors, truncated files.
+//!
+//! A database that opens must hold the original data; any other result must be a fault that names the file.
+//! `KELSON_FLIPS` sets the number of positions to try.
 
 use super::*;
 use crate::{number, seeds};
 
 const SECTOR_BYTES: usize = 512;
-/// Where the engine's header starts and how long it is; see docs/file-format.md.
+/// Where the engine's header starts and how long it is; see docs/internals/file-format.md.
 const HEADER_START: usize = 4096;
 const HEADER_BYTES: usize = 320;
 

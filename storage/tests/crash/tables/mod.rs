@@ -1,5 +1,5 @@
-//! The database on a disk that loses, fails and rots: after every crash it holds exactly what one write left, no older
-//! than the last durable one; and what is damaged is the same as before or a fault that names the file.
+//! The database on a faulty disk. After a crash it holds exactly the state of one write, no older than the
+//! last durable one. After corruption it returns either the original data or a fault that names the file.
 
 use std::path::Path;
 use std::sync::Arc;

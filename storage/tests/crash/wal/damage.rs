@@ -1,4 +1,4 @@
-//! Bytes that change after they were written: the same log, or a refusal that names the file. Never other data.
+//! The WAL under corruption: it must return either the original entries or a fault that names the file.
 
 use std::path::Path;
 use std::sync::Arc;

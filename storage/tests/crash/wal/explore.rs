@@ -1,4 +1,5 @@
-//! Runs scripts, crashes at their calls, recovers, and crashes the recovery too.
+//! Runs scripts against the WAL, crashes them at their disk operations, recovers, and also crashes the
+//! recovery.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The Raft log against power losses, failing calls and damage.
+//! The WAL under power loss, I/O errors and corruption.
 
 mod damage;
 mod explore;

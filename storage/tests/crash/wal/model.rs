@@ -1,4 +1,4 @@
-//! What a log is, in the plainest words, and the scripts that are run against it.
+//! A reference model of the log, and the scripts that run against it.
 
 use bytes::Bytes;
 use kelson_storage::error::Fault;

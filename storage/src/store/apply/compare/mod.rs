@@ -1,5 +1,8 @@
-//! Deciding a transaction (API specification 5): compares at all depths first, against the state before it, then the
-//! checks of the path that was chosen. Running it is the store's part.
+//! Transaction evaluation: chooses and validates the path through a transaction without changing the state.
+//!
+//! As in etcd, the comparisons at all nesting depths are evaluated first, against the state before the
+//! transaction. The operations on the chosen path are then checked against the same state. The store runs
+//! them afterwards.
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
@@ -13,8 +16,8 @@ use crate::mvcc::range::{RangeResult, Reading, Records, Span};
 use crate::revision::Revision;
 use crate::store::outcome::{TxnApplied, TxnOpApplied};
 
-/// Whether every operation of both branches is a read. Such a transaction needs no log entry: a nested one always
-/// does, even when it only reads.
+/// Whether every operation in both branches is a range read. Such a transaction needs no log entry. One that
+/// contains a nested transaction always does, even if it only reads.
 pub fn is_read_only(txn: &Txn) -> bool {
     let reads = |ops: &[TxnOp]| ops.iter().all(|op| matches!(op, TxnOp::Range(_)));
     reads(&txn.success) && reads(&txn.failure)
@@ -29,39 +32,39 @@ pub fn has_put(txn: &Txn) -> bool {
     })
 }
 
-/// Which branch every transaction on the chosen path takes: the outer one first, then the nested ones in the order
-/// in which they run.
+/// The branch that each transaction on the chosen path takes: the outermost first, then the nested ones in
+/// execution order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Decisions(Vec<bool>);
 
 impl Decisions {
-    /// The decisions one by one, for running the transaction.
+    /// Iterates over the decisions in execution order; `true` selects the success branch.
     pub fn iter(&self) -> impl Iterator<Item = bool> {
         self.0.iter().copied()
     }
 }
 
-/// The branch that a decision chooses.
+/// Returns the operations of the success or failure branch.
 pub fn branch(txn: &Txn, succeeded: bool) -> &[TxnOp] {
     if succeeded { &txn.success } else { &txn.failure }
 }
 
-/// What a transaction is decided against.
+/// The state against which a transaction is evaluated.
 pub struct Before<'a, R> {
-    /// The state before it.
+    /// The keys and records before the transaction.
     pub state: Reading<'a, R>,
     /// The compact revision.
     pub compacted: Option<u64>,
 }
 
-/// Why a decision gave no path: an answer, a fault, or a record that is not there (any more).
+/// Why a transaction could not be evaluated.
 #[derive(Debug)]
 pub enum Undecided {
-    /// An answer.
+    /// A deterministic rejection.
     Rejected(Rejected),
-    /// This member's failure.
+    /// A local fault.
     Fault(Fault),
-    /// The record of a live key is missing.
+    /// The record of a live key is missing: it is lost, or was compacted after the read began.
     Lost(Revision),
 }
 
@@ -141,7 +144,9 @@ impl<R: Records> Before<'_, R> {
         Ok(relates(stored.cmp(operand), compare.result))
     }
 
-    /// The checks of the chosen path against the state before (API specification 5.6), in execution order.
+    /// Checks the operations on the chosen path, in execution order, against the state before the
+    /// transaction: a read must name an available revision, a put's lease must exist, and `ignore_value` and
+    /// `ignore_lease` need a live key.
     pub fn check(
         &self,
         txn: &Txn,
@@ -161,8 +166,8 @@ impl<R: Records> Before<'_, R> {
         Ok(())
     }
 
-    /// Whether a read inside a transaction may name this revision. A negative one is below every compact revision
-    /// but the -1 of a store that was never compacted.
+    /// Whether a read inside a transaction may name this revision. A negative one is below every compact
+    /// revision but the -1 of a store that was never compacted.
     fn check_revision(&self, range: &Range) -> Result<(), Rejected> {
         if range.revision > self.state.present as i64 {
             return Err(Rejected::FutureRevision);
@@ -180,8 +185,8 @@ struct Walk<'a, 'b, R, L> {
     before: &'a Before<'b, R>,
     lease_exists: L,
     deleted: Vec<Span<'a>>,
-    /// A put wants to keep a field of a key that the transaction itself deletes before (possible only through a hole
-    /// in the rule against duplicate keys, API specification 5.5).
+    /// Whether a put keeps the value or lease of a key that the transaction deletes earlier. This is possible
+    /// only because etcd's duplicate-key check misses some overlaps.
     touches_deleted: bool,
 }
 
@@ -240,7 +245,7 @@ fn relates(stored_to_operand: Ordering, result: CompareResult) -> bool {
     }
 }
 
-/// Runs a transaction that only reads, on one state. `read` answers a range.
+/// Runs the chosen branch of a read-only transaction, calling `read` for each range.
 pub fn run_reads<E>(
     txn: &Txn,
     succeeded: bool,

@@ -1,3 +1,5 @@
+//! Tests of transaction comparisons and checks.
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -71,7 +73,7 @@ fn decided(before: &Before<'_, Only>, txn: &Txn) -> Vec<bool> {
     before.decide(txn).unwrap().iter().collect()
 }
 
-/// API specification 5.2.
+/// The stored field is the left operand of a comparison, and the request's value the right.
 #[test]
 fn fields_are_compared_as_stored_to_given() {
     use CompareOperand::*;
@@ -97,7 +99,7 @@ fn fields_are_compared_as_stored_to_given() {
     });
 }
 
-/// API specification 5.2: an absent key is zero in all fields but the value, of which nothing is true.
+/// As in etcd, an absent key is zero in every numeric field, and every comparison of its value fails.
 #[test]
 fn absent_keys_are_zero_and_have_no_value() {
     use CompareOperand::*;
@@ -145,7 +147,7 @@ fn only_the_chosen_path_is_decided_and_checked() {
     });
 }
 
-/// API specification 5.6: inside a transaction a negative revision is not "the newest".
+/// As in etcd, a negative revision inside a transaction does not mean the newest.
 #[test]
 fn negative_revisions_are_compacted_but_for_minus_one_before_the_first_compaction() {
     let reads = |revision| Txn {

@@ -1,24 +1,28 @@
-//! [`BlockFile`]: the file under the engine, with a checksum on every block that leaves the disk.
+//! [`BlockFile`]: redb's storage backend, with a checksum on every block.
 //!
-//! redb trusts the pages it reads: a flipped bit comes back as another value, loses rows or trips an assertion. So for
-//! each of its 4,096-byte blocks a CRC-32 over the block's number and content is kept, and checked on every read. Damage
-//! becomes an error that names the byte, before the engine has seen it.
+//! redb trusts the pages that it reads: a flipped bit yields a wrong value, loses rows or fails an assertion.
+//! This layer keeps a CRC-32 over the number and content of each 4,096-byte block and verifies it on every
+//! read. Corruption becomes an error with a byte offset before redb sees the data.
 //!
 //! ```text
-//! 0        superblock, written once: magic "KELSONDB" | format version u32 | block bytes u32 | crc32 of these 16 | zeros
-//! 4,096    redb's own header (320 bytes, inside one sector), with a crc32 of its first 60 bytes in bytes 60..64
-//! 8,192    groups: a page with the crc32(number u64 | content) of 1,024 blocks, then these blocks (numbers from 1)
+//! 0      superblock, written once:
+//!        magic "KELSONDB" | format version u32 | block bytes u32 | crc32 of these 16 bytes | zeros
+//! 4,096  redb's header (320 bytes, within one sector), with a crc32 of its first 60 bytes in bytes 60..64
+//! 8,192  groups: a page with the crc32(number u64 | content) of 1,024 blocks, then those blocks
+//!        (blocks are numbered from 1)
 //! ```
 //!
-//! Integers are little-endian, as redb's are. Blocks lie at whole pages, so that writing one neither reads nor clears
-//! anything else of the system's cache. Checksums are kept in memory, a thousandth of the file, and go out before each
-//! sync; a block that is written without one after it may be left with the checksum of what was there before. So may
-//! one whose sync a crash cut short. No durable root refers to such a block, so nothing reads it; those that one refers
-//! to are not written again, so that their checksums are the same in each version of a page of them.
+//! Integers are little-endian, like redb's. Blocks are page-aligned, so writing one makes the kernel neither
+//! read nor zero any other part of the page cache.
 //!
-//! The header is the one thing that is written in place. redb protects its two commit slots (bytes 64..320) with
-//! checksums of their own and leaves bytes 32..64 unused; the 64 bytes in front, which it does not protect, say which
-//! slot counts and how long the file is.
+//! Checksums are kept in memory (0.1% of the file size) and written before each fsync. A block that no
+//! completed fsync followed may therefore be left with the checksum of its previous content. No durable root
+//! references such a block, so it is never read. Blocks that a durable root references are not overwritten,
+//! so their checksums are the same in every version of their checksum page.
+//!
+//! Only the header is updated in place. redb protects its two commit slots (bytes 64..320) with its own
+//! checksums and leaves bytes 32..64 unused. It does not protect the first 64 bytes, which select the current
+//! slot and give the file length.
 
 use std::io;
 use std::ops::Range;

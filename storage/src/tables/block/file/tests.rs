@@ -1,3 +1,5 @@
+//! Tests of the block file on its own, without redb.
+
 use super::*;
 use crate::disk::Disk;
 use crate::tables::block::checksums::GROUP_BLOCKS;
