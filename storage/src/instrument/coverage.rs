@@ -40,10 +40,7 @@ pub const MARKS: &[(&str, &str)] = &[
         "compaction_looked_at_rows",
         "a compaction found out from rows what it forgets, as of before a start",
     ),
-    (
-        "compaction_looked_without_commit",
-        "a bite of a compaction only read",
-    ),
+    ("compaction_looked_without_commit", "a compaction step only read"),
     (
         "compaction_of_tombstone_at_target",
         "a compaction kept a tombstone that stood at its revision",
@@ -59,7 +56,7 @@ pub const MARKS: &[(&str, &str)] = &[
     ),
     (
         "index_file_bitten_without_commit",
-        "a bite of an index file left the database as it was",
+        "an index file step did not commit",
     ),
     (
         "index_file_given_up",
@@ -254,7 +251,7 @@ pub const fn place_of(name: &str) -> usize {
         }
         place += 1;
     }
-    panic!("storage/src/instrument/coverage.rs does not list this mark");
+    panic!("storage/src/instrument/coverage.rs does not list this coverage point");
 }
 
 #[cfg(debug_assertions)]

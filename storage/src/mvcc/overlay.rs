@@ -141,7 +141,7 @@ impl Overlay {
 
     /// Notes that the database holds everything up to main revision `main`.
     pub fn mark_written(&mut self, main: u64) {
-        assert!(main >= self.written, "written mark went back");
+        assert!(main >= self.written, "the written revision decreased");
         let newly = usize::try_from(main - self.written).unwrap_or(usize::MAX);
         let skipped =
             usize::try_from((self.written + 1).saturating_sub(self.first_main)).unwrap_or(usize::MAX);

@@ -84,12 +84,12 @@ impl ImageReader {
     /// and whatever writing fails with. After an error the reader must be dropped.
     pub fn feed(&mut self, mut frame: Bytes) -> Result<(), Fault> {
         if !(FRAME_HEADER_BYTES + 1..=SNAPSHOT_FRAME_BYTES).contains(&frame.len()) {
-            return Err(self.refused("a frame has a size that no frame has"));
+            return Err(self.refused("invalid frame size"));
         }
         let number = frame.get_u32();
         let crc = frame.get_u32();
         if number != self.frames || crc != advance(self.crc, number, &frame) {
-            return Err(self.refused("a frame fails its checksum"));
+            return Err(self.refused("frame checksum mismatch"));
         }
         self.frames += 1;
         self.crc = crc;
@@ -105,7 +105,7 @@ impl ImageReader {
     /// [`Fault::Damaged`] if the end is missing, and whatever writing fails with. The file is removed then.
     pub fn finish(mut self) -> Result<Meta, Fault> {
         if !self.ended || !self.pending.is_empty() {
-            return Err(self.refused("the end of the image is missing"));
+            return Err(self.refused("the end record is missing"));
         }
         let state = self.state.take().expect("an end is refused without it");
         self.batch.meta = state.meta;
@@ -150,12 +150,12 @@ impl ImageReader {
         }
         let mut header = self.pending.split_to(STREAM_HEADER_BYTES);
         if header[..MAGIC.len()] != MAGIC {
-            return Err(self.refused("this is not a snapshot image"));
+            return Err(self.refused("not a snapshot: wrong magic"));
         }
         header.advance(MAGIC.len());
         let version = header.get_u32();
         if version != FORMAT_VERSION {
-            return Err(self.other_version("image", version));
+            return Err(self.other_version("stream", version));
         }
         self.parsed = STREAM_HEADER_BYTES as u64;
         Ok(true)
@@ -169,7 +169,7 @@ impl ImageReader {
             END => self.end_record(body),
             _ => None,
         };
-        taken.ok_or_else(|| self.refused("a record is not one, or not in its place"))
+        taken.ok_or_else(|| self.refused("a record is malformed or out of order"))
     }
 
     fn state_record(&mut self, body: &[u8]) -> Result<Option<()>, Fault> {
@@ -247,7 +247,7 @@ impl ImageReader {
 
     fn refused(&self, why: &str) -> Fault {
         crate::cover!("snapshot_refused");
-        let what = format!("image refused in frame {}: {why}", self.frames);
+        let what = format!("snapshot rejected at frame {}: {why}", self.frames);
         Fault::damaged(&self.path, self.parsed, what)
     }
 
@@ -255,7 +255,7 @@ impl ImageReader {
         Fault::Unusable {
             path: self.path.clone(),
             what: format!(
-                "image refused: {what} format {version} is of another version; use one that reads it"
+                "snapshot rejected: unsupported {what} format {version}; use a version that supports it"
             ),
         }
     }

@@ -235,7 +235,7 @@ impl Store {
             let mut current = self.shared.state.lock();
             assert!(
                 state.applied >= current.applied,
-                "a snapshot of the past replaces the present"
+                "the snapshot is older than the applied state"
             );
             self.shared.event_ring.clear();
             let operations = current.operations;

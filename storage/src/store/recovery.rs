@@ -92,7 +92,7 @@ pub(super) fn recover(
     let meta = tables.meta()?;
     let damaged = |what: String| Fault::damaged(tables.path(), 0, what);
     let (sessions, log_hash) = decode_extras(&meta.sessions)
-        .ok_or_else(|| damaged("the table of command ids is unreadable".into()))?;
+        .ok_or_else(|| damaged("the command deduplication table cannot be decoded".into()))?;
     let checkpoint = Checkpoint {
         tables: &tables,
         meta: &meta,
@@ -208,7 +208,7 @@ impl Checkpoint<'_> {
         }
         if compacted > revision {
             return Err(reader
-                .unfit(format!("a compaction has reached beyond revision {revision}"))
+                .unfit(format!("a compaction has passed revision {revision}"))
                 .into());
         }
         let live_changes = reader.live_changes()?;
@@ -230,7 +230,7 @@ impl Checkpoint<'_> {
             // M45: reads at revisions whose links the file had lost already find nothing there.
             if history.first_main() > compacted.max(FIRST_REVISION) + 1 && !mutant!("M45") {
                 return Err(Failure::Unlike(format!(
-                    "the index file knows no links before revision {}",
+                    "the index file has no history links before revision {}",
                     history.first_main()
                 )));
             }
@@ -266,7 +266,7 @@ impl Checkpoint<'_> {
                 newest = newest.max(meta.modified.main);
                 if !leases.move_key(&key, 0, meta.lease) {
                     failure = Some(Failure::Unlike(format!(
-                        "lease {} of a key is missing",
+                        "a key refers to missing lease {}",
                         meta.lease
                     )));
                     return None;
@@ -280,7 +280,7 @@ impl Checkpoint<'_> {
         add_the_rest(&mut hash, &leases, self.meta);
         if hash.value() != self.meta.hash {
             return Err(Failure::Unlike(
-                "the rows are not the state that the checkpoint was made of".into(),
+                "the rows do not match the checkpoint's hash".into(),
             ));
         }
         Ok(Rebuilt {
@@ -311,7 +311,7 @@ impl Checkpoint<'_> {
                 return Err(Fault::damaged(
                     self.tables.path(),
                     0,
-                    format!("row {revision} is from the future"),
+                    format!("row {revision} is newer than the checkpoint"),
                 ));
             }
             match newest.get_mut(key) {
@@ -407,8 +407,13 @@ impl Iterator for Merged<'_> {
 
 fn read_row<'a>(tables: &Tables, revision: Revision, row: &'a Row) -> Result<(&'a [u8], KeyMeta), Fault> {
     let kv = KeyValue::decode(&row.kv).filter(|kv| !kv.key.is_empty());
-    let kv =
-        kv.ok_or_else(|| Fault::damaged(tables.path(), 0, format!("row {revision} is no key-value pair")))?;
+    let kv = kv.ok_or_else(|| {
+        Fault::damaged(
+            tables.path(),
+            0,
+            format!("row {revision} is not a valid key-value pair"),
+        )
+    })?;
     let record = KeyMeta {
         create: kv.create_revision as u64,
         modified: revision,

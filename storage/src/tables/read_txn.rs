@@ -64,7 +64,7 @@ impl ReadTxn {
             .map_err(|error| fault(&self.file, error))?
             .ok_or_else(|| self.damaged("the state record is missing"))?;
         meta::decode(record.value()).map_err(|bad| match bad {
-            BadMeta::Damaged => self.damaged("the state record is damaged"),
+            BadMeta::Damaged => self.damaged("the state record is corrupt"),
             BadMeta::Newer(version) => Fault::Unusable {
                 path: self.file.path().to_owned(),
                 what: format!(
@@ -146,7 +146,7 @@ impl ReadTxn {
         if found == expected {
             return Ok(());
         }
-        Err(self.damaged(&format!("{found} {what} found where {expected} were written")))
+        Err(self.damaged(&format!("found {found} {what}, expected {expected}")))
     }
 
     /// The row of this revision is not what was written.

@@ -201,7 +201,7 @@ impl Wal {
         self.check_alive()?;
         assert!(
             next_index(last_kept) >= next_index(self.purged),
-            "what was purged had been committed and cannot become void"
+            "purged entries are committed and cannot be truncated"
         );
         if next_index(last_kept) < next_index(self.last) {
             crate::cover!("wal_truncated");
@@ -331,7 +331,7 @@ impl Wal {
 
     fn check_alive(&self) -> Result<(), Fault> {
         if self.failed {
-            let error = io::Error::other("an earlier failure ended this log");
+            let error = io::Error::other("the log is unusable after an earlier failure");
             return Err(Fault::io("write", &self.options.directory, error));
         }
         Ok(())

@@ -35,7 +35,7 @@ impl Wal {
         if !create && !Self::try_exists(&*disk, &directory)? {
             return Err(Fault::Unusable {
                 path: directory,
-                what: "there is no log here".to_owned(),
+                what: "no log found in this directory".to_owned(),
             });
         }
         let found = disk.try_exists(&directory);

@@ -225,7 +225,7 @@ impl Run {
                 } if position == expected && payload_bytes == location.payload_bytes as usize => continue,
                 Found::Wrong(what) => what,
                 Found::Record { .. } | Found::EndOfGroup(_) | Found::Lost => {
-                    "an entry is not where it was written"
+                    "the expected entry is not at its recorded offset"
                 }
             };
             return Err(Fault::damaged(

@@ -326,7 +326,7 @@ pub(super) fn read(sectors: &Sectors, identity: Identity, at: u64, previous: Opt
             crc,
             end,
         },
-        None => Found::Wrong("a record of unknown kind or shape"),
+        None => Found::Wrong("a record has an unknown kind or a malformed payload"),
     }
 }
 
@@ -340,7 +340,7 @@ fn unwritten(sectors: &Sectors, identity: Identity, from: u64, to: u64) -> Optio
         match sectors.age(sector, identity.generation) {
             Age::Current => {}
             Age::Older => lost = Some(Found::Lost),
-            Age::Impossible => return Some(Found::Wrong("the stamp of a sector is damaged")),
+            Age::Impossible => return Some(Found::Wrong("the stamp of a sector is corrupt")),
         }
     }
     lost

@@ -199,13 +199,13 @@ impl Reading {
                     at = next;
                     continue;
                 }
-                Found::Lost => "a sector that had been synced is lost",
+                Found::Lost => "a synced sector is missing",
                 Found::Wrong(what) => what,
             };
             return Err(Fault::damaged(&segment.path, file_offset(at), what));
         }
         if (self.end, self.crc) != (next.previous_end, next.previous_crc) {
-            let what = "the segment does not end as the next one says";
+            let what = "the end of the segment does not match the next segment's header";
             return Err(Fault::damaged(&segment.path, file_offset(at), what));
         }
         if next.base != self.table.last() {
@@ -242,7 +242,7 @@ impl Reading {
             }
         }
         if !self.state_seen {
-            let what = "the state that the segment begins with is lost";
+            let what = "the segment's initial state record is missing";
             return Err(Fault::damaged(&segment.path, file_offset(at), what));
         }
         Ok(Tail {
@@ -267,7 +267,7 @@ impl Reading {
             } = found
                 && synced_sector > sector_of(at)
             {
-                let what = "a sector that had been synced is lost";
+                let what = "a synced sector is missing";
                 return Err(Fault::damaged(&segment.path, file_offset(at), what));
             }
         }
@@ -289,12 +289,12 @@ impl Reading {
                 if self.oldest {
                     self.state = state;
                 } else if self.state != state {
-                    return damaged("the segment begins with another state than the one before it ends with");
+                    return damaged("the segment's initial state does not match the previous segment");
                 }
                 self.state_seen = true;
             }
             Content::Entry(_) | Content::Operation(_) if !self.state_seen => {
-                return damaged("the segment does not begin with a state");
+                return damaged("the segment does not begin with a state record");
             }
             Content::Entry(position) => {
                 if position.index != next_index(self.table.last()) {

@@ -142,7 +142,7 @@ impl Header {
         };
         if sectors.age(0, generation) != super::sector::Age::Current {
             return Ok(Err(HeaderError::Damaged(
-                "the stamp of the segment's header is damaged",
+                "the stamp of the segment's header is corrupt",
             )));
         }
         let header = Self {
@@ -199,11 +199,11 @@ pub(super) fn open(
     let (header, identity) = match loaded {
         Ok(loaded) => loaded,
         // The header was synced before the file got its name.
-        Err(HeaderError::Empty) => return Err(Fault::damaged(&path, 0, "the segment's header is gone")),
+        Err(HeaderError::Empty) => return Err(Fault::damaged(&path, 0, "the segment's header is missing")),
         Err(HeaderError::Damaged(what)) => return Err(Fault::damaged(&path, 0, what)),
         Err(HeaderError::Version(version)) => {
             return Err(unusable(format!(
-                "the log has format {version}, this version of kelson knows {FORMAT_VERSION}"
+                "the log has format {version}, this version of kelson supports {FORMAT_VERSION}"
             )));
         }
     };
@@ -218,14 +218,14 @@ pub(super) fn open(
             &path,
             0,
             format!(
-                "the file holds segment {:x}, its name says {number:x}",
+                "the file holds segment {:x} but is named as segment {number:x}",
                 header.number
             ),
         ));
     }
     if length / (SECTOR_BYTES as u64) < header.sectors {
         let what = format!(
-            "the segment was {} bytes long",
+            "the segment is truncated: expected {} bytes",
             header.sectors * SECTOR_BYTES as u64
         );
         return Err(Fault::damaged(&path, length, what));

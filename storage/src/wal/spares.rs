@@ -137,7 +137,7 @@ impl Spares {
         self.generation += 1;
         Generation::new(self.generation).ok_or_else(|| Fault::Unusable {
             path: self.directory.clone(),
-            what: "the log has used up its generations; add a new member in place of this one".to_owned(),
+            what: "the log's generation counter is exhausted; replace this member with a new one".to_owned(),
         })
     }
 

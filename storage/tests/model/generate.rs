@@ -73,7 +73,7 @@ fn value() -> impl Strategy<Value = Bytes> {
         "",
         "1",
         "2",
-        "a longer value, so that bites of history differ",
+        "a longer value, so that batches of history differ",
     ])
     .prop_map(Bytes::from)
 }

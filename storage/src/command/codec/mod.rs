@@ -31,7 +31,7 @@ pub const TXN_DEPTH_MAX: usize = 64;
 
 /// Why bytes are not a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not a batch of commands: {0}")]
+#[error("invalid command batch: {0}")]
 pub struct DecodeError(&'static str);
 
 type Decoded<T> = Result<T, DecodeError>;
@@ -369,7 +369,7 @@ impl Input {
 
     fn take(&mut self, count: usize) -> Decoded<std::ops::Range<usize>> {
         let end = self.at.checked_add(count).filter(|end| *end <= self.bytes.len());
-        let end = end.ok_or(DecodeError("cut off"))?;
+        let end = end.ok_or(DecodeError("truncated input"))?;
         let taken = self.at..end;
         self.at = end;
         Ok(taken)
@@ -404,7 +404,7 @@ impl Input {
 
     fn text(&mut self) -> Decoded<String> {
         let bytes = self.slice()?;
-        let text = std::str::from_utf8(&bytes).map_err(|_| DecodeError("text that is not UTF-8"))?;
+        let text = std::str::from_utf8(&bytes).map_err(|_| DecodeError("invalid UTF-8"))?;
         Ok(text.to_owned())
     }
 
@@ -428,7 +428,10 @@ impl Input {
 
     fn frame(&mut self) -> Decoded<Proposal> {
         let length = self.u32()? as usize;
-        let end = self.at.checked_add(length).ok_or(DecodeError("cut off"))?;
+        let end = self
+            .at
+            .checked_add(length)
+            .ok_or(DecodeError("truncated input"))?;
         let proposal = Proposal {
             id: CommandId {
                 origin: self.u64()?,
@@ -439,7 +442,7 @@ impl Input {
             command: self.command()?,
         };
         if self.at != end {
-            return Err(DecodeError("length of a frame is wrong"));
+            return Err(DecodeError("invalid frame length"));
         }
         Ok(proposal)
     }
@@ -473,7 +476,7 @@ impl Input {
             kind::CLUSTER_VERSION => Command::ClusterVersion {
                 version: self.text()?,
             },
-            _ => return Err(DecodeError("unknown kind of command")),
+            _ => return Err(DecodeError("unknown command kind")),
         })
     }
 
@@ -565,7 +568,7 @@ impl Input {
             kind::PUT => TxnOp::Put(self.put()?),
             kind::DELETE_RANGE => TxnOp::DeleteRange(self.delete()?),
             kind::TXN => TxnOp::Txn(self.txn(depth + 1)?),
-            _ => return Err(DecodeError("unknown kind of operation")),
+            _ => return Err(DecodeError("unknown operation kind")),
         })
     }
 

@@ -66,7 +66,7 @@ impl State {
             result.is_ok() || self.revision == before,
             "a rejected command changed something"
         );
-        assert!(self.revision >= before, "revision went back");
+        assert!(self.revision >= before, "the revision decreased");
         let outcome = Outcome {
             revision: self.revision,
             term,

@@ -75,14 +75,14 @@ impl Reader {
         let mut fields = Fields(&header.payload);
         let magic = fields.u64().map(u64::to_be_bytes);
         if header.kind != HEADER || magic != Some(MAGIC) {
-            return Err(reader.unfit("it does not begin as an index file"));
+            return Err(reader.unfit("not an index file: wrong header"));
         }
         if fields.u32() != Some(FORMAT_VERSION) {
-            return Err(reader.unfit("it was written by another version"));
+            return Err(reader.unfit("unsupported format version"));
         }
         reader.revision = fields
             .u64()
-            .ok_or_else(|| reader.unfit("its header is too short"))?;
+            .ok_or_else(|| reader.unfit("the header is too short"))?;
         Ok(Some(reader))
     }
 
@@ -108,7 +108,7 @@ impl Reader {
             frame = self.frame()?;
         }
         self.next = Some(frame);
-        changes.ok_or_else(|| self.unfit("it has no changes"))
+        changes.ok_or_else(|| self.unfit("the changes section is missing"))
     }
 
     /// Reads the next frame of entries, in key order; empty after the last.
@@ -122,7 +122,7 @@ impl Reader {
         let mut last = &self.last;
         for (key, _) in &entries {
             if key <= last {
-                return Err(self.unfit("its keys do not ascend"));
+                return Err(self.unfit("keys are not in ascending order"));
             }
             last = key;
         }
@@ -157,7 +157,9 @@ impl Reader {
                 history.forget_deletions();
                 Ok(history)
             }
-            _ => Err(self.unfit(format!("it ends with {said:?}, and holds {found:?}"))),
+            _ => Err(self.unfit(format!(
+                "the end frame has {said:?}, but the file holds {found:?}"
+            ))),
         }
     }
 
@@ -175,7 +177,7 @@ impl Reader {
         let (length, sum) = (fields.u32().unwrap_or(0), fields.u32().unwrap_or(0));
         let payload_at = self.offset + FRAME_HEADER_BYTES as u64;
         if u64::from(length) > self.length.saturating_sub(payload_at) {
-            return Err(self.unfit(format!("the frame at byte {} is cut off", self.offset)));
+            return Err(self.unfit(format!("the frame at byte {} is truncated", self.offset)));
         }
         let mut payload = vec![0; length as usize];
         read(&mut payload, payload_at)?;
@@ -192,7 +194,7 @@ impl Reader {
     }
 
     fn unreadable(&self) -> Unfit {
-        self.unfit(format!("the frame before byte {} is unreadable", self.offset))
+        self.unfit(format!("the frame before byte {} is malformed", self.offset))
     }
 }
 

@@ -185,7 +185,7 @@ impl<const KEY_BYTES: usize> Tree<KEY_BYTES> {
             });
             debug_assert!(
                 values.is_some(),
-                "a leaf that redb wrote is not as its format says"
+                "a redb leaf page does not match the expected format"
             );
         })
     }

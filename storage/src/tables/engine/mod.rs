@@ -107,10 +107,12 @@ pub(super) fn fault(file: &BlockFile, error: impl Into<redb::Error>) -> Fault {
         redb::Error::Io(error) => Fault::io("access", path, error),
         redb::Error::Corrupted(what) => Fault::damaged(path, 0, what),
         // Of our own files no other version of redb's format is ever written.
-        redb::Error::UpgradeRequired(version) => {
-            Fault::damaged(path, 0, format!("a commit record claims engine format {version}"))
-        }
-        redb::Error::RepairAborted => Fault::damaged(path, 0, "the newest commit is not complete"),
+        redb::Error::UpgradeRequired(version) => Fault::damaged(
+            path,
+            0,
+            format!("a commit record has unsupported redb format {version}"),
+        ),
+        redb::Error::RepairAborted => Fault::damaged(path, 0, "the newest commit is incomplete"),
         error @ (redb::Error::TableDoesNotExist(_)
         | redb::Error::TableTypeMismatch { .. }
         | redb::Error::TypeDefinitionChanged { .. }

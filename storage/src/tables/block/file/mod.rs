@@ -206,7 +206,7 @@ impl BlockFile {
                 .sync()
                 .map_err(|error| Fault::io("sync", &self.path, error));
         }
-        let what = format!("the file has been cut: it had {blocks} blocks");
+        let what = format!("the file is truncated: expected {blocks} blocks");
         Err(Fault::damaged(
             &self.path,
             file_length(self.length() / BLOCK_BYTES as u64),
@@ -439,7 +439,7 @@ impl BlockFile {
         while let Some(data) = self
             .file
             .next_data(from)
-            .map_err(|error| self.failed("look for holes in", error))?
+            .map_err(|error| self.failed("seek data in", error))?
         {
             holes.remove(blocks_touched(&data));
             from = data.end;
@@ -472,7 +472,7 @@ impl BlockFile {
                         space.holes_unsupported = true;
                         Ok(false)
                     }
-                    _ => Err(self.fault(self.failed("make a hole in", error))),
+                    _ => Err(self.fault(self.failed("punch a hole in", error))),
                 };
             }
             space.holes.insert(blocks);
@@ -645,7 +645,7 @@ impl StorageBackend for Backend {
         } else {
             Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
-                format!("write of {} bytes at {offset} is not whole blocks", data.len()),
+                format!("write of {} bytes at {offset} is not block-aligned", data.len()),
             ))
         }
     }
