@@ -15,7 +15,7 @@ use kelson_storage::wal::{Recovered, Wal, WalEntry, WalOptions, WalReader};
 use openraft::EntryPayload;
 
 use crate::codec::{decode_vote, entry_of};
-use crate::log_storage::committed_in;
+use crate::log::committed_in;
 use crate::state_machine::apply_entry;
 use crate::type_config::log_id;
 

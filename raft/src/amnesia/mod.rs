@@ -8,7 +8,7 @@
 //!   because an entry is only truncated in a later term.
 //! * A *sighting* is the newest incarnation of a peer that is known here, with the progress that it has reported.
 //! * Both ends of every peer connection exchange their history and their sightings in the hello, check them
-//!   ([`evidence`]), and make a new incarnation durable ([`file`]) before any Raft message passes. [`gossip`] repeats the
+//!   ([`evidence`]), and make a new incarnation durable ([`file`]) before any Raft message passes. `node/gossip.rs` repeats the
 //!   exchange every second, so that progress stays current and sightings reach members that never met.
 //! * A member that starts empty takes no part in Raft until it is *admitted*: until it forms a quorum with peers that have
 //!   no record of it. It is not recorded before that, so a wrong start does not lock out the real directory.
@@ -17,7 +17,6 @@
 
 mod evidence;
 mod file;
-pub(crate) mod gossip;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -34,11 +33,12 @@ use kelson_storage::revision::LogPosition;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use self::evidence::{HISTORY_MAX, Merged, NO_PROGRESS, SIGHTINGS_MAX, Sightings};
-use self::evidence::{contradicts, progress_message, progress_of};
+use self::evidence::{
+    HISTORY_MAX, Merged, NO_PROGRESS, SIGHTINGS_MAX, Sightings, contradicts, progress_message, progress_of,
+};
 use self::file::IncarnationFile;
-use crate::executor::Executor;
-use crate::fault::FaultSignal;
+use crate::runtime::executor::Executor;
+use crate::runtime::fault::FaultSignal;
 
 /// Time between two writes of the records while only the peers' progress changes. Each write costs two fsyncs.
 const SAVE_EVERY: Duration = Duration::from_secs(5);
@@ -142,17 +142,17 @@ impl AmnesiaGuard {
         }
     }
 
-    fn admit(&self) {
+    pub(crate) fn admit(&self) {
         if self.records.lock().refusal.is_empty() {
             self.admitted.send_replace(true);
         }
     }
 
-    fn contacts(&self) -> watch::Receiver<BTreeMap<u64, bool>> {
+    pub(crate) fn contacts(&self) -> watch::Receiver<BTreeMap<u64, bool>> {
         self.contacts.subscribe()
     }
 
-    fn unreachable(&self, peer: u64) {
+    pub(crate) fn unreachable(&self, peer: u64) {
         self.contacts.send_modify(|contacts| {
             contacts.entry(peer).or_default();
         });

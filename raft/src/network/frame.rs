@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::transport::{Reader, Writer};
 use crate::codec::invalid;
-use crate::meters::PeerMeters;
+use crate::metrics::PeerMeters;
 
 /// Version of this protocol; both ends must speak the same.
 pub(crate) const PROTOCOL_VERSION: u32 = 3;

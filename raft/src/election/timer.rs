@@ -1,0 +1,747 @@
+//! When a member stands for election.
+//!
+//! openraft's own timer knows silence only. This one also takes evidence: a leader whose process dies resets its
+//! connections at once, and there is no point in waiting out a timeout that is there for leaders of which nothing is
+//! known. Silence alone is judged as etcd judges it, no sooner than one election timeout.
+//!
+//! Evidence can be wrong (a leader may drop one connection and live), so every campaign begins with a pre-vote round:
+//! members that have heard the leader within its lease refuse, and nothing has changed. A campaign that is refused is
+//! tried again as long as the evidence stands.
+//!
+//! An election in progress is given a whole election timeout, as in etcd, and time spent in this member's own fsync does
+//! not count. Only a refusal shortens that wait. A missing response does not, because the voter may be in its fsync.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver;
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::vote_lease::release_openraft_lease;
+use crate::node::Raft;
+use crate::type_config::{LogId, Vote};
+use crate::vote_state::Standing;
+
+/// Time for which a follower refuses to vote after the leader's last message if the leader's connection has broken, in
+/// percent of the election timeout. It is short for a fast failover, but longer than a heartbeat interval, which is at
+/// most 20%.
+const LEASE_PERCENT: u32 = 30;
+
+/// Time for which a follower refuses to vote after the leader's last message while the leader's connection is open, in
+/// percent of the election timeout. It must expire before another follower campaigns, which may have missed the last
+/// heartbeat.
+const CONNECTED_LEASE_PERCENT: u32 = 75;
+
+/// Silence after which a member stands, in percent of the election timeout: at random, so that two seldom stand at once.
+const SILENCE_PERCENT: Range<u32> = 100..125;
+
+/// Pause after the lease of a leader whose connection broke, in percent of the election timeout.
+const EVIDENCE_PERCENT: Range<u32> = 0..8;
+
+/// Pause after a campaign on evidence that was refused.
+const RETRY_PERCENT: Range<u32> = 3..8;
+
+/// Pause after a campaign that only came in somebody else's term. An election timeout is ten round trips or more: if that
+/// other one was elected, it has been heard by then.
+const TAKEN_TERM_PERCENT: Range<u32> = 8..15;
+
+/// Pause after a refused vote or a failed pre-vote, in percent of the election timeout.
+const UNDECIDED_PERCENT: Range<u32> = 25..60;
+
+/// Wait for the result of an election, in percent of the election timeout. Source: etcd's randomized election timeout.
+const UNDECIDED_SLOW_PERCENT: Range<u32> = 100..200;
+
+/// Number of consecutive undecided elections that a refusal may cut short. The limit keeps a fast member that refuses
+/// from interrupting every election that a slow voter would have decided.
+const UNDECIDED_QUICK_ROUNDS: u32 = 2;
+
+/// Campaigns without any answer or vote that are tried as quickly. More than for votes, since nobody's disk pays for a
+/// pre-vote, and a cluster that comes together again must not wait long.
+const FRUITLESS_QUICK_ROUNDS: u32 = 5;
+
+/// For how long a leader's lease keeps this member from voting for others.
+fn lease(election_timeout: Duration) -> Duration {
+    election_timeout * LEASE_PERCENT / 100
+}
+
+/// What this member hears of its leader. Shared by the connections it comes in on.
+#[derive(Default)]
+pub(crate) struct LeaderSigns {
+    seen: Mutex<Seen>,
+    /// When the leader's last append or heartbeat arrived.
+    appended: Mutex<Option<Instant>>,
+    connection_lost: Notify,
+    in_a_taken_term: Notify,
+    refused: Notify,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Seen {
+    heard: Option<Instant>,
+    lost: Option<Lost>,
+}
+
+/// A replication connection that its leader made and that has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Lost {
+    leader: u64,
+    at: Instant,
+}
+
+impl LeaderSigns {
+    /// A message of the leader was accepted just now. Our own clock, because openraft keeps a leader it cannot hear.
+    pub(crate) fn heard_now(&self) {
+        let mut seen = self.seen.lock();
+        seen.heard = Some(Instant::now());
+        seen.lost = None;
+    }
+
+    /// Records an append or heartbeat of the current leader, which renews its lease.
+    pub(crate) fn append_received(&self) {
+        self.heard_now();
+        *self.appended.lock() = Some(Instant::now());
+    }
+
+    /// Whether `leader` was heard so recently that this member must not vote for another.
+    pub(crate) fn lease_holds(&self, leader: u64, election_timeout: Duration) -> bool {
+        let is_lost = self.seen().lost.is_some_and(|lost| lost.leader == leader);
+        let percent = if is_lost {
+            LEASE_PERCENT
+        } else {
+            CONNECTED_LEASE_PERCENT
+        };
+        let appended = *self.appended.lock();
+        appended.is_some_and(|at| at.elapsed() < election_timeout * percent / 100)
+    }
+
+    /// When a leader was last heard.
+    pub(crate) fn heard(&self) -> Option<Instant> {
+        self.seen.lock().heard
+    }
+
+    /// A replication connection from `peer` has ended.
+    pub(crate) fn connection_lost(&self, peer: u64) {
+        self.seen.lock().lost = Some(Lost {
+            leader: peer,
+            at: Instant::now(),
+        });
+        self.connection_lost.notify_one();
+    }
+
+    /// Reports that a peer refused this member its vote, so that the timer need not wait for the election's result.
+    pub(crate) fn vote_refused(&self, refusal: &Refusal) {
+        if refusal.is_of_a_taken_term() {
+            self.in_a_taken_term.notify_one();
+        } else {
+            self.refused.notify_one();
+        }
+    }
+
+    fn seen(&self) -> Seen {
+        *self.seen.lock()
+    }
+}
+
+/// A vote that was asked for and not given.
+pub(crate) struct Refusal {
+    /// Who asked, and the last entry of its log.
+    pub(crate) candidate: (Option<LogId>, u64),
+    /// Who refused, and the last entry of its log.
+    pub(crate) refuser: (Option<LogId>, u64),
+    /// The term that the vote was asked for.
+    pub(crate) term: u64,
+    /// The vote that the refuser had given already.
+    pub(crate) given: Vote,
+}
+
+impl Refusal {
+    /// Whether the candidate came too late and no more than that, so that it would be elected in the next term.
+    ///
+    /// openraft refuses candidates that know less and keeps its term: so they all stand in one term, each votes for itself,
+    /// and the one that could win asks in vain. Two that know the same and stood at once have both asked in vain; of them
+    /// the one with the greater id goes on, and the other waits for it.
+    pub(crate) fn is_of_a_taken_term(&self) -> bool {
+        let given = &self.given.leader_id;
+        let (last, refuser) = &self.refuser;
+        let is_tie = *last == self.candidate.0 && given.voted_for == *refuser;
+        given.term == self.term && (*last < self.candidate.0 || is_tie && *refuser < self.candidate.1)
+    }
+}
+
+/// What decides about the next campaign.
+#[derive(Clone, Copy)]
+struct Situation {
+    /// This member could be elected at all.
+    may_stand: bool,
+    /// Nobody else votes.
+    alone: bool,
+    leader: Option<u64>,
+    seen: Seen,
+}
+
+/// Times of campaigns. Pure but for the chance it is given.
+struct Timer<R> {
+    election_timeout: Duration,
+    chance: R,
+    /// Latest sign that somebody leads or stands.
+    sign: Instant,
+    vote: Option<Vote>,
+    /// Votes seen since there was a leader.
+    undecided: u32,
+    /// Campaigns of this member since there was a leader.
+    fruitless: u32,
+    /// Silence borne from `sign` on.
+    patience: Duration,
+    /// Pause after the lease when the connection broke.
+    hesitation: Duration,
+    /// The pause after the last campaign ends here.
+    not_before: Instant,
+    /// The last campaign came in a term that was taken: when to try the next one.
+    again: Option<Instant>,
+}
+
+impl<R: Rng> Timer<R> {
+    fn new(election_timeout: Duration, chance: R, now: Instant) -> Self {
+        let mut timer = Self {
+            election_timeout,
+            chance,
+            sign: now,
+            vote: None,
+            undecided: 0,
+            fruitless: 0,
+            patience: Duration::ZERO,
+            hesitation: Duration::ZERO,
+            not_before: now,
+            again: None,
+        };
+        timer.draw();
+        timer
+    }
+
+    fn draw(&mut self) {
+        self.patience = self.share(match self.undecided {
+            0 => SILENCE_PERCENT,
+            _ => UNDECIDED_SLOW_PERCENT,
+        });
+        self.hesitation = self.share(EVIDENCE_PERCENT);
+    }
+
+    fn share(&mut self, percent: Range<u32>) -> Duration {
+        let micros = u64::try_from(self.election_timeout.as_micros()).unwrap_or(u64::MAX) / 100;
+        let range =
+            u64::from(percent.start).saturating_mul(micros)..u64::from(percent.end).saturating_mul(micros);
+        if range.is_empty() {
+            return Duration::ZERO;
+        }
+        Duration::from_micros(self.chance.random_range(range))
+    }
+
+    /// Another vote than before, given or taken, is a sign that somebody leads or stands.
+    fn observe_vote(&mut self, vote: &Vote, now: Instant) {
+        if self.vote.as_ref() != Some(vote) {
+            if vote.is_committed() {
+                (self.undecided, self.fruitless) = (0, 0);
+            } else {
+                self.undecided = self.undecided.saturating_add(1);
+            }
+            self.vote = Some(*vote);
+            self.sign = now;
+            self.again = None;
+            self.draw();
+        }
+    }
+
+    /// Schedules the next campaign after a refusal for which [`Refusal::is_of_a_taken_term`] holds.
+    fn asked_in_a_taken_term(&mut self, now: Instant) {
+        let due = now + self.share(TAKEN_TERM_PERCENT);
+        self.again = Some(self.again.map_or(due, |again| again.min(due)));
+    }
+
+    /// Schedules the next campaign after any other refusal.
+    fn refused(&mut self, now: Instant) {
+        if self.again.is_none() && self.undecided <= UNDECIDED_QUICK_ROUNDS {
+            self.again = Some(now + self.share(UNDECIDED_PERCENT));
+        }
+    }
+
+    /// Restarts the wait when this member's vote is durable: no peer learns of the vote before then.
+    fn vote_saved(&mut self, now: Instant) {
+        self.sign = now;
+    }
+
+    /// When to stand, if nothing changes until then. None: not as things are.
+    fn due(&mut self, situation: &Situation) -> Option<Instant> {
+        if !situation.may_stand {
+            return None;
+        }
+        if situation.alone && self.fruitless == 0 {
+            return Some(self.not_before);
+        }
+        if let Some(heard) = situation.seen.heard {
+            self.sign = self.sign.max(heard);
+        }
+        // The refusal may come after somebody has been elected: that is no reason to stand against a leader.
+        if let Some(again) = self.again.filter(|_| situation.leader.is_none()) {
+            return Some(again);
+        }
+        let due = if self.has_evidence(situation) {
+            self.sign + lease(self.election_timeout) + self.hesitation
+        } else {
+            self.sign + self.patience
+        };
+        Some(due.max(self.not_before))
+    }
+
+    /// The connection of the leader that is still believed in broke, and nothing was heard since.
+    fn has_evidence(&self, situation: &Situation) -> bool {
+        situation
+            .seen
+            .lost
+            .is_some_and(|lost| Some(lost.leader) == situation.leader && lost.at >= self.sign)
+    }
+
+    /// A campaign begins now.
+    fn stood(&mut self, situation: &Situation, now: Instant) {
+        let pause = if self.has_evidence(situation) {
+            RETRY_PERCENT
+        } else if self.fruitless < FRUITLESS_QUICK_ROUNDS {
+            UNDECIDED_PERCENT
+        } else {
+            UNDECIDED_SLOW_PERCENT
+        };
+        self.fruitless = self.fruitless.saturating_add(1);
+        self.again = None;
+        self.not_before = now + self.share(pause);
+        self.draw();
+    }
+}
+
+/// The task that starts this member's campaigns.
+pub(crate) struct Campaign {
+    pub(crate) raft: Raft,
+    pub(crate) signs: Arc<LeaderSigns>,
+    pub(crate) standing: Arc<Standing>,
+    pub(crate) election_timeout: Duration,
+    pub(crate) pre_vote: bool,
+    /// Seeds the randomized timeouts.
+    pub(crate) seed: u64,
+}
+
+impl Campaign {
+    /// Campaigns whenever the timer is due, from the time `admitted` resolves until the node stops.
+    pub(crate) async fn run(self, admitted: impl Future<Output = ()>) {
+        let Self {
+            raft,
+            signs,
+            standing,
+            ..
+        } = &self;
+        let mut metrics = raft.server_metrics();
+        let mut votes = standing.watch_vote();
+        let mut timer = Timer::new(
+            self.election_timeout,
+            StdRng::seed_from_u64(self.seed),
+            Instant::now(),
+        );
+        admitted.await;
+        let mut was_saving = false;
+        loop {
+            let now = Instant::now();
+            // openraft's metrics show a vote only after its fsync, which is too late to hold back the next campaign.
+            let save = *votes.borrow_and_update();
+            if let Some(vote) = &save.vote {
+                timer.observe_vote(vote, now);
+            }
+            if std::mem::replace(&mut was_saving, save.in_progress) {
+                timer.vote_saved(now);
+            }
+            let (id, situation) = {
+                let server = metrics.borrow_and_update();
+                let membership = server.membership_config.membership();
+                let situation = Situation {
+                    may_stand: !save.in_progress
+                        && server.state != ServerState::Leader
+                        && membership.voter_ids().any(|id| id == server.id),
+                    alone: membership.voter_ids().count() == 1,
+                    leader: save
+                        .vote
+                        .filter(Vote::is_committed)
+                        .map(|vote| vote.leader_id.voted_for),
+                    seen: signs.seen(),
+                };
+                (server.id, situation)
+            };
+            let due = timer.due(&situation);
+            if due.is_some_and(|due| due <= now) {
+                if timer.has_evidence(&situation) {
+                    kelson_storage::reached!("campaign_on_evidence");
+                } else if !situation.alone {
+                    kelson_storage::reached!("campaign_on_silence");
+                }
+                timer.stood(&situation, now);
+                if let Some(followed) = standing.followed(id) {
+                    release_openraft_lease(raft, followed).await;
+                }
+                // A member alone has nobody to ask. An error is the core's end, which others report.
+                if raft
+                    .trigger()
+                    .elect(self.pre_vote && !situation.alone)
+                    .await
+                    .is_err()
+                {
+                    return;
+                }
+                continue;
+            }
+            tokio::select! {
+                biased;
+                changed = metrics.changed() => if changed.is_err() { return },
+                _ = votes.changed() => {}
+                () = signs.connection_lost.notified() => {}
+                () = signs.in_a_taken_term.notified() => timer.asked_in_a_taken_term(Instant::now()),
+                () = signs.refused.notified() => timer.refused(Instant::now()),
+                () = until(due) => {}
+            }
+        }
+    }
+}
+
+async fn until(due: Option<Instant>) {
+    match due {
+        Some(due) => tokio::time::sleep_until(due).await,
+        None => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::vote::{RaftLeaderId, RaftVote};
+
+    use super::*;
+
+    const ELECTION: Duration = Duration::from_secs(1);
+
+    fn timer(now: Instant) -> Timer<StdRng> {
+        Timer::new(ELECTION, StdRng::seed_from_u64(7), now)
+    }
+
+    fn following(leader: u64, heard: Instant) -> Situation {
+        Situation {
+            may_stand: true,
+            alone: false,
+            leader: Some(leader),
+            seen: Seen {
+                heard: Some(heard),
+                lost: None,
+            },
+        }
+    }
+
+    fn log_id(term: u64, index: u64) -> LogId {
+        LogId::new(
+            openraft::impls::leader_id_std::LeaderId::new(term, 1).to_committed(),
+            index,
+        )
+    }
+
+    fn vote(term: u64, committed: bool) -> Vote {
+        Vote::from_leader_id(openraft::impls::leader_id_std::LeaderId::new(term, 1), committed)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silence_is_borne_for_an_election_timeout() {
+        let start = Instant::now();
+        for seed in 0..100 {
+            let mut timer = Timer::new(ELECTION, StdRng::seed_from_u64(seed), start);
+            let heard = start + ELECTION / 2;
+            let due = timer.due(&following(1, heard)).unwrap();
+            assert!((heard + ELECTION..heard + ELECTION * 5 / 4).contains(&due));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lost_connection_to_the_leader_cuts_the_wait_to_its_lease() {
+        let start = Instant::now();
+        let mut timer = timer(start);
+        let mut situation = following(1, start);
+        situation.seen.lost = Some(Lost {
+            leader: 1,
+            at: start + ELECTION / 20,
+        });
+        let due = timer.due(&situation).unwrap();
+        assert!((start + lease(ELECTION)..start + lease(ELECTION) + ELECTION / 10).contains(&due));
+        // Refused: tried again soon, as long as nothing is heard.
+        timer.stood(&situation, due);
+        let again = timer.due(&situation).unwrap();
+        assert!(again > due && again < due + ELECTION / 10);
+        situation.seen = Seen {
+            heard: Some(again),
+            lost: None,
+        };
+        assert!(timer.due(&situation).unwrap() >= again + ELECTION);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_of_somebody_else_is_no_evidence() {
+        let start = Instant::now();
+        let mut timer = timer(start);
+        let mut situation = following(1, start);
+        situation.seen.lost = Some(Lost { leader: 2, at: start });
+        assert!(timer.due(&situation).unwrap() >= start + ELECTION);
+        // Nor is one that broke before the leader was last heard.
+        situation.seen = Seen {
+            heard: Some(start + ELECTION),
+            lost: Some(Lost { leader: 1, at: start }),
+        };
+        assert!(timer.due(&situation).unwrap() >= start + 2 * ELECTION);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_vote_given_to_another_starts_the_wait_anew() {
+        let start = Instant::now();
+        let mut timer = timer(start);
+        let situation = Situation {
+            leader: None,
+            ..following(1, start)
+        };
+        timer.observe_vote(&vote(5, true), start + ELECTION);
+        assert!(timer.due(&situation).unwrap() >= start + 2 * ELECTION);
+        timer.observe_vote(&vote(5, true), start + 2 * ELECTION);
+        assert!(timer.due(&situation).unwrap() < start + 3 * ELECTION);
+    }
+
+    /// Two members stood at once and shared the votes: a leader kill once cost 1.6 s instead of 0.35 s, because both
+    /// then waited as if a leader had been heard.
+    #[tokio::test(start_paused = true)]
+    async fn a_split_vote_is_tried_again_soon_and_then_more_slowly() {
+        let start = Instant::now();
+        let mut timer = timer(start);
+        let situation = Situation {
+            leader: None,
+            ..following(1, start)
+        };
+        timer.observe_vote(&vote(5, true), start);
+        let mut waited = Vec::new();
+        for term in 6..10 {
+            let now = start + ELECTION * term;
+            timer.observe_vote(&vote(term.into(), false), now);
+            timer.stood(&situation, now);
+            timer.refused(now);
+            waited.push(timer.due(&situation).unwrap() - now);
+        }
+        assert!(
+            waited[..2].iter().all(|&waited| waited < ELECTION * 6 / 10),
+            "{waited:?}"
+        );
+        assert!(waited[2..].iter().all(|&waited| waited >= ELECTION), "{waited:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_election_without_a_refusal_gets_a_whole_timeout_after_the_own_fsync() {
+        let start = Instant::now();
+        let situation = Situation {
+            leader: None,
+            ..following(1, start)
+        };
+        for seed in 0..100 {
+            let mut timer = Timer::new(ELECTION, StdRng::seed_from_u64(seed), start);
+            timer.stood(&situation, start);
+            timer.observe_vote(&vote(6, false), start);
+            let saved = start + ELECTION * 9 / 10;
+            timer.vote_saved(saved);
+            assert!(timer.due(&situation).unwrap() >= saved + ELECTION);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_broken_connection_of_the_leader_shortens_its_lease() {
+        let signs = LeaderSigns::default();
+        assert!(!signs.lease_holds(1, ELECTION), "no leader was heard");
+        signs.append_received();
+        tokio::time::advance(ELECTION / 2).await;
+        signs.connection_lost(2);
+        assert!(signs.lease_holds(1, ELECTION));
+        signs.connection_lost(1);
+        assert!(!signs.lease_holds(1, ELECTION));
+        signs.append_received();
+        signs.connection_lost(1);
+        assert!(signs.lease_holds(1, ELECTION), "a heartbeat may be in flight");
+        signs.append_received();
+        tokio::time::advance(ELECTION * 8 / 10).await;
+        assert!(!signs.lease_holds(1, ELECTION));
+    }
+
+    /// Simulation seed 20322: over slow links a round took longer than the pause between two campaigns. All members stood
+    /// again and again while the others did, and nobody was ever elected.
+    #[tokio::test(start_paused = true)]
+    async fn campaigns_that_come_to_nothing_get_out_of_each_others_way() {
+        let start = Instant::now();
+        let mut timer = timer(start);
+        let situation = Situation {
+            leader: None,
+            ..following(1, start)
+        };
+        let mut waited = Vec::new();
+        for round in 1..10 {
+            let now = start + ELECTION * 10 * round;
+            timer.stood(&situation, now);
+            waited.push(timer.due(&situation).unwrap() - now);
+        }
+        let quick = FRUITLESS_QUICK_ROUNDS as usize;
+        assert!(
+            waited[..quick].iter().all(|&waited| waited < ELECTION * 6 / 10),
+            "{waited:?}"
+        );
+        assert!(
+            waited[quick..].iter().all(|&waited| waited >= ELECTION),
+            "{waited:?}"
+        );
+        let leader = start + ELECTION * 100;
+        timer.observe_vote(&vote(5, true), leader);
+        timer.stood(&situation, leader);
+        assert!(timer.due(&situation).unwrap() < leader + ELECTION * 5 / 4);
+    }
+
+    /// Simulation seed 53306, without pre-vote: openraft refuses a candidate whose log is shorter and keeps its own term. The
+    /// member with the shortest log stood first, the one with the second longest next, the one with the longest last, all in
+    /// one term, in which each had voted for itself by the time the one that could have won asked; and that in the same order
+    /// again and again, for hundreds of election timeouts in the worst of these seeds.
+    #[tokio::test(start_paused = true)]
+    async fn members_with_unequal_logs_elect_one_without_pre_vote_too() {
+        let start = Instant::now();
+        let mut longest = Duration::ZERO;
+        for seed in 0..2000 {
+            longest = longest.max(elect_one_of_unequal(seed, start));
+        }
+        assert!(longest < ELECTION * 3, "{longest:?}");
+    }
+
+    /// How long three members take that have just stood in the worst order.
+    fn elect_one_of_unequal(seed: u64, start: Instant) -> Duration {
+        const LOGS: [u64; 3] = [54, 62, 63];
+        let situation = Situation {
+            leader: None,
+            ..following(1, start)
+        };
+        let mut terms = [5; 3];
+        let vote = |term, node: usize| {
+            Vote::from_leader_id(
+                openraft::impls::leader_id_std::LeaderId::new(term, node as u64),
+                false,
+            )
+        };
+        let mut timers = [0, 1, 2].map(|node: usize| {
+            let mut timer = Timer::new(ELECTION, StdRng::seed_from_u64(seed * 3 + node as u64), start);
+            let stood = start + ELECTION / 4 * node as u32;
+            (timer.fruitless, timer.undecided) = (100, 100);
+            timer.observe_vote(&vote(5, node), stood);
+            timer.stood(&situation, stood);
+            timer
+        });
+        loop {
+            let due = [0, 1, 2].map(|node| timers[node].due(&situation).unwrap());
+            let candidate = (0..3).min_by_key(|node| due[*node]).unwrap();
+            let now = due[candidate];
+            let term = terms[candidate] + 1;
+            terms[candidate] = term;
+            timers[candidate].stood(&situation, now);
+            timers[candidate].observe_vote(&vote(term, candidate), now);
+            let mut granted = 1;
+            for other in (0..3).filter(|other| *other != candidate) {
+                if terms[other] < term && LOGS[other] <= LOGS[candidate] {
+                    terms[other] = term;
+                    timers[other].observe_vote(&vote(term, candidate), now);
+                    granted += 1;
+                }
+            }
+            if granted >= 2 {
+                return now - start;
+            }
+            let in_a_taken_term = |other: usize| terms[other] == term && LOGS[other] < LOGS[candidate];
+            if (0..3).any(in_a_taken_term) {
+                timers[candidate].asked_in_a_taken_term(now);
+            }
+        }
+    }
+
+    /// One silence in fourteen ended with both followers standing at once, and then neither did for a quarter of an election
+    /// timeout or more: 1.7 s without writes instead of 1.1 s.
+    #[tokio::test(start_paused = true)]
+    async fn of_two_that_know_the_same_and_stood_at_once_one_goes_on_soon() {
+        let start = Instant::now();
+        let situation = Situation {
+            leader: None,
+            ..following(1, start)
+        };
+        for seed in 0..100 {
+            let due = [(2, 3), (3, 2)].map(|(own, other)| {
+                let mut timer = Timer::new(ELECTION, StdRng::seed_from_u64(seed * 3 + own), start);
+                timer.stood(&situation, start);
+                timer.observe_vote(&Vote::new(5, own), start);
+                let refusal = Refusal {
+                    candidate: (Some(log_id(4, 60)), own),
+                    refuser: (Some(log_id(4, 60)), other),
+                    term: 5,
+                    given: Vote::new(5, other),
+                };
+                if refusal.is_of_a_taken_term() {
+                    timer.asked_in_a_taken_term(start);
+                }
+                timer.due(&situation).unwrap()
+            });
+            assert!(due[1] < start + ELECTION * 15 / 100 && due[1] + ELECTION / 10 <= due[0]);
+        }
+    }
+
+    #[test]
+    fn a_vote_refused_for_other_reasons_is_not_asked_for_again_soon() {
+        let refusal = |index, refuser, term, voted_for| {
+            let refusal = Refusal {
+                candidate: (Some(log_id(4, 60)), 3),
+                refuser: (Some(log_id(4, index)), refuser),
+                term: 5,
+                given: Vote::new(term, voted_for),
+            };
+            refusal.is_of_a_taken_term()
+        };
+        assert!(refusal(59, 4, 5, 4) && refusal(59, 4, 5, 9), "it knows less");
+        assert!(refusal(60, 2, 5, 2), "a tie");
+        assert!(!refusal(61, 2, 5, 2), "it knows more");
+        assert!(
+            !refusal(60, 2, 5, 9),
+            "another one has its vote, and may have been elected"
+        );
+        assert!(!refusal(59, 2, 6, 2) && !refusal(60, 2, 6, 2), "a later term");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refusal_that_comes_late_is_no_reason_to_stand_against_a_leader() {
+        let start = Instant::now();
+        let mut timer = timer(start);
+        timer.observe_vote(&vote(5, true), start);
+        timer.asked_in_a_taken_term(start);
+        assert!(timer.due(&following(1, start)).unwrap() >= start + ELECTION);
+        let nobody = Situation {
+            leader: None,
+            ..following(1, start)
+        };
+        assert!(timer.due(&nobody).unwrap() < start + ELECTION * 15 / 100);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_alone_does_not_wait_and_a_leader_or_learner_never_stands() {
+        let start = Instant::now();
+        let mut timer = timer(start);
+        let mut situation = following(1, start);
+        situation.alone = true;
+        assert_eq!(timer.due(&situation), Some(start));
+        situation.may_stand = false;
+        assert_eq!(timer.due(&situation), None);
+    }
+}

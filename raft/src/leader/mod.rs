@@ -1,0 +1,4 @@
+//! What only the leader does.
+
+pub(crate) mod batcher;
+pub(crate) mod read_index;

@@ -1,0 +1,181 @@
+//! [`Link`]: a connection to one peer that has said hello.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use kelson_proto::peer;
+use prost::Message;
+
+use super::frame::{FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
+use super::transport::{Reader, Transport, Writer};
+use crate::amnesia::AmnesiaGuard;
+use crate::codec::invalid;
+use crate::metrics::{Meters, OpenLink};
+
+/// Who this member is to its peers, and how it reaches them.
+pub(crate) struct Identity {
+    pub(crate) cluster_id: u64,
+    pub(crate) id: u64,
+    pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) meters: Arc<Meters>,
+    pub(crate) amnesia: Arc<AmnesiaGuard>,
+    /// Time after which a second connection attempt starts alongside the first. The kernel retransmits a SYN only after
+    /// 1, 3 and 7 s, so a new attempt finds a repaired link sooner.
+    pub(crate) redial_after: Duration,
+    /// Timeout for name resolution and the TCP and TLS handshakes, which take up to four round trips.
+    pub(crate) dial_timeout: Duration,
+    /// Timeout for the peer's hello.
+    pub(crate) hello_timeout: Duration,
+    /// Silence after which a connection that owes a response to a heartbeat or a vote request is not reused.
+    pub(crate) silence_timeout: Duration,
+    /// Bound on waiting for any reply.
+    pub(crate) reply_timeout: Duration,
+}
+
+/// See the module.
+pub(crate) struct Link {
+    pub(crate) reader: FrameReader,
+    pub(crate) writer: FrameWriter,
+    /// Counts it among the connections to the peer.
+    open: Option<OpenLink>,
+}
+
+impl Link {
+    /// Connects to the first of `urls` that responds as `target`. The next URL is tried when one fails or is slow.
+    pub(crate) async fn connect(
+        identity: &Identity,
+        target: u64,
+        urls: &[String],
+        purpose: Purpose,
+    ) -> io::Result<Self> {
+        let mut last = io::Error::new(
+            io::ErrorKind::NotFound,
+            format!("member {target:x} has no peer URL"),
+        );
+        let mut untried = urls.iter();
+        let mut attempts = FuturesUnordered::new();
+        loop {
+            attempts.extend(
+                untried
+                    .next()
+                    .map(|url| Self::dial(identity, target, url, purpose)),
+            );
+            tokio::select! {
+                biased;
+                attempt = attempts.next() => match attempt {
+                    Some(Ok(link)) => return Ok(link),
+                    Some(Err(error)) => last = error,
+                    None => break,
+                },
+                () = tokio::time::sleep(identity.redial_after), if untried.len() > 0 => {}
+            }
+        }
+        let peer = identity.meters.peer(target);
+        peer.send_failures.add(1);
+        if purpose == Purpose::Heartbeat {
+            peer.heartbeat_failures.add(1);
+        }
+        Err(last)
+    }
+
+    async fn dial(identity: &Identity, target: u64, url: &str, purpose: Purpose) -> io::Result<Self> {
+        let (reader, writer) = open(identity, url).await?;
+        let peer = identity.meters.peer(target);
+        let mut reader = FrameReader::new(reader);
+        let mut writer = FrameWriter::new(writer);
+        reader.count_for(peer.clone());
+        writer.count_for(peer.clone());
+        let hello = peer::Hello {
+            cluster_id: identity.cluster_id,
+            from: identity.id,
+            to: target,
+            version: PROTOCOL_VERSION,
+            purpose: purpose as u32,
+            refusal: String::new(),
+        };
+        writer.put_hello(&hello, Some(identity.amnesia.report_for(target)));
+        writer.flush_within(identity.hello_timeout).await?;
+        let (answer, report) = reader.require_within(identity.hello_timeout).await?.hello()?;
+        let is_target = (answer.cluster_id, answer.from) == (identity.cluster_id, target);
+        // A refusal with a report may be the evidence that this member has lost state.
+        if is_target && (answer.refusal.is_empty() || report.is_some()) {
+            identity
+                .amnesia
+                .meet(target, report.as_ref())
+                .await
+                .map_err(invalid)?;
+        }
+        if !answer.refusal.is_empty() {
+            return Err(invalid(format!("{url} refused: {}", answer.refusal)));
+        }
+        if !is_target {
+            return Err(invalid(format!(
+                "{url} is member {:x}, not {target:x}",
+                answer.from
+            )));
+        }
+        Ok(Self {
+            reader,
+            writer,
+            open: Some(OpenLink::new(peer)),
+        })
+    }
+
+    /// Over these two halves, without a hello.
+    #[cfg(test)]
+    pub(crate) fn bare(reader: Reader, writer: Writer) -> Self {
+        Self {
+            reader: FrameReader::new(reader),
+            writer: FrameWriter::new(writer),
+            open: None,
+        }
+    }
+
+    /// Counts it no more among the connections to the peer: nobody listens on it, and would hear if it broke.
+    pub(crate) fn count_no_more(&mut self) {
+        self.open = None;
+    }
+
+    /// Sends one message and waits for the reply.
+    pub(crate) async fn call<M: Message + Default>(
+        &mut self,
+        kind: Kind,
+        message: &impl Message,
+        reply: Kind,
+        timeout: Duration,
+    ) -> io::Result<M> {
+        self.writer.put(kind, message);
+        let exchange = async {
+            self.writer.flush().await?;
+            self.reader.require().await?.expect(reply)
+        };
+        tokio::time::timeout(timeout, exchange)
+            .await
+            .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "no reply in time")))
+    }
+}
+
+/// Opens a byte stream to `url`. One attempt runs for the whole dial timeout, which a long link needs, while short
+/// attempts follow one another alongside it.
+async fn open(identity: &Identity, url: &str) -> io::Result<(Reader, Writer)> {
+    let short_attempts = async {
+        tokio::time::sleep(identity.redial_after).await;
+        loop {
+            let attempt = tokio::time::timeout(identity.redial_after, identity.transport.connect(url));
+            if let Ok(connected) = attempt.await {
+                return connected;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        connected = identity.transport.connect(url) => connected,
+        () = tokio::time::sleep(identity.dial_timeout) => {
+            Err(io::Error::new(io::ErrorKind::TimedOut, format!("{url} cannot be reached")))
+        }
+        connected = short_attempts => connected,
+    }
+}

@@ -1,0 +1,163 @@
+//! A real storage thread as a simulated task. The clock is paused, so elapsed time counts the thread's pauses and nothing else.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kelson_storage::codec::encode_batch;
+use kelson_storage::command::{Command, CommandId, Proposal, Put};
+use kelson_storage::disk::Disk;
+use kelson_storage::limits::{COMPACTION_ROWS_PER_BITE, CacheBudget};
+use kelson_storage::revision::LogPosition;
+use kelson_storage::store::{Store, StoreOptions};
+use kelson_storage::testing::FaultyDisk;
+use kelson_storage::wal::{Wal, WalOptions};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::super::{BITE_PAUSE, StorageThread};
+use crate::environment::IndexFilePolicy;
+use crate::log::LogStorage;
+use crate::runtime::executor::Executor;
+use crate::runtime::fault::FaultSignal;
+use crate::runtime::sim_process::Life;
+
+const DATABASE: &str = "/d/db";
+/// Delete batches that compacting the whole history takes.
+const BATCHES: u32 = 30;
+const ROWS: u64 = BATCHES as u64 * COMPACTION_ROWS_PER_BITE as u64;
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// A store whose history is [`ROWS`] versions of one key, and its storage thread.
+struct Fixture {
+    disk: FaultyDisk,
+    store: Store,
+    thread: StorageThread,
+    commands: u64,
+}
+
+impl Fixture {
+    async fn new() -> Self {
+        let disk = FaultyDisk::new();
+        disk.create_directory(Path::new("/d")).unwrap();
+        let options = StoreOptions {
+            database: DATABASE.into(),
+            cache: CacheBudget::default(),
+        };
+        let store = Store::open(Arc::new(disk.clone()), options).unwrap();
+        let options = WalOptions {
+            directory: "/d/wal".into(),
+            cluster_id: 1,
+            member_id: 1,
+            segment_bytes: 1 << 20,
+        };
+        let (wal, recovered) = Wal::open(Arc::new(disk.clone()), options, true).unwrap();
+        let executor = Executor::simulated(Life::new(0, || Duration::ZERO));
+        let fault = FaultSignal::default();
+        let (log, _) =
+            LogStorage::start(1, wal, &recovered, 0, fault.clone(), Arc::default(), &executor).unwrap();
+        let policy = IndexFilePolicy::default();
+        let (thread, _) = StorageThread::start(
+            store.checkpointer(),
+            None,
+            fault,
+            log,
+            Arc::default(),
+            policy,
+            &executor,
+        )
+        .unwrap();
+        let mut fixture = Self {
+            disk,
+            store,
+            thread,
+            commands: 0,
+        };
+        for _ in 0..ROWS {
+            fixture.apply(Command::Put(Put {
+                key: "key".into(),
+                value: vec![1; 500].into(),
+                ..Put::default()
+            }));
+        }
+        fixture.thread.checkpoint().await.unwrap();
+        fixture
+    }
+
+    fn apply(&mut self, command: Command) {
+        let at = LogPosition {
+            term: 1,
+            index: self.commands,
+        };
+        self.commands += 1;
+        let id = CommandId {
+            origin: 1,
+            session: 1,
+            seq: self.commands,
+        };
+        let batch = encode_batch(&[Proposal {
+            id,
+            low: id.seq,
+            command,
+        }]);
+        self.store.apply_batch(at, &batch, &mut ()).unwrap();
+        self.thread.wake();
+    }
+
+    /// Compacts at the current revision and returns it.
+    fn compact(&mut self) -> Option<u64> {
+        let revision = self.store.reader().revision().cast_signed();
+        self.apply(Command::Compact { revision });
+        self.store.reader().compacted()
+    }
+
+    fn rows(&self) -> u64 {
+        self.store.reader().tables().contents().rows
+    }
+
+    fn bytes_on_disk(&self) -> u64 {
+        self.disk.bytes_taken(Path::new(DATABASE)).unwrap()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rows_and_their_space_are_gone_on_return_and_no_pause_was_taken() {
+    let mut fixture = Fixture::new().await;
+    let full = fixture.bytes_on_disk();
+    let target = fixture.compact();
+    let began = Instant::now();
+    fixture.thread.reclaim(target).await.unwrap();
+    assert_eq!(fixture.rows(), 1);
+    assert!(fixture.store.reader().compaction_finished(target.unwrap()));
+    let left = fixture.bytes_on_disk();
+    assert!(left < full / 8, "{left} of {full} bytes are left");
+    assert!(began.elapsed() < BITE_PAUSE * BATCHES, "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_read_keeps_its_rows_and_a_cancelled_call_restores_the_pacing() {
+    let mut fixture = Fixture::new().await;
+    let view = fixture.store.reader().pinned_view();
+    fixture.apply(Command::Put(Put {
+        key: "key".into(),
+        ..Put::default()
+    }));
+    let target = fixture.compact();
+    let cancelled = timeout(MINUTE / 2, fixture.thread.reclaim(target)).await;
+    assert!(cancelled.is_err(), "the compaction waits for the read");
+    assert_eq!(fixture.rows(), ROWS + 1);
+    drop(view);
+    sleep(BITE_PAUSE * BATCHES / 2).await;
+    assert!(fixture.rows() > 1, "the compaction is paced");
+    sleep(MINUTE).await;
+    assert_eq!(fixture.rows(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_returns_when_the_thread_ends_or_has_ended() {
+    let mut fixture = Fixture::new().await;
+    let target = fixture.compact();
+    fixture.thread.stop();
+    for _ in 0..2 {
+        assert_eq!(timeout(MINUTE, fixture.thread.reclaim(target)).await, Ok(None));
+    }
+}
