@@ -8,8 +8,8 @@ use kelson_storage::limits::WAL_SEGMENT_BYTES;
 use kelson_storage::real_disk::RealDisk;
 use kelson_storage::revision::LogPosition;
 
+use crate::config::NodeConfig;
 use crate::network::transport::{TcpTransport, Transport};
-use crate::node::NodeConfig;
 use crate::runtime::executor::Executor;
 
 /// Everything that comes from outside of a node. The clock is tokio's, which a simulation pauses.

@@ -2,8 +2,10 @@
 
 mod amnesia;
 mod codec;
+pub mod config;
 mod election;
 pub mod environment;
+pub mod error;
 mod forward;
 mod leader;
 mod log;

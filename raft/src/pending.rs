@@ -13,7 +13,7 @@ use kelson_storage::store::ResponseReads;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::node::ProposeError;
+use crate::error::ProposeError;
 
 /// Most commands of one member that may wait at once. Beyond it clients are told "too many requests".
 pub(crate) const OUTSTANDING_COMMANDS_MAX: usize = 64 * 1024;

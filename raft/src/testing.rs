@@ -8,7 +8,7 @@ use kelson_proto::peer;
 use crate::codec::{decode_membership, log_id_of, vote_of};
 use crate::network::frame::{Frame, Kind, take_frame};
 use crate::peer_service::validate::{append_request, proposals, vote_request};
-use crate::replication::append_result;
+use crate::replication::append::append_result;
 
 /// The member that the bytes are for.
 const OWN: u64 = 1;

@@ -10,7 +10,7 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::MissedTickBehavior;
 
-use crate::node::Raft;
+use crate::state_machine::Raft;
 
 /// Sends heartbeats while this member leads, until the node stops.
 pub(crate) async fn send_heartbeats(raft: Raft, interval: Duration) {

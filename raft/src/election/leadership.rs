@@ -13,8 +13,9 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::timer::LeaderSigns;
-use crate::node::{ProposeError, Raft};
+use super::evidence::LeaderSigns;
+use crate::error::ProposeError;
+use crate::state_machine::Raft;
 use crate::type_config::TypeConfig;
 
 type InstantOf = openraft::alias::InstantOf<TypeConfig>;

@@ -1,6 +1,8 @@
 //! Leader election.
 
+pub(crate) mod campaign;
+pub(crate) mod evidence;
 pub(crate) mod heartbeat;
 pub(crate) mod leadership;
-pub(crate) mod timer;
+mod timer;
 pub(crate) mod vote_lease;

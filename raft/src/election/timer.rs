@@ -12,31 +12,13 @@
 //! not count. Only a refusal shortens that wait. A missing response does not, because the voter may be in its fsync.
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::ServerState;
-use openraft::async_runtime::WatchReceiver;
-use parking_lot::Mutex;
-use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
-use tokio::sync::Notify;
+use rand::Rng;
 use tokio::time::Instant;
 
-use super::vote_lease::release_openraft_lease;
-use crate::node::Raft;
-use crate::type_config::{LogId, Vote};
-use crate::vote_state::Standing;
-
-/// Time for which a follower refuses to vote after the leader's last message if the leader's connection has broken, in
-/// percent of the election timeout. It is short for a fast failover, but longer than a heartbeat interval, which is at
-/// most 20%.
-const LEASE_PERCENT: u32 = 30;
-
-/// Time for which a follower refuses to vote after the leader's last message while the leader's connection is open, in
-/// percent of the election timeout. It must expire before another follower campaigns, which may have missed the last
-/// heartbeat.
-const CONNECTED_LEASE_PERCENT: u32 = 75;
+use super::evidence::{Seen, lease};
+use crate::type_config::Vote;
 
 /// Silence after which a member stands, in percent of the election timeout: at random, so that two seldom stand at once.
 const SILENCE_PERCENT: Range<u32> = 100..125;
@@ -65,128 +47,19 @@ const UNDECIDED_QUICK_ROUNDS: u32 = 2;
 /// pre-vote, and a cluster that comes together again must not wait long.
 const FRUITLESS_QUICK_ROUNDS: u32 = 5;
 
-/// For how long a leader's lease keeps this member from voting for others.
-fn lease(election_timeout: Duration) -> Duration {
-    election_timeout * LEASE_PERCENT / 100
-}
-
-/// What this member hears of its leader. Shared by the connections it comes in on.
-#[derive(Default)]
-pub(crate) struct LeaderSigns {
-    seen: Mutex<Seen>,
-    /// When the leader's last append or heartbeat arrived.
-    appended: Mutex<Option<Instant>>,
-    connection_lost: Notify,
-    in_a_taken_term: Notify,
-    refused: Notify,
-}
-
-#[derive(Clone, Copy, Default)]
-struct Seen {
-    heard: Option<Instant>,
-    lost: Option<Lost>,
-}
-
-/// A replication connection that its leader made and that has ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Lost {
-    leader: u64,
-    at: Instant,
-}
-
-impl LeaderSigns {
-    /// A message of the leader was accepted just now. Our own clock, because openraft keeps a leader it cannot hear.
-    pub(crate) fn heard_now(&self) {
-        let mut seen = self.seen.lock();
-        seen.heard = Some(Instant::now());
-        seen.lost = None;
-    }
-
-    /// Records an append or heartbeat of the current leader, which renews its lease.
-    pub(crate) fn append_received(&self) {
-        self.heard_now();
-        *self.appended.lock() = Some(Instant::now());
-    }
-
-    /// Whether `leader` was heard so recently that this member must not vote for another.
-    pub(crate) fn lease_holds(&self, leader: u64, election_timeout: Duration) -> bool {
-        let is_lost = self.seen().lost.is_some_and(|lost| lost.leader == leader);
-        let percent = if is_lost {
-            LEASE_PERCENT
-        } else {
-            CONNECTED_LEASE_PERCENT
-        };
-        let appended = *self.appended.lock();
-        appended.is_some_and(|at| at.elapsed() < election_timeout * percent / 100)
-    }
-
-    /// When a leader was last heard.
-    pub(crate) fn heard(&self) -> Option<Instant> {
-        self.seen.lock().heard
-    }
-
-    /// A replication connection from `peer` has ended.
-    pub(crate) fn connection_lost(&self, peer: u64) {
-        self.seen.lock().lost = Some(Lost {
-            leader: peer,
-            at: Instant::now(),
-        });
-        self.connection_lost.notify_one();
-    }
-
-    /// Reports that a peer refused this member its vote, so that the timer need not wait for the election's result.
-    pub(crate) fn vote_refused(&self, refusal: &Refusal) {
-        if refusal.is_of_a_taken_term() {
-            self.in_a_taken_term.notify_one();
-        } else {
-            self.refused.notify_one();
-        }
-    }
-
-    fn seen(&self) -> Seen {
-        *self.seen.lock()
-    }
-}
-
-/// A vote that was asked for and not given.
-pub(crate) struct Refusal {
-    /// Who asked, and the last entry of its log.
-    pub(crate) candidate: (Option<LogId>, u64),
-    /// Who refused, and the last entry of its log.
-    pub(crate) refuser: (Option<LogId>, u64),
-    /// The term that the vote was asked for.
-    pub(crate) term: u64,
-    /// The vote that the refuser had given already.
-    pub(crate) given: Vote,
-}
-
-impl Refusal {
-    /// Whether the candidate came too late and no more than that, so that it would be elected in the next term.
-    ///
-    /// openraft refuses candidates that know less and keeps its term: so they all stand in one term, each votes for itself,
-    /// and the one that could win asks in vain. Two that know the same and stood at once have both asked in vain; of them
-    /// the one with the greater id goes on, and the other waits for it.
-    pub(crate) fn is_of_a_taken_term(&self) -> bool {
-        let given = &self.given.leader_id;
-        let (last, refuser) = &self.refuser;
-        let is_tie = *last == self.candidate.0 && given.voted_for == *refuser;
-        given.term == self.term && (*last < self.candidate.0 || is_tie && *refuser < self.candidate.1)
-    }
-}
-
 /// What decides about the next campaign.
 #[derive(Clone, Copy)]
-struct Situation {
+pub(super) struct Situation {
     /// This member could be elected at all.
-    may_stand: bool,
+    pub(super) may_stand: bool,
     /// Nobody else votes.
-    alone: bool,
-    leader: Option<u64>,
-    seen: Seen,
+    pub(super) alone: bool,
+    pub(super) leader: Option<u64>,
+    pub(super) seen: Seen,
 }
 
 /// Times of campaigns. Pure but for the chance it is given.
-struct Timer<R> {
+pub(super) struct Timer<R> {
     election_timeout: Duration,
     chance: R,
     /// Latest sign that somebody leads or stands.
@@ -207,7 +80,7 @@ struct Timer<R> {
 }
 
 impl<R: Rng> Timer<R> {
-    fn new(election_timeout: Duration, chance: R, now: Instant) -> Self {
+    pub(super) fn new(election_timeout: Duration, chance: R, now: Instant) -> Self {
         let mut timer = Self {
             election_timeout,
             chance,
@@ -243,7 +116,7 @@ impl<R: Rng> Timer<R> {
     }
 
     /// Another vote than before, given or taken, is a sign that somebody leads or stands.
-    fn observe_vote(&mut self, vote: &Vote, now: Instant) {
+    pub(super) fn observe_vote(&mut self, vote: &Vote, now: Instant) {
         if self.vote.as_ref() != Some(vote) {
             if vote.is_committed() {
                 (self.undecided, self.fruitless) = (0, 0);
@@ -257,26 +130,26 @@ impl<R: Rng> Timer<R> {
         }
     }
 
-    /// Schedules the next campaign after a refusal for which [`Refusal::is_of_a_taken_term`] holds.
-    fn asked_in_a_taken_term(&mut self, now: Instant) {
+    /// Schedules the next campaign after a refusal for which `Refusal::is_of_a_taken_term` holds.
+    pub(super) fn asked_in_a_taken_term(&mut self, now: Instant) {
         let due = now + self.share(TAKEN_TERM_PERCENT);
         self.again = Some(self.again.map_or(due, |again| again.min(due)));
     }
 
     /// Schedules the next campaign after any other refusal.
-    fn refused(&mut self, now: Instant) {
+    pub(super) fn refused(&mut self, now: Instant) {
         if self.again.is_none() && self.undecided <= UNDECIDED_QUICK_ROUNDS {
             self.again = Some(now + self.share(UNDECIDED_PERCENT));
         }
     }
 
     /// Restarts the wait when this member's vote is durable: no peer learns of the vote before then.
-    fn vote_saved(&mut self, now: Instant) {
+    pub(super) fn vote_saved(&mut self, now: Instant) {
         self.sign = now;
     }
 
     /// When to stand, if nothing changes until then. None: not as things are.
-    fn due(&mut self, situation: &Situation) -> Option<Instant> {
+    pub(super) fn due(&mut self, situation: &Situation) -> Option<Instant> {
         if !situation.may_stand {
             return None;
         }
@@ -299,7 +172,7 @@ impl<R: Rng> Timer<R> {
     }
 
     /// The connection of the leader that is still believed in broke, and nothing was heard since.
-    fn has_evidence(&self, situation: &Situation) -> bool {
+    pub(super) fn has_evidence(&self, situation: &Situation) -> bool {
         situation
             .seen
             .lost
@@ -307,7 +180,7 @@ impl<R: Rng> Timer<R> {
     }
 
     /// A campaign begins now.
-    fn stood(&mut self, situation: &Situation, now: Instant) {
+    pub(super) fn stood(&mut self, situation: &Situation, now: Instant) {
         let pause = if self.has_evidence(situation) {
             RETRY_PERCENT
         } else if self.fruitless < FRUITLESS_QUICK_ROUNDS {
@@ -322,108 +195,15 @@ impl<R: Rng> Timer<R> {
     }
 }
 
-/// The task that starts this member's campaigns.
-pub(crate) struct Campaign {
-    pub(crate) raft: Raft,
-    pub(crate) signs: Arc<LeaderSigns>,
-    pub(crate) standing: Arc<Standing>,
-    pub(crate) election_timeout: Duration,
-    pub(crate) pre_vote: bool,
-    /// Seeds the randomized timeouts.
-    pub(crate) seed: u64,
-}
-
-impl Campaign {
-    /// Campaigns whenever the timer is due, from the time `admitted` resolves until the node stops.
-    pub(crate) async fn run(self, admitted: impl Future<Output = ()>) {
-        let Self {
-            raft,
-            signs,
-            standing,
-            ..
-        } = &self;
-        let mut metrics = raft.server_metrics();
-        let mut votes = standing.watch_vote();
-        let mut timer = Timer::new(
-            self.election_timeout,
-            StdRng::seed_from_u64(self.seed),
-            Instant::now(),
-        );
-        admitted.await;
-        let mut was_saving = false;
-        loop {
-            let now = Instant::now();
-            // openraft's metrics show a vote only after its fsync, which is too late to hold back the next campaign.
-            let save = *votes.borrow_and_update();
-            if let Some(vote) = &save.vote {
-                timer.observe_vote(vote, now);
-            }
-            if std::mem::replace(&mut was_saving, save.in_progress) {
-                timer.vote_saved(now);
-            }
-            let (id, situation) = {
-                let server = metrics.borrow_and_update();
-                let membership = server.membership_config.membership();
-                let situation = Situation {
-                    may_stand: !save.in_progress
-                        && server.state != ServerState::Leader
-                        && membership.voter_ids().any(|id| id == server.id),
-                    alone: membership.voter_ids().count() == 1,
-                    leader: save
-                        .vote
-                        .filter(Vote::is_committed)
-                        .map(|vote| vote.leader_id.voted_for),
-                    seen: signs.seen(),
-                };
-                (server.id, situation)
-            };
-            let due = timer.due(&situation);
-            if due.is_some_and(|due| due <= now) {
-                if timer.has_evidence(&situation) {
-                    kelson_storage::reached!("campaign_on_evidence");
-                } else if !situation.alone {
-                    kelson_storage::reached!("campaign_on_silence");
-                }
-                timer.stood(&situation, now);
-                if let Some(followed) = standing.followed(id) {
-                    release_openraft_lease(raft, followed).await;
-                }
-                // A member alone has nobody to ask. An error is the core's end, which others report.
-                if raft
-                    .trigger()
-                    .elect(self.pre_vote && !situation.alone)
-                    .await
-                    .is_err()
-                {
-                    return;
-                }
-                continue;
-            }
-            tokio::select! {
-                biased;
-                changed = metrics.changed() => if changed.is_err() { return },
-                _ = votes.changed() => {}
-                () = signs.connection_lost.notified() => {}
-                () = signs.in_a_taken_term.notified() => timer.asked_in_a_taken_term(Instant::now()),
-                () = signs.refused.notified() => timer.refused(Instant::now()),
-                () = until(due) => {}
-            }
-        }
-    }
-}
-
-async fn until(due: Option<Instant>) {
-    match due {
-        Some(due) => tokio::time::sleep_until(due).await,
-        None => std::future::pending().await,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use openraft::vote::{RaftLeaderId, RaftVote};
+    use rand::SeedableRng;
+    use rand::rngs::StdRng;
 
     use super::*;
+    use crate::election::evidence::{Lost, Refusal};
+    use crate::type_config::LogId;
 
     const ELECTION: Duration = Duration::from_secs(1);
 
@@ -557,24 +337,6 @@ mod tests {
             timer.vote_saved(saved);
             assert!(timer.due(&situation).unwrap() >= saved + ELECTION);
         }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_broken_connection_of_the_leader_shortens_its_lease() {
-        let signs = LeaderSigns::default();
-        assert!(!signs.lease_holds(1, ELECTION), "no leader was heard");
-        signs.append_received();
-        tokio::time::advance(ELECTION / 2).await;
-        signs.connection_lost(2);
-        assert!(signs.lease_holds(1, ELECTION));
-        signs.connection_lost(1);
-        assert!(!signs.lease_holds(1, ELECTION));
-        signs.append_received();
-        signs.connection_lost(1);
-        assert!(signs.lease_holds(1, ELECTION), "a heartbeat may be in flight");
-        signs.append_received();
-        tokio::time::advance(ELECTION * 8 / 10).await;
-        assert!(!signs.lease_holds(1, ELECTION));
     }
 
     /// Simulation seed 20322: over slow links a round took longer than the pause between two campaigns. All members stood

@@ -11,8 +11,8 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 
-use super::timer::LeaderSigns;
-use crate::node::Raft;
+use super::evidence::LeaderSigns;
+use crate::state_machine::Raft;
 use crate::type_config::{TypeConfig, Vote};
 use crate::vote_state::Standing;
 

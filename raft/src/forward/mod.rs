@@ -3,10 +3,10 @@
 //! One task owns the way. It finds the leader, keeps one connection to it, and when the leader changes or the
 //! connection breaks it sends everything that has no outcome yet again: apply drops second copies.
 
+mod calls;
 mod reads;
 mod watchdog;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,15 +21,17 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
+use self::calls::Questions;
 use self::reads::ReadQueue;
 use self::watchdog::{Check, Watchdog};
 use crate::codec::vote_message;
 use crate::election::leadership::{Leadership, LeadershipHistory};
+use crate::error::{AskLeaderError, ProposeError, ReadIndexError};
 use crate::leader::batcher::Sequencer;
 use crate::leader::read_index::{LeaderReads, MembershipNow};
+use crate::leader::service::LeaderServiceSlot;
 use crate::network::connection::{Identity, Link};
 use crate::network::frame::{Frame, Kind, Purpose};
-use crate::node::{AskLeaderError, LeaderServiceSlot, ProposeError, ReadIndexError};
 use crate::pending::Outbox;
 use crate::type_config::{LogId, log_id};
 use crate::vote_state::Standing;
@@ -48,20 +50,6 @@ const FORWARD_COMMANDS_MAX: usize = 1024;
 
 /// Token of a read barrier that only probes the connection. The tokens of real rounds start at 1.
 const PROBE_TOKEN: u64 = 0;
-
-/// A question to the leader that has no answer yet.
-struct Question {
-    body: Bytes,
-    since: Instant,
-    sent: bool,
-    answer: oneshot::Sender<Result<Bytes, AskLeaderError>>,
-}
-
-#[derive(Default)]
-struct Questions {
-    token: u64,
-    open: BTreeMap<u64, Question>,
-}
 
 /// See the module.
 pub(crate) struct ToLeader {
@@ -123,20 +111,7 @@ impl ToLeader {
 
     /// Adds a question to the leader.
     pub(crate) fn ask(&self, body: Bytes) -> oneshot::Receiver<Result<Bytes, AskLeaderError>> {
-        let (answer, wait) = oneshot::channel();
-        let mut questions = self.questions.lock();
-        questions.token += 1;
-        let token = questions.token;
-        questions.open.insert(
-            token,
-            Question {
-                body,
-                since: Instant::now(),
-                sent: false,
-                answer,
-            },
-        );
-        drop(questions);
+        let wait = self.questions.lock().push(body, Instant::now());
         self.wake();
         wait
     }
@@ -145,9 +120,7 @@ impl ToLeader {
     pub(crate) fn stop(&self) {
         self.outbox.lock().fail_all(&ProposeError::Stopped);
         self.reads.lock().fail_all(&ReadIndexError::Stopped);
-        for question in std::mem::take(&mut self.questions.lock().open).into_values() {
-            let _ = question.answer.send(Err(AskLeaderError::Stopped));
-        }
+        self.questions.lock().fail_all(&AskLeaderError::Stopped);
     }
 
     /// Runs for as long as the node lives.
@@ -173,9 +146,7 @@ impl ToLeader {
     fn begin_again(&self) {
         self.outbox.lock().resend_all();
         self.reads.lock().abandon_rounds();
-        for question in self.questions.lock().open.values_mut() {
-            question.sent = false;
-        }
+        self.questions.lock().resend_all();
     }
 
     async fn wait_for_leader(&self, watched: &mut Watched, sweep: &mut tokio::time::Interval) {
@@ -214,7 +185,8 @@ impl ToLeader {
                 let confirmed = self.leader_reads.confirm();
                 rounds.push(async move { (token, confirmed.await) });
             }
-            for (token, body) in self.take_questions() {
+            let unsent = self.questions.lock().take_unsent();
+            for (token, body) in unsent {
                 let service = self.leader_service.lock().clone();
                 answers.push(async move {
                     match service {
@@ -227,7 +199,7 @@ impl ToLeader {
                 biased;
                 _ = watched.leadership.changed() => return,
                 Some((token, index)) = rounds.next() => self.finish_round(watched, token, index),
-                Some((token, answer)) = answers.next() => self.finish_question(token, answer),
+                Some((token, answer)) = answers.next() => self.questions.lock().finish(token, answer),
                 _ = watched.applied.changed(), if self.reads.lock().waits_for_apply() => self.on_applied(watched),
                 () = self.wake.notified() => {}
                 _ = sweep.tick() => if self.sweep(watched) { self.outbox.lock().resend_all() },
@@ -307,9 +279,7 @@ impl ToLeader {
 
     /// Whether a command, a read barrier or a question depends on the connection to the leader.
     fn is_waiting(&self) -> bool {
-        self.outbox.lock().len() > 0
-            || self.reads.lock().has_rounds()
-            || !self.questions.lock().open.is_empty()
+        self.outbox.lock().len() > 0 || self.reads.lock().has_rounds() || !self.questions.lock().is_empty()
     }
 
     /// This member's vote, if it is that of the leader that it follows.
@@ -331,7 +301,8 @@ impl ToLeader {
             }
             link.writer.put(Kind::Forward, &peer::Forward { proposals });
         }
-        for (token, body) in self.take_questions() {
+        let unsent = self.questions.lock().take_unsent();
+        for (token, body) in unsent {
             link.writer
                 .put(Kind::LeaderRequest, &peer::LeaderRequest { token, body });
         }
@@ -358,7 +329,7 @@ impl ToLeader {
                     _ if !reply.refusal.is_empty() => Some(Err(reply.refusal)),
                     _ => Some(Ok(reply.body)),
                 };
-                self.finish_question(reply.token, answer);
+                self.questions.lock().finish(reply.token, answer);
             }
             kind => return Err(crate::codec::invalid(format!("{kind:?} frame from the leader"))),
         }
@@ -373,28 +344,6 @@ impl ToLeader {
     fn on_applied(&self, watched: &mut Watched) {
         let applied = watched.applied.borrow_and_update().0.map(|at| at.index);
         self.reads.lock().applied(applied);
-    }
-
-    fn take_questions(&self) -> Vec<(u64, Bytes)> {
-        let mut questions = self.questions.lock();
-        questions
-            .open
-            .iter_mut()
-            .filter(|(_, question)| !question.sent)
-            .map(|(token, question)| {
-                question.sent = true;
-                (*token, question.body.clone())
-            })
-            .collect()
-    }
-
-    /// None: the member asked does not lead; the question waits for the next leader.
-    fn finish_question(&self, token: u64, answer: Option<Result<Bytes, String>>) {
-        let mut questions = self.questions.lock();
-        let Some(answer) = answer else { return };
-        if let Some(question) = questions.open.remove(&token) {
-            let _ = question.answer.send(answer.map_err(AskLeaderError::Refused));
-        }
     }
 
     /// Looks at all deadlines. Returns whether what was sent seems to be lost.
@@ -425,18 +374,7 @@ impl ToLeader {
                 self.identity.meters.slow_read_indexes.add(slow);
             }
         }
-        let mut questions = self.questions.lock();
-        let expired: Vec<u64> = questions
-            .open
-            .iter()
-            .filter(|(_, question)| now.duration_since(question.since) >= timeout)
-            .map(|(token, _)| *token)
-            .collect();
-        for token in expired {
-            if let Some(question) = questions.open.remove(&token) {
-                let _ = question.answer.send(Err(AskLeaderError::NoLeader));
-            }
-        }
+        self.questions.lock().expire(now, timeout);
         stuck
     }
 }

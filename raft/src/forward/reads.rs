@@ -15,7 +15,7 @@ use kelson_storage::reached;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::node::ReadIndexError;
+use crate::error::ReadIndexError;
 use crate::type_config::LogId;
 
 /// Rounds of a member's own reads under way at once. The next one starts before the last is answered, so that a read waits for

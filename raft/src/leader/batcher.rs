@@ -15,7 +15,7 @@ use openraft::impls::ProgressResponder;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::node::Raft;
+use crate::state_machine::Raft;
 use crate::type_config::Batch;
 
 /// Entries proposed and not yet applied, at most. With four the cores had nothing to do for a fifth of the time under 64 clients, as

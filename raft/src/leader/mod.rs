@@ -2,3 +2,4 @@
 
 pub(crate) mod batcher;
 pub(crate) mod read_index;
+pub(crate) mod service;

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::node::Raft;
+use crate::state_machine::Raft;
 use crate::type_config::{LogId, StoredMembership, Vote};
 use crate::vote_state::Standing;
 

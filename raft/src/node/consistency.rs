@@ -5,7 +5,7 @@
 //! quorum agrees on something else stops: going on would serve answers that nobody else would give. Where a
 //! difference stands and no quorum agrees on anything, nobody can tell who is right, and this member stops too.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,76 +13,19 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt};
 use kelson_proto::peer;
 use kelson_storage::error::Fault;
-use kelson_storage::revision::LogPosition;
 use openraft::async_runtime::WatchReceiver;
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::Raft;
 use crate::network::connection::{Identity, Link};
 use crate::network::frame::{Kind, Purpose};
 use crate::runtime::fault::FaultSignal;
+use crate::state_machine::Raft;
+use crate::state_machine::hashes::{FORMULA, StateHashes};
 use crate::type_config::PeerNode;
 
 /// Time between two rounds. A difference is found in the second round after it arose. Source: reliability R14 wants
 /// five seconds or less.
 const ROUND_EVERY: Duration = Duration::from_secs(1);
-
-/// Positions whose hash is kept: several seconds of entries under the highest load, so that a member that is asked
-/// still knows what another one noted a round ago.
-const POSITIONS_KEPT: usize = 8192;
-
-/// Names the way the hash is made. Members that make it in another way do not compare.
-const FORMULA: u32 = 1;
-
-/// Hashes of the newest applied positions, oldest first.
-#[derive(Default)]
-pub(crate) struct StateHashes {
-    kept: Mutex<VecDeque<(LogPosition, u64)>>,
-}
-
-impl StateHashes {
-    /// The state at `at` has this hash. Positions come in order.
-    pub(crate) fn note(&self, at: LogPosition, hash: u64) {
-        let mut kept = self.kept.lock();
-        if kept.len() == POSITIONS_KEPT {
-            kept.pop_front();
-        }
-        kept.push_back((at, hash));
-    }
-
-    /// The state has been replaced: nothing is known of what was before.
-    pub(crate) fn forget(&self) {
-        self.kept.lock().clear();
-    }
-
-    fn newest(&self) -> Option<(LogPosition, u64)> {
-        self.kept.lock().back().copied()
-    }
-
-    /// The hash at a position; none if it is not known here, not yet or not any more.
-    fn at(&self, index: u64) -> Option<(LogPosition, u64)> {
-        let kept = self.kept.lock();
-        let first = kept.front()?.0.index;
-        let place = usize::try_from(index.checked_sub(first)?).ok()?;
-        kept.get(place).copied()
-    }
-
-    /// Answers another member.
-    pub(crate) fn answer(&self, question: &peer::StateHashRequest) -> peer::StateHashReply {
-        let known = (question.formula == FORMULA)
-            .then(|| self.at(question.index))
-            .flatten();
-        match known {
-            Some((at, hash)) => peer::StateHashReply {
-                known: true,
-                term: at.term,
-                hash,
-            },
-            None => peer::StateHashReply::default(),
-        }
-    }
-}
 
 /// What a round came to.
 #[derive(Debug, PartialEq, Eq)]
@@ -253,10 +196,6 @@ mod tests {
     const OWN: Held = (3, 7);
     const OTHER: Held = (3, 8);
 
-    fn at(index: u64) -> LogPosition {
-        LogPosition { term: 3, index }
-    }
-
     #[test]
     fn who_differs_from_a_quorum_stops_and_who_has_one_goes_on() {
         for (others, verdict) in [
@@ -272,23 +211,5 @@ mod tests {
         ] {
             assert_eq!(judge(OWN, &others, 2), verdict, "{others:?}");
         }
-    }
-
-    #[test]
-    fn only_positions_that_are_kept_are_answered() {
-        let hashes = StateHashes::default();
-        let ask = |index, formula| hashes.answer(&peer::StateHashRequest { index, formula });
-        assert!(!ask(1, FORMULA).known);
-        let last = 10 + POSITIONS_KEPT as u64;
-        for index in 10..=last {
-            hashes.note(at(index), index * 2);
-        }
-        assert!(!ask(10, FORMULA).known, "forgotten");
-        assert_eq!(ask(11, FORMULA).hash, 22);
-        assert_eq!(ask(last, FORMULA).hash, last * 2);
-        assert!(!ask(last + 1, FORMULA).known, "not applied yet");
-        assert!(!ask(last, FORMULA + 1).known, "made in another way");
-        hashes.forget();
-        assert!(!ask(last, FORMULA).known);
     }
 }

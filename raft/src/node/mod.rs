@@ -1,11 +1,12 @@
 //! [`Node`]: the running Raft participant, as the server sees it.
 
-pub(crate) mod consistency;
+mod consistency;
 mod gossip;
 mod purge;
+mod recovery;
 mod start;
+mod transfer;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -15,7 +16,6 @@ use kelson_storage::applied::Outcome;
 use kelson_storage::codec;
 use kelson_storage::command::{Command, Proposal};
 use kelson_storage::error::Fault;
-use kelson_storage::limits::CacheBudget;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::store::{ResponseReads, StoreReader};
 use openraft::async_runtime::WatchReceiver;
@@ -27,23 +27,26 @@ use crate::election::leadership::{Leadership, LeadershipHistory};
 use crate::environment::Environment;
 use crate::forward::ToLeader;
 use crate::leader::read_index::LeaderReads;
+use crate::leader::service::LeaderServiceSlot;
 use crate::log::LogThread;
 use crate::metrics::{Meters, PeerMeters};
 use crate::pending::Outbox;
 use crate::runtime::executor::{Running, Tasks};
 use crate::runtime::fault::FaultSignal;
-use crate::state_machine::StateMachine;
+use crate::state_machine::Raft;
 use crate::state_machine::storage_thread::StorageThread;
-use crate::type_config::TypeConfig;
 
-pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
-pub(crate) type LeaderServiceSlot = Arc<Mutex<Option<Arc<dyn LeaderService>>>>;
+pub use crate::leader::service::LeaderService;
+pub use crate::state_machine::LeaseChange;
+
+// The paths of release 6d19d9b.
+#[doc(hidden)]
+pub use crate::config::{BootstrapMember, NodeConfig};
+#[doc(hidden)]
+pub use crate::error::{AskLeaderError, ProposeError, ReadIndexError, TransferError};
 
 /// Bytes of a proposal that are not the command: id, low mark and frame.
 const PROPOSAL_OVERHEAD_BYTES: usize = 64;
-
-/// How long a shutdown waits for leadership to move. Source: etcd's request timeout bounds its own attempt.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What this node knows about the cluster right now. Cheap to read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,147 +72,6 @@ impl NodeStatus {
     pub fn is_leader(&self) -> bool {
         self.leader != 0 && self.leader == self.id
     }
-}
-
-/// Why a proposal returned no outcome. Callers care about one thing: may it still happen?
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ProposeError {
-    /// The encoded command is larger than `max_request_bytes`. It never entered a log.
-    #[error("request is too large")]
-    TooLarge,
-    /// Too many commands are waiting already. It never entered a log.
-    #[error("too many requests")]
-    TooManyRequests,
-    /// No leader was known all the time until the deadline. It never entered a log.
-    #[error("no leader until the deadline")]
-    NoLeader,
-    /// May or may not commit later: the deadline passed.
-    #[error("request timed out")]
-    Timeout,
-    /// As `Timeout`, and a leader was lost within the two election timeouts before the start of the request, or after it.
-    #[error("request timed out, possibly due to previous leader failure")]
-    TimeoutLeaderFailed,
-    /// As `Timeout`, and the leader could not be reached all the time.
-    #[error("request timed out, possibly due to connection lost")]
-    TimeoutConnectionLost,
-    /// This node is stopping; what was in flight may or may not commit.
-    #[error("server stopped")]
-    Stopped,
-}
-
-/// Why a linearizable read could not be confirmed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ReadIndexError {
-    /// The deadline passed.
-    #[error("request timed out")]
-    Timeout,
-    /// The leader changed meanwhile and the deadline has passed.
-    #[error("leader changed")]
-    LeaderChanged,
-    /// This node is stopping.
-    #[error("server stopped")]
-    Stopped,
-}
-
-/// Why the leader could not be asked.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AskLeaderError {
-    /// No leader until the deadline.
-    #[error("no leader")]
-    NoLeader,
-    /// The leader refused; the text is for the client.
-    #[error("{0}")]
-    Refused(String),
-    /// This node is stopping.
-    #[error("server stopped")]
-    Stopped,
-}
-
-/// Why leadership was not transferred.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TransferError {
-    /// This node is not the leader.
-    #[error("not leader")]
-    NotLeader,
-    /// The target is no voter.
-    #[error("bad leader transferee")]
-    BadTransferee,
-    /// It did not happen in time.
-    #[error("request timed out, leader transfer took too long")]
-    Timeout,
-}
-
-/// Answers what other members ask of the leader (lease keepalives and times to live). Called on the runtime; the
-/// bytes are the server's business.
-pub trait LeaderService: Send + Sync + 'static {
-    /// Answers one request, or refuses with a text for the client.
-    fn answer(&self, request: Bytes) -> futures::future::BoxFuture<'static, Result<Bytes, String>>;
-}
-
-/// A change of a lease that apply made, for the task that counts leases out.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LeaseChange {
-    /// Granted with this TTL in seconds; it counts from now.
-    Granted {
-        /// Lease id.
-        id: i64,
-        /// Seconds.
-        ttl: i64,
-    },
-    /// Gone.
-    Revoked {
-        /// Lease id.
-        id: i64,
-    },
-    /// The store was replaced by a snapshot: read all leases again.
-    Reset,
-}
-
-/// One member of the static bootstrap configuration.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BootstrapMember {
-    /// Derived as etcd derives it.
-    pub id: u64,
-    /// Where peers reach it, e.g. `http://10.0.0.1:2380`.
-    pub peer_urls: Vec<String>,
-}
-
-/// What a node must know at start. Times are durations; sizes are bytes or entries as named.
-#[derive(Clone, Debug)]
-pub struct NodeConfig {
-    /// This member.
-    pub id: u64,
-    /// The cluster; other clusters' peers are refused.
-    pub cluster_id: u64,
-    /// Where everything is kept: `<data_dir>/member/...`.
-    pub data_dir: std::path::PathBuf,
-    /// The log's directory when it is not below `data_dir`.
-    pub wal_dir: Option<std::path::PathBuf>,
-    /// Founding members; used only when there is no data yet.
-    pub bootstrap: Vec<BootstrapMember>,
-    /// `host:port` addresses to listen on for peers.
-    pub listen_peer: Vec<String>,
-    /// Leader's heartbeat period.
-    pub heartbeat: Duration,
-    /// Shortest election timeout.
-    pub election_timeout: Duration,
-    /// Entries applied between checkpoints that allow the log to be purged.
-    pub snapshot_count: u64,
-    /// Entries kept behind a checkpoint for slow followers.
-    pub snapshot_catchup_entries: u64,
-    /// Files of the log (64 MiB each) that may hold entries which a checkpoint covers; 0: any number. Fewer: a follower
-    /// that was away comes back by a snapshot sooner. More: disk.
-    pub max_wals: u64,
-    /// Bytes kept in memory so as not to be read again: pages, records, events, log entries.
-    pub cache_bytes: u64,
-    /// Largest encoded command.
-    pub max_request_bytes: usize,
-    /// Whether elections start with a pre-vote round.
-    pub pre_vote: bool,
-    /// Applying one log entry for longer than this is worth a line in the log.
-    pub warning_apply_duration: Duration,
-    /// Never sync (tests only).
-    pub unsafe_no_fsync: bool,
 }
 
 /// Handle of the running node. Cheap to clone; the node stops with [`Node::shutdown`].
@@ -245,30 +107,6 @@ pub(crate) struct Inner {
 pub(crate) struct Threads {
     pub(crate) log: LogThread,
     pub(crate) storage: Running,
-}
-
-impl NodeConfig {
-    /// How the cache is divided.
-    pub fn cache(&self) -> CacheBudget {
-        CacheBudget::of(self.cache_bytes)
-    }
-
-    /// The database file.
-    pub fn database(&self) -> PathBuf {
-        self.data_dir.join("member").join("snap").join("db")
-    }
-
-    /// The directory of the log's segments.
-    pub fn log_directory(&self) -> PathBuf {
-        self.wal_dir
-            .clone()
-            .unwrap_or_else(|| self.data_dir.join("member").join("wal"))
-    }
-
-    /// The deadline of proposals and reads. Source: etcd's `ReqTimeout`.
-    pub fn request_timeout(&self) -> Duration {
-        Duration::from_secs(5) + 2 * self.election_timeout
-    }
 }
 
 impl Node {
@@ -447,43 +285,6 @@ impl Node {
             .unwrap_or(Err(AskLeaderError::Stopped))
     }
 
-    /// Hands leadership to `target` and waits until it has moved.
-    pub async fn transfer_leader(&self, target: u64) -> Result<(), TransferError> {
-        if self.status().leader != self.id() {
-            return Err(TransferError::NotLeader);
-        }
-        let is_voter = {
-            let server = self.inner.raft.server_metrics();
-            let server = server.borrow_watched();
-            server.membership_config.voter_ids().any(|voter| voter == target)
-        };
-        if !is_voter {
-            return Err(TransferError::BadTransferee);
-        }
-        if target == self.id() {
-            return Ok(());
-        }
-        let mut leadership = self.inner.leadership.clone();
-        let deadline = Instant::now() + self.request_timeout();
-        loop {
-            if self.inner.raft.trigger().transfer_leader(target).await.is_err() {
-                return Err(TransferError::Timeout);
-            }
-            // A target that was behind refuses; it is asked again once it has had the time to catch up.
-            let attempt = (Instant::now() + 2 * self.inner.config.election_timeout).min(deadline);
-            let moved = leadership.wait_for(|now| now.leader == target);
-            match tokio::time::timeout_at(attempt, moved).await {
-                Ok(Ok(_)) => return Ok(()),
-                Ok(Err(_)) => return Err(TransferError::Timeout),
-                Err(_) if Instant::now() >= deadline => return Err(TransferError::Timeout),
-                Err(_) if self.inner.leadership.borrow().leader != self.id() => {
-                    return Err(TransferError::Timeout);
-                }
-                Err(_) => {}
-            }
-        }
-    }
-
     /// The deadline of proposals and reads: 5 s + 2 election timeouts.
     pub fn request_timeout(&self) -> Duration {
         self.inner.config.request_timeout()
@@ -517,39 +318,5 @@ impl Node {
                 tracing::error!("the storage thread panicked");
             }
         }
-    }
-
-    /// Moves leadership to the voter that is furthest, if this node leads a cluster of several. Gives up after some seconds.
-    pub async fn hand_over(&self) {
-        if !self.status().is_leader() {
-            tracing::info!("skipped leadership transfer; local server is not leader");
-            return;
-        }
-        let Some(target) = self.transferee() else {
-            tracing::info!("skipped leadership transfer for single voting member cluster");
-            return;
-        };
-        let to = format!("{target:x}");
-        tracing::info!(transferee_member_id = to, "leadership transfer starting");
-        match tokio::time::timeout(HANDOVER_TIMEOUT, self.transfer_leader(target)).await {
-            Ok(Ok(())) => tracing::info!(transferee_member_id = to, "leadership transfer finished"),
-            Ok(Err(error)) => tracing::warn!(transferee_member_id = to, %error, "leadership transfer failed"),
-            Err(_) => tracing::warn!(
-                transferee_member_id = to,
-                "leadership transfer failed: it took too long"
-            ),
-        }
-    }
-
-    fn transferee(&self) -> Option<u64> {
-        let data = self.inner.raft.data_metrics();
-        let replication = data.borrow_watched().replication.clone()?;
-        let server = self.inner.raft.server_metrics();
-        let voters: Vec<u64> = server.borrow_watched().membership_config.voter_ids().collect();
-        replication
-            .into_iter()
-            .filter(|(id, _)| *id != self.id() && voters.contains(id))
-            .max_by_key(|(_, matched)| *matched)
-            .map(|(id, _)| id)
     }
 }

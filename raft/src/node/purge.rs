@@ -4,8 +4,8 @@ use kelson_storage::revision::LogPosition;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 
-use super::Raft;
 use crate::log::LogStorage;
+use crate::state_machine::Raft;
 
 /// How many times as many files are kept while a follower still needs what is in them: one that has installed a snapshot
 /// would otherwise need the next one at once, for as long as values are large and many.

@@ -1,5 +1,6 @@
 //! openraft's state machine over [`Store`]: apply, and snapshots as handles of the durable checkpoint.
 
+pub(crate) mod hashes;
 pub(crate) mod snapshot;
 pub(crate) mod storage_thread;
 
@@ -19,23 +20,22 @@ use kelson_storage::limits::{CacheBudget, UNWRITTEN_BYTES_MAX};
 use kelson_storage::reached;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::store::{ApplySink, MemberRecord, ResponseReads, Store};
-use kelson_storage::tables::Tables;
 use openraft::entry::RaftEntry;
-use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
-use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use self::hashes::StateHashes;
+use self::snapshot::{SnapshotBuilder, SnapshotData};
 use self::storage_thread::StorageThread;
 use crate::codec::{decode_membership, encode_membership};
 use crate::environment::{Environment, Observer};
 use crate::log::LogStorage;
-use crate::metrics::{Meters, Tally, UnderWay};
-use crate::node::LeaseChange;
-use crate::node::consistency::StateHashes;
+use crate::metrics::{Meters, Tally};
 use crate::pending::Outbox;
-use crate::runtime::executor::{Blocked, Executor};
+use crate::runtime::executor::Executor;
 use crate::runtime::fault::FaultSignal;
 use crate::type_config::{LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig, log_id, position};
 
@@ -45,12 +45,25 @@ const ENTRIES_PER_TURN: usize = 4;
 /// What an entry says.
 type Payload = EntryPayload<crate::type_config::Batch, u64, crate::type_config::PeerNode>;
 
-/// What openraft passes around as a snapshot. The data itself never goes through openraft.
-pub(crate) enum SnapshotData {
-    /// This member's own durable checkpoint, whatever it is when the transfer begins.
-    Checkpoint,
-    /// A verified database file received from the leader, not yet in place.
-    Received(PathBuf),
+pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
+
+/// A change of a lease that apply made, for the task that counts leases out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaseChange {
+    /// Granted with this TTL in seconds; it counts from now.
+    Granted {
+        /// Lease id.
+        id: i64,
+        /// Seconds.
+        ttl: i64,
+    },
+    /// Gone.
+    Revoked {
+        /// Lease id.
+        id: i64,
+    },
+    /// The store was replaced by a snapshot: read all leases again.
+    Reset,
 }
 
 /// Where apply reports to.
@@ -260,24 +273,6 @@ impl StateMachine {
         self.fault.raise(fault);
         error
     }
-
-    fn snapshot_at(
-        &mut self,
-        at: Option<LogPosition>,
-    ) -> Snapshot<
-        openraft::alias::CommittedLeaderIdOf<TypeConfig>,
-        u64,
-        crate::type_config::PeerNode,
-        SnapshotData,
-    > {
-        Snapshot {
-            meta: SnapshotMeta {
-                last_log_id: at.map(log_id),
-                last_membership: self.memberships.at(at),
-            },
-            snapshot: SnapshotData::Checkpoint,
-        }
-    }
 }
 
 /// Applies one committed entry; returns the membership if it is one.
@@ -314,37 +309,6 @@ fn member_records(membership: &Membership) -> Vec<MemberRecord> {
             ..MemberRecord::default()
         })
         .collect()
-}
-
-/// Forces a durable checkpoint and names its position.
-pub(crate) struct SnapshotBuilder {
-    storage: StorageThread,
-    known: Vec<StoredMembership>,
-}
-
-impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
-    type SnapshotData = SnapshotData;
-
-    async fn build_snapshot(
-        &mut self,
-    ) -> Result<openraft::alias::SnapshotOf<TypeConfig, SnapshotData>, io::Error> {
-        let durable = self
-            .storage
-            .checkpoint()
-            .await
-            .ok_or_else(|| io::Error::other("the storage thread has stopped"))?;
-        let mut memberships = Memberships {
-            known: std::mem::take(&mut self.known),
-        };
-        let last_membership = memberships.at(Some(durable));
-        Ok(Snapshot {
-            meta: SnapshotMeta {
-                last_log_id: Some(log_id(durable)),
-                last_membership,
-            },
-            snapshot: SnapshotData::Checkpoint,
-        })
-    }
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
@@ -390,55 +354,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: SnapshotData) -> Result<(), io::Error> {
-        let SnapshotData::Received(received) = data else {
-            // openraft offers our own checkpoint back at start; the store was opened from it.
-            return Ok(());
-        };
-        let meters = self.meters.clone();
-        let _applying = UnderWay::new(&meters.snapshots_applying);
-        let announced = meta.last_log_id.as_ref().map(position);
-        if let Some(upto) = announced {
-            self.log.announce(upto).await?;
-        }
-        let store = self.store.take().expect("as above");
-        let storage = self.storage.clone();
-        let disk = self.disk.clone();
-        let database = self.database.clone();
-        let cache = self.cache;
-        let replacing = self.executor.blocking(move || {
-            storage.replace(move || {
-                let mut store = store;
-                fail_point!("raftBeforeApplySnap");
-                kelson_storage::snapshot::install(disk.as_ref(), &received, &database)?;
-                fail_point!("applyBeforeOpenSnapshot");
-                let tables = Tables::open(disk.clone(), &database, cache.tables)?;
-                store.replace(tables)?;
-                fail_point!("raftAfterApplySnap");
-                let durable = store.applied();
-                let checkpointer = store.checkpointer();
-                Ok((store, checkpointer, durable))
-            })
-        });
-        let store = replacing.await.map_err(|blocked| match blocked {
-            Blocked::Fault(fault) => self.stop(fault),
-            Blocked::Interrupted(_) => io::Error::other(format!("snapshot installation: {blocked}")),
-        })?;
-        if let Some(upto) = store.applied() {
-            // Before anything is applied on top: until the log knows, only the announcement explains the database.
-            self.log.begin_after(upto).await?;
-        }
-        reached!("snapshot_installed");
-        tracing::info!(applied = ?store.applied(), "installed a snapshot from the leader");
-        self.feeds.hashes.forget();
-        if let Some(at) = store.applied() {
-            self.feeds.hashes.note(at, store.rolling_hash());
-        }
-        self.store = Some(store);
-        self.memberships = Memberships::default();
-        self.memberships.add(meta.last_membership.clone());
-        let _ = self.feeds.leases.send(LeaseChange::Reset);
-        self.publish();
-        Ok(())
+        self.install(meta, data).await
     }
 
     async fn get_current_snapshot(

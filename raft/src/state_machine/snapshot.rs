@@ -1,13 +1,32 @@
 //! [`Images`]: snapshot images of the database in place, made off the runtime.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kelson_storage::fail_point;
+use kelson_storage::reached;
+use kelson_storage::revision::LogPosition;
+use kelson_storage::snapshot;
 use kelson_storage::snapshot::ImageWriter;
+use kelson_storage::tables::Tables;
+use openraft::RaftSnapshotBuilder;
+use openraft::storage::Snapshot;
 
 use super::storage_thread::StorageThread;
-use crate::runtime::executor::Executor;
+use super::{LeaseChange, Memberships, StateMachine};
+use crate::metrics::UnderWay;
+use crate::runtime::executor::{Blocked, Executor};
+use crate::type_config::{SnapshotMeta, StoredMembership, TypeConfig, log_id, position};
+
+/// What openraft passes around as a snapshot. The data itself never goes through openraft.
+pub(crate) enum SnapshotData {
+    /// This member's own durable checkpoint, whatever it is when the transfer begins.
+    Checkpoint,
+    /// A verified database file received from the leader, not yet in place.
+    Received(PathBuf),
+}
 
 /// Opens images of the present durable checkpoint.
 #[derive(Clone)]
@@ -50,5 +69,108 @@ impl Images {
             Ok((image, frame))
         });
         Ok(read.await?)
+    }
+}
+
+/// Forces a durable checkpoint and names its position.
+pub(crate) struct SnapshotBuilder {
+    pub(super) storage: StorageThread,
+    pub(super) known: Vec<StoredMembership>,
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
+    type SnapshotData = SnapshotData;
+
+    async fn build_snapshot(
+        &mut self,
+    ) -> Result<openraft::alias::SnapshotOf<TypeConfig, SnapshotData>, io::Error> {
+        let durable = self
+            .storage
+            .checkpoint()
+            .await
+            .ok_or_else(|| io::Error::other("the storage thread has stopped"))?;
+        let mut memberships = Memberships {
+            known: std::mem::take(&mut self.known),
+        };
+        let last_membership = memberships.at(Some(durable));
+        Ok(Snapshot {
+            meta: SnapshotMeta {
+                last_log_id: Some(log_id(durable)),
+                last_membership,
+            },
+            snapshot: SnapshotData::Checkpoint,
+        })
+    }
+}
+
+impl StateMachine {
+    pub(super) fn snapshot_at(
+        &mut self,
+        at: Option<LogPosition>,
+    ) -> Snapshot<
+        openraft::alias::CommittedLeaderIdOf<TypeConfig>,
+        u64,
+        crate::type_config::PeerNode,
+        SnapshotData,
+    > {
+        Snapshot {
+            meta: SnapshotMeta {
+                last_log_id: at.map(log_id),
+                last_membership: self.memberships.at(at),
+            },
+            snapshot: SnapshotData::Checkpoint,
+        }
+    }
+
+    pub(super) async fn install(&mut self, meta: &SnapshotMeta, data: SnapshotData) -> Result<(), io::Error> {
+        let SnapshotData::Received(received) = data else {
+            // openraft offers our own checkpoint back at start; the store was opened from it.
+            return Ok(());
+        };
+        let meters = self.meters.clone();
+        let _applying = UnderWay::new(&meters.snapshots_applying);
+        let announced = meta.last_log_id.as_ref().map(position);
+        if let Some(upto) = announced {
+            self.log.announce(upto).await?;
+        }
+        let store = self.store.take().expect("as above");
+        let storage = self.storage.clone();
+        let disk = self.disk.clone();
+        let database = self.database.clone();
+        let cache = self.cache;
+        let replacing = self.executor.blocking(move || {
+            storage.replace(move || {
+                let mut store = store;
+                fail_point!("raftBeforeApplySnap");
+                snapshot::install(disk.as_ref(), &received, &database)?;
+                fail_point!("applyBeforeOpenSnapshot");
+                let tables = Tables::open(disk.clone(), &database, cache.tables)?;
+                store.replace(tables)?;
+                fail_point!("raftAfterApplySnap");
+                let durable = store.applied();
+                let checkpointer = store.checkpointer();
+                Ok((store, checkpointer, durable))
+            })
+        });
+        let store = replacing.await.map_err(|blocked| match blocked {
+            Blocked::Fault(fault) => self.stop(fault),
+            Blocked::Interrupted(_) => io::Error::other(format!("snapshot installation: {blocked}")),
+        })?;
+        if let Some(upto) = store.applied() {
+            // Before anything is applied on top: until the log knows, only the announcement explains the database.
+            self.log.begin_after(upto).await?;
+        }
+        reached!("snapshot_installed");
+        tracing::info!(applied = ?store.applied(), "installed a snapshot from the leader");
+        self.feeds.hashes.forget();
+        if let Some(at) = store.applied() {
+            self.feeds.hashes.note(at, store.rolling_hash());
+        }
+        self.store = Some(store);
+        self.memberships = Memberships::default();
+        self.memberships.add(meta.last_membership.clone());
+        let _ = self.feeds.leases.send(LeaseChange::Reset);
+        self.publish();
+        Ok(())
     }
 }

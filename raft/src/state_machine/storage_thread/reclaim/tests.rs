@@ -14,7 +14,8 @@ use kelson_storage::testing::FaultyDisk;
 use kelson_storage::wal::{Wal, WalOptions};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::super::{BITE_PAUSE, StorageThread};
+use super::super::StorageThread;
+use super::super::pacing::BITE_PAUSE;
 use crate::environment::IndexFilePolicy;
 use crate::log::LogStorage;
 use crate::runtime::executor::Executor;

@@ -1,0 +1,114 @@
+//! The task that starts campaigns.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use tokio::time::Instant;
+
+use super::evidence::LeaderSigns;
+use super::timer::{Situation, Timer};
+use super::vote_lease::release_openraft_lease;
+use crate::state_machine::Raft;
+use crate::type_config::Vote;
+use crate::vote_state::Standing;
+
+/// The task that starts this member's campaigns.
+pub(crate) struct Campaign {
+    pub(crate) raft: Raft,
+    pub(crate) signs: Arc<LeaderSigns>,
+    pub(crate) standing: Arc<Standing>,
+    pub(crate) election_timeout: Duration,
+    pub(crate) pre_vote: bool,
+    /// Seeds the randomized timeouts.
+    pub(crate) seed: u64,
+}
+
+impl Campaign {
+    /// Campaigns whenever the timer is due, from the time `admitted` resolves until the node stops.
+    pub(crate) async fn run(self, admitted: impl Future<Output = ()>) {
+        let Self {
+            raft,
+            signs,
+            standing,
+            ..
+        } = &self;
+        let mut metrics = raft.server_metrics();
+        let mut votes = standing.watch_vote();
+        let mut timer = Timer::new(
+            self.election_timeout,
+            StdRng::seed_from_u64(self.seed),
+            Instant::now(),
+        );
+        admitted.await;
+        let mut was_saving = false;
+        loop {
+            let now = Instant::now();
+            // openraft's metrics show a vote only after its fsync, which is too late to hold back the next campaign.
+            let save = *votes.borrow_and_update();
+            if let Some(vote) = &save.vote {
+                timer.observe_vote(vote, now);
+            }
+            if std::mem::replace(&mut was_saving, save.in_progress) {
+                timer.vote_saved(now);
+            }
+            let (id, situation) = {
+                let server = metrics.borrow_and_update();
+                let membership = server.membership_config.membership();
+                let situation = Situation {
+                    may_stand: !save.in_progress
+                        && server.state != ServerState::Leader
+                        && membership.voter_ids().any(|id| id == server.id),
+                    alone: membership.voter_ids().count() == 1,
+                    leader: save
+                        .vote
+                        .filter(Vote::is_committed)
+                        .map(|vote| vote.leader_id.voted_for),
+                    seen: signs.seen(),
+                };
+                (server.id, situation)
+            };
+            let due = timer.due(&situation);
+            if due.is_some_and(|due| due <= now) {
+                if timer.has_evidence(&situation) {
+                    kelson_storage::reached!("campaign_on_evidence");
+                } else if !situation.alone {
+                    kelson_storage::reached!("campaign_on_silence");
+                }
+                timer.stood(&situation, now);
+                if let Some(followed) = standing.followed(id) {
+                    release_openraft_lease(raft, followed).await;
+                }
+                // A member alone has nobody to ask. An error is the core's end, which others report.
+                if raft
+                    .trigger()
+                    .elect(self.pre_vote && !situation.alone)
+                    .await
+                    .is_err()
+                {
+                    return;
+                }
+                continue;
+            }
+            tokio::select! {
+                biased;
+                changed = metrics.changed() => if changed.is_err() { return },
+                _ = votes.changed() => {}
+                () = signs.connection_lost.notified() => {}
+                () = signs.in_a_taken_term.notified() => timer.asked_in_a_taken_term(Instant::now()),
+                () = signs.refused.notified() => timer.refused(Instant::now()),
+                () = until(due) => {}
+            }
+        }
+    }
+}
+
+async fn until(due: Option<Instant>) {
+    match due {
+        Some(due) => tokio::time::sleep_until(due).await,
+        None => std::future::pending().await,
+    }
+}

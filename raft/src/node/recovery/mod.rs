@@ -1,0 +1,172 @@
+//! Recovery.
+
+use std::path::Path;
+use std::time::Duration;
+
+use kelson_storage::error::Fault;
+use kelson_storage::revision::LogPosition;
+use kelson_storage::snapshot;
+use kelson_storage::store::{Opening, Store, StoreOptions};
+use kelson_storage::tables::Tables;
+use kelson_storage::wal::{Recovered, Wal, WalOptions};
+use tokio::time::Instant;
+
+use crate::codec::decode_membership;
+use crate::config::NodeConfig;
+use crate::environment::Environment;
+
+/// What was found in, or made in, the data directory.
+pub(super) struct Opened {
+    pub(super) wal: Wal,
+    pub(super) recovered: Recovered,
+    pub(super) store: Store,
+    pub(super) is_new: bool,
+}
+
+/// Opens what is there, or makes it when nothing is. Half of it is refused: a log without its database, or a database
+/// without its log, would come back as a member that forgot what it promised.
+pub(super) fn open(environment: Environment, config: &NodeConfig) -> Result<Opened, Fault> {
+    let disk = environment.disk;
+    let database = config.database();
+    let log_directory = config.log_directory();
+    let snapshots = parent(&database);
+    for directory in [snapshots, &log_directory] {
+        disk.create_directory(directory)
+            .map_err(|source| Fault::io("create directory", directory, source))?;
+    }
+    snapshot::remove_leftovers(disk.as_ref(), snapshots)?;
+    // A received database may have got its name without a sync. What follows relies on it. Simulation seed 832761: the log was
+    // purged for it, and the power went.
+    disk.sync_directory(snapshots)
+        .map_err(|source| Fault::io("sync directory", snapshots, source))?;
+    let has_database = Tables::try_exists(disk.as_ref(), &database)?;
+    let has_log = Wal::try_exists(disk.as_ref(), &log_directory)?;
+    let store_options = StoreOptions {
+        database: database.clone(),
+        cache: config.cache(),
+    };
+    if has_log && !has_database {
+        return Err(unusable(
+            &database,
+            "database file of the backend is missing; restore it, or remove this member and add it again"
+                .to_owned(),
+        ));
+    }
+    let began = Instant::now();
+    let store = Store::open(disk.clone(), store_options)?;
+    tell_opening(store.opening(), began.elapsed());
+    check_owner(&store, config)?;
+    if !has_log && store.applied().is_some() {
+        return Err(unusable(
+            &log_directory,
+            "the log is missing although the database has been used; restore it, or remove this member and add it again"
+                .to_owned(),
+        ));
+    }
+    let options = WalOptions {
+        directory: log_directory.clone(),
+        cluster_id: config.cluster_id,
+        member_id: config.id,
+        segment_bytes: environment.wal_segment_bytes,
+    };
+    let (mut wal, mut recovered) = Wal::open(disk, options, !has_log)?;
+    if let Some(upto) = store.applied()
+        && recovered.last < Some(upto)
+        && (recovered.committed == Some(upto) || has_all_it_held(&recovered, &store))
+    {
+        follow(&mut wal, &mut recovered, upto)?;
+    }
+    if recovered.last < store.applied() {
+        return Err(unusable(
+            &log_directory,
+            format!(
+                "the log ends at {:?}, before what the database holds ({:?}): its newest segments are missing",
+                recovered.last,
+                store.applied()
+            ),
+        ));
+    }
+    if let Some((path, offset, bytes)) = &recovered.tail_cut {
+        tracing::warn!(path = %path.display(), offset, bytes, "cut a torn tail that was never acknowledged");
+    }
+    if recovered.last > store.applied() {
+        kelson_storage::reached!("start_replays_entries");
+    }
+    let is_new = recovered.last.is_none() && recovered.vote.is_none() && store.applied().is_none();
+    Ok(Opened {
+        wal,
+        recovered,
+        store,
+        is_new,
+    })
+}
+
+fn tell_opening(opening: &Opening, took: Duration) {
+    let Opening {
+        from_index_file,
+        unfit,
+        rows,
+        keys,
+    } = opening;
+    if let Some(why) = unfit {
+        tracing::warn!(why, "did not use the index file, and read all rows instead");
+    }
+    tracing::info!(keys, rows, from_index_file, ?took, "opened the database");
+}
+
+/// Whether the log still has all that was on disk when the database was written. The others may have committed what
+/// this member had not synced, and so never acknowledged: it is applied, and durable in the database first when the
+/// power goes at that moment.
+fn has_all_it_held(recovered: &Recovered, store: &Store) -> bool {
+    recovered.last.map_or(0, |last| last.index) >= store.log_end()
+}
+
+/// Lets a log that ends before the database go on after it. What the log holds is below that state, or was never
+/// committed. Either a snapshot had replaced the database and the log had only heard of its coming, or see
+/// [`has_all_it_held`].
+fn follow(wal: &mut Wal, recovered: &mut Recovered, upto: LogPosition) -> Result<(), Fault> {
+    tracing::info!(end = ?recovered.last, state = ?upto, "the log ends before the database, and goes on after it");
+    wal.truncate_after(recovered.purged)?;
+    wal.purge(upto)?;
+    wal.flush(true)?;
+    recovered.purged = Some(upto);
+    recovered.last = Some(upto);
+    Ok(())
+}
+
+/// The log names its cluster and its member; the database tells by the members that it knows.
+fn check_owner(store: &Store, config: &NodeConfig) -> Result<(), Fault> {
+    let database = config.database();
+    let Some((_, encoded)) = store.membership() else {
+        return Ok(());
+    };
+    let membership = decode_membership(encoded)
+        .map_err(|error| Fault::damaged(&database, 0, format!("membership: {error}")))?;
+    if membership.get_node(&config.id).is_some() {
+        return Ok(());
+    }
+    let members: Vec<String> = membership.nodes().map(|(id, _)| format!("{id:x}")).collect();
+    Err(unusable(
+        &database,
+        format!(
+            "the database belongs to a cluster of members {}, and this is member {:x}; restore the member's own, or \
+             start with an empty data directory",
+            members.join(", "),
+            config.id
+        ),
+    ))
+}
+
+pub(super) fn parent(path: &Path) -> &Path {
+    path.parent().unwrap_or(Path::new("."))
+}
+
+pub(super) fn unusable(path: &Path, what: String) -> Fault {
+    Fault::Unusable {
+        path: path.to_owned(),
+        what,
+    }
+}
+
+#[cfg(test)]
+mod tests;

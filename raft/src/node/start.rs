@@ -1,0 +1,612 @@
+//! From a data directory to a running node.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use kelson_storage::error::Fault;
+use kelson_storage::revision::LogPosition;
+use kelson_storage::snapshot::ImageWriter;
+use kelson_storage::store::{Store, StoreReader};
+use kelson_storage::wal::{Recovered, Wal};
+use openraft::alias::WatchReceiverOf;
+use openraft::async_runtime::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
+use openraft::{Config, SnapshotPolicy};
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, watch};
+
+use super::consistency::Agreement;
+use super::gossip::Gossip;
+use super::purge::{Retention, purge_log};
+use super::recovery::{Opened, open, parent, unusable};
+use super::{Inner, Threads};
+use crate::amnesia::{AmnesiaGuard, GuardParts};
+use crate::config::NodeConfig;
+use crate::election::campaign::Campaign;
+use crate::election::evidence::LeaderSigns;
+use crate::election::heartbeat::send_heartbeats;
+use crate::election::leadership::{Leadership, LeadershipHistory, watch_leadership};
+use crate::election::vote_lease::VoteLease;
+use crate::environment::Environment;
+use crate::forward::{ToLeader, ToLeaderParts, Watched};
+use crate::leader::batcher::Sequencer;
+use crate::leader::read_index::{LeaderReads, MembershipNow};
+use crate::leader::service::LeaderServiceSlot;
+use crate::log::{LogStorage, LogThread};
+use crate::metrics::Meters;
+use crate::network::connection::Identity;
+use crate::network::transport::{Listener, Transport};
+use crate::peer_service::PeerService;
+use crate::pending::Outbox;
+use crate::replication::Network;
+use crate::replication::waiting_peers::Askers;
+use crate::runtime::executor::{Blocked, Running, Tasks};
+use crate::runtime::fault::FaultSignal;
+use crate::state_machine::hashes::StateHashes;
+use crate::state_machine::snapshot::Images;
+use crate::state_machine::storage_thread::StorageThread;
+use crate::state_machine::{Feeds, LeaseChange, Raft, StateMachine, StateMachineParts};
+use crate::type_config::{PeerNode, TypeConfig};
+use crate::vote_state::Standing;
+
+/// Bound on dialling a peer, beyond the election timeout. Source: etcd's peer dial timeout.
+const DIAL_EXTRA: Duration = Duration::from_secs(1);
+
+/// What every layer is built from.
+struct Base {
+    environment: Environment,
+    config: NodeConfig,
+    fault: FaultSignal,
+    meters: Arc<Meters>,
+    tasks: Tasks,
+}
+
+/// The running log.
+struct LogLayer {
+    log: LogStorage,
+    thread: LogThread,
+    /// Number of this process lifetime, durable in the WAL.
+    incarnation: u64,
+}
+
+/// The handles of the state machine, which itself is owned by openraft.
+struct StateLayer {
+    reader: StoreReader,
+    storage: StorageThread,
+    thread: Running,
+    outbox: Arc<Mutex<Outbox>>,
+    applied: watch::Receiver<(Option<LogPosition>, u64)>,
+    lease_changes: mpsc::UnboundedReceiver<LeaseChange>,
+    hashes: Arc<StateHashes>,
+}
+
+/// The running openraft core, and the state that it shares with the layers above it.
+struct ConsensusLayer {
+    raft: Raft,
+    identity: Arc<Identity>,
+    standing: Arc<Standing>,
+    membership: MembershipNow,
+    signs: Arc<LeaderSigns>,
+    askers: Arc<Askers>,
+    leader_reads: Arc<LeaderReads>,
+    sequencer: Arc<Sequencer>,
+    leader_service: LeaderServiceSlot,
+}
+
+/// The leader as the election layer reports it.
+struct ElectionLayer {
+    leadership: watch::Receiver<Leadership>,
+    history: Arc<Mutex<LeadershipHistory>>,
+}
+
+/// Recovers the data directory and starts every layer of a node.
+pub(super) async fn start(environment: Environment, config: NodeConfig) -> Result<Inner, Fault> {
+    // Ports first: a port in use must not leave half a data directory behind.
+    let listeners = listen(&config, environment.transport.as_ref()).await?;
+    let Opened {
+        wal,
+        recovered,
+        store,
+        is_new,
+    } = recover(&environment, &config).await?;
+    let base = Base {
+        tasks: environment.executor.tasks(),
+        fault: FaultSignal::default(),
+        meters: Arc::default(),
+        environment,
+        config,
+    };
+
+    let log = start_log(&base, wal, &recovered).await?;
+    let amnesia = open_amnesia_guard(&base, &log, store.reader()).await?;
+    let (state, state_machine) = start_state_machine(&base, &log, store)?;
+    let identity = peer_context(&base, amnesia);
+    let consensus = start_consensus(&base, &log, &state, state_machine, identity).await?;
+    if is_new {
+        initialize(&consensus.raft, &base.config).await?;
+    }
+    tracing::info!(incarnation = log.incarnation, "serving peer traffic");
+    start_peer_service(&base, &state, &consensus, listeners);
+    start_leader(&base, &consensus);
+    let election = start_election(&base, &consensus);
+    start_maintenance(&base, &log, &state, &consensus);
+    let to_leader = start_forwarder(&base, &state, &consensus, &election);
+    let leader_changes = derive(&base.tasks, election.leadership.clone(), |now| {
+        (now.leader, now.term)
+    });
+    let applied_revisions = derive(&base.tasks, state.applied.clone(), |now| now.1);
+
+    Ok(Inner {
+        config: base.config,
+        raft: consensus.raft,
+        meters: base.meters,
+        reader: state.reader,
+        outbox: state.outbox,
+        to_leader,
+        leader_reads: consensus.leader_reads,
+        leadership: election.leadership,
+        history: election.history,
+        leader_changes,
+        applied: state.applied,
+        applied_revisions,
+        lease_changes: Mutex::new(Some(state.lease_changes)),
+        leader_service: consensus.leader_service,
+        fault: base.fault,
+        tasks: base.tasks,
+        storage: state.storage,
+        threads: Mutex::new(Some(Threads {
+            log: log.thread,
+            storage: state.thread,
+        })),
+        stopping: AtomicBool::new(false),
+    })
+}
+
+/// Opens the data directory off the runtime.
+async fn recover(environment: &Environment, config: &NodeConfig) -> Result<Opened, Fault> {
+    let opening = {
+        let (owned, config) = (environment.clone(), config.clone());
+        environment.executor.blocking(move || open(owned, &config))
+    };
+    opening.await.map_err(|blocked| fault_of(blocked, config))
+}
+
+/// Starts the log thread and makes this incarnation's number durable.
+async fn start_log(base: &Base, wal: Wal, recovered: &Recovered) -> Result<LogLayer, Fault> {
+    let config = &base.config;
+    let (log, thread) = LogStorage::start(
+        config.id,
+        wal,
+        recovered,
+        config.cache().log,
+        base.fault.clone(),
+        base.meters.clone(),
+        &base.environment.executor,
+    )?;
+    base.tasks.spawn(log.clone().wake_behind_followers());
+    let incarnation = recovered.incarnation + 1;
+    log.save_incarnation(incarnation)
+        .await
+        .map_err(|source| Fault::io("write", &config.log_directory(), source))?;
+    Ok(LogLayer {
+        log,
+        thread,
+        incarnation,
+    })
+}
+
+/// Reads the incarnation records and adds this incarnation to them.
+async fn open_amnesia_guard(
+    base: &Base,
+    log: &LogLayer,
+    reader: StoreReader,
+) -> Result<Arc<AmnesiaGuard>, Fault> {
+    let Base {
+        environment, config, ..
+    } = base;
+    let (incarnation, log) = (log.incarnation, log.log.clone());
+    let parts = GuardParts {
+        id: config.id,
+        disk: environment.disk.clone(),
+        path: config.data_dir.join("member").join("incarnations"),
+        incarnation,
+        progress: Box::new(move || log.progress()),
+        has_published: Box::new(move |id| {
+            let members = reader.members();
+            members
+                .iter()
+                .any(|member| member.id == id && !member.name.is_empty())
+        }),
+        executor: environment.executor.clone(),
+        fault: base.fault.clone(),
+    };
+    let opening = environment.executor.blocking(move || AmnesiaGuard::open(parts));
+    opening
+        .await
+        .map(Arc::new)
+        .map_err(|blocked| fault_of(blocked, config))
+}
+
+/// Starts the storage thread and builds the state machine over `store`.
+fn start_state_machine(
+    base: &Base,
+    log: &LogLayer,
+    store: Store,
+) -> Result<(StateLayer, StateMachine), Fault> {
+    let Base {
+        environment, config, ..
+    } = base;
+    let reader = store.reader();
+    let mut checkpointer = store.checkpointer();
+    if store.opening().from_index_file {
+        checkpointer.check_rows()?;
+    }
+    let (storage, thread) = StorageThread::start(
+        checkpointer,
+        store.applied(),
+        base.fault.clone(),
+        log.log.clone(),
+        base.meters.clone(),
+        environment.index_files,
+        &environment.executor,
+    )?;
+    let outbox = Arc::new(Mutex::new(Outbox::new(config.id, log.incarnation)));
+    let (applied_sender, applied) = watch::channel((store.applied(), reader.revision()));
+    let (lease_sender, lease_changes) = mpsc::unbounded_channel();
+    let hashes = Arc::new(StateHashes::default());
+    let state_machine = StateMachine::new(StateMachineParts {
+        store,
+        log: log.log.clone(),
+        feeds: Feeds {
+            outbox: outbox.clone(),
+            applied: applied_sender,
+            leases: lease_sender,
+            hashes: hashes.clone(),
+        },
+        storage: storage.clone(),
+        environment: environment.clone(),
+        database: config.database(),
+        cache: config.cache(),
+        fault: base.fault.clone(),
+        warning_apply_duration: config.warning_apply_duration,
+        meters: base.meters.clone(),
+    })?;
+    let layer = StateLayer {
+        reader,
+        storage,
+        thread,
+        outbox,
+        applied,
+        lease_changes,
+        hashes,
+    };
+    Ok((layer, state_machine))
+}
+
+/// Returns what peer connections need, with the timeouts derived from the election timeout.
+fn peer_context(base: &Base, amnesia: Arc<AmnesiaGuard>) -> Arc<Identity> {
+    let config = &base.config;
+    Arc::new(Identity {
+        cluster_id: config.cluster_id,
+        id: config.id,
+        transport: base.environment.transport.clone(),
+        meters: base.meters.clone(),
+        amnesia,
+        redial_after: config.election_timeout / 2,
+        dial_timeout: 3 * config.election_timeout + DIAL_EXTRA,
+        hello_timeout: config.election_timeout + DIAL_EXTRA,
+        // Just below openraft's deadline, so that the first request that it gives up also ends the connection.
+        silence_timeout: config.election_timeout * 95 / 100,
+        reply_timeout: 3 * config.election_timeout,
+    })
+}
+
+/// Starts openraft over the log, the state machine and the outbound RPCs. It replays the committed entries first.
+async fn start_consensus(
+    base: &Base,
+    log: &LogLayer,
+    state: &StateLayer,
+    state_machine: StateMachine,
+    identity: Arc<Identity>,
+) -> Result<ConsensusLayer, Fault> {
+    let config = &base.config;
+    let reader = state.reader.clone();
+    let images = Images::new(
+        state.storage.clone(),
+        base.environment.executor.clone(),
+        Arc::new(move || ImageWriter::new(&reader.tables())),
+    );
+    let signs = Arc::new(LeaderSigns::default());
+    let askers = Arc::<Askers>::default();
+    let standing = log.log.standing();
+    // The network needs the read rounds, and openraft needs the network before it can report a membership.
+    let server_metrics = Arc::<OnceLock<ServerMetrics>>::default();
+    let membership = membership_of(server_metrics.clone());
+    let leader_reads = Arc::new(LeaderReads::new(
+        config.id,
+        standing.clone(),
+        membership.clone(),
+        2 * config.election_timeout,
+    ));
+    let network = Network {
+        identity: identity.clone(),
+        images,
+        acknowledged: Arc::default(),
+        askers: askers.clone(),
+        questions: Arc::default(),
+        signs: signs.clone(),
+        standing: standing.clone(),
+        outbox: state.outbox.clone(),
+        reads: leader_reads.clone(),
+    };
+    let settings = Arc::new(raft_config(config)?);
+    let raft = Raft::new(config.id, settings, network, log.log.clone(), state_machine)
+        .await
+        .map_err(|error| unusable(&config.data_dir, format!("consensus did not start: {error}")))?;
+    server_metrics.get_or_init(|| raft.server_metrics());
+    Ok(ConsensusLayer {
+        raft,
+        identity,
+        standing,
+        membership,
+        signs,
+        askers,
+        leader_reads,
+        sequencer: Arc::new(Sequencer::new()),
+        leader_service: Arc::default(),
+    })
+}
+
+/// Starts accepting peer connections.
+fn start_peer_service(
+    base: &Base,
+    state: &StateLayer,
+    consensus: &ConsensusLayer,
+    listeners: Vec<Box<dyn Listener>>,
+) {
+    let Base {
+        environment,
+        config,
+        tasks,
+        ..
+    } = base;
+    let service = Arc::new(PeerService {
+        identity: consensus.identity.clone(),
+        raft: consensus.raft.clone(),
+        sequencer: consensus.sequencer.clone(),
+        reads: consensus.leader_reads.clone(),
+        askers: consensus.askers.clone(),
+        leader_service: consensus.leader_service.clone(),
+        disk: environment.disk.clone(),
+        executor: environment.executor.clone(),
+        snapshot_directory: parent(&config.database()).to_owned(),
+        signs: consensus.signs.clone(),
+        vote_lease: VoteLease {
+            id: config.id,
+            raft: consensus.raft.clone(),
+            signs: consensus.signs.clone(),
+            standing: consensus.standing.clone(),
+            election_timeout: config.election_timeout,
+        },
+        hashes: state.hashes.clone(),
+    });
+    for listener in listeners {
+        tasks.spawn(service.clone().listen(listener, tasks.clone()));
+    }
+}
+
+/// Starts the tasks that batch commands and confirm reads while this member is the leader.
+fn start_leader(base: &Base, consensus: &ConsensusLayer) {
+    let (raft, sequencer) = (consensus.raft.clone(), consensus.sequencer.clone());
+    base.tasks.spawn(async move { sequencer.run(&raft).await });
+    let (raft, reads) = (consensus.raft.clone(), consensus.leader_reads.clone());
+    base.tasks.spawn(async move { reads.run(&raft).await });
+}
+
+/// Starts leader tracking, campaigns, the amnesia checks that admit this member to them, and heartbeats.
+fn start_election(base: &Base, consensus: &ConsensusLayer) -> ElectionLayer {
+    let Base { config, tasks, .. } = base;
+    let ConsensusLayer { raft, identity, .. } = consensus;
+    let history = Arc::new(Mutex::new(LeadershipHistory::default()));
+    let (leadership_sender, leadership) = watch::channel(Leadership::default());
+    tasks.spawn(watch_leadership(
+        raft.clone(),
+        consensus.signs.clone(),
+        history.clone(),
+        leadership_sender,
+        config.election_timeout,
+    ));
+    let campaign = Campaign {
+        raft: raft.clone(),
+        signs: consensus.signs.clone(),
+        standing: consensus.standing.clone(),
+        election_timeout: config.election_timeout,
+        pre_vote: config.pre_vote,
+        seed: base.environment.executor.random(),
+    };
+    let gossip = Gossip {
+        identity: identity.clone(),
+        membership: consensus.membership.clone(),
+        election_timeout: config.election_timeout,
+    };
+    tasks.spawn(campaign.run(identity.amnesia.admitted()));
+    tasks.spawn(identity.amnesia.clone().run());
+    tasks.spawn(gossip.run());
+    tasks.spawn(send_heartbeats(raft.clone(), config.heartbeat));
+    ElectionLayer { leadership, history }
+}
+
+/// Starts log purging, the consistency check, and the supervision of openraft's core.
+fn start_maintenance(base: &Base, log: &LogLayer, state: &StateLayer, consensus: &ConsensusLayer) {
+    let Base {
+        config, tasks, fault, ..
+    } = base;
+    let raft = &consensus.raft;
+    let retention = Retention {
+        snapshot_count: config.snapshot_count,
+        catchup_entries: config.snapshot_catchup_entries,
+        files_max: config.max_wals,
+    };
+    let check = Agreement {
+        raft: raft.clone(),
+        identity: consensus.identity.clone(),
+        hashes: state.hashes.clone(),
+        fault: fault.clone(),
+        data_dir: config.data_dir.clone(),
+    };
+    tasks.spawn(purge_log(
+        raft.clone(),
+        log.log.clone(),
+        state.storage.durable(),
+        retention,
+    ));
+    tasks.spawn(check.run());
+    tasks.spawn(watch_core(raft.clone(), fault.clone(), config.data_dir.clone()));
+}
+
+/// Starts the task that takes the requests of this member's clients to the leader.
+fn start_forwarder(
+    base: &Base,
+    state: &StateLayer,
+    consensus: &ConsensusLayer,
+    election: &ElectionLayer,
+) -> Arc<ToLeader> {
+    let to_leader = Arc::new(ToLeader::new(ToLeaderParts {
+        outbox: state.outbox.clone(),
+        standing: consensus.standing.clone(),
+        identity: consensus.identity.clone(),
+        sequencer: consensus.sequencer.clone(),
+        leader_reads: consensus.leader_reads.clone(),
+        leader_service: consensus.leader_service.clone(),
+        request_timeout: base.config.request_timeout(),
+        election_timeout: base.config.election_timeout,
+    }));
+    let watched = Watched {
+        leadership: election.leadership.clone(),
+        history: election.history.clone(),
+        applied: state.applied.clone(),
+        membership: consensus.membership.clone(),
+    };
+    let running = to_leader.clone();
+    base.tasks.spawn(async move { running.run(watched).await });
+    to_leader
+}
+
+fn fault_of(blocked: Blocked, config: &NodeConfig) -> Fault {
+    match blocked {
+        Blocked::Fault(fault) => fault,
+        Blocked::Interrupted(_) => unusable(&config.data_dir, format!("opening: {blocked}")),
+    }
+}
+
+type ServerMetrics = WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>;
+
+/// Returns a function that reads the effective membership, which is empty until `metrics` is set.
+fn membership_of(metrics: Arc<OnceLock<ServerMetrics>>) -> MembershipNow {
+    Arc::new(move || {
+        let metrics = metrics.get();
+        metrics.map_or_else(Arc::default, |metrics| {
+            metrics.borrow_watched().membership_config.clone()
+        })
+    })
+}
+
+async fn listen(config: &NodeConfig, transport: &dyn Transport) -> Result<Vec<Box<dyn Listener>>, Fault> {
+    let mut listeners = Vec::new();
+    for address in &config.listen_peer {
+        let listener = transport
+            .listen(address)
+            .await
+            .map_err(|source| Fault::io("listen tcp", Path::new(address), source))?;
+        listeners.push(listener);
+    }
+    Ok(listeners)
+}
+
+fn raft_config(config: &NodeConfig) -> Result<Config, Fault> {
+    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    // `campaign` decides when to campaign, and `vote_lease` when to refuse a vote.
+    let lease = millis(config.election_timeout).max(4);
+    let raft = Config {
+        cluster_name: format!("{:x}", config.cluster_id),
+        // Not when heartbeats are sent, which `heartbeat` says, but how long their answers may take.
+        heartbeat_interval: lease - 2,
+        enable_elect: false,
+        // The deadline of a vote request, the voter's fsync included, and the age of a quorum acknowledgement beyond
+        // which the leader refuses writes.
+        election_timeout_min: lease - 1,
+        election_timeout_max: lease,
+        // Checkpoints are the storage thread's; this crate tells openraft of them and purges (reliability R7).
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
+        replication_lag_threshold: u64::MAX,
+        enable_pre_vote: Some(config.pre_vote),
+        enable_leader_restore: Some(false),
+        allow_log_reversion: Some(false),
+        backoff: "50ms 100ms ..200ms".to_owned(),
+        ..Config::default()
+    };
+    raft.validate()
+        .map_err(|error| unusable(&config.data_dir, format!("consensus settings: {error}")))
+}
+
+async fn initialize(raft: &Raft, config: &NodeConfig) -> Result<(), Fault> {
+    let members: BTreeMap<u64, PeerNode> = config
+        .bootstrap
+        .iter()
+        .map(|member| {
+            (
+                member.id,
+                PeerNode {
+                    urls: member.peer_urls.clone(),
+                },
+            )
+        })
+        .collect();
+    raft.initialize(members)
+        .await
+        .map_err(|error| unusable(&config.data_dir, format!("cannot bootstrap the cluster: {error}")))
+}
+
+/// A dead core is a fault: a member without one must not linger (reliability P16).
+async fn watch_core(raft: Raft, fault: FaultSignal, data_dir: std::path::PathBuf) {
+    let mut metrics = raft.metrics();
+    loop {
+        let state = metrics.borrow_and_update().running_state.clone();
+        if let Err(fatal) = state {
+            fault.raise(unusable(&data_dir, format!("consensus has stopped: {fatal}")));
+            return;
+        }
+        if metrics.changed().await.is_err() {
+            fault.raise(unusable(&data_dir, "consensus has stopped".to_owned()));
+            return;
+        }
+    }
+}
+
+/// A watch channel that shows a part of another and wakes only when that part changes.
+fn derive<T, U>(
+    tasks: &Tasks,
+    mut from: watch::Receiver<T>,
+    part: impl Fn(&T) -> U + Send + 'static,
+) -> watch::Receiver<U>
+where
+    T: Send + Sync + 'static,
+    U: PartialEq + Send + Sync + 'static,
+{
+    let (sender, receiver) = watch::channel(part(&from.borrow_and_update()));
+    tasks.spawn(async move {
+        while from.changed().await.is_ok() {
+            let now = part(&from.borrow_and_update());
+            sender.send_if_modified(|before| {
+                let changed = *before != now;
+                *before = now;
+                changed
+            });
+        }
+    });
+    receiver
+}

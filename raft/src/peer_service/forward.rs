@@ -1,0 +1,119 @@
+//! The leader's end of a forwarding connection.
+
+use std::io;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use kelson_proto::peer;
+
+use super::PeerService;
+use super::validate::proposals;
+use crate::codec::{invalid, log_id_message, vote_of};
+use crate::leader::service::LeaderServiceSlot;
+use crate::network::frame::{FrameReader, FrameWriter, Kind};
+use crate::type_config::LogId;
+
+impl PeerService {
+    /// Commands need no reply: their origin hears from its own apply. Barriers and questions are answered as they
+    /// are decided.
+    pub(super) async fn serve_forward(
+        &self,
+        peer: u64,
+        mut reader: FrameReader,
+        mut writer: FrameWriter,
+    ) -> io::Result<()> {
+        let mut barriers = FuturesUnordered::new();
+        let mut questions = FuturesUnordered::new();
+        let mut rounds = self.reads.questions();
+        loop {
+            tokio::select! {
+                biased;
+                Ok(()) = rounds.changed() => {
+                    let round = *rounds.borrow_and_update();
+                    writer.put(Kind::VoteCheck, &peer::VoteCheck { round });
+                    writer.flush_within(self.identity.reply_timeout).await?;
+                }
+                Some(reply) = barriers.next() => {
+                    writer.put(Kind::ReadIndexReply, &reply);
+                    writer.flush_within(self.identity.reply_timeout).await?;
+                }
+                Some(reply) = questions.next() => {
+                    writer.put(Kind::LeaderReply, &reply);
+                    writer.flush_within(self.identity.reply_timeout).await?;
+                }
+                frame = reader.next() => {
+                    let Some(frame) = frame? else { return Ok(()) };
+                    match frame.kind {
+                        Kind::Forward => {
+                            self.askers.asked(peer);
+                            self.sequencer.push(proposals(frame)?);
+                        }
+                        Kind::ReadIndex => {
+                            self.askers.asked(peer);
+                            let message: peer::ReadIndexRequest = frame.message()?;
+                            let vote = message.vote.as_ref().map(|vote| vote_of(Some(vote))).transpose()?;
+                            match vote.and_then(|vote| self.reads.index_by_vote(peer, vote)) {
+                                Some(index) => {
+                                    writer.put(Kind::ReadIndexReply, &barrier_reply(message.token, Some(Some(index))));
+                                    writer.flush_within(self.identity.reply_timeout).await?;
+                                }
+                                None => {
+                                    let confirmed = self.reads.confirm();
+                                    barriers.push(async move { barrier_reply(message.token, confirmed.await) });
+                                }
+                            }
+                        }
+                        Kind::VoteCheckReply => {
+                            let message: peer::VoteCheckReply = frame.message()?;
+                            if let Some(vote) = &message.vote {
+                                self.reads.has_vote(peer, message.round, vote_of(Some(vote))?);
+                            }
+                        }
+                        Kind::LeaderRequest => {
+                            let message: peer::LeaderRequest = frame.message()?;
+                            questions.push(question_reply(self.raft.is_leader(), self.leader_service.clone(), message));
+                        }
+                        kind => return Err(invalid(format!("{kind:?} frame on a forwarding connection"))),
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// What the reads of a peer's round must wait for; none: this member is not known to lead.
+fn barrier_reply(token: u64, index: Option<Option<LogId>>) -> peer::ReadIndexReply {
+    peer::ReadIndexReply {
+        token,
+        confirmed: index.is_some(),
+        index: index.flatten().as_ref().map(log_id_message),
+    }
+}
+
+async fn question_reply(
+    is_leader: bool,
+    service: LeaderServiceSlot,
+    message: peer::LeaderRequest,
+) -> peer::LeaderReply {
+    let token = message.token;
+    let service = service.lock().clone();
+    let (true, Some(service)) = (is_leader, service) else {
+        return peer::LeaderReply {
+            token,
+            not_leader: true,
+            ..peer::LeaderReply::default()
+        };
+    };
+    match service.answer(message.body).await {
+        Ok(body) => peer::LeaderReply {
+            token,
+            body,
+            ..peer::LeaderReply::default()
+        },
+        Err(refusal) => peer::LeaderReply {
+            token,
+            refusal,
+            ..peer::LeaderReply::default()
+        },
+    }
+}

@@ -1,0 +1,181 @@
+//! Receiving a snapshot.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use kelson_proto::peer;
+use kelson_storage::disk::Disk;
+use kelson_storage::mutant;
+use kelson_storage::snapshot::{ImageReader, temporary_beside};
+use openraft::storage::Snapshot;
+use tokio::time::Instant;
+
+use super::PeerService;
+use super::validate::vote_of_another;
+use crate::codec::{decode_membership, invalid, log_id_of, vote_message};
+use crate::metrics::{PeerMeters, UnderWay};
+use crate::network::frame::{FrameReader, FrameWriter, Kind};
+use crate::state_machine::snapshot::SnapshotData;
+use crate::type_config::{SnapshotMeta, StoredMembership, Vote};
+
+impl PeerService {
+    pub(super) async fn serve_snapshots(
+        &self,
+        mut reader: FrameReader,
+        mut writer: FrameWriter,
+        peer: &PeerMeters,
+    ) -> io::Result<()> {
+        while let Some(frame) = reader.next().await? {
+            let _arriving = UnderWay::new(&peer.snapshots_arriving);
+            let began = Instant::now();
+            let begin: peer::SnapshotBegin = frame.expect(Kind::SnapshotBegin)?;
+            let reply = match self.receive_audibly(&begin, &mut reader, &mut writer).await {
+                Ok(vote) => {
+                    peer.snapshots_received.observe(began.elapsed());
+                    peer::SnapshotReply {
+                        vote: Some(vote),
+                        error: String::new(),
+                    }
+                }
+                Err(error) => {
+                    peer.snapshot_receive_failures.add(1);
+                    tracing::warn!(%error, "snapshot from the leader was not installed");
+                    peer::SnapshotReply {
+                        vote: None,
+                        error: error.to_string(),
+                    }
+                }
+            };
+            let failed = !reply.error.is_empty();
+            writer.put(Kind::SnapshotReply, &reply);
+            writer.flush_within(self.identity.reply_timeout).await?;
+            if failed {
+                return Ok(());
+            }
+        }
+        Ok(())
+    }
+
+    /// Receives an image, and says in between that it is at it: else the sender gives up.
+    async fn receive_audibly(
+        &self,
+        begin: &peer::SnapshotBegin,
+        reader: &mut FrameReader,
+        writer: &mut FrameWriter,
+    ) -> io::Result<peer::Vote> {
+        let mut receiving = std::pin::pin!(self.receive_image(begin, reader));
+        let mut ticks = tokio::time::interval(self.identity.redial_after);
+        let mut is_heard = true;
+        loop {
+            tokio::select! {
+                biased;
+                received = &mut receiving => return received,
+                _ = ticks.tick(), if is_heard => {
+                    writer.put_bytes(Kind::SnapshotProgress, b"");
+                    // What has come in whole is installed all the same.
+                    is_heard = writer.flush_within(self.identity.reply_timeout).await.is_ok();
+                }
+            }
+        }
+    }
+
+    async fn receive_image(
+        &self,
+        begin: &peer::SnapshotBegin,
+        reader: &mut FrameReader,
+    ) -> io::Result<peer::Vote> {
+        let vote = vote_of_another(begin.vote.as_ref(), self.identity.id)?;
+        let membership = decode_membership(begin.membership.clone())?;
+        let meta = SnapshotMeta {
+            last_log_id: begin.last.as_ref().map(log_id_of),
+            last_membership: StoredMembership::new(begin.membership_at.as_ref().map(log_id_of), membership),
+        };
+        let path = image_path(&*self.disk, &self.snapshot_directory);
+        let installed = self.install_image(vote, meta, &path, reader).await;
+        if self.disk.try_exists(&path)? {
+            // It broke off, or openraft did not want it: it came from a leader of the past, or too late.
+            self.disk.remove(&path)?;
+        }
+        installed
+    }
+
+    async fn install_image(
+        &self,
+        vote: Vote,
+        meta: SnapshotMeta,
+        path: &Path,
+        reader: &mut FrameReader,
+    ) -> io::Result<peer::Vote> {
+        let (disk, target) = (self.disk.clone(), path.to_owned());
+        let began = Instant::now();
+        let mut image = self
+            .executor
+            .blocking(move || ImageReader::create(disk, &target))
+            .await?;
+        loop {
+            let frame = tokio::time::timeout(self.identity.reply_timeout, reader.require())
+                .await
+                .map_err(|_| {
+                    io::Error::new(io::ErrorKind::TimedOut, "the sender of a snapshot is silent")
+                })??;
+            match frame.kind {
+                Kind::SnapshotData => {
+                    let fed = self.executor.blocking(move || {
+                        image.feed(frame.body)?;
+                        Ok(image)
+                    });
+                    image = fed.await?;
+                }
+                Kind::SnapshotEnd => break,
+                kind => return Err(invalid(format!("{kind:?} frame inside a snapshot"))),
+            }
+        }
+        let finishing = Instant::now();
+        self.executor.blocking(move || image.finish()).await?;
+        self.identity.meters.database_fsync.observe(finishing.elapsed());
+        self.identity.meters.database_save.observe(began.elapsed());
+        let snapshot = Snapshot {
+            meta,
+            snapshot: SnapshotData::Received(path.to_owned()),
+        };
+        let reply = self
+            .raft
+            .install_full_snapshot(vote, snapshot)
+            .await
+            .map_err(|fatal| io::Error::other(fatal.to_string()))?;
+        Ok(vote_message(&reply.vote))
+    }
+}
+
+/// Where the next received image is put together: a file that no other transfer uses, under a name of which the next start
+/// knows that nothing under it counts.
+fn image_path(disk: &dyn Disk, directory: &Path) -> PathBuf {
+    let target = directory.join("received");
+    if mutant!("M44") {
+        // Two transfers at the same time write into one file.
+        return target;
+    }
+    temporary_beside(disk, &target)
+}
+
+#[cfg(test)]
+mod tests {
+    use kelson_storage::snapshot::remove_leftovers;
+    use kelson_storage::testing::FaultyDisk;
+
+    use super::*;
+
+    /// A member killed in the middle of a transfer once kept the file for good: its name was not one that a start removes.
+    #[test]
+    fn transfers_at_the_same_time_write_into_files_of_their_own_which_the_next_start_removes() {
+        let (disk, directory) = (FaultyDisk::new(), Path::new("/snap"));
+        disk.create_directory(directory).unwrap();
+        let paths = [(); 2].map(|()| image_path(&disk, directory));
+        assert_ne!(paths[0], paths[1]);
+        for path in &paths {
+            disk.open(path, true).unwrap();
+        }
+        remove_leftovers(&disk, directory).unwrap();
+        assert!(disk.list(directory).unwrap().is_empty());
+    }
+}

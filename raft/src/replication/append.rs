@@ -1,0 +1,284 @@
+//! The append pipeline.
+
+use std::collections::VecDeque;
+use std::io;
+use std::time::Duration;
+
+use futures::{Stream, StreamExt};
+use kelson_proto::peer;
+use kelson_storage::mutant;
+use openraft::OptionalSend;
+use openraft::base::BoxStream;
+use openraft::entry::RaftEntry;
+use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use tokio::time::Instant;
+
+use super::{Line, PeerClient, RpcResult, network_error};
+use crate::codec::{invalid, log_id_message, log_id_of, payload_bytes, vote_message, vote_of};
+use crate::network::frame::{Kind, Purpose};
+use crate::type_config::{TypeConfig, Vote};
+use crate::vote_state::Standing;
+
+/// Append requests on the way to one peer, at most. They are answered when they are on disk there, but they also tell what is
+/// committed: with too few of them a peer whose disk stands still could not even apply what the others have on theirs.
+pub(crate) const APPENDS_IN_FLIGHT_MAX: usize = 1024;
+
+/// No append is sent while so many bytes of others are on the way to that peer.
+const BYTES_IN_FLIGHT_MAX: usize = 16 * 1024 * 1024;
+
+/// How long news of what is committed waits for the next append to go with, where nobody is known to wait for it. One client's
+/// puts, one after the other, take less.
+const NEWS_WAITS: Duration = Duration::from_millis(1);
+
+impl PeerClient {
+    /// Sends the first request of `input`, and returns the stream that sends the others and yields the responses.
+    pub(super) async fn open_pipeline<'s, S>(
+        &'s mut self,
+        mut input: S,
+    ) -> RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        // openraft holds the first request back while it wants a pause after errors: ask for it before dialling.
+        let Some(first) = input.next().await else {
+            return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, _>);
+        };
+        if let (Purpose::Heartbeat, Some(matching)) = (self.purpose, first.prev_log_id) {
+            // A heartbeat names what the peer is known to have, also when it came as a snapshot.
+            self.network
+                .acknowledged
+                .accepted(self.target, &first.vote, matching);
+        }
+        if self.purpose == Purpose::Append && self.line.is_none() {
+            // A new leader continues on the connection that brought it the vote. A new one takes two more round trips,
+            // which on a long link is enough for the voter to campaign.
+            self.line = self.network.questions.take_idle(self.target);
+        }
+        let connected = self.take_line().await;
+        if mutant!("M12") && connected.is_err() {
+            // The quorum is openraft's own; with peers out of reach counted in, it is half of the members.
+            let taken = futures::stream::iter([first]).chain(input).map(|request| {
+                let newest = request.entries.last().map(RaftEntry::log_id);
+                Ok(Ok(newest.or(request.prev_log_id)))
+            });
+            return Ok(Box::pin(taken) as BoxStream<'s, _>);
+        }
+        let mut line = connected?;
+        let read_round = (self.purpose == Purpose::Heartbeat).then(|| self.network.reads.newest_round());
+        let message = append_message(&self.network.standing, &first);
+        line.link.writer.put(Kind::Append, &message);
+        let bytes = line.link.writer.pending();
+        let bound = self.network.identity.reply_timeout;
+        let sent = line.link.writer.flush_within(bound).await;
+        sent.map_err(network_error)?;
+        if line.owed == 0 {
+            line.silent_since = Instant::now();
+        }
+        let pipeline = Pipeline {
+            client: self,
+            vote: first.vote,
+            line: Some(line),
+            input: Some(input),
+            in_flight: VecDeque::from([bytes]),
+            bytes_in_flight: bytes,
+            reply_deadline: Instant::now() + bound,
+            read_round,
+            news: None,
+        };
+        let replies = futures::stream::unfold(Some(pipeline), |pipeline| async move {
+            let mut pipeline = pipeline?;
+            match pipeline.next().await {
+                Ok(Some(Ok(matching))) => Some((Ok(Ok(matching)), Some(pipeline))),
+                Ok(Some(Err(refused))) => {
+                    // What follows a refusal in the pipeline is refused too: drop the connection with it.
+                    pipeline.line = None;
+                    Some((Ok(Err(refused)), None))
+                }
+                Ok(None) => None,
+                Err(error) => {
+                    pipeline.line = None;
+                    Some((Err(network_error(error)), None))
+                }
+            }
+        });
+        Ok(Box::pin(replies) as BoxStream<'s, _>)
+    }
+
+    /// Takes note of what the peer has, and refuses to hear that it has it no more.
+    pub(super) fn note(
+        &self,
+        vote: &Vote,
+        result: StreamAppendResult<TypeConfig>,
+    ) -> io::Result<StreamAppendResult<TypeConfig>> {
+        let acknowledged = &self.network.acknowledged;
+        match &result {
+            Ok(Some(matching)) => acknowledged.accepted(self.target, vote, *matching),
+            Err(StreamAppendError::Conflict(conflict)) => {
+                acknowledged.refused(self.target, vote, conflict)?;
+            }
+            Ok(None) | Err(StreamAppendError::HigherVote(_)) => {}
+        }
+        Ok(result)
+    }
+}
+
+/// An append request on the wire. Whoever gets it may tell clients what it says is committed.
+pub(super) fn append_message(
+    standing: &Standing,
+    request: &AppendEntriesRequest<TypeConfig>,
+) -> peer::AppendRequest {
+    if let Some(committed) = request.leader_commit {
+        standing.commits(committed);
+    }
+    if !request.entries.is_empty() {
+        kelson_storage::fail_point!("raftBeforeLeaderSend");
+    }
+    peer::AppendRequest {
+        vote: Some(vote_message(&request.vote)),
+        previous: request.prev_log_id.as_ref().map(log_id_message),
+        entries: request
+            .entries
+            .iter()
+            .map(|entry| peer::Entry {
+                id: Some(log_id_message(&entry.log_id())),
+                payload: payload_bytes(entry),
+            })
+            .collect(),
+        commit: request.leader_commit.as_ref().map(log_id_message),
+        quiet: false,
+    }
+}
+
+pub(crate) fn append_result(reply: peer::AppendReply) -> io::Result<StreamAppendResult<TypeConfig>> {
+    use peer::append_reply::Outcome;
+    match reply.outcome {
+        Some(Outcome::Accepted(accepted)) => Ok(Ok(accepted.matching.as_ref().map(log_id_of))),
+        Some(Outcome::Conflict(id)) => Ok(Err(StreamAppendError::Conflict(log_id_of(&id)))),
+        Some(Outcome::HigherVote(vote)) => Ok(Err(StreamAppendError::HigherVote(vote_of(Some(&vote))?))),
+        None => Err(invalid("append reply without an outcome".to_owned())),
+    }
+}
+
+/// A pipeline of appends over one connection, as the state of a stream.
+struct Pipeline<'s, S> {
+    client: &'s mut PeerClient,
+    /// The leadership in whose name everything is sent.
+    vote: Vote,
+    /// None once it is of no more use.
+    line: Option<Line>,
+    input: Option<S>,
+    /// Bytes of each request that has no reply yet, and their sum.
+    in_flight: VecDeque<usize>,
+    bytes_in_flight: usize,
+    /// When the connection is given up unless a response arrives. Only responses extend it, because a dead connection
+    /// accepts writes until its send buffer is full.
+    reply_deadline: Instant,
+    /// For a heartbeat, the newest read round at the time it was sent. Its response confirms the rounds up to that one.
+    read_round: Option<u64>,
+    /// A request that only tells what is committed, and when it goes out even alone. The next one says the same.
+    news: Option<(peer::AppendRequest, Instant)>,
+}
+
+impl<S> Pipeline<'_, S>
+where
+    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
+{
+    /// Sends what comes in and returns the next reply; none when everything sent has been answered.
+    async fn next(&mut self) -> io::Result<Option<StreamAppendResult<TypeConfig>>> {
+        let timeout = self.client.network.identity.reply_timeout;
+        let Some(line) = &mut self.line else {
+            return Ok(None);
+        };
+        loop {
+            if self.in_flight.is_empty() && self.input.is_none() && self.news.is_none() {
+                return Ok(None);
+            }
+            let may_send =
+                self.in_flight.len() < APPENDS_IN_FLIGHT_MAX && self.bytes_in_flight < BYTES_IN_FLIGHT_MAX;
+            let waiting = !self.in_flight.is_empty();
+            let news_due = self.news.as_ref().map(|(_, due)| *due);
+            let mut message = tokio::select! {
+                biased;
+                frame = line.link.reader.require_by(self.reply_deadline), if waiting => {
+                    let result = append_result(frame?.expect(Kind::AppendReply)?)?;
+                    line.silent_since = Instant::now();
+                    self.reply_deadline = line.silent_since + timeout;
+                    if line.settles_debt(&result) {
+                        continue;
+                    }
+                    self.bytes_in_flight -= self.in_flight.pop_front().unwrap_or_default();
+                    let reads = &self.client.network.reads;
+                    // M49: a delayed response is credited to the reads that arrived meanwhile.
+                    let round = if mutant!("M49") { Some(reads.newest_round()) } else { self.read_round };
+                    if let (Some(round), Ok(_)) = (round, &result) {
+                        reads.has_vote(self.client.target, round, self.vote);
+                    }
+                    return self.client.note(&self.vote, result).map(Some);
+                }
+                request = next_of(&mut self.input), if may_send && self.input.is_some() => {
+                    let Some(request) = request else {
+                        self.input = None;
+                        continue;
+                    };
+                    let message = append_message(&self.client.network.standing, &request);
+                    let news = self.news.take();
+                    let is_news = self.client.purpose == Purpose::Append && request.entries.is_empty();
+                    if is_news && !self.client.network.askers.may_wait(self.client.target) {
+                        let due = news.map_or_else(|| Instant::now() + NEWS_WAITS, |(_, due)| due);
+                        self.news = Some((message, due));
+                        continue;
+                    }
+                    message
+                }
+                () = wait_until(news_due), if news_due.is_some() => {
+                    let Some((message, _)) = self.news.take() else { continue };
+                    message
+                }
+            };
+            // The peer has all entries, and this one only tells what is committed: its answer would say what is known. A
+            // refusal is read with the answer to the next request.
+            message.quiet = self.client.purpose == Purpose::Append && message.entries.is_empty() && !waiting;
+            if message.quiet && self.client.network.outbox.lock().len() > 0 {
+                // What is committed now answers clients of this member: they go first.
+                tokio::task::yield_now().await;
+            }
+            line.link.writer.put(Kind::Append, &message);
+            let bytes = line.link.writer.pending();
+            line.link.writer.flush_within(timeout).await?;
+            if !message.quiet {
+                if !waiting {
+                    self.reply_deadline = Instant::now() + timeout;
+                }
+                self.in_flight.push_back(bytes);
+                self.bytes_in_flight += bytes;
+            }
+        }
+    }
+}
+
+impl<S> Drop for Pipeline<'_, S> {
+    /// Gives the connection back, unless appends are on it: what becomes of those is asked on a new one.
+    fn drop(&mut self) {
+        if let Some(mut line) = self.line.take() {
+            line.owed += self.in_flight.len();
+            if line.owed == 0 || self.client.purpose == Purpose::Heartbeat {
+                self.client.line = Some(line);
+            }
+        }
+    }
+}
+
+async fn wait_until(due: Option<Instant>) {
+    if let Some(due) = due {
+        // A timer that is due before all others costs a system call: the clients that the commit answers go first.
+        tokio::task::yield_now().await;
+        tokio::time::sleep_until(due).await;
+    }
+}
+
+async fn next_of<S: Stream + Unpin>(input: &mut Option<S>) -> Option<S::Item> {
+    match input {
+        Some(stream) => stream.next().await,
+        None => None,
+    }
+}

@@ -1,0 +1,125 @@
+//! Sending a snapshot.
+
+use std::io;
+use std::time::Duration;
+
+use kelson_proto::peer;
+use kelson_storage::snapshot::ImageWriter;
+use tokio::time::Instant;
+
+use super::{Line, PeerClient};
+use crate::codec::{invalid, vote_message, vote_of};
+use crate::metrics::UnderWay;
+use crate::network::connection::Link;
+use crate::network::frame::{FrameReader, Kind};
+use crate::type_config::Vote;
+
+impl PeerClient {
+    pub(super) async fn send_counted(&mut self, vote: &Vote) -> io::Result<Vote> {
+        let peer = self.network.identity.meters.peer(self.target);
+        let _on_the_way = UnderWay::new(&peer.snapshots_on_the_way);
+        let began = Instant::now();
+        let sent = self.send_image(vote).await;
+        match &sent {
+            Ok(_) => peer.snapshots_sent.observe(began.elapsed()),
+            Err(_) => peer.snapshot_failures.add(1),
+        }
+        sent
+    }
+
+    /// Streams the image of the present durable checkpoint, which is at or after the one openraft named.
+    async fn send_image(&mut self, vote: &Vote) -> io::Result<Vote> {
+        let mut line = match self.line.take() {
+            Some(line) => line,
+            None => {
+                let identity = &self.network.identity;
+                Line::new(Link::connect(identity, self.target, &self.urls, self.purpose).await?)
+            }
+        };
+        let link = &mut line.link;
+        let bound = self.network.identity.reply_timeout;
+        let mut image = self.network.images.open().await?;
+        link.writer
+            .put(Kind::SnapshotBegin, &begin_message(vote, &image)?);
+        loop {
+            let (returned, frame) = self.network.images.next_frame(image).await?;
+            image = returned;
+            let Some(frame) = frame else { break };
+            link.writer.put_bytes(Kind::SnapshotData, &frame);
+            link.writer.flush_within(bound).await?;
+        }
+        link.writer
+            .put(Kind::SnapshotEnd, &peer::SnapshotReply::default());
+        link.writer.flush_within(bound).await?;
+        let reply = snapshot_reply(&mut link.reader, bound).await?;
+        if !reply.error.is_empty() {
+            return Err(invalid(format!(
+                "member {:x} did not install the snapshot: {}",
+                self.target, reply.error
+            )));
+        }
+        kelson_storage::reached!("snapshot_sent");
+        self.line = Some(line);
+        vote_of(reply.vote.as_ref())
+    }
+}
+
+/// Waits for a snapshot to be installed. The receiver rebuilds its whole index before it answers, but says all the time
+/// that it is at it: one that has lost its power is silent, and no packet is on the way whose loss would tell.
+async fn snapshot_reply(reader: &mut FrameReader, bound: Duration) -> io::Result<peer::SnapshotReply> {
+    loop {
+        let frame = reader.require_within(bound).await?;
+        if frame.kind != Kind::SnapshotProgress {
+            return frame.expect(Kind::SnapshotReply);
+        }
+    }
+}
+
+fn begin_message(vote: &Vote, image: &ImageWriter) -> io::Result<peer::SnapshotBegin> {
+    let meta = image.meta();
+    let (at, membership) = meta
+        .membership
+        .clone()
+        .ok_or_else(|| invalid("the checkpoint holds no membership".to_owned()))?;
+    let id = |at: kelson_storage::revision::LogPosition| peer::LogId {
+        term: at.term,
+        index: at.index,
+    };
+    Ok(peer::SnapshotBegin {
+        vote: Some(vote_message(vote)),
+        last: meta.applied.map(id),
+        membership_at: at.map(id),
+        membership,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::network::frame::FrameWriter;
+
+    /// Simulation seed 20204: a member lost its power while it installed a snapshot, and its leader waited for the answer
+    /// for as long as it led.
+    #[tokio::test(start_paused = true)]
+    async fn a_receiver_of_a_snapshot_may_take_long_but_not_be_silent() {
+        let bound = Duration::from_secs(3);
+        let (here, there) = tokio::io::duplex(1024);
+        let mut reader = FrameReader::new(Box::new(here));
+        let mut writer = FrameWriter::new(Box::new(there));
+        let receiver = async {
+            for _ in 0..20 {
+                tokio::time::sleep(bound / 2).await;
+                writer.put_bytes(Kind::SnapshotProgress, b"");
+                writer.flush().await.unwrap();
+            }
+            writer.put(Kind::SnapshotReply, &peer::SnapshotReply::default());
+            writer.flush().await.unwrap();
+        };
+        let (reply, ()) = tokio::join!(snapshot_reply(&mut reader, bound), receiver);
+        assert_eq!(reply.unwrap(), peer::SnapshotReply::default());
+
+        let silence = snapshot_reply(&mut reader, bound).await;
+        assert_eq!(silence.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        drop(writer);
+    }
+}
