@@ -42,7 +42,7 @@ pub enum ReadIndexError {
 
 /// Why the leader could not be asked.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AskLeaderError {
+pub enum LeaderCallError {
     /// No leader until the deadline.
     #[error("no leader")]
     NoLeader,

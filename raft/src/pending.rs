@@ -1,4 +1,4 @@
-//! [`Outbox`]: the commands of this member's clients that have no outcome yet.
+//! [`PendingProposals`]: the commands of this member's clients that have no outcome yet.
 //!
 //! Pure bookkeeping: who waits for which sequence number, what must be sent (again), who has waited too long. All
 //! waits are equally long, so they end in the order in which they began.
@@ -33,7 +33,7 @@ struct Slot {
 }
 
 /// See the module.
-pub(crate) struct Outbox {
+pub(crate) struct PendingProposals {
     origin: u64,
     session: u64,
     /// Sequence number of the first slot: the lowest one without an outcome.
@@ -42,12 +42,12 @@ pub(crate) struct Outbox {
     bytes: usize,
     /// Sequence number of the next command to send; everything below has been sent to the present leader.
     unsent: u64,
-    /// Whether apply has brought an outcome of ours since [`Outbox::is_stuck`] was last asked.
+    /// Whether apply has brought an outcome of ours since [`PendingProposals::is_stuck`] was last asked.
     progressed: bool,
     last_progress: Option<Instant>,
 }
 
-impl Outbox {
+impl PendingProposals {
     pub(crate) fn new(origin: u64, session: u64) -> Self {
         Self {
             origin,
@@ -79,7 +79,7 @@ impl Outbox {
         self.slots.len() < OUTSTANDING_COMMANDS_MAX && self.bytes + bytes <= OUTSTANDING_BYTES_MAX
     }
 
-    /// Adds the command that [`Outbox::next_id`] named.
+    /// Adds the command that [`PendingProposals::next_id`] named.
     pub(crate) fn push(
         &mut self,
         bytes: Bytes,
@@ -159,9 +159,9 @@ impl Outbox {
         self.unsent = self.low;
     }
 
-    /// Whether something has waited for longer than `patience` while apply brought none of ours. Once it has said so,
+    /// Whether something has waited for longer than `timeout` while apply brought none of ours. Once it has said so,
     /// the patience begins anew.
-    pub(crate) fn is_stuck(&mut self, now: Instant, patience: Duration) -> bool {
+    pub(crate) fn is_stuck(&mut self, now: Instant, timeout: Duration) -> bool {
         if std::mem::take(&mut self.progressed) {
             self.last_progress = Some(now);
         }
@@ -170,8 +170,8 @@ impl Outbox {
         };
         let quiet = self
             .last_progress
-            .is_none_or(|last| now.duration_since(last) > patience);
-        let stuck = quiet && now.duration_since(oldest.since) > patience;
+            .is_none_or(|last| now.duration_since(last) > timeout);
+        let stuck = quiet && now.duration_since(oldest.since) > timeout;
         if stuck {
             self.last_progress = Some(now);
         }
@@ -236,96 +236,96 @@ mod tests {
     }
 
     fn propose(
-        outbox: &mut Outbox,
+        pending: &mut PendingProposals,
         now: Instant,
     ) -> (CommandId, oneshot::Receiver<Result<Outcome, ProposeError>>) {
-        let (id, _) = outbox.next_id();
+        let (id, _) = pending.next_id();
         (
             id,
-            outbox.push(Bytes::from(id.seq.to_string()), ResponseReads::Inline, now),
+            pending.push(Bytes::from(id.seq.to_string()), ResponseReads::Inline, now),
         )
     }
 
     #[tokio::test(start_paused = true)]
     async fn outcomes_reach_their_waiters_and_the_low_mark_follows_the_oldest_open_one() {
         let now = Instant::now();
-        let mut outbox = Outbox::new(7, 1);
-        let (first, mut first_wait) = propose(&mut outbox, now);
-        let (second, mut second_wait) = propose(&mut outbox, now);
-        outbox.complete(second, outcome(3));
+        let mut pending = PendingProposals::new(7, 1);
+        let (first, mut first_wait) = propose(&mut pending, now);
+        let (second, mut second_wait) = propose(&mut pending, now);
+        pending.complete(second, outcome(3));
         assert_eq!(second_wait.try_recv().unwrap(), Ok(outcome(3)));
-        assert_eq!(outbox.next_id().1, first.seq, "the first one is still open");
-        outbox.complete(first, outcome(2));
+        assert_eq!(pending.next_id().1, first.seq, "the first one is still open");
+        pending.complete(first, outcome(2));
         assert_eq!(first_wait.try_recv().unwrap(), Ok(outcome(2)));
-        assert_eq!(outbox.next_id().1, 3);
-        assert_eq!((outbox.len(), outbox.bytes), (0, 0));
+        assert_eq!(pending.next_id().1, 3);
+        assert_eq!((pending.len(), pending.bytes), (0, 0));
     }
 
     #[tokio::test(start_paused = true)]
     async fn only_open_commands_are_sent_again() {
         let now = Instant::now();
-        let mut outbox = Outbox::new(7, 1);
-        let waits: Vec<_> = (0..4).map(|_| propose(&mut outbox, now)).collect();
-        assert_eq!(outbox.take_unsent(3, 1000), ["1", "2", "3"]);
-        assert_eq!(outbox.take_unsent(3, 1000), ["4"]);
-        outbox.complete(waits[1].0, outcome(2));
-        outbox.resend_all();
-        assert_eq!(outbox.take_unsent(9, 1000), ["1", "3", "4"]);
-        assert!(outbox.take_unsent(9, 1000).is_empty());
+        let mut pending = PendingProposals::new(7, 1);
+        let waits: Vec<_> = (0..4).map(|_| propose(&mut pending, now)).collect();
+        assert_eq!(pending.take_unsent(3, 1000), ["1", "2", "3"]);
+        assert_eq!(pending.take_unsent(3, 1000), ["4"]);
+        pending.complete(waits[1].0, outcome(2));
+        pending.resend_all();
+        assert_eq!(pending.take_unsent(9, 1000), ["1", "3", "4"]);
+        assert!(pending.take_unsent(9, 1000).is_empty());
     }
 
     #[tokio::test(start_paused = true)]
     async fn foreign_sessions_and_late_outcomes_are_ignored() {
         let now = Instant::now();
-        let mut outbox = Outbox::new(7, 2);
-        let (id, mut wait) = propose(&mut outbox, now);
-        outbox.complete(CommandId { session: 1, ..id }, outcome(2));
-        outbox.complete(CommandId { origin: 8, ..id }, outcome(2));
+        let mut pending = PendingProposals::new(7, 2);
+        let (id, mut wait) = propose(&mut pending, now);
+        pending.complete(CommandId { session: 1, ..id }, outcome(2));
+        pending.complete(CommandId { origin: 8, ..id }, outcome(2));
         assert!(wait.try_recv().is_err());
-        outbox.expire(now + Duration::from_secs(7), Duration::from_secs(7), |_| {
+        pending.expire(now + Duration::from_secs(7), Duration::from_secs(7), |_| {
             ProposeError::Timeout
         });
         assert_eq!(wait.try_recv().unwrap(), Err(ProposeError::Timeout));
-        outbox.complete(id, outcome(2));
-        assert_eq!(outbox.len(), 0);
+        pending.complete(id, outcome(2));
+        assert_eq!(pending.len(), 0);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_stream_of_outcomes_is_not_taken_for_a_lost_one() {
-        let patience = Duration::from_secs(1);
+        let timeout = Duration::from_secs(1);
         let start = Instant::now();
-        let mut outbox = Outbox::new(7, 1);
-        let (_oldest, _wait) = propose(&mut outbox, start);
-        let (second, _wait) = propose(&mut outbox, start);
-        outbox.complete(second, outcome(2));
+        let mut pending = PendingProposals::new(7, 1);
+        let (_oldest, _wait) = propose(&mut pending, start);
+        let (second, _wait) = propose(&mut pending, start);
+        pending.complete(second, outcome(2));
         assert!(
-            !outbox.is_stuck(start + 3 * patience, patience),
+            !pending.is_stuck(start + 3 * timeout, timeout),
             "apply has just brought one"
         );
-        assert!(outbox.is_stuck(start + 5 * patience, patience));
-        assert!(!outbox.is_stuck(start + 5 * patience, patience), "said once");
+        assert!(pending.is_stuck(start + 5 * timeout, timeout));
+        assert!(!pending.is_stuck(start + 5 * timeout, timeout), "said once");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_response_is_read_only_while_its_caller_waits() {
-        let mut outbox = Outbox::new(7, 2);
-        let (id, wait) = propose(&mut outbox, Instant::now());
-        let (completed, _wait) = propose(&mut outbox, Instant::now());
-        outbox.complete(completed, outcome(2));
-        assert_eq!(outbox.response_reads(id), ResponseReads::Inline);
+        let mut pending = PendingProposals::new(7, 2);
+        let (id, wait) = propose(&mut pending, Instant::now());
+        let (completed, _wait) = propose(&mut pending, Instant::now());
+        pending.complete(completed, outcome(2));
+        assert_eq!(pending.response_reads(id), ResponseReads::Inline);
         let (replayed, foreign) = (CommandId { session: 1, ..id }, CommandId { origin: 8, ..id });
         for other in [replayed, foreign, completed, CommandId { seq: 0, ..id }] {
-            assert_eq!(outbox.response_reads(other), ResponseReads::Skip, "{other:?}");
+            assert_eq!(pending.response_reads(other), ResponseReads::Skip, "{other:?}");
         }
         drop(wait);
-        assert_eq!(outbox.response_reads(id), ResponseReads::Skip);
+        assert_eq!(pending.response_reads(id), ResponseReads::Skip);
     }
 
     #[tokio::test(start_paused = true)]
     async fn bounds_hold() {
-        let mut outbox = Outbox::new(7, 1);
-        assert!(outbox.has_room(OUTSTANDING_BYTES_MAX));
-        let _wait = propose(&mut outbox, Instant::now());
-        assert!(!outbox.has_room(OUTSTANDING_BYTES_MAX));
+        let mut pending = PendingProposals::new(7, 1);
+        assert!(pending.has_room(OUTSTANDING_BYTES_MAX));
+        let _wait = propose(&mut pending, Instant::now());
+        assert!(!pending.has_room(OUTSTANDING_BYTES_MAX));
     }
 }

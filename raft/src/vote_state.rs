@@ -1,4 +1,4 @@
-//! [`Standing`]: which vote this member has, and what it knows to be committed, at this very moment.
+//! [`VoteState`]: which vote this member has, and what it knows to be committed, at this very moment.
 //!
 //! openraft's core knows that too, but a question to the core of a busy member waits twice behind all that the member has
 //! to do, and a linearizable read would ask such questions on two members. Whatever the core says to anybody goes
@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use crate::type_config::{LogId, StoredMembership, Vote};
 
 /// See the module.
-pub(crate) struct Standing {
+pub(crate) struct VoteState {
     known: Mutex<Known>,
     saving: watch::Sender<VoteSave>,
 }
@@ -33,18 +33,18 @@ struct Known {
     vote: Option<Vote>,
     /// Whether the vote is of this life. A leader of an earlier one does not lead any more, and may have told of commits
     /// that it has forgotten.
-    is_of_this_life: bool,
+    is_of_this_incarnation: bool,
     committed: Option<LogId>,
     /// Index of the newest membership that has entered the log since startup, unless it was truncated.
     membership: Option<u64>,
 }
 
-impl Standing {
+impl VoteState {
     /// That of a member that has just started.
     pub(crate) fn new(vote: Option<Vote>) -> Self {
         let known = Known {
             vote,
-            is_of_this_life: false,
+            is_of_this_incarnation: false,
             committed: None,
             membership: None,
         };
@@ -61,7 +61,7 @@ impl Standing {
     pub(crate) fn votes(&self, vote: Vote) {
         let mut known = self.known.lock();
         known.vote = Some(vote);
-        known.is_of_this_life = true;
+        known.is_of_this_incarnation = true;
         drop(known);
         self.saving.send_replace(VoteSave {
             vote: Some(vote),
@@ -115,16 +115,16 @@ impl Standing {
         known.leadership(id).map(|(vote, _)| vote)
     }
 
-    /// The index that reads must wait for which had arrived anywhere before `peers` said that they have the vote `word`;
+    /// The index that reads must wait for which had arrived anywhere before `peers` said that they have the vote `reported_vote`;
     /// none if that does not show that member `id`, which is this one, led then.
     ///
     /// If this member has the same vote now, none of them had voted for a later leader when the reads arrived. With
     /// `peers` it must be a quorum: then there was no such leader, and what this one has committed is all there was.
-    pub(crate) fn index_by_word(
+    pub(crate) fn confirmed_read_index(
         &self,
         id: u64,
         peers: &[u64],
-        word: Vote,
+        reported_vote: Vote,
         membership: &StoredMembership,
     ) -> Option<LogId> {
         let known = *self.known.lock();
@@ -141,7 +141,7 @@ impl Standing {
             agreed.count() * 2 > voters.len()
         };
         let configs = membership.membership().get_joint_config();
-        (word == vote && is_newest && configs.iter().all(is_quorum)).then_some(committed)
+        (reported_vote == vote && is_newest && configs.iter().all(is_quorum)).then_some(committed)
     }
 }
 
@@ -150,7 +150,7 @@ impl Known {
         let (vote, committed) = (self.vote?, self.committed?);
         // An entry of its own term tells a leader what earlier ones have committed.
         let knows_all = committed.committed_leader_id().term == vote.leader_id.term || mutant!("M20");
-        let leads = self.is_of_this_life && vote.committed && vote.leader_id.voted_for == id;
+        let leads = self.is_of_this_incarnation && vote.committed && vote.leader_id.voted_for == id;
         (leads && knows_all).then_some((vote, committed))
     }
 }
@@ -172,21 +172,21 @@ mod tests {
     }
 
     /// Leads by `vote` and has committed up to index 40 of `term`.
-    fn standing(vote: Vote, term: u64) -> Standing {
-        let standing = Standing::new(None);
-        standing.has_membership_at(0);
-        standing.votes(vote);
-        standing.commits(LogId::new_term_index(term, 40));
-        standing
+    fn vote_state(vote: Vote, term: u64) -> VoteState {
+        let vote_state = VoteState::new(None);
+        vote_state.has_membership_at(0);
+        vote_state.votes(vote);
+        vote_state.commits(LogId::new_term_index(term, 40));
+        vote_state
     }
 
     #[test]
     fn votes_count_only_for_a_leader_that_they_make_a_quorum_with() {
         let vote = Vote::new_committed(7, LEADER);
-        let leader = standing(vote, 7);
+        let leader = vote_state(vote, 7);
         let three = members(&[&[1, 2, 3]]);
         let index = Some(LogId::new_term_index(7, 40));
-        assert_eq!(leader.index_by_word(LEADER, &[PEER], vote, &three), index);
+        assert_eq!(leader.confirmed_read_index(LEADER, &[PEER], vote, &three), index);
         // The peer is of another mind, or only about to be.
         for other in [
             Vote::new_committed(6, LEADER),
@@ -195,46 +195,49 @@ mod tests {
             Vote::new(7, LEADER),
         ] {
             assert_eq!(
-                leader.index_by_word(LEADER, &[PEER], other, &three),
+                leader.confirmed_read_index(LEADER, &[PEER], other, &three),
                 None,
                 "{other}"
             );
         }
         // Who is no voter, or is the leader itself, adds nothing to it.
         for other in [LEADER, 4] {
-            assert_eq!(leader.index_by_word(LEADER, &[other], vote, &three), None);
+            assert_eq!(leader.confirmed_read_index(LEADER, &[other], vote, &three), None);
         }
         let five = members(&[&[1, 2, 3, 4, 5]]);
-        assert_eq!(leader.index_by_word(LEADER, &[PEER], vote, &five), None);
-        assert_eq!(leader.index_by_word(LEADER, &[PEER, 5], vote, &five), index);
+        assert_eq!(leader.confirmed_read_index(LEADER, &[PEER], vote, &five), None);
+        assert_eq!(
+            leader.confirmed_read_index(LEADER, &[PEER, 5], vote, &five),
+            index
+        );
         for configs in [members(&[&[1, 2, 3], &[1, 4, 5]]), members(&[&[2, 3, 4]])] {
-            assert_eq!(leader.index_by_word(LEADER, &[PEER], vote, &configs), None);
+            assert_eq!(leader.confirmed_read_index(LEADER, &[PEER], vote, &configs), None);
         }
         // The membership that is in effect is newer than the one that is known.
         leader.has_membership_at(41);
-        assert_eq!(leader.index_by_word(LEADER, &[PEER], vote, &three), None);
+        assert_eq!(leader.confirmed_read_index(LEADER, &[PEER], vote, &three), None);
         leader.truncates_after(Some(41));
-        assert_eq!(leader.index_by_word(LEADER, &[PEER], vote, &three), None);
+        assert_eq!(leader.confirmed_read_index(LEADER, &[PEER], vote, &three), None);
         leader.truncates_after(Some(40));
-        assert_eq!(leader.index_by_word(LEADER, &[PEER], vote, &three), index);
+        assert_eq!(leader.confirmed_read_index(LEADER, &[PEER], vote, &three), index);
     }
 
     #[test]
     fn only_a_leader_of_this_life_that_knows_all_commits_answers() {
         let vote = Vote::new_committed(7, LEADER);
         let three = members(&[&[1, 2, 3]]);
-        let answer = |standing: &Standing| standing.index_by_word(LEADER, &[PEER], vote, &three);
-        assert!(standing(vote, 7).leads(LEADER).is_some());
-        for (why, standing) in [
-            ("a candidate", standing(Vote::new(7, LEADER), 7)),
-            ("a follower", standing(Vote::new_committed(7, 3), 7)),
-            ("a new leader that has committed nothing yet", standing(vote, 6)),
+        let answer = |vote_state: &VoteState| vote_state.confirmed_read_index(LEADER, &[PEER], vote, &three);
+        assert!(vote_state(vote, 7).leads(LEADER).is_some());
+        for (why, vote_state) in [
+            ("a candidate", vote_state(Vote::new(7, LEADER), 7)),
+            ("a follower", vote_state(Vote::new_committed(7, 3), 7)),
+            ("a new leader that has committed nothing yet", vote_state(vote, 6)),
         ] {
-            assert_eq!(answer(&standing), None, "{why}");
-            assert_eq!(standing.leads(LEADER), None, "{why}");
+            assert_eq!(answer(&vote_state), None, "{why}");
+            assert_eq!(vote_state.leads(LEADER), None, "{why}");
         }
         // It led before it was started again. What it told of commits then is not known any more.
-        let again = Standing::new(Some(vote));
+        let again = VoteState::new(Some(vote));
         again.commits(LogId::new_term_index(7, 30));
         assert_eq!(answer(&again), None);
     }
@@ -242,7 +245,7 @@ mod tests {
     #[test]
     fn a_follower_has_the_vote_that_it_had_before_it_was_started_again() {
         let vote = Vote::new_committed(7, LEADER);
-        let follower = Standing::new(Some(vote));
+        let follower = VoteState::new(Some(vote));
         assert_eq!(follower.vote_for(LEADER), Some(vote));
         assert_eq!(follower.vote_for(3), None);
         follower.votes(Vote::new(8, 3));

@@ -9,18 +9,18 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
 
-use super::evidence::LeaderSigns;
+use super::evidence::LeaderEvidence;
 use super::timer::{Situation, Timer};
 use super::vote_lease::release_openraft_lease;
 use crate::state_machine::Raft;
 use crate::type_config::Vote;
-use crate::vote_state::Standing;
+use crate::vote_state::VoteState;
 
 /// The task that starts this member's campaigns.
 pub(crate) struct Campaign {
     pub(crate) raft: Raft,
-    pub(crate) signs: Arc<LeaderSigns>,
-    pub(crate) standing: Arc<Standing>,
+    pub(crate) evidence: Arc<LeaderEvidence>,
+    pub(crate) vote_state: Arc<VoteState>,
     pub(crate) election_timeout: Duration,
     pub(crate) pre_vote: bool,
     /// Seeds the randomized timeouts.
@@ -32,12 +32,12 @@ impl Campaign {
     pub(crate) async fn run(self, admitted: impl Future<Output = ()>) {
         let Self {
             raft,
-            signs,
-            standing,
+            evidence,
+            vote_state,
             ..
         } = &self;
         let mut metrics = raft.server_metrics();
-        let mut votes = standing.watch_vote();
+        let mut votes = vote_state.watch_vote();
         let mut timer = Timer::new(
             self.election_timeout,
             StdRng::seed_from_u64(self.seed),
@@ -67,7 +67,7 @@ impl Campaign {
                         .vote
                         .filter(Vote::is_committed)
                         .map(|vote| vote.leader_id.voted_for),
-                    seen: signs.seen(),
+                    seen: evidence.seen(),
                 };
                 (server.id, situation)
             };
@@ -79,7 +79,7 @@ impl Campaign {
                     kelson_storage::reached!("campaign_on_silence");
                 }
                 timer.stood(&situation, now);
-                if let Some(followed) = standing.followed(id) {
+                if let Some(followed) = vote_state.followed(id) {
                     release_openraft_lease(raft, followed).await;
                 }
                 // A member alone has nobody to ask. An error is the core's end, which others report.
@@ -97,9 +97,9 @@ impl Campaign {
                 biased;
                 changed = metrics.changed() => if changed.is_err() { return },
                 _ = votes.changed() => {}
-                () = signs.connection_lost.notified() => {}
-                () = signs.in_a_taken_term.notified() => timer.asked_in_a_taken_term(Instant::now()),
-                () = signs.refused.notified() => timer.refused(Instant::now()),
+                () = evidence.connection_lost.notified() => {}
+                () = evidence.in_a_taken_term.notified() => timer.asked_in_a_taken_term(Instant::now()),
+                () = evidence.refused.notified() => timer.refused(Instant::now()),
                 () = until(due) => {}
             }
         }

@@ -25,7 +25,7 @@ pub(super) fn lease(election_timeout: Duration) -> Duration {
 
 /// What this member hears of its leader. Shared by the connections it comes in on.
 #[derive(Default)]
-pub(crate) struct LeaderSigns {
+pub(crate) struct LeaderEvidence {
     seen: Mutex<Seen>,
     /// When the leader's last append or heartbeat arrived.
     appended: Mutex<Option<Instant>>,
@@ -47,7 +47,7 @@ pub(super) struct Lost {
     pub(super) at: Instant,
 }
 
-impl LeaderSigns {
+impl LeaderEvidence {
     /// A message of the leader was accepted just now. Our own clock, because openraft keeps a leader it cannot hear.
     pub(crate) fn heard_now(&self) {
         let mut seen = self.seen.lock();
@@ -135,19 +135,19 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_broken_connection_of_the_leader_shortens_its_lease() {
-        let signs = LeaderSigns::default();
-        assert!(!signs.lease_holds(1, ELECTION), "no leader was heard");
-        signs.append_received();
+        let evidence = LeaderEvidence::default();
+        assert!(!evidence.lease_holds(1, ELECTION), "no leader was heard");
+        evidence.append_received();
         tokio::time::advance(ELECTION / 2).await;
-        signs.connection_lost(2);
-        assert!(signs.lease_holds(1, ELECTION));
-        signs.connection_lost(1);
-        assert!(!signs.lease_holds(1, ELECTION));
-        signs.append_received();
-        signs.connection_lost(1);
-        assert!(signs.lease_holds(1, ELECTION), "a heartbeat may be in flight");
-        signs.append_received();
+        evidence.connection_lost(2);
+        assert!(evidence.lease_holds(1, ELECTION));
+        evidence.connection_lost(1);
+        assert!(!evidence.lease_holds(1, ELECTION));
+        evidence.append_received();
+        evidence.connection_lost(1);
+        assert!(evidence.lease_holds(1, ELECTION), "a heartbeat may be in flight");
+        evidence.append_received();
         tokio::time::advance(ELECTION * 8 / 10).await;
-        assert!(!signs.lease_holds(1, ELECTION));
+        assert!(!evidence.lease_holds(1, ELECTION));
     }
 }

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::evidence::LeaderSigns;
+use super::evidence::LeaderEvidence;
 use crate::error::ProposeError;
 use crate::state_machine::Raft;
 use crate::type_config::TypeConfig;
@@ -75,7 +75,7 @@ impl LeadershipHistory {
 /// Keeps `leadership` true until the node stops.
 pub(crate) async fn watch_leadership(
     raft: Raft,
-    signs: Arc<LeaderSigns>,
+    evidence: Arc<LeaderEvidence>,
     history: Arc<Mutex<LeadershipHistory>>,
     leadership: watch::Sender<Leadership>,
     election_timeout: Duration,
@@ -84,7 +84,7 @@ pub(crate) async fn watch_leadership(
     let data = raft.data_metrics();
     let mut tick = tokio::time::interval(election_timeout / 4);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let patience = 2 * election_timeout;
+    let timeout = 2 * election_timeout;
     let mut named = None;
     loop {
         let now = Instant::now();
@@ -94,7 +94,7 @@ pub(crate) async fn watch_leadership(
             if current != named {
                 // A new leader's name comes from its own message: that is hearing it.
                 named = current;
-                signs.heard_now();
+                evidence.heard_now();
             }
             let term = server.vote.leader_id.term;
             let alone = server.membership_config.voter_ids().count() == 1;
@@ -105,7 +105,7 @@ pub(crate) async fn watch_leadership(
                         .last_quorum_acked
                         .as_ref()
                         .map(|acked| **acked);
-                    let supported = acked.is_some_and(|at: InstantOf| at.elapsed() < patience);
+                    let supported = acked.is_some_and(|at: InstantOf| at.elapsed() < timeout);
                     let leads = server.state == ServerState::Leader;
                     if leads && (alone || supported || acked.is_none()) {
                         id
@@ -113,7 +113,13 @@ pub(crate) async fn watch_leadership(
                         0
                     }
                 }
-                Some(id) if signs.heard().is_some_and(|at| now.duration_since(at) < patience) => id,
+                Some(id)
+                    if evidence
+                        .heard()
+                        .is_some_and(|at| now.duration_since(at) < timeout) =>
+                {
+                    id
+                }
                 _ => 0,
             };
             Leadership { leader, term }

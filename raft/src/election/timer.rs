@@ -61,7 +61,7 @@ pub(super) struct Situation {
 /// Times of campaigns. Pure but for the chance it is given.
 pub(super) struct Timer<R> {
     election_timeout: Duration,
-    chance: R,
+    rng: R,
     /// Latest sign that somebody leads or stands.
     sign: Instant,
     vote: Option<Vote>,
@@ -70,9 +70,9 @@ pub(super) struct Timer<R> {
     /// Campaigns of this member since there was a leader.
     fruitless: u32,
     /// Silence borne from `sign` on.
-    patience: Duration,
+    timeout: Duration,
     /// Pause after the lease when the connection broke.
-    hesitation: Duration,
+    jitter: Duration,
     /// The pause after the last campaign ends here.
     not_before: Instant,
     /// The last campaign came in a term that was taken: when to try the next one.
@@ -80,16 +80,16 @@ pub(super) struct Timer<R> {
 }
 
 impl<R: Rng> Timer<R> {
-    pub(super) fn new(election_timeout: Duration, chance: R, now: Instant) -> Self {
+    pub(super) fn new(election_timeout: Duration, rng: R, now: Instant) -> Self {
         let mut timer = Self {
             election_timeout,
-            chance,
+            rng,
             sign: now,
             vote: None,
             undecided: 0,
             fruitless: 0,
-            patience: Duration::ZERO,
-            hesitation: Duration::ZERO,
+            timeout: Duration::ZERO,
+            jitter: Duration::ZERO,
             not_before: now,
             again: None,
         };
@@ -98,11 +98,11 @@ impl<R: Rng> Timer<R> {
     }
 
     fn draw(&mut self) {
-        self.patience = self.share(match self.undecided {
+        self.timeout = self.share(match self.undecided {
             0 => SILENCE_PERCENT,
             _ => UNDECIDED_SLOW_PERCENT,
         });
-        self.hesitation = self.share(EVIDENCE_PERCENT);
+        self.jitter = self.share(EVIDENCE_PERCENT);
     }
 
     fn share(&mut self, percent: Range<u32>) -> Duration {
@@ -112,7 +112,7 @@ impl<R: Rng> Timer<R> {
         if range.is_empty() {
             return Duration::ZERO;
         }
-        Duration::from_micros(self.chance.random_range(range))
+        Duration::from_micros(self.rng.random_range(range))
     }
 
     /// Another vote than before, given or taken, is a sign that somebody leads or stands.
@@ -164,9 +164,9 @@ impl<R: Rng> Timer<R> {
             return Some(again);
         }
         let due = if self.has_evidence(situation) {
-            self.sign + lease(self.election_timeout) + self.hesitation
+            self.sign + lease(self.election_timeout) + self.jitter
         } else {
-            self.sign + self.patience
+            self.sign + self.timeout
         };
         Some(due.max(self.not_before))
     }

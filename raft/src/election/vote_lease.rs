@@ -11,17 +11,17 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 
-use super::evidence::LeaderSigns;
+use super::evidence::LeaderEvidence;
 use crate::state_machine::Raft;
 use crate::type_config::{TypeConfig, Vote};
-use crate::vote_state::Standing;
+use crate::vote_state::VoteState;
 
 /// Screens vote and pre-vote requests before openraft sees them.
 pub(crate) struct VoteLease {
     pub(crate) id: u64,
     pub(crate) raft: Raft,
-    pub(crate) signs: Arc<LeaderSigns>,
-    pub(crate) standing: Arc<Standing>,
+    pub(crate) evidence: Arc<LeaderEvidence>,
+    pub(crate) vote_state: Arc<VoteState>,
     pub(crate) election_timeout: Duration,
 }
 
@@ -32,11 +32,11 @@ impl VoteLease {
         &self,
         request: &VoteRequest<TypeConfig>,
     ) -> Option<VoteResponse<TypeConfig>> {
-        let followed = self.standing.followed(self.id)?;
+        let followed = self.vote_state.followed(self.id)?;
         let leader = followed.leader_id.voted_for;
         // A leader that transfers its leadership or campaigns again has given up its lease.
         let is_waived = request.leadership_transfer || request.vote.leader_id.voted_for == leader;
-        if !is_waived && self.signs.lease_holds(leader, self.election_timeout) {
+        if !is_waived && self.evidence.lease_holds(leader, self.election_timeout) {
             let last = self.raft.data_metrics().borrow_watched().last_log;
             return Some(VoteResponse::new(followed, last, false));
         }

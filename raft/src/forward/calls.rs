@@ -1,4 +1,4 @@
-//! [`Questions`]: this member's calls to the leader's `LeaderService` that have no response yet. No I/O.
+//! [`LeaderCalls`]: this member's calls to the leader's `LeaderService` that have no response yet. No I/O.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,33 +7,33 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::error::AskLeaderError;
+use crate::error::LeaderCallError;
 
 /// One call to the leader that has no response yet.
-struct Question {
+struct LeaderCall {
     body: Bytes,
     since: Instant,
     sent: bool,
-    answer: oneshot::Sender<Result<Bytes, AskLeaderError>>,
+    answer: oneshot::Sender<Result<Bytes, LeaderCallError>>,
 }
 
 /// The open calls of this member, by token.
 #[derive(Default)]
-pub(super) struct Questions {
+pub(super) struct LeaderCalls {
     token: u64,
-    open: BTreeMap<u64, Question>,
+    open: BTreeMap<u64, LeaderCall>,
 }
 
-impl Questions {
+impl LeaderCalls {
     /// Adds a call and returns the receiver of its response.
     pub(super) fn push(
         &mut self,
         body: Bytes,
         now: Instant,
-    ) -> oneshot::Receiver<Result<Bytes, AskLeaderError>> {
+    ) -> oneshot::Receiver<Result<Bytes, LeaderCallError>> {
         let (answer, wait) = oneshot::channel();
         self.token += 1;
-        let call = Question {
+        let call = LeaderCall {
             body,
             since: now,
             sent: false,
@@ -71,7 +71,7 @@ impl Questions {
     pub(super) fn finish(&mut self, token: u64, answer: Option<Result<Bytes, String>>) {
         let Some(answer) = answer else { return };
         if let Some(call) = self.open.remove(&token) {
-            let _ = call.answer.send(answer.map_err(AskLeaderError::Refused));
+            let _ = call.answer.send(answer.map_err(LeaderCallError::Refused));
         }
     }
 
@@ -85,13 +85,13 @@ impl Questions {
             .collect();
         for token in expired {
             if let Some(call) = self.open.remove(&token) {
-                let _ = call.answer.send(Err(AskLeaderError::NoLeader));
+                let _ = call.answer.send(Err(LeaderCallError::NoLeader));
             }
         }
     }
 
     /// Fails every call with `error`.
-    pub(super) fn fail_all(&mut self, error: &AskLeaderError) {
+    pub(super) fn fail_all(&mut self, error: &LeaderCallError) {
         for call in std::mem::take(&mut self.open).into_values() {
             let _ = call.answer.send(Err(error.clone()));
         }

@@ -21,20 +21,20 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
-use self::calls::Questions;
+use self::calls::LeaderCalls;
 use self::reads::ReadQueue;
 use self::watchdog::{Check, Watchdog};
 use crate::codec::vote_message;
 use crate::election::leadership::{Leadership, LeadershipHistory};
-use crate::error::{AskLeaderError, ProposeError, ReadIndexError};
-use crate::leader::batcher::Sequencer;
+use crate::error::{LeaderCallError, ProposeError, ReadIndexError};
+use crate::leader::batcher::Batcher;
 use crate::leader::read_index::{LeaderReads, MembershipNow};
 use crate::leader::service::LeaderServiceSlot;
-use crate::network::connection::{Identity, Link};
+use crate::network::connection::{Connection, PeerContext};
 use crate::network::frame::{Frame, Kind, Purpose};
-use crate::pending::Outbox;
+use crate::pending::PendingProposals;
 use crate::type_config::{LogId, log_id};
-use crate::vote_state::Standing;
+use crate::vote_state::VoteState;
 
 /// How often deadlines are looked at.
 const SWEEP_EVERY: Duration = Duration::from_millis(100);
@@ -52,26 +52,26 @@ const FORWARD_COMMANDS_MAX: usize = 1024;
 const PROBE_TOKEN: u64 = 0;
 
 /// See the module.
-pub(crate) struct ToLeader {
-    pub(crate) outbox: Arc<Mutex<Outbox>>,
+pub(crate) struct Forwarder {
+    pub(crate) pending: Arc<Mutex<PendingProposals>>,
     pub(crate) reads: Mutex<ReadQueue>,
-    questions: Mutex<Questions>,
+    calls: Mutex<LeaderCalls>,
     wake: Notify,
-    standing: Arc<Standing>,
-    identity: Arc<Identity>,
-    sequencer: Arc<Sequencer>,
+    vote_state: Arc<VoteState>,
+    context: Arc<PeerContext>,
+    batcher: Arc<Batcher>,
     leader_reads: Arc<LeaderReads>,
     leader_service: LeaderServiceSlot,
     request_timeout: Duration,
     election_timeout: Duration,
 }
 
-/// What [`ToLeader`] is made of.
-pub(crate) struct ToLeaderParts {
-    pub(crate) outbox: Arc<Mutex<Outbox>>,
-    pub(crate) standing: Arc<Standing>,
-    pub(crate) identity: Arc<Identity>,
-    pub(crate) sequencer: Arc<Sequencer>,
+/// What [`Forwarder`] is made of.
+pub(crate) struct ForwarderParts {
+    pub(crate) pending: Arc<Mutex<PendingProposals>>,
+    pub(crate) vote_state: Arc<VoteState>,
+    pub(crate) context: Arc<PeerContext>,
+    pub(crate) batcher: Arc<Batcher>,
     pub(crate) leader_reads: Arc<LeaderReads>,
     pub(crate) leader_service: LeaderServiceSlot,
     pub(crate) request_timeout: Duration,
@@ -87,16 +87,16 @@ pub(crate) struct Watched {
     pub(crate) membership: MembershipNow,
 }
 
-impl ToLeader {
-    pub(crate) fn new(parts: ToLeaderParts) -> Self {
+impl Forwarder {
+    pub(crate) fn new(parts: ForwarderParts) -> Self {
         Self {
-            outbox: parts.outbox,
+            pending: parts.pending,
             reads: Mutex::new(ReadQueue::default()),
-            questions: Mutex::new(Questions::default()),
+            calls: Mutex::new(LeaderCalls::default()),
             wake: Notify::new(),
-            standing: parts.standing,
-            identity: parts.identity,
-            sequencer: parts.sequencer,
+            vote_state: parts.vote_state,
+            context: parts.context,
+            batcher: parts.batcher,
             leader_reads: parts.leader_reads,
             leader_service: parts.leader_service,
             request_timeout: parts.request_timeout,
@@ -110,17 +110,17 @@ impl ToLeader {
     }
 
     /// Adds a question to the leader.
-    pub(crate) fn ask(&self, body: Bytes) -> oneshot::Receiver<Result<Bytes, AskLeaderError>> {
-        let wait = self.questions.lock().push(body, Instant::now());
+    pub(crate) fn ask(&self, body: Bytes) -> oneshot::Receiver<Result<Bytes, LeaderCallError>> {
+        let wait = self.calls.lock().push(body, Instant::now());
         self.wake();
         wait
     }
 
     /// Ends everything that waits: the node is stopping.
     pub(crate) fn stop(&self) {
-        self.outbox.lock().fail_all(&ProposeError::Stopped);
+        self.pending.lock().fail_all(&ProposeError::Stopped);
         self.reads.lock().fail_all(&ReadIndexError::Stopped);
-        self.questions.lock().fail_all(&AskLeaderError::Stopped);
+        self.calls.lock().fail_all(&LeaderCallError::Stopped);
     }
 
     /// Runs for as long as the node lives.
@@ -132,9 +132,9 @@ impl ToLeader {
             self.begin_again();
             if leadership.leader == 0 {
                 self.wait_for_leader(&mut watched, &mut sweep).await;
-            } else if leadership.leader == self.identity.id {
-                self.serve_here(&mut watched, &mut sweep).await;
-            } else if let Err(error) = self.serve_there(leadership, &mut watched, &mut sweep).await {
+            } else if leadership.leader == self.context.id {
+                self.serve_as_leader(&mut watched, &mut sweep).await;
+            } else if let Err(error) = self.serve_as_follower(leadership, &mut watched, &mut sweep).await {
                 tracing::debug!(%error, leader = format!("{:x}", leadership.leader), "lost the way to the leader");
                 watched.history.lock().connection_lost(Instant::now());
                 self.pause(&mut watched, &mut sweep).await;
@@ -144,9 +144,9 @@ impl ToLeader {
 
     /// Whatever was sent may be lost.
     fn begin_again(&self) {
-        self.outbox.lock().resend_all();
+        self.pending.lock().resend_all();
         self.reads.lock().abandon_rounds();
-        self.questions.lock().resend_all();
+        self.calls.lock().resend_all();
     }
 
     async fn wait_for_leader(&self, watched: &mut Watched, sweep: &mut tokio::time::Interval) {
@@ -173,19 +173,19 @@ impl ToLeader {
     }
 
     /// This member leads.
-    async fn serve_here(&self, watched: &mut Watched, sweep: &mut tokio::time::Interval) {
+    async fn serve_as_leader(&self, watched: &mut Watched, sweep: &mut tokio::time::Interval) {
         let mut rounds = FuturesUnordered::new();
         let mut answers = FuturesUnordered::new();
         loop {
-            let taken = self.outbox.lock().take_unsent(usize::MAX, usize::MAX);
+            let taken = self.pending.lock().take_unsent(usize::MAX, usize::MAX);
             if !taken.is_empty() {
-                self.sequencer.push(taken);
+                self.batcher.push(taken);
             }
             if let Some(token) = self.reads.lock().start_round(Instant::now()) {
                 let confirmed = self.leader_reads.confirm();
                 rounds.push(async move { (token, confirmed.await) });
             }
-            let unsent = self.questions.lock().take_unsent();
+            let unsent = self.calls.lock().take_unsent();
             for (token, body) in unsent {
                 let service = self.leader_service.lock().clone();
                 answers.push(async move {
@@ -199,16 +199,16 @@ impl ToLeader {
                 biased;
                 _ = watched.leadership.changed() => return,
                 Some((token, index)) = rounds.next() => self.finish_round(watched, token, index),
-                Some((token, answer)) = answers.next() => self.questions.lock().finish(token, answer),
+                Some((token, answer)) = answers.next() => self.calls.lock().finish(token, answer),
                 _ = watched.applied.changed(), if self.reads.lock().waits_for_apply() => self.on_applied(watched),
                 () = self.wake.notified() => {}
-                _ = sweep.tick() => if self.sweep(watched) { self.outbox.lock().resend_all() },
+                _ = sweep.tick() => if self.sweep(watched) { self.pending.lock().resend_all() },
             }
         }
     }
 
     /// Another member leads.
-    async fn serve_there(
+    async fn serve_as_follower(
         &self,
         leadership: Leadership,
         watched: &mut Watched,
@@ -219,37 +219,38 @@ impl ToLeader {
             .map(|node| node.urls.clone());
         let urls = urls
             .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the leader is not in the membership"))?;
-        let connecting = Link::connect(&self.identity, leadership.leader, &urls, Purpose::Forward);
+        let connecting = Connection::connect(&self.context, leadership.leader, &urls, Purpose::Forward);
         let mut connecting = std::pin::pin!(connecting);
-        let mut link = loop {
+        let mut connection = loop {
             tokio::select! {
                 biased;
                 _ = watched.leadership.changed() => return Ok(()),
-                link = &mut connecting => break link?,
+                connection = &mut connecting => break connection?,
                 _ = sweep.tick() => { self.sweep(watched); }
             }
         };
-        let mut watchdog = Watchdog::new(self.election_timeout, self.identity.reply_timeout);
+        let mut watchdog = Watchdog::new(self.election_timeout, self.context.reply_timeout);
         loop {
-            self.send_waiting(&mut link);
+            self.send_waiting(&mut connection);
             if let Some(token) = self.reads.lock().start_round(Instant::now()) {
                 let vote = self.vote_for(leadership);
-                link.writer
+                connection
+                    .writer
                     .put(Kind::ReadIndex, &peer::ReadIndexRequest { token, vote });
             }
-            if link.writer.pending() > 0 {
-                link.writer.flush_within(self.identity.reply_timeout).await?;
+            if connection.writer.pending() > 0 {
+                connection.writer.flush_within(self.context.reply_timeout).await?;
             }
             tokio::select! {
                 biased;
                 _ = watched.leadership.changed() => return Ok(()),
-                frame = link.reader.next() => {
+                frame = connection.reader.next() => {
                     let frame = frame?.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
                     watchdog.received();
                     if frame.kind == Kind::VoteCheck {
                         let peer::VoteCheck { round } = frame.message()?;
                         let vote = self.vote_for(leadership);
-                        link.writer
+                        connection.writer
                             .put(Kind::VoteCheckReply, &peer::VoteCheckReply { round, vote });
                     } else {
                         self.on_frame(watched, frame)?;
@@ -262,13 +263,13 @@ impl ToLeader {
                 }
                 _ = sweep.tick() => {
                     if self.sweep(watched) {
-                        self.outbox.lock().resend_all();
+                        self.pending.lock().resend_all();
                     }
                     match watchdog.check(self.is_waiting(), Instant::now()) {
                         Check::Alive => {}
                         Check::Probe => {
                             let probe = peer::ReadIndexRequest { token: PROBE_TOKEN, vote: self.vote_for(leadership) };
-                            link.writer.put(Kind::ReadIndex, &probe);
+                            connection.writer.put(Kind::ReadIndex, &probe);
                         }
                         Check::Dead => return Err(io::Error::new(io::ErrorKind::TimedOut, "the leader is silent")),
                     }
@@ -279,31 +280,32 @@ impl ToLeader {
 
     /// Whether a command, a read barrier or a question depends on the connection to the leader.
     fn is_waiting(&self) -> bool {
-        self.outbox.lock().len() > 0 || self.reads.lock().has_rounds() || !self.questions.lock().is_empty()
+        self.pending.lock().len() > 0 || self.reads.lock().has_rounds() || !self.calls.lock().is_empty()
     }
 
     /// This member's vote, if it is that of the leader that it follows.
     fn vote_for(&self, leadership: Leadership) -> Option<peer::Vote> {
-        self.standing
+        self.vote_state
             .vote_for(leadership.leader)
             .as_ref()
             .map(vote_message)
     }
 
-    fn send_waiting(&self, link: &mut Link) {
+    fn send_waiting(&self, connection: &mut Connection) {
         loop {
             let proposals = self
-                .outbox
+                .pending
                 .lock()
                 .take_unsent(FORWARD_COMMANDS_MAX, BATCH_BYTES_MAX);
             if proposals.is_empty() {
                 break;
             }
-            link.writer.put(Kind::Forward, &peer::Forward { proposals });
+            connection.writer.put(Kind::Forward, &peer::Forward { proposals });
         }
-        let unsent = self.questions.lock().take_unsent();
+        let unsent = self.calls.lock().take_unsent();
         for (token, body) in unsent {
-            link.writer
+            connection
+                .writer
                 .put(Kind::LeaderRequest, &peer::LeaderRequest { token, body });
         }
     }
@@ -329,7 +331,7 @@ impl ToLeader {
                     _ if !reply.refusal.is_empty() => Some(Err(reply.refusal)),
                     _ => Some(Ok(reply.body)),
                 };
-                self.questions.lock().finish(reply.token, answer);
+                self.calls.lock().finish(reply.token, answer);
             }
             kind => return Err(crate::codec::invalid(format!("{kind:?} frame from the leader"))),
         }
@@ -352,12 +354,12 @@ impl ToLeader {
         let timeout = self.request_timeout;
         let history = watched.history.lock().clone();
         let stuck = {
-            let mut outbox = self.outbox.lock();
-            let failed = outbox.expire(now, timeout, |since| {
+            let mut pending = self.pending.lock();
+            let failed = pending.expire(now, timeout, |since| {
                 history.explain(since, now, self.election_timeout)
             });
-            self.identity.meters.proposals_failed.add(failed as u64);
-            outbox.is_stuck(now, STUCK_AFTER)
+            self.context.metrics.proposals_failed.add(failed as u64);
+            pending.is_stuck(now, STUCK_AFTER)
         };
         let read_error = if history.changed_within(timeout, now) {
             ReadIndexError::LeaderChanged
@@ -367,14 +369,14 @@ impl ToLeader {
         {
             let mut reads = self.reads.lock();
             let failed = reads.expire(now, timeout, &read_error);
-            self.identity.meters.read_indexes_failed.add(failed as u64);
+            self.context.metrics.read_indexes_failed.add(failed as u64);
             let slow = reads.count_slow_rounds(now);
             if slow > 0 {
                 kelson_storage::reached!("read_round_late");
-                self.identity.meters.slow_read_indexes.add(slow);
+                self.context.metrics.slow_read_indexes.add(slow);
             }
         }
-        self.questions.lock().expire(now, timeout);
+        self.calls.lock().expire(now, timeout);
         stuck
     }
 }

@@ -26,7 +26,7 @@ const ENTRIES_IN_FLIGHT_MAX: usize = 8;
 const REFUSED_PAUSE: Duration = Duration::from_millis(5);
 
 /// Commands that wait to become entries on the leader: its own and the forwarded ones.
-pub(crate) struct Sequencer {
+pub(crate) struct Batcher {
     queue: Mutex<VecDeque<Bytes>>,
     arrived: Notify,
 }
@@ -40,7 +40,7 @@ enum Fate {
     Lost,
 }
 
-impl Sequencer {
+impl Batcher {
     pub(crate) fn new() -> Self {
         Self {
             queue: Mutex::new(VecDeque::new()),

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use crate::state_machine::Raft;
 use crate::type_config::{LogId, StoredMembership, Vote};
-use crate::vote_state::Standing;
+use crate::vote_state::VoteState;
 
 /// Delay before a member that is not the leader refuses its open rounds. Refused reads are retried immediately, so
 /// without a delay they would spin until the new leader is known.
@@ -36,7 +36,7 @@ pub(crate) type MembershipNow = Arc<dyn Fn() -> Arc<StoredMembership> + Send + S
 /// Confirms that this member was the leader when reads arrived.
 pub(crate) struct LeaderReads {
     id: u64,
-    standing: Arc<Standing>,
+    vote_state: Arc<VoteState>,
     membership: MembershipNow,
     /// Time after which an unconfirmed round is refused.
     round_timeout: Duration,
@@ -64,13 +64,13 @@ struct Round {
 impl LeaderReads {
     pub(crate) fn new(
         id: u64,
-        standing: Arc<Standing>,
+        vote_state: Arc<VoteState>,
         membership: MembershipNow,
         round_timeout: Duration,
     ) -> Self {
         Self {
             id,
-            standing,
+            vote_state,
             membership,
             round_timeout,
             rounds: Mutex::default(),
@@ -90,7 +90,7 @@ impl LeaderReads {
         self.newest.send_replace(number);
         // A single voter needs no response.
         self.settle(&mut rounds);
-        if !rounds.open.is_empty() && (!rounds.has_deadline || self.standing.leads(self.id).is_none()) {
+        if !rounds.open.is_empty() && (!rounds.has_deadline || self.vote_state.leads(self.id).is_none()) {
             self.opened.notify_one();
         }
         drop(rounds);
@@ -105,8 +105,8 @@ impl LeaderReads {
     /// The index that a follower's reads must wait for which had arrived when it had `vote`; none if the two are no quorum.
     pub(crate) fn index_by_vote(&self, peer: u64, vote: Vote) -> Option<LogId> {
         let index = self
-            .standing
-            .index_by_word(self.id, &[peer], vote, &(self.membership)());
+            .vote_state
+            .confirmed_read_index(self.id, &[peer], vote, &(self.membership)());
         if index.is_some() {
             reached!("read_confirmed_by_word");
         }
@@ -115,7 +115,7 @@ impl LeaderReads {
 
     /// Shows the number of the newest round, and wakes for each. Asking for the votes of that round is enough: they speak
     /// for all that began before.
-    pub(crate) fn questions(&self) -> watch::Receiver<u64> {
+    pub(crate) fn watch_rounds(&self) -> watch::Receiver<u64> {
         let mut newest = self.newest.subscribe();
         // Those that are open already have not been asked here.
         newest.mark_changed();
@@ -137,7 +137,7 @@ impl LeaderReads {
         if rounds.open.is_empty() {
             return;
         }
-        let Some(vote) = self.standing.leads(self.id) else {
+        let Some(vote) = self.vote_state.leads(self.id) else {
             return;
         };
         let membership = (self.membership)();
@@ -145,7 +145,10 @@ impl LeaderReads {
             let votes = rounds.votes.iter();
             let agreeing = votes.filter(|(_, (number, other))| number >= round.key() && *other == vote);
             let peers: Vec<u64> = agreeing.map(|(peer, _)| *peer).collect();
-            let Some(index) = self.standing.index_by_word(self.id, &peers, vote, &membership) else {
+            let Some(index) = self
+                .vote_state
+                .confirmed_read_index(self.id, &peers, vote, &membership)
+            else {
                 return;
             };
             reached!("read_confirmed_by_votes");
@@ -158,18 +161,18 @@ impl LeaderReads {
     /// first entry, and refuses them at their deadline or when this member is no longer the leader.
     pub(crate) async fn run(&self, raft: &Raft) {
         let mut commits = raft.data_metrics();
-        let mut votes = self.standing.watch_vote();
+        let mut votes = self.vote_state.watch_vote();
         loop {
             commits.borrow_and_update();
             votes.mark_unchanged();
             let deadline = self.expire(Instant::now());
-            if deadline.is_some() && self.standing.vote_for(self.id).is_none() {
+            if deadline.is_some() && self.vote_state.vote_for(self.id).is_none() {
                 reached!("read_round_refused");
                 tokio::time::sleep(REFUSED_PAUSE).await;
                 self.rounds.lock().open.clear();
                 continue;
             }
-            let awaits_commit = deadline.is_some() && self.standing.leads(self.id).is_none();
+            let awaits_commit = deadline.is_some() && self.vote_state.leads(self.id).is_none();
             tokio::select! {
                 biased;
                 () = self.opened.notified() => {}
@@ -210,34 +213,39 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(2);
 
     /// Those of member 1 of `1..=members`, which has committed index 40.
-    fn reads(members: u64) -> (LeaderReads, Arc<Standing>) {
-        let standing = Arc::new(Standing::new(None));
-        standing.votes(VOTE);
-        standing.commits(LogId::new_term_index(7, 40));
+    fn reads(members: u64) -> (LeaderReads, Arc<VoteState>) {
+        let vote_state = Arc::new(VoteState::new(None));
+        vote_state.votes(VOTE);
+        vote_state.commits(LogId::new_term_index(7, 40));
         let ids = (1..=members).collect();
         let membership = Arc::new(StoredMembership::new(
             None,
             Membership::new_with_defaults(vec![ids], []),
         ));
-        let reads = LeaderReads::new(1, standing.clone(), Arc::new(move || membership.clone()), TIMEOUT);
-        (reads, standing)
+        let reads = LeaderReads::new(
+            1,
+            vote_state.clone(),
+            Arc::new(move || membership.clone()),
+            TIMEOUT,
+        );
+        (reads, vote_state)
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_vote_speaks_for_the_reads_that_arrived_before_it_was_asked_for() {
-        let (reads, standing) = reads(3);
-        let mut questions = reads.questions();
+        let (reads, vote_state) = reads(3);
+        let mut watch_rounds = reads.watch_rounds();
         let mut early = std::pin::pin!(reads.confirm());
-        let asked = *questions.borrow_and_update();
-        standing.commits(LogId::new_term_index(7, 41));
+        let asked = *watch_rounds.borrow_and_update();
+        vote_state.commits(LogId::new_term_index(7, 41));
         let mut late = std::pin::pin!(reads.confirm());
-        assert!(questions.has_changed().unwrap(), "it is asked for again");
+        assert!(watch_rounds.has_changed().unwrap(), "it is asked for again");
         reads.has_vote(2, asked, VOTE);
         let index = LogId::new_term_index(7, 41);
         assert_eq!(early.as_mut().now_or_never(), Some(Some(Some(index))));
         assert_eq!(late.as_mut().now_or_never(), None);
         // One answer is enough for all that it was asked for after.
-        reads.has_vote(3, *questions.borrow_and_update(), VOTE);
+        reads.has_vote(3, *watch_rounds.borrow_and_update(), VOTE);
         assert_eq!(late.as_mut().now_or_never(), Some(Some(Some(index))));
     }
 
@@ -257,14 +265,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_single_voter_confirms_by_itself_once_it_has_committed_in_its_term() {
-        let (reads, standing) = reads(1);
+        let (reads, vote_state) = reads(1);
         let index = LogId::new_term_index(7, 40);
         assert_eq!(reads.confirm().now_or_never(), Some(Some(Some(index))));
-        standing.votes(Vote::new_committed(8, 1));
+        vote_state.votes(Vote::new_committed(8, 1));
         let mut read = std::pin::pin!(reads.confirm());
         assert_eq!(read.as_mut().now_or_never(), None);
         let index = LogId::new_term_index(8, 41);
-        standing.commits(index);
+        vote_state.commits(index);
         assert_eq!(reads.expire(Instant::now()), None);
         assert_eq!(read.as_mut().now_or_never(), Some(Some(Some(index))));
     }
@@ -283,32 +291,32 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_quorum_of_five_is_two_followers_in_the_same_round() {
         let (reads, _) = reads(5);
-        let questions = reads.questions();
+        let watch_rounds = reads.watch_rounds();
         let mut first = std::pin::pin!(reads.confirm());
-        let old = *questions.borrow();
+        let old = *watch_rounds.borrow();
         let mut second = std::pin::pin!(reads.confirm());
         reads.has_vote(2, old, VOTE);
         assert_eq!(first.as_mut().now_or_never(), None);
-        reads.has_vote(3, *questions.borrow(), VOTE);
+        reads.has_vote(3, *watch_rounds.borrow(), VOTE);
         assert!(first.as_mut().now_or_never().is_some());
         assert_eq!(second.as_mut().now_or_never(), None, "2 was not asked again");
-        reads.has_vote(4, *questions.borrow(), VOTE);
+        reads.has_vote(4, *watch_rounds.borrow(), VOTE);
         assert!(second.as_mut().now_or_never().is_some());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_follower_that_has_voted_for_another_confirms_nothing() {
-        let (reads, standing) = reads(3);
-        let questions = reads.questions();
+        let (reads, vote_state) = reads(3);
+        let watch_rounds = reads.watch_rounds();
         let mut read = std::pin::pin!(reads.confirm());
         let later = Vote::new_committed(8, 3);
-        reads.has_vote(2, *questions.borrow(), later);
+        reads.has_vote(2, *watch_rounds.borrow(), later);
         assert_eq!(read.as_mut().now_or_never(), None);
         // This member has voted for another itself.
-        standing.votes(later);
-        reads.has_vote(3, *questions.borrow(), VOTE);
+        vote_state.votes(later);
+        reads.has_vote(3, *watch_rounds.borrow(), VOTE);
         assert_eq!(read.as_mut().now_or_never(), None);
-        reads.has_vote(2, *questions.borrow(), later);
+        reads.has_vote(2, *watch_rounds.borrow(), later);
         assert_eq!(read.as_mut().now_or_never(), None);
     }
 }

@@ -12,8 +12,8 @@ use crate::type_config::{Entry, LogId, Vote};
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 /// The newest entries and the log's edges.
-pub(super) struct Table {
-    pub(super) cache: VecDeque<Entry>,
+pub(super) struct LogCache {
+    pub(super) entries: VecDeque<Entry>,
     pub(super) cache_bytes: usize,
     /// Bytes of entries kept for replication. A follower further behind is served from the file.
     pub(super) cache_bytes_max: usize,
@@ -30,7 +30,7 @@ pub(super) struct Table {
     pub(super) progress: LogPosition,
 }
 
-impl Table {
+impl LogCache {
     /// Changes whenever entries leave the log, at either end.
     pub(super) fn cuts(&self) -> (u64, Option<LogId>) {
         (self.truncations, self.purged)
@@ -38,14 +38,14 @@ impl Table {
 
     /// Reads from the cache; none when it does not go back to `from`.
     pub(super) fn cached(&self, from: u64, to: u64, bytes: usize) -> Option<Vec<Entry>> {
-        let first = self.cache.front()?.index();
+        let first = self.entries.front()?.index();
         if from < first {
             return None;
         }
         let skip = usize::try_from(from - first).ok()?;
         let mut entries = Vec::new();
         let mut total = 0;
-        for entry in self.cache.iter().skip(skip) {
+        for entry in self.entries.iter().skip(skip) {
             if entry.index() >= to || (total > bytes && !entries.is_empty()) {
                 break;
             }
@@ -58,26 +58,26 @@ impl Table {
     /// The index up to which the file may be asked. Past it, entries are in the cache or nowhere: as long as the
     /// thread has not made a truncation, the file still shows what was cut off, in the place of what came after.
     pub(super) fn end_in_file(&self) -> u64 {
-        match self.cache.front() {
+        match self.entries.front() {
             Some(first) => first.index(),
             None => self.last.map_or(0, |last| last.index() + 1),
         }
     }
 
     pub(super) fn push(&mut self, entry: Entry) {
-        if let Some(last) = self.cache.back() {
+        if let Some(last) = self.entries.back() {
             assert_eq!(entry.index(), last.index() + 1, "log entries out of order");
         }
         self.last = Some(entry.log_id());
         self.cache_bytes += entry_bytes(&entry);
-        self.cache.push_back(entry);
+        self.entries.push_back(entry);
     }
 
     /// Drops old entries past the budget, but none that is not in the file yet.
     pub(super) fn trim(&mut self) {
         while self.cache_bytes > self.cache_bytes_max
             && self
-                .cache
+                .entries
                 .front()
                 .is_some_and(|entry| Some(entry.index()) <= self.flushed)
         {
@@ -86,15 +86,15 @@ impl Table {
     }
 
     fn pop_front(&mut self) {
-        if let Some(entry) = self.cache.pop_front() {
+        if let Some(entry) = self.entries.pop_front() {
             self.cache_bytes -= entry_bytes(&entry);
         }
     }
 
     pub(super) fn truncate_after(&mut self, last: Option<LogId>) {
         let keep = last.map_or(0, |id| id.index() + 1);
-        while self.cache.back().is_some_and(|entry| entry.index() >= keep) {
-            if let Some(entry) = self.cache.pop_back() {
+        while self.entries.back().is_some_and(|entry| entry.index() >= keep) {
+            if let Some(entry) = self.entries.pop_back() {
                 self.cache_bytes -= entry_bytes(&entry);
             }
         }
@@ -105,7 +105,7 @@ impl Table {
 
     pub(super) fn purge(&mut self, upto: LogId) {
         while self
-            .cache
+            .entries
             .front()
             .is_some_and(|entry| entry.index() <= upto.index())
         {

@@ -24,21 +24,21 @@ use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use self::cache::Table;
+use self::cache::LogCache;
 use self::writer::Writer;
 use crate::codec::{decode_vote, encode_vote, entry_of, payload_bytes};
-use crate::metrics::Meters;
-use crate::runtime::executor::{Bell, Executor, Running};
+use crate::metrics::Metrics;
+use crate::runtime::executor::{Executor, Running, Signal};
 use crate::runtime::fault::FaultSignal;
 use crate::type_config::{Entry, LogId, TypeConfig, Vote, log_id, position};
-use crate::vote_state::Standing;
+use crate::vote_state::VoteState;
 
 /// Bytes of entries that one read for replication returns at most. Source: etcd's raft `MaxSizePerMsg`, 1 MiB.
 const READ_BYTES_MAX: usize = 1024 * 1024;
 
 /// An append of so few bytes of payload is one of few commands: the other tasks have little to do then, and the followers hear of
 /// it before this member's own log thread.
-const FEW_BYTES: usize = 1024;
+const SMALL_APPEND_BYTES: usize = 1024;
 
 /// The log as openraft sees it. Clones share it.
 #[derive(Clone)]
@@ -49,8 +49,8 @@ pub(crate) struct LogStorage {
 struct Shared {
     /// This member's id.
     id: u64,
-    table: Mutex<Table>,
-    standing: Arc<Standing>,
+    cache: Mutex<LogCache>,
+    vote_state: Arc<VoteState>,
     reader: WalReader,
     queue: Arc<Queue>,
     executor: Executor,
@@ -71,7 +71,7 @@ enum Work {
 
 struct Queue {
     waiting: Mutex<Waiting>,
-    ready: Bell,
+    ready: Signal,
     /// The thread is to be woken when the tasks that are ready now have had their turn.
     soon: Notify,
 }
@@ -88,7 +88,7 @@ struct Waiting {
 impl Queue {
     fn push(&self, work: Work) {
         self.waiting.lock().work.push_back(work);
-        self.ready.ring();
+        self.ready.notify();
     }
 
     /// As [`Queue::push`], but those who are ready to tell followers of it go first.
@@ -122,29 +122,29 @@ impl LogStorage {
         recovered: &Recovered,
         cache_bytes: usize,
         fault: FaultSignal,
-        meters: Arc<Meters>,
+        metrics: Arc<Metrics>,
         executor: &Executor,
     ) -> Result<(Self, LogThread), Fault> {
         let log = Self::over(id, &wal, recovered, cache_bytes, executor)?;
         let shared = log.shared.clone();
         let queue = shared.queue.clone();
-        let thread = executor.start("kelson-wal", Writer::new(wal, shared, fault, meters))?;
+        let thread = executor.start("kelson-wal", Writer::new(wal, shared, fault, metrics))?;
         Ok((log, LogThread { queue, thread }))
     }
 
     /// What openraft tells the log, before it tells others.
-    pub(crate) fn standing(&self) -> Arc<Standing> {
-        self.shared.standing.clone()
+    pub(crate) fn vote_state(&self) -> Arc<VoteState> {
+        self.shared.vote_state.clone()
     }
 
     /// The index up to which the log is on disk; 0 for none.
     pub(crate) fn flushed(&self) -> u64 {
-        self.shared.table.lock().flushed.unwrap_or(0)
+        self.shared.cache.lock().flushed.unwrap_or(0)
     }
 
     /// Returns the greater of the newest durable log position and `(durable term, 0)`. No crash or truncation lowers it.
     pub(crate) fn progress(&self) -> LogPosition {
-        self.shared.table.lock().progress
+        self.shared.cache.lock().progress
     }
 
     /// Index of the newest entry that may go so that the log takes no more than `files` files.
@@ -164,8 +164,8 @@ impl LogStorage {
             Some(bytes) => Some(decode_vote(bytes.clone()).map_err(|error| unreadable(&error))?),
             None => None,
         };
-        let table = Table {
-            cache: VecDeque::new(),
+        let cache = LogCache {
+            entries: VecDeque::new(),
             cache_bytes: 0,
             cache_bytes_max,
             flushed: recovered.last.map(|last| last.index),
@@ -181,13 +181,13 @@ impl LogStorage {
         };
         let queue = Arc::new(Queue {
             waiting: Mutex::default(),
-            ready: executor.bell(),
+            ready: executor.signal(),
             soon: Notify::new(),
         });
         let shared = Arc::new(Shared {
             id,
-            table: Mutex::new(table),
-            standing: Arc::new(Standing::new(vote)),
+            cache: Mutex::new(cache),
+            vote_state: Arc::new(VoteState::new(vote)),
             reader: wal.reader(),
             queue,
             executor: executor.clone(),
@@ -215,7 +215,7 @@ impl LogStorage {
             let queue = &self.shared.queue;
             // The thread may have been awake, and have it already.
             if !queue.waiting.lock().work.is_empty() {
-                queue.ready.ring();
+                queue.ready.notify();
             }
         }
     }
@@ -240,7 +240,7 @@ impl LogStorage {
     /// Forgets durably what the state at `upto` holds. The next entry follows `upto`.
     pub(crate) async fn begin_after(&self, upto: LogPosition) -> io::Result<()> {
         let (done, wait) = oneshot::channel();
-        self.shared.table.lock().purge(log_id(upto));
+        self.shared.cache.lock().purge(log_id(upto));
         self.shared.queue.push(Work::Purge(upto, Some(done)));
         wait.await.map_err(|_| stopped())
     }
@@ -248,11 +248,11 @@ impl LogStorage {
     /// Entries of `from..to`, at most about `bytes` of them but at least one.
     fn read(&self, from: u64, to: u64, bytes: usize) -> io::Result<Vec<Entry>> {
         let in_file = {
-            let table = self.shared.table.lock();
-            if let Some(entries) = table.cached(from, to, bytes) {
+            let cache = self.shared.cache.lock();
+            if let Some(entries) = cache.cached(from, to, bytes) {
                 return Ok(entries);
             }
-            table.end_in_file()
+            cache.end_in_file()
         };
         kelson_storage::reached!("replication_from_file");
         let records = self
@@ -267,13 +267,13 @@ impl LogStorage {
     }
 
     /// As [`Self::read`], but nobody else waits for the disk: the system does not keep the log in memory.
-    async fn read_beside(&self, from: u64, to: u64, bytes: usize) -> io::Result<Vec<Entry>> {
+    async fn read_off_runtime(&self, from: u64, to: u64, bytes: usize) -> io::Result<Vec<Entry>> {
         let cuts = {
-            let table = self.shared.table.lock();
-            if let Some(entries) = table.cached(from, to, bytes) {
+            let cache = self.shared.cache.lock();
+            if let Some(entries) = cache.cached(from, to, bytes) {
                 return Ok(entries);
             }
-            table.cuts()
+            cache.cuts()
         };
         let log = self.clone();
         let read = self
@@ -281,7 +281,7 @@ impl LogStorage {
             .executor
             .blocking(move || Ok(log.read(from, to, bytes)))
             .await?;
-        if self.shared.table.lock().cuts() == cuts {
+        if self.shared.cache.lock().cuts() == cuts {
             return read;
         }
         // What was read may not be in the log any more.
@@ -313,7 +313,7 @@ impl RaftLogReader<TypeConfig> for LogStorage {
         };
         let end = self
             .shared
-            .table
+            .cache
             .lock()
             .last
             .map_or(0, |last| last.index() + 1)
@@ -330,11 +330,11 @@ impl RaftLogReader<TypeConfig> for LogStorage {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        self.read_beside(start, end, READ_BYTES_MAX).await
+        self.read_off_runtime(start, end, READ_BYTES_MAX).await
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.shared.table.lock().vote)
+        Ok(self.shared.cache.lock().vote)
     }
 }
 
@@ -342,10 +342,10 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
-        let table = self.shared.table.lock();
+        let cache = self.shared.cache.lock();
         Ok(LogState {
-            last_purged_log_id: table.purged,
-            last_log_id: table.last,
+            last_purged_log_id: cache.purged,
+            last_log_id: cache.last,
         })
     }
 
@@ -354,7 +354,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        self.shared.standing.votes(*vote);
+        self.shared.vote_state.votes(*vote);
         let (done, wait) = oneshot::channel();
         self.shared.queue.push(Work::Vote(encode_vote(vote), done));
         // M02: the candidate hears of a vote that a crash would take back.
@@ -362,25 +362,25 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             wait.await.map_err(|_| stopped())?;
         }
         {
-            let mut table = self.shared.table.lock();
-            table.vote = Some(*vote);
-            table.progress = table.progress.max(term_start(vote));
+            let mut cache = self.shared.cache.lock();
+            cache.vote = Some(*vote);
+            cache.progress = cache.progress.max(term_start(vote));
         }
-        self.shared.standing.vote_saved();
+        self.shared.vote_state.vote_saved();
         Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         if let Some(committed) = committed {
-            self.shared.standing.commits(committed);
-            self.shared.table.lock().committed = Some(committed);
+            self.shared.vote_state.commits(committed);
+            self.shared.cache.lock().committed = Some(committed);
             self.shared.queue.waiting.lock().committed = Some(position(&committed));
         }
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        Ok(self.shared.table.lock().committed)
+        Ok(self.shared.cache.lock().committed)
     }
 
     async fn append<I>(&mut self, entries: I, mut callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
@@ -391,7 +391,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         let mut records = Vec::new();
         let mut bytes = 0;
         {
-            let mut table = self.shared.table.lock();
+            let mut cache = self.shared.cache.lock();
             for entry in entries {
                 let payload = payload_bytes(&entry);
                 bytes += payload.len();
@@ -400,9 +400,9 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
                     payload,
                 });
                 if matches!(entry.payload, EntryPayload::Membership(_)) {
-                    self.shared.standing.has_membership_at(entry.index());
+                    self.shared.vote_state.has_membership_at(entry.index());
                 }
-                table.push(entry);
+                cache.push(entry);
             }
         }
         if mutant!("M01") {
@@ -416,7 +416,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             std::mem::replace(earlier, IOFlushed::noop()).io_completed(Ok(()));
         }
         let work = Work::Append(records, callback);
-        if bytes <= FEW_BYTES && self.shared.standing.vote_for(self.shared.id).is_some() {
+        if bytes <= SMALL_APPEND_BYTES && self.shared.vote_state.vote_for(self.shared.id).is_some() {
             self.shared.queue.push_behind_followers(work);
         } else {
             self.shared.queue.push(work);
@@ -425,9 +425,9 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
-        self.shared.table.lock().truncate_after(last_log_id);
+        self.shared.cache.lock().truncate_after(last_log_id);
         self.shared
-            .standing
+            .vote_state
             .truncates_after(last_log_id.map(|id| id.index()));
         self.shared
             .queue
@@ -436,7 +436,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
-        self.shared.table.lock().purge(log_id);
+        self.shared.cache.lock().purge(log_id);
         self.shared.queue.push(Work::Purge(position(&log_id), None));
         Ok(())
     }

@@ -75,15 +75,15 @@ async fn nothing_counts_as_stored_before_the_thread_has_synced_it() {
     let scratch = tempfile::tempdir().unwrap();
     // The thread is not there: whatever is said of new entries and votes is a lie.
     let mut log = idle_log(scratch.path(), [at(1, 0)].into_iter()).await;
-    let mut told = Vec::new();
+    let mut is_logged = Vec::new();
     for index in 1..3 {
         let (done, wait) = TypeConfig::oneshot();
         log.append([blank(at(1, index))], IOFlushed::signal(done))
             .await
             .unwrap();
-        told.push(wait);
+        is_logged.push(wait);
     }
-    for wait in told {
+    for wait in is_logged {
         assert!(wait.now_or_never().is_none(), "an append was acknowledged");
     }
     let mut voter = log.clone();

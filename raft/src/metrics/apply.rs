@@ -30,9 +30,9 @@ type ByKind<T> = [[T; 2]; OPERATIONS.len()];
 
 /// See the module.
 #[derive(Debug)]
-pub struct ApplyMeters(ByKind<Histogram>);
+pub struct ApplyMetrics(ByKind<Histogram>);
 
-impl Default for ApplyMeters {
+impl Default for ApplyMetrics {
     fn default() -> Self {
         // Source: etcd's `0.0001 x 2^20` seconds.
         let histogram = |()| Histogram::doubling(Duration::from_micros(100), 20);
@@ -40,7 +40,7 @@ impl Default for ApplyMeters {
     }
 }
 
-impl ApplyMeters {
+impl ApplyMetrics {
     /// The operation, whether it succeeded, and how long it took; all that there could be.
     pub fn labelled(&self) -> impl Iterator<Item = (&'static str, bool, &Histogram)> {
         self.0.iter().zip(OPERATIONS).flat_map(|(fates, (_, name))| {
@@ -108,8 +108,8 @@ mod tests {
         Proposal { id, low: 1, command }
     }
 
-    fn counts(meters: &ApplyMeters) -> Vec<(&'static str, bool, u64)> {
-        let all = meters.labelled();
+    fn counts(metrics: &ApplyMetrics) -> Vec<(&'static str, bool, u64)> {
+        let all = metrics.labelled();
         let counts = all.map(|(name, succeeded, histogram)| (name, succeeded, histogram.cumulative().1));
         counts.filter(|(.., count)| *count > 0).collect()
     }
@@ -147,20 +147,20 @@ mod tests {
             };
             tally.outcome(proposals[seq - 1].id, &outcome);
         }
-        let meters = ApplyMeters::default();
-        meters.observe(&tally, Duration::from_millis(8));
+        let metrics = ApplyMetrics::default();
+        metrics.observe(&tally, Duration::from_millis(8));
         assert_eq!(
-            counts(&meters),
+            counts(&metrics),
             [("Put", false, 1), ("Put", true, 2), ("Compaction", true, 1)]
         );
-        let sums = meters.labelled().map(|(.., histogram)| histogram.sum());
+        let sums = metrics.labelled().map(|(.., histogram)| histogram.sum());
         assert_eq!(sums.sum::<Duration>(), Duration::from_millis(8));
     }
 
     #[test]
     fn an_entry_without_outcomes_is_not_measured() {
-        let meters = ApplyMeters::default();
-        meters.observe(&Tally::of(&[]), Duration::from_secs(1));
-        assert_eq!(counts(&meters), []);
+        let metrics = ApplyMetrics::default();
+        metrics.observe(&Tally::of(&[]), Duration::from_secs(1));
+        assert_eq!(counts(&metrics), []);
     }
 }

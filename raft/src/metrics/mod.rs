@@ -9,8 +9,12 @@ use parking_lot::Mutex;
 
 mod apply;
 
-pub use apply::ApplyMeters;
+pub use apply::ApplyMetrics;
 pub(crate) use apply::Tally;
+
+// The names of release 6d19d9b.
+#[doc(hidden)]
+pub use self::{ApplyMetrics as ApplyMeters, Metrics as Meters, PeerMetrics as PeerMeters};
 
 /// A number that only grows.
 #[derive(Debug, Default)]
@@ -113,13 +117,13 @@ fn transfers() -> Histogram {
 
 /// See the module.
 #[derive(Debug)]
-pub struct Meters {
+pub struct Metrics {
     /// Writes of records to the log, without the sync.
     pub wal_write: Histogram,
     /// Syncs of the log, with the write before them.
     pub wal_fsync: Histogram,
     /// Commands being applied.
-    pub apply: ApplyMeters,
+    pub apply: ApplyMetrics,
     /// Databases from other members, from the first byte until they are durable.
     pub database_save: Histogram,
     /// The last part of that: the sync of the file, with what was still to write.
@@ -141,15 +145,15 @@ pub struct Meters {
     /// Snapshots being installed here.
     pub snapshots_applying: Gauge,
     /// By member id.
-    peers: Mutex<BTreeMap<u64, Arc<PeerMeters>>>,
+    peers: Mutex<BTreeMap<u64, Arc<PeerMetrics>>>,
 }
 
-impl Default for Meters {
+impl Default for Metrics {
     fn default() -> Self {
         Self {
             wal_write: disk_work(),
             wal_fsync: disk_work(),
-            apply: ApplyMeters::default(),
+            apply: ApplyMetrics::default(),
             database_save: transfers(),
             database_fsync: disk_work(),
             backend_commit: disk_work(),
@@ -167,7 +171,7 @@ impl Default for Meters {
 
 /// What is measured about one peer.
 #[derive(Debug)]
-pub struct PeerMeters {
+pub struct PeerMetrics {
     /// Bytes sent to it.
     pub sent_bytes: Counter,
     /// Bytes that came from it.
@@ -198,7 +202,7 @@ pub struct PeerMeters {
     pub snapshots_arriving: Gauge,
 }
 
-impl Default for PeerMeters {
+impl Default for PeerMetrics {
     fn default() -> Self {
         Self {
             sent_bytes: Counter::default(),
@@ -220,25 +224,25 @@ impl Default for PeerMeters {
     }
 }
 
-impl Meters {
+impl Metrics {
     /// What is measured about the peer `id`; made when first asked for.
-    pub fn peer(&self, id: u64) -> Arc<PeerMeters> {
+    pub fn peer(&self, id: u64) -> Arc<PeerMetrics> {
         self.peers.lock().entry(id).or_default().clone()
     }
 }
 
 /// Counts a connection for as long as it lives.
 #[derive(Debug)]
-pub(crate) struct OpenLink(Arc<PeerMeters>);
+pub(crate) struct OpenConnection(Arc<PeerMetrics>);
 
-impl OpenLink {
-    pub(crate) fn new(peer: Arc<PeerMeters>) -> Self {
+impl OpenConnection {
+    pub(crate) fn new(peer: Arc<PeerMetrics>) -> Self {
         peer.links.add(1);
         Self(peer)
     }
 }
 
-impl Drop for OpenLink {
+impl Drop for OpenConnection {
     fn drop(&mut self) {
         if self.0.links.add(-1) == 0 {
             self.0.disconnections.add(1);
@@ -248,16 +252,16 @@ impl Drop for OpenLink {
 
 /// Counts something under way for as long as it lives.
 #[derive(Debug)]
-pub(crate) struct UnderWay<'a>(&'a Gauge);
+pub(crate) struct InFlight<'a>(&'a Gauge);
 
-impl<'a> UnderWay<'a> {
+impl<'a> InFlight<'a> {
     pub(crate) fn new(gauge: &'a Gauge) -> Self {
         gauge.add(1);
         Self(gauge)
     }
 }
 
-impl Drop for UnderWay<'_> {
+impl Drop for InFlight<'_> {
     fn drop(&mut self) {
         self.0.add(-1);
     }
@@ -281,8 +285,11 @@ mod tests {
 
     #[test]
     fn only_the_last_link_to_break_is_a_disconnection() {
-        let peer = Arc::new(PeerMeters::default());
-        let (first, second) = (OpenLink::new(peer.clone()), OpenLink::new(peer.clone()));
+        let peer = Arc::new(PeerMetrics::default());
+        let (first, second) = (
+            OpenConnection::new(peer.clone()),
+            OpenConnection::new(peer.clone()),
+        );
         drop(first);
         assert_eq!((peer.links.get(), peer.disconnections.get()), (1, 0));
         drop(second);

@@ -1,4 +1,4 @@
-//! [`Link`]: a connection to one peer that has said hello.
+//! [`Connection`]: a connection to one peer that has said hello.
 
 use std::io;
 use std::sync::Arc;
@@ -13,14 +13,14 @@ use super::frame::{FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
 use super::transport::{Reader, Transport, Writer};
 use crate::amnesia::AmnesiaGuard;
 use crate::codec::invalid;
-use crate::metrics::{Meters, OpenLink};
+use crate::metrics::{Metrics, OpenConnection};
 
 /// Who this member is to its peers, and how it reaches them.
-pub(crate) struct Identity {
+pub(crate) struct PeerContext {
     pub(crate) cluster_id: u64,
     pub(crate) id: u64,
     pub(crate) transport: Arc<dyn Transport>,
-    pub(crate) meters: Arc<Meters>,
+    pub(crate) metrics: Arc<Metrics>,
     pub(crate) amnesia: Arc<AmnesiaGuard>,
     /// Time after which a second connection attempt starts alongside the first. The kernel retransmits a SYN only after
     /// 1, 3 and 7 s, so a new attempt finds a repaired link sooner.
@@ -36,17 +36,17 @@ pub(crate) struct Identity {
 }
 
 /// See the module.
-pub(crate) struct Link {
+pub(crate) struct Connection {
     pub(crate) reader: FrameReader,
     pub(crate) writer: FrameWriter,
     /// Counts it among the connections to the peer.
-    open: Option<OpenLink>,
+    open: Option<OpenConnection>,
 }
 
-impl Link {
+impl Connection {
     /// Connects to the first of `urls` that responds as `target`. The next URL is tried when one fails or is slow.
     pub(crate) async fn connect(
-        identity: &Identity,
+        context: &PeerContext,
         target: u64,
         urls: &[String],
         purpose: Purpose,
@@ -61,19 +61,19 @@ impl Link {
             attempts.extend(
                 untried
                     .next()
-                    .map(|url| Self::dial(identity, target, url, purpose)),
+                    .map(|url| Self::dial(context, target, url, purpose)),
             );
             tokio::select! {
                 biased;
                 attempt = attempts.next() => match attempt {
-                    Some(Ok(link)) => return Ok(link),
+                    Some(Ok(connection)) => return Ok(connection),
                     Some(Err(error)) => last = error,
                     None => break,
                 },
-                () = tokio::time::sleep(identity.redial_after), if untried.len() > 0 => {}
+                () = tokio::time::sleep(context.redial_after), if untried.len() > 0 => {}
             }
         }
-        let peer = identity.meters.peer(target);
+        let peer = context.metrics.peer(target);
         peer.send_failures.add(1);
         if purpose == Purpose::Heartbeat {
             peer.heartbeat_failures.add(1);
@@ -81,28 +81,28 @@ impl Link {
         Err(last)
     }
 
-    async fn dial(identity: &Identity, target: u64, url: &str, purpose: Purpose) -> io::Result<Self> {
-        let (reader, writer) = open(identity, url).await?;
-        let peer = identity.meters.peer(target);
+    async fn dial(context: &PeerContext, target: u64, url: &str, purpose: Purpose) -> io::Result<Self> {
+        let (reader, writer) = open(context, url).await?;
+        let peer = context.metrics.peer(target);
         let mut reader = FrameReader::new(reader);
         let mut writer = FrameWriter::new(writer);
         reader.count_for(peer.clone());
         writer.count_for(peer.clone());
         let hello = peer::Hello {
-            cluster_id: identity.cluster_id,
-            from: identity.id,
+            cluster_id: context.cluster_id,
+            from: context.id,
             to: target,
             version: PROTOCOL_VERSION,
             purpose: purpose as u32,
             refusal: String::new(),
         };
-        writer.put_hello(&hello, Some(identity.amnesia.report_for(target)));
-        writer.flush_within(identity.hello_timeout).await?;
-        let (answer, report) = reader.require_within(identity.hello_timeout).await?.hello()?;
-        let is_target = (answer.cluster_id, answer.from) == (identity.cluster_id, target);
+        writer.put_hello(&hello, Some(context.amnesia.report_for(target)));
+        writer.flush_within(context.hello_timeout).await?;
+        let (answer, report) = reader.require_within(context.hello_timeout).await?.hello()?;
+        let is_target = (answer.cluster_id, answer.from) == (context.cluster_id, target);
         // A refusal with a report may be the evidence that this member has lost state.
         if is_target && (answer.refusal.is_empty() || report.is_some()) {
-            identity
+            context
                 .amnesia
                 .meet(target, report.as_ref())
                 .await
@@ -120,7 +120,7 @@ impl Link {
         Ok(Self {
             reader,
             writer,
-            open: Some(OpenLink::new(peer)),
+            open: Some(OpenConnection::new(peer)),
         })
     }
 
@@ -135,7 +135,7 @@ impl Link {
     }
 
     /// Counts it no more among the connections to the peer: nobody listens on it, and would hear if it broke.
-    pub(crate) fn count_no_more(&mut self) {
+    pub(crate) fn stop_counting(&mut self) {
         self.open = None;
     }
 
@@ -160,11 +160,11 @@ impl Link {
 
 /// Opens a byte stream to `url`. One attempt runs for the whole dial timeout, which a long link needs, while short
 /// attempts follow one another alongside it.
-async fn open(identity: &Identity, url: &str) -> io::Result<(Reader, Writer)> {
+async fn open(context: &PeerContext, url: &str) -> io::Result<(Reader, Writer)> {
     let short_attempts = async {
-        tokio::time::sleep(identity.redial_after).await;
+        tokio::time::sleep(context.redial_after).await;
         loop {
-            let attempt = tokio::time::timeout(identity.redial_after, identity.transport.connect(url));
+            let attempt = tokio::time::timeout(context.redial_after, context.transport.connect(url));
             if let Ok(connected) = attempt.await {
                 return connected;
             }
@@ -172,8 +172,8 @@ async fn open(identity: &Identity, url: &str) -> io::Result<(Reader, Writer)> {
     };
     tokio::select! {
         biased;
-        connected = identity.transport.connect(url) => connected,
-        () = tokio::time::sleep(identity.dial_timeout) => {
+        connected = context.transport.connect(url) => connected,
+        () = tokio::time::sleep(context.dial_timeout) => {
             Err(io::Error::new(io::ErrorKind::TimedOut, format!("{url} cannot be reached")))
         }
         connected = short_attempts => connected,

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::transport::{Reader, Writer};
 use crate::codec::invalid;
-use crate::metrics::PeerMeters;
+use crate::metrics::PeerMetrics;
 
 /// Version of this protocol; both ends must speak the same.
 pub(crate) const PROTOCOL_VERSION: u32 = 3;
@@ -27,7 +27,7 @@ pub(crate) const FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
 const HEADER_BYTES: usize = 8;
 const READ_AHEAD_BYTES: usize = 64 * 1024;
 /// Room that a read wants. Only below it is a new buffer begun: entries keep slices of the old one alive.
-const READ_ROOM_BYTES_MIN: usize = 8 * 1024;
+const READ_CAPACITY_BYTES_MIN: usize = 8 * 1024;
 /// Capacity above which a writer's buffer is given back after a large frame.
 const KEEP_BYTES_MAX: usize = 4 * 1024 * 1024;
 
@@ -166,7 +166,7 @@ pub(crate) struct FrameReader {
     reader: Reader,
     buffer: BytesMut,
     /// Whom it reads from, once that is known.
-    peer: Option<Arc<PeerMeters>>,
+    peer: Option<Arc<PeerMetrics>>,
 }
 
 impl FrameReader {
@@ -179,7 +179,7 @@ impl FrameReader {
     }
 
     /// What comes from now on comes from `peer`.
-    pub(crate) fn count_for(&mut self, peer: Arc<PeerMeters>) {
+    pub(crate) fn count_for(&mut self, peer: Arc<PeerMetrics>) {
         self.peer = Some(peer);
     }
 
@@ -199,7 +199,7 @@ impl FrameReader {
             if let Some(frame) = take_frame(&mut self.buffer)? {
                 return Ok(Some(frame));
             }
-            if self.buffer.capacity() - self.buffer.len() < READ_ROOM_BYTES_MIN {
+            if self.buffer.capacity() - self.buffer.len() < READ_CAPACITY_BYTES_MIN {
                 self.buffer.reserve(READ_AHEAD_BYTES);
             }
             let read = self.reader.read_buf(&mut self.buffer).await?;
@@ -265,7 +265,7 @@ pub(crate) struct FrameWriter {
     writer: Writer,
     buffer: BytesMut,
     /// Whom it writes to, once that is known.
-    peer: Option<Arc<PeerMeters>>,
+    peer: Option<Arc<PeerMetrics>>,
 }
 
 impl FrameWriter {
@@ -278,7 +278,7 @@ impl FrameWriter {
     }
 
     /// What is written from now on goes to `peer`.
-    pub(crate) fn count_for(&mut self, peer: Arc<PeerMeters>) {
+    pub(crate) fn count_for(&mut self, peer: Arc<PeerMetrics>) {
         self.peer = Some(peer);
     }
 
@@ -386,7 +386,7 @@ mod tests {
             far.write_all(bytes).await.unwrap();
             drop(far);
             let mut reader = FrameReader::new(Box::new(near));
-            let peer = Arc::new(PeerMeters::default());
+            let peer = Arc::new(PeerMetrics::default());
             reader.count_for(peer.clone());
             while let Ok(Some(_)) = reader.next().await {}
             peer.receive_failures.get()

@@ -16,7 +16,7 @@ use kelson_storage::error::Fault;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
-use crate::network::connection::{Identity, Link};
+use crate::network::connection::{Connection, PeerContext};
 use crate::network::frame::{Kind, Purpose};
 use crate::runtime::fault::FaultSignal;
 use crate::state_machine::Raft;
@@ -39,7 +39,7 @@ enum Verdict {
 /// Term and hash at one index, as one member holds them.
 type Held = (u64, u64);
 
-fn judge(own: Held, others: &[(u64, Held)], quorum: usize) -> Verdict {
+fn evaluate(own: Held, others: &[(u64, Held)], quorum: usize) -> Verdict {
     let mut holders = BTreeMap::<Held, Vec<u64>>::new();
     for &(member, held) in others {
         holders.entry(held).or_default().push(member);
@@ -58,18 +58,18 @@ fn judge(own: Held, others: &[(u64, Held)], quorum: usize) -> Verdict {
 }
 
 /// What a round needs.
-pub(crate) struct Agreement {
+pub(crate) struct ConsistencyCheck {
     pub(crate) raft: Raft,
-    pub(crate) identity: Arc<Identity>,
+    pub(crate) context: Arc<PeerContext>,
     pub(crate) hashes: Arc<StateHashes>,
     pub(crate) fault: FaultSignal,
     pub(crate) data_dir: PathBuf,
 }
 
-impl Agreement {
+impl ConsistencyCheck {
     /// Compares, round by round, until the node stops or has found that it must.
     pub(crate) async fn run(self) {
-        let mut links = BTreeMap::<u64, Link>::new();
+        let mut connections = BTreeMap::<u64, Connection>::new();
         let mut noted = None;
         let mut known_to_differ = Vec::new();
         let mut rounds = tokio::time::interval(ROUND_EVERY);
@@ -81,9 +81,9 @@ impl Agreement {
                 continue;
             };
             let (peers, voters) = self.peers();
-            links.retain(|id, _| peers.iter().any(|(peer, _)| peer == id));
-            let others = self.ask(&peers, &mut links, at.index).await;
-            match judge((at.term, hash), &others, voters / 2 + 1) {
+            connections.retain(|id, _| peers.iter().any(|(peer, _)| peer == id));
+            let others = self.ask(&peers, &mut connections, at.index).await;
+            match evaluate((at.term, hash), &others, voters / 2 + 1) {
                 Verdict::Sound(differing) => {
                     if differing != known_to_differ && !differing.is_empty() {
                         tracing::error!(
@@ -118,7 +118,7 @@ impl Agreement {
         let voters: Vec<u64> = membership.voter_ids().collect();
         let peers = membership
             .nodes()
-            .filter(|(id, _)| voters.contains(id) && **id != self.identity.id)
+            .filter(|(id, _)| voters.contains(id) && **id != self.context.id)
             .map(|(id, node)| (*id, node.clone()))
             .collect();
         (peers, voters.len())
@@ -128,21 +128,21 @@ impl Agreement {
     async fn ask(
         &self,
         peers: &[(u64, PeerNode)],
-        links: &mut BTreeMap<u64, Link>,
+        connections: &mut BTreeMap<u64, Connection>,
         index: u64,
     ) -> Vec<(u64, Held)> {
-        let mut questions: FuturesUnordered<_> = peers
+        let mut requests: FuturesUnordered<_> = peers
             .iter()
             .map(|(id, node)| {
-                let link = links.remove(id);
-                async move { (*id, self.ask_one(*id, node, link, index).await) }
+                let connection = connections.remove(id);
+                async move { (*id, self.ask_one(*id, node, connection, index).await) }
             })
             .collect();
         let mut others = Vec::new();
-        while let Some((id, answer)) = questions.next().await {
+        while let Some((id, answer)) = requests.next().await {
             match answer {
-                Ok((link, reply)) => {
-                    links.insert(id, link);
+                Ok((connection, reply)) => {
+                    connections.insert(id, connection);
                     if reply.known {
                         others.push((id, (reply.term, reply.hash)));
                     }
@@ -159,28 +159,28 @@ impl Agreement {
         &self,
         id: u64,
         node: &PeerNode,
-        link: Option<Link>,
+        connection: Option<Connection>,
         index: u64,
-    ) -> std::io::Result<(Link, peer::StateHashReply)> {
-        let mut link = match link {
-            Some(link) => link,
-            None => Link::connect(&self.identity, id, &node.urls, Purpose::Agreement).await?,
+    ) -> std::io::Result<(Connection, peer::StateHashReply)> {
+        let mut connection = match connection {
+            Some(connection) => connection,
+            None => Connection::connect(&self.context, id, &node.urls, Purpose::Agreement).await?,
         };
-        let question = peer::StateHashRequest {
+        let request = peer::StateHashRequest {
             index,
             formula: FORMULA,
         };
         let asked = Instant::now();
-        let reply = link
+        let reply = connection
             .call(
                 Kind::StateHash,
-                &question,
+                &request,
                 Kind::StateHashReply,
-                self.identity.reply_timeout,
+                self.context.reply_timeout,
             )
             .await?;
-        self.identity.meters.peer(id).round_trip.observe(asked.elapsed());
-        Ok((link, reply))
+        self.context.metrics.peer(id).round_trip.observe(asked.elapsed());
+        Ok((connection, reply))
     }
 }
 
@@ -209,7 +209,7 @@ mod tests {
             // The same hash of another term's entry is another state.
             (vec![(2, (4, 7)), (3, (4, 7))], Verdict::Differs(vec![2, 3])),
         ] {
-            assert_eq!(judge(OWN, &others, 2), verdict, "{others:?}");
+            assert_eq!(evaluate(OWN, &others, 2), verdict, "{others:?}");
         }
     }
 }

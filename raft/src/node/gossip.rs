@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::codec::invalid;
 use crate::leader::read_index::MembershipNow;
-use crate::network::connection::{Identity, Link};
+use crate::network::connection::{Connection, PeerContext};
 use crate::network::frame::{Kind, Purpose};
 
 /// Time between two exchanges with one peer. A peer's view of this member's progress lags by up to this much.
@@ -19,7 +19,7 @@ const EXCHANGE_EVERY: Duration = Duration::from_secs(1);
 
 /// Keeps this member and its peers informed of each other's incarnations.
 pub(crate) struct Gossip {
-    pub(crate) identity: Arc<Identity>,
+    pub(crate) context: Arc<PeerContext>,
     pub(crate) membership: MembershipNow,
     pub(crate) election_timeout: Duration,
 }
@@ -35,11 +35,11 @@ impl Gossip {
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         };
-        let peers = membership.nodes().filter(|(id, _)| **id != self.identity.id);
+        let peers = membership.nodes().filter(|(id, _)| **id != self.context.id);
         let exchanges: FuturesUnordered<_> = peers.map(|(id, node)| self.exchange(*id, &node.urls)).collect();
         let voters = membership
             .voter_ids()
-            .filter(|id| *id != self.identity.id)
+            .filter(|id| *id != self.context.id)
             .collect();
         tokio::join!(biased; exchanges.count(), self.admit(voters));
     }
@@ -48,7 +48,7 @@ impl Gossip {
     ///
     /// Any one peer may be the only one with a record, so every peer gets an election timeout to respond first.
     async fn admit(&self, others: Vec<u64>) {
-        let guard = &self.identity.amnesia;
+        let guard = &self.context.amnesia;
         if guard.is_admitted() {
             return;
         }
@@ -67,7 +67,7 @@ impl Gossip {
     }
 
     async fn exchange(&self, peer: u64, urls: &[String]) {
-        let guard = &self.identity.amnesia;
+        let guard = &self.context.amnesia;
         let mut is_logged = false;
         loop {
             if let Err(error) = self.exchange_on_one_connection(peer, urls).await {
@@ -93,16 +93,17 @@ impl Gossip {
 
     /// Exchanges reports until the connection fails. A peer of release 6d19d9b closes it after the hello.
     async fn exchange_on_one_connection(&self, peer: u64, urls: &[String]) -> io::Result<()> {
-        let guard = &self.identity.amnesia;
-        let mut link = Link::connect(&self.identity, peer, urls, Purpose::Incarnations).await?;
+        let guard = &self.context.amnesia;
+        let mut connection = Connection::connect(&self.context, peer, urls, Purpose::Incarnations).await?;
         // An idle connection is not a sign of life for the `active_peers` metric.
-        link.count_no_more();
+        connection.stop_counting();
         guard.admitted().await;
         loop {
             let next = Instant::now() + EXCHANGE_EVERY;
-            let (kind, timeout) = (Kind::IncarnationReport, self.identity.reply_timeout);
-            let report: peer::IncarnationReport =
-                link.call(kind, &guard.report_for(peer), kind, timeout).await?;
+            let (kind, timeout) = (Kind::IncarnationReport, self.context.reply_timeout);
+            let report: peer::IncarnationReport = connection
+                .call(kind, &guard.report_for(peer), kind, timeout)
+                .await?;
             guard.meet(peer, Some(&report)).await.map_err(invalid)?;
             tokio::time::sleep_until(next).await;
         }

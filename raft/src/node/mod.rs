@@ -25,12 +25,13 @@ use tokio::time::Instant;
 
 use crate::election::leadership::{Leadership, LeadershipHistory};
 use crate::environment::Environment;
-use crate::forward::ToLeader;
+use crate::error::LeaderCallError;
+use crate::forward::Forwarder;
 use crate::leader::read_index::LeaderReads;
 use crate::leader::service::LeaderServiceSlot;
 use crate::log::LogThread;
-use crate::metrics::{Meters, PeerMeters};
-use crate::pending::Outbox;
+use crate::metrics::{Metrics, PeerMetrics};
+use crate::pending::PendingProposals;
 use crate::runtime::executor::{Running, Tasks};
 use crate::runtime::fault::FaultSignal;
 use crate::state_machine::Raft;
@@ -43,7 +44,7 @@ pub use crate::state_machine::LeaseChange;
 #[doc(hidden)]
 pub use crate::config::{BootstrapMember, NodeConfig};
 #[doc(hidden)]
-pub use crate::error::{AskLeaderError, ProposeError, ReadIndexError, TransferError};
+pub use crate::error::{LeaderCallError as AskLeaderError, ProposeError, ReadIndexError, TransferError};
 
 /// Bytes of a proposal that are not the command: id, low mark and frame.
 const PROPOSAL_OVERHEAD_BYTES: usize = 64;
@@ -84,10 +85,10 @@ pub struct Node {
 pub(crate) struct Inner {
     pub(crate) config: NodeConfig,
     pub(crate) raft: Raft,
-    pub(crate) meters: Arc<Meters>,
+    pub(crate) metrics: Arc<Metrics>,
     pub(crate) reader: StoreReader,
-    pub(crate) outbox: Arc<Mutex<Outbox>>,
-    pub(crate) to_leader: Arc<ToLeader>,
+    pub(crate) pending: Arc<Mutex<PendingProposals>>,
+    pub(crate) forwarder: Arc<Forwarder>,
     pub(crate) leader_reads: Arc<LeaderReads>,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) history: Arc<Mutex<LeadershipHistory>>,
@@ -149,28 +150,28 @@ impl Node {
         reads: ResponseReads,
     ) -> Result<Outcome, ProposeError> {
         let wait = {
-            let mut outbox = self.inner.outbox.lock();
+            let mut pending = self.inner.pending.lock();
             if self.inner.stopping.load(Ordering::Relaxed) {
                 return Err(ProposeError::Stopped);
             }
-            let (id, low) = outbox.next_id();
+            let (id, low) = pending.next_id();
             let mut bytes = BytesMut::new();
             codec::append_proposal(&mut bytes, &Proposal { id, low, command });
             if bytes.len() > self.inner.config.max_request_bytes + PROPOSAL_OVERHEAD_BYTES {
                 return Err(ProposeError::TooLarge);
             }
-            if !outbox.has_room(bytes.len()) {
+            if !pending.has_room(bytes.len()) {
                 return Err(ProposeError::TooManyRequests);
             }
-            outbox.push(bytes.freeze(), reads, Instant::now())
+            pending.push(bytes.freeze(), reads, Instant::now())
         };
-        self.inner.to_leader.wake();
+        self.inner.forwarder.wake();
         wait.await.unwrap_or(Err(ProposeError::Stopped))
     }
 
     /// Number of commands of this member's clients that have no outcome yet.
     pub fn proposals_pending(&self) -> usize {
-        self.inner.outbox.lock().len()
+        self.inner.pending.lock().len()
     }
 
     /// Returns once this member has applied everything that was committed when the call was made (Raft thesis 6.4).
@@ -179,8 +180,8 @@ impl Node {
         if self.inner.stopping.load(Ordering::Relaxed) {
             return Err(ReadIndexError::Stopped);
         }
-        let wait = self.inner.to_leader.reads.lock().push(Instant::now());
-        self.inner.to_leader.wake();
+        let wait = self.inner.forwarder.reads.lock().push(Instant::now());
+        self.inner.forwarder.wake();
         wait.await.unwrap_or(Err(ReadIndexError::Stopped))
     }
 
@@ -225,17 +226,17 @@ impl Node {
     }
 
     /// What this node counts and measures about itself.
-    pub fn meters(&self) -> &Meters {
-        &self.inner.meters
+    pub fn metrics(&self) -> &Metrics {
+        &self.inner.metrics
     }
 
     /// The other members, by id, and what is measured about them.
-    pub fn peer_meters(&self) -> Vec<(u64, Arc<PeerMeters>)> {
+    pub fn peer_metrics(&self) -> Vec<(u64, Arc<PeerMetrics>)> {
         let server = self.inner.raft.server_metrics();
         let server = server.borrow_watched();
         let members = server.membership_config.membership().nodes();
         let others = members.map(|(id, _)| *id).filter(|id| *id != self.id());
-        others.map(|id| (id, self.inner.meters.peer(id))).collect()
+        others.map(|id| (id, self.inner.metrics.peer(id))).collect()
     }
 
     /// Wakes whenever `status().leader` or `term` changes.
@@ -274,15 +275,15 @@ impl Node {
     }
 
     /// Asks the leader, which may be this node; retries until the deadline of 5 s + 2 election timeouts.
-    pub async fn ask_leader(&self, request: Bytes) -> Result<Bytes, AskLeaderError> {
+    pub async fn call_leader(&self, request: Bytes) -> Result<Bytes, LeaderCallError> {
         if self.inner.stopping.load(Ordering::Relaxed) {
-            return Err(AskLeaderError::Stopped);
+            return Err(LeaderCallError::Stopped);
         }
         self.inner
-            .to_leader
+            .forwarder
             .ask(request)
             .await
-            .unwrap_or(Err(AskLeaderError::Stopped))
+            .unwrap_or(Err(LeaderCallError::Stopped))
     }
 
     /// The deadline of proposals and reads: 5 s + 2 election timeouts.
@@ -304,7 +305,7 @@ impl Node {
     pub async fn shutdown(&self) {
         self.hand_over().await;
         self.inner.stopping.store(true, Ordering::Relaxed);
-        self.inner.to_leader.stop();
+        self.inner.forwarder.stop();
         // First our own tasks: one of them takes the end of the core for a fault.
         self.inner.tasks.abort_all();
         if self.inner.raft.shutdown().await.is_err() {
@@ -318,5 +319,23 @@ impl Node {
                 tracing::error!("the storage thread panicked");
             }
         }
+    }
+}
+
+// The names of release 6d19d9b.
+impl Node {
+    #[doc(hidden)]
+    pub fn meters(&self) -> &Metrics {
+        self.metrics()
+    }
+
+    #[doc(hidden)]
+    pub fn peer_meters(&self) -> Vec<(u64, Arc<PeerMetrics>)> {
+        self.peer_metrics()
+    }
+
+    #[doc(hidden)]
+    pub async fn ask_leader(&self, request: Bytes) -> Result<Bytes, LeaderCallError> {
+        self.call_leader(request).await
     }
 }

@@ -18,7 +18,7 @@ use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
-use super::consistency::Agreement;
+use super::consistency::ConsistencyCheck;
 use super::gossip::Gossip;
 use super::purge::{Retention, purge_log};
 use super::recovery::{Opened, open, parent, unusable};
@@ -26,31 +26,31 @@ use super::{Inner, Threads};
 use crate::amnesia::{AmnesiaGuard, GuardParts};
 use crate::config::NodeConfig;
 use crate::election::campaign::Campaign;
-use crate::election::evidence::LeaderSigns;
+use crate::election::evidence::LeaderEvidence;
 use crate::election::heartbeat::send_heartbeats;
 use crate::election::leadership::{Leadership, LeadershipHistory, watch_leadership};
 use crate::election::vote_lease::VoteLease;
 use crate::environment::Environment;
-use crate::forward::{ToLeader, ToLeaderParts, Watched};
-use crate::leader::batcher::Sequencer;
+use crate::forward::{Forwarder, ForwarderParts, Watched};
+use crate::leader::batcher::Batcher;
 use crate::leader::read_index::{LeaderReads, MembershipNow};
 use crate::leader::service::LeaderServiceSlot;
 use crate::log::{LogStorage, LogThread};
-use crate::metrics::Meters;
-use crate::network::connection::Identity;
+use crate::metrics::Metrics;
+use crate::network::connection::PeerContext;
 use crate::network::transport::{Listener, Transport};
 use crate::peer_service::PeerService;
-use crate::pending::Outbox;
+use crate::pending::PendingProposals;
 use crate::replication::Network;
-use crate::replication::waiting_peers::Askers;
+use crate::replication::waiting_peers::WaitingPeers;
 use crate::runtime::executor::{Blocked, Running, Tasks};
 use crate::runtime::fault::FaultSignal;
 use crate::state_machine::hashes::StateHashes;
-use crate::state_machine::snapshot::Images;
+use crate::state_machine::snapshot::SnapshotSource;
 use crate::state_machine::storage_thread::StorageThread;
 use crate::state_machine::{Feeds, LeaseChange, Raft, StateMachine, StateMachineParts};
 use crate::type_config::{PeerNode, TypeConfig};
-use crate::vote_state::Standing;
+use crate::vote_state::VoteState;
 
 /// Bound on dialling a peer, beyond the election timeout. Source: etcd's peer dial timeout.
 const DIAL_EXTRA: Duration = Duration::from_secs(1);
@@ -60,7 +60,7 @@ struct Base {
     environment: Environment,
     config: NodeConfig,
     fault: FaultSignal,
-    meters: Arc<Meters>,
+    metrics: Arc<Metrics>,
     tasks: Tasks,
 }
 
@@ -77,7 +77,7 @@ struct StateLayer {
     reader: StoreReader,
     storage: StorageThread,
     thread: Running,
-    outbox: Arc<Mutex<Outbox>>,
+    pending: Arc<Mutex<PendingProposals>>,
     applied: watch::Receiver<(Option<LogPosition>, u64)>,
     lease_changes: mpsc::UnboundedReceiver<LeaseChange>,
     hashes: Arc<StateHashes>,
@@ -86,13 +86,13 @@ struct StateLayer {
 /// The running openraft core, and the state that it shares with the layers above it.
 struct ConsensusLayer {
     raft: Raft,
-    identity: Arc<Identity>,
-    standing: Arc<Standing>,
+    context: Arc<PeerContext>,
+    vote_state: Arc<VoteState>,
     membership: MembershipNow,
-    signs: Arc<LeaderSigns>,
-    askers: Arc<Askers>,
+    evidence: Arc<LeaderEvidence>,
+    waiting_peers: Arc<WaitingPeers>,
     leader_reads: Arc<LeaderReads>,
-    sequencer: Arc<Sequencer>,
+    batcher: Arc<Batcher>,
     leader_service: LeaderServiceSlot,
 }
 
@@ -115,7 +115,7 @@ pub(super) async fn start(environment: Environment, config: NodeConfig) -> Resul
     let base = Base {
         tasks: environment.executor.tasks(),
         fault: FaultSignal::default(),
-        meters: Arc::default(),
+        metrics: Arc::default(),
         environment,
         config,
     };
@@ -123,8 +123,8 @@ pub(super) async fn start(environment: Environment, config: NodeConfig) -> Resul
     let log = start_log(&base, wal, &recovered).await?;
     let amnesia = open_amnesia_guard(&base, &log, store.reader()).await?;
     let (state, state_machine) = start_state_machine(&base, &log, store)?;
-    let identity = peer_context(&base, amnesia);
-    let consensus = start_consensus(&base, &log, &state, state_machine, identity).await?;
+    let context = peer_context(&base, amnesia);
+    let consensus = start_consensus(&base, &log, &state, state_machine, context).await?;
     if is_new {
         initialize(&consensus.raft, &base.config).await?;
     }
@@ -133,7 +133,7 @@ pub(super) async fn start(environment: Environment, config: NodeConfig) -> Resul
     start_leader(&base, &consensus);
     let election = start_election(&base, &consensus);
     start_maintenance(&base, &log, &state, &consensus);
-    let to_leader = start_forwarder(&base, &state, &consensus, &election);
+    let forwarder = start_forwarder(&base, &state, &consensus, &election);
     let leader_changes = derive(&base.tasks, election.leadership.clone(), |now| {
         (now.leader, now.term)
     });
@@ -142,10 +142,10 @@ pub(super) async fn start(environment: Environment, config: NodeConfig) -> Resul
     Ok(Inner {
         config: base.config,
         raft: consensus.raft,
-        meters: base.meters,
+        metrics: base.metrics,
         reader: state.reader,
-        outbox: state.outbox,
-        to_leader,
+        pending: state.pending,
+        forwarder,
         leader_reads: consensus.leader_reads,
         leadership: election.leadership,
         history: election.history,
@@ -183,7 +183,7 @@ async fn start_log(base: &Base, wal: Wal, recovered: &Recovered) -> Result<LogLa
         recovered,
         config.cache().log,
         base.fault.clone(),
-        base.meters.clone(),
+        base.metrics.clone(),
         &base.environment.executor,
     )?;
     base.tasks.spawn(log.clone().wake_behind_followers());
@@ -249,11 +249,11 @@ fn start_state_machine(
         store.applied(),
         base.fault.clone(),
         log.log.clone(),
-        base.meters.clone(),
+        base.metrics.clone(),
         environment.index_files,
         &environment.executor,
     )?;
-    let outbox = Arc::new(Mutex::new(Outbox::new(config.id, log.incarnation)));
+    let pending = Arc::new(Mutex::new(PendingProposals::new(config.id, log.incarnation)));
     let (applied_sender, applied) = watch::channel((store.applied(), reader.revision()));
     let (lease_sender, lease_changes) = mpsc::unbounded_channel();
     let hashes = Arc::new(StateHashes::default());
@@ -261,7 +261,7 @@ fn start_state_machine(
         store,
         log: log.log.clone(),
         feeds: Feeds {
-            outbox: outbox.clone(),
+            pending: pending.clone(),
             applied: applied_sender,
             leases: lease_sender,
             hashes: hashes.clone(),
@@ -272,13 +272,13 @@ fn start_state_machine(
         cache: config.cache(),
         fault: base.fault.clone(),
         warning_apply_duration: config.warning_apply_duration,
-        meters: base.meters.clone(),
+        metrics: base.metrics.clone(),
     })?;
     let layer = StateLayer {
         reader,
         storage,
         thread,
-        outbox,
+        pending,
         applied,
         lease_changes,
         hashes,
@@ -287,13 +287,13 @@ fn start_state_machine(
 }
 
 /// Returns what peer connections need, with the timeouts derived from the election timeout.
-fn peer_context(base: &Base, amnesia: Arc<AmnesiaGuard>) -> Arc<Identity> {
+fn peer_context(base: &Base, amnesia: Arc<AmnesiaGuard>) -> Arc<PeerContext> {
     let config = &base.config;
-    Arc::new(Identity {
+    Arc::new(PeerContext {
         cluster_id: config.cluster_id,
         id: config.id,
         transport: base.environment.transport.clone(),
-        meters: base.meters.clone(),
+        metrics: base.metrics.clone(),
         amnesia,
         redial_after: config.election_timeout / 2,
         dial_timeout: 3 * config.election_timeout + DIAL_EXTRA,
@@ -310,36 +310,36 @@ async fn start_consensus(
     log: &LogLayer,
     state: &StateLayer,
     state_machine: StateMachine,
-    identity: Arc<Identity>,
+    context: Arc<PeerContext>,
 ) -> Result<ConsensusLayer, Fault> {
     let config = &base.config;
     let reader = state.reader.clone();
-    let images = Images::new(
+    let snapshots = SnapshotSource::new(
         state.storage.clone(),
         base.environment.executor.clone(),
         Arc::new(move || ImageWriter::new(&reader.tables())),
     );
-    let signs = Arc::new(LeaderSigns::default());
-    let askers = Arc::<Askers>::default();
-    let standing = log.log.standing();
+    let evidence = Arc::new(LeaderEvidence::default());
+    let waiting_peers = Arc::<WaitingPeers>::default();
+    let vote_state = log.log.vote_state();
     // The network needs the read rounds, and openraft needs the network before it can report a membership.
     let server_metrics = Arc::<OnceLock<ServerMetrics>>::default();
     let membership = membership_of(server_metrics.clone());
     let leader_reads = Arc::new(LeaderReads::new(
         config.id,
-        standing.clone(),
+        vote_state.clone(),
         membership.clone(),
         2 * config.election_timeout,
     ));
     let network = Network {
-        identity: identity.clone(),
-        images,
+        context: context.clone(),
+        snapshots,
         acknowledged: Arc::default(),
-        askers: askers.clone(),
-        questions: Arc::default(),
-        signs: signs.clone(),
-        standing: standing.clone(),
-        outbox: state.outbox.clone(),
+        waiting_peers: waiting_peers.clone(),
+        vote_connections: Arc::default(),
+        evidence: evidence.clone(),
+        vote_state: vote_state.clone(),
+        pending: state.pending.clone(),
         reads: leader_reads.clone(),
     };
     let settings = Arc::new(raft_config(config)?);
@@ -349,13 +349,13 @@ async fn start_consensus(
     server_metrics.get_or_init(|| raft.server_metrics());
     Ok(ConsensusLayer {
         raft,
-        identity,
-        standing,
+        context,
+        vote_state,
         membership,
-        signs,
-        askers,
+        evidence,
+        waiting_peers,
         leader_reads,
-        sequencer: Arc::new(Sequencer::new()),
+        batcher: Arc::new(Batcher::new()),
         leader_service: Arc::default(),
     })
 }
@@ -374,21 +374,21 @@ fn start_peer_service(
         ..
     } = base;
     let service = Arc::new(PeerService {
-        identity: consensus.identity.clone(),
+        context: consensus.context.clone(),
         raft: consensus.raft.clone(),
-        sequencer: consensus.sequencer.clone(),
+        batcher: consensus.batcher.clone(),
         reads: consensus.leader_reads.clone(),
-        askers: consensus.askers.clone(),
+        waiting_peers: consensus.waiting_peers.clone(),
         leader_service: consensus.leader_service.clone(),
         disk: environment.disk.clone(),
         executor: environment.executor.clone(),
         snapshot_directory: parent(&config.database()).to_owned(),
-        signs: consensus.signs.clone(),
+        evidence: consensus.evidence.clone(),
         vote_lease: VoteLease {
             id: config.id,
             raft: consensus.raft.clone(),
-            signs: consensus.signs.clone(),
-            standing: consensus.standing.clone(),
+            evidence: consensus.evidence.clone(),
+            vote_state: consensus.vote_state.clone(),
             election_timeout: config.election_timeout,
         },
         hashes: state.hashes.clone(),
@@ -400,8 +400,8 @@ fn start_peer_service(
 
 /// Starts the tasks that batch commands and confirm reads while this member is the leader.
 fn start_leader(base: &Base, consensus: &ConsensusLayer) {
-    let (raft, sequencer) = (consensus.raft.clone(), consensus.sequencer.clone());
-    base.tasks.spawn(async move { sequencer.run(&raft).await });
+    let (raft, batcher) = (consensus.raft.clone(), consensus.batcher.clone());
+    base.tasks.spawn(async move { batcher.run(&raft).await });
     let (raft, reads) = (consensus.raft.clone(), consensus.leader_reads.clone());
     base.tasks.spawn(async move { reads.run(&raft).await });
 }
@@ -409,31 +409,31 @@ fn start_leader(base: &Base, consensus: &ConsensusLayer) {
 /// Starts leader tracking, campaigns, the amnesia checks that admit this member to them, and heartbeats.
 fn start_election(base: &Base, consensus: &ConsensusLayer) -> ElectionLayer {
     let Base { config, tasks, .. } = base;
-    let ConsensusLayer { raft, identity, .. } = consensus;
+    let ConsensusLayer { raft, context, .. } = consensus;
     let history = Arc::new(Mutex::new(LeadershipHistory::default()));
     let (leadership_sender, leadership) = watch::channel(Leadership::default());
     tasks.spawn(watch_leadership(
         raft.clone(),
-        consensus.signs.clone(),
+        consensus.evidence.clone(),
         history.clone(),
         leadership_sender,
         config.election_timeout,
     ));
     let campaign = Campaign {
         raft: raft.clone(),
-        signs: consensus.signs.clone(),
-        standing: consensus.standing.clone(),
+        evidence: consensus.evidence.clone(),
+        vote_state: consensus.vote_state.clone(),
         election_timeout: config.election_timeout,
         pre_vote: config.pre_vote,
         seed: base.environment.executor.random(),
     };
     let gossip = Gossip {
-        identity: identity.clone(),
+        context: context.clone(),
         membership: consensus.membership.clone(),
         election_timeout: config.election_timeout,
     };
-    tasks.spawn(campaign.run(identity.amnesia.admitted()));
-    tasks.spawn(identity.amnesia.clone().run());
+    tasks.spawn(campaign.run(context.amnesia.admitted()));
+    tasks.spawn(context.amnesia.clone().run());
     tasks.spawn(gossip.run());
     tasks.spawn(send_heartbeats(raft.clone(), config.heartbeat));
     ElectionLayer { leadership, history }
@@ -450,9 +450,9 @@ fn start_maintenance(base: &Base, log: &LogLayer, state: &StateLayer, consensus:
         catchup_entries: config.snapshot_catchup_entries,
         files_max: config.max_wals,
     };
-    let check = Agreement {
+    let check = ConsistencyCheck {
         raft: raft.clone(),
-        identity: consensus.identity.clone(),
+        context: consensus.context.clone(),
         hashes: state.hashes.clone(),
         fault: fault.clone(),
         data_dir: config.data_dir.clone(),
@@ -473,12 +473,12 @@ fn start_forwarder(
     state: &StateLayer,
     consensus: &ConsensusLayer,
     election: &ElectionLayer,
-) -> Arc<ToLeader> {
-    let to_leader = Arc::new(ToLeader::new(ToLeaderParts {
-        outbox: state.outbox.clone(),
-        standing: consensus.standing.clone(),
-        identity: consensus.identity.clone(),
-        sequencer: consensus.sequencer.clone(),
+) -> Arc<Forwarder> {
+    let forwarder = Arc::new(Forwarder::new(ForwarderParts {
+        pending: state.pending.clone(),
+        vote_state: consensus.vote_state.clone(),
+        context: consensus.context.clone(),
+        batcher: consensus.batcher.clone(),
         leader_reads: consensus.leader_reads.clone(),
         leader_service: consensus.leader_service.clone(),
         request_timeout: base.config.request_timeout(),
@@ -490,9 +490,9 @@ fn start_forwarder(
         applied: state.applied.clone(),
         membership: consensus.membership.clone(),
     };
-    let running = to_leader.clone();
+    let running = forwarder.clone();
     base.tasks.spawn(async move { running.run(watched).await });
-    to_leader
+    forwarder
 }
 
 fn fault_of(blocked: Blocked, config: &NodeConfig) -> Fault {

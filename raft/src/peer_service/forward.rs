@@ -23,39 +23,39 @@ impl PeerService {
         mut writer: FrameWriter,
     ) -> io::Result<()> {
         let mut barriers = FuturesUnordered::new();
-        let mut questions = FuturesUnordered::new();
-        let mut rounds = self.reads.questions();
+        let mut calls = FuturesUnordered::new();
+        let mut rounds = self.reads.watch_rounds();
         loop {
             tokio::select! {
                 biased;
                 Ok(()) = rounds.changed() => {
                     let round = *rounds.borrow_and_update();
                     writer.put(Kind::VoteCheck, &peer::VoteCheck { round });
-                    writer.flush_within(self.identity.reply_timeout).await?;
+                    writer.flush_within(self.context.reply_timeout).await?;
                 }
                 Some(reply) = barriers.next() => {
                     writer.put(Kind::ReadIndexReply, &reply);
-                    writer.flush_within(self.identity.reply_timeout).await?;
+                    writer.flush_within(self.context.reply_timeout).await?;
                 }
-                Some(reply) = questions.next() => {
+                Some(reply) = calls.next() => {
                     writer.put(Kind::LeaderReply, &reply);
-                    writer.flush_within(self.identity.reply_timeout).await?;
+                    writer.flush_within(self.context.reply_timeout).await?;
                 }
                 frame = reader.next() => {
                     let Some(frame) = frame? else { return Ok(()) };
                     match frame.kind {
                         Kind::Forward => {
-                            self.askers.asked(peer);
-                            self.sequencer.push(proposals(frame)?);
+                            self.waiting_peers.asked(peer);
+                            self.batcher.push(proposals(frame)?);
                         }
                         Kind::ReadIndex => {
-                            self.askers.asked(peer);
+                            self.waiting_peers.asked(peer);
                             let message: peer::ReadIndexRequest = frame.message()?;
                             let vote = message.vote.as_ref().map(|vote| vote_of(Some(vote))).transpose()?;
                             match vote.and_then(|vote| self.reads.index_by_vote(peer, vote)) {
                                 Some(index) => {
                                     writer.put(Kind::ReadIndexReply, &barrier_reply(message.token, Some(Some(index))));
-                                    writer.flush_within(self.identity.reply_timeout).await?;
+                                    writer.flush_within(self.context.reply_timeout).await?;
                                 }
                                 None => {
                                     let confirmed = self.reads.confirm();
@@ -71,7 +71,7 @@ impl PeerService {
                         }
                         Kind::LeaderRequest => {
                             let message: peer::LeaderRequest = frame.message()?;
-                            questions.push(question_reply(self.raft.is_leader(), self.leader_service.clone(), message));
+                            calls.push(leader_call_reply(self.raft.is_leader(), self.leader_service.clone(), message));
                         }
                         kind => return Err(invalid(format!("{kind:?} frame on a forwarding connection"))),
                     }
@@ -90,7 +90,7 @@ fn barrier_reply(token: u64, index: Option<Option<LogId>>) -> peer::ReadIndexRep
     }
 }
 
-async fn question_reply(
+async fn leader_call_reply(
     is_leader: bool,
     service: LeaderServiceSlot,
     message: peer::LeaderRequest,

@@ -14,34 +14,34 @@ use kelson_storage::disk::Disk;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::codec::invalid;
-use crate::election::evidence::LeaderSigns;
+use crate::election::evidence::LeaderEvidence;
 use crate::election::vote_lease::VoteLease;
-use crate::leader::batcher::Sequencer;
+use crate::leader::batcher::Batcher;
 use crate::leader::read_index::LeaderReads;
 use crate::leader::service::LeaderServiceSlot;
-use crate::metrics::PeerMeters;
-use crate::network::connection::Identity;
+use crate::metrics::PeerMetrics;
+use crate::network::connection::PeerContext;
 use crate::network::frame::{FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
 use crate::network::transport::{Listener, Reader, Writer};
-use crate::replication::waiting_peers::Askers;
+use crate::replication::waiting_peers::WaitingPeers;
 use crate::runtime::executor::{Executor, Tasks};
 use crate::state_machine::Raft;
 use crate::state_machine::hashes::StateHashes;
 
 /// Everything a connection may need.
 pub(crate) struct PeerService {
-    pub(crate) identity: Arc<Identity>,
+    pub(crate) context: Arc<PeerContext>,
     pub(crate) raft: Raft,
-    pub(crate) sequencer: Arc<Sequencer>,
+    pub(crate) batcher: Arc<Batcher>,
     pub(crate) reads: Arc<LeaderReads>,
-    pub(crate) askers: Arc<Askers>,
+    pub(crate) waiting_peers: Arc<WaitingPeers>,
     pub(crate) leader_service: LeaderServiceSlot,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) executor: Executor,
     /// Where received images are put together.
     pub(crate) snapshot_directory: PathBuf,
     /// What is heard of the leader.
-    pub(crate) signs: Arc<LeaderSigns>,
+    pub(crate) evidence: Arc<LeaderEvidence>,
     pub(crate) vote_lease: VoteLease,
     /// What this member's state was at its newest positions.
     pub(crate) hashes: Arc<StateHashes>,
@@ -71,7 +71,7 @@ impl PeerService {
     async fn serve(&self, reader: Reader, writer: Writer) -> io::Result<()> {
         let mut reader = FrameReader::new(reader);
         let mut writer = FrameWriter::new(writer);
-        let hello = tokio::time::timeout(self.identity.hello_timeout, reader.require())
+        let hello = tokio::time::timeout(self.context.hello_timeout, reader.require())
             .await
             .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "no hello in time"))??;
         let (hello, report) = hello.hello()?;
@@ -81,26 +81,26 @@ impl PeerService {
                 let refusal = self.check_incarnations(&hello, report.as_ref()).await.err();
                 (
                     refusal,
-                    report.map(|_| self.identity.amnesia.report_for(hello.from)),
+                    report.map(|_| self.context.amnesia.report_for(hello.from)),
                 )
             }
         };
         let answer = peer::Hello {
-            cluster_id: self.identity.cluster_id,
-            from: self.identity.id,
+            cluster_id: self.context.cluster_id,
+            from: self.context.id,
             to: hello.from,
             version: PROTOCOL_VERSION,
             purpose: hello.purpose,
             refusal: refusal.clone().unwrap_or_default(),
         };
         writer.put_hello(&answer, own_report);
-        writer.flush_within(self.identity.reply_timeout).await?;
+        writer.flush_within(self.context.reply_timeout).await?;
         if let Some(refusal) = refusal {
             kelson_storage::reached!("peer_refused");
             tracing::warn!(from = format!("{:x}", hello.from), refusal, "refused a peer");
             return Ok(());
         }
-        let peer = self.meters_of(hello.from);
+        let peer = self.metrics_of(hello.from);
         reader.count_for(peer.clone());
         writer.count_for(peer.clone());
         match Purpose::of(hello.purpose) {
@@ -111,7 +111,7 @@ impl PeerService {
                     .await;
                 // The end of a connection that only carried votes says nothing about the leader.
                 if replicates {
-                    self.signs.connection_lost(hello.from);
+                    self.evidence.connection_lost(hello.from);
                 }
                 ended
             }
@@ -133,13 +133,13 @@ impl PeerService {
         hello: &peer::Hello,
         report: Option<&peer::IncarnationReport>,
     ) -> Result<(), String> {
-        let guard = &self.identity.amnesia;
+        let guard = &self.context.amnesia;
         guard.meet(hello.from, report).await?;
         if Purpose::of(hello.purpose) == Some(Purpose::Incarnations) {
             return Ok(());
         }
         // While a cluster is being bootstrapped, admission is moments away.
-        tokio::time::timeout(self.identity.redial_after, guard.admitted())
+        tokio::time::timeout(self.context.redial_after, guard.admitted())
             .await
             .map_err(|_| {
                 "this member started empty, and no quorum has confirmed yet that it is new".to_owned()
@@ -152,20 +152,20 @@ impl PeerService {
         mut reader: FrameReader,
         mut writer: FrameWriter,
     ) -> io::Result<()> {
-        let guard = &self.identity.amnesia;
+        let guard = &self.context.amnesia;
         while let Some(frame) = reader.next().await? {
             let met = guard
                 .meet(peer, Some(&frame.expect(Kind::IncarnationReport)?))
                 .await;
             writer.put(Kind::IncarnationReport, &guard.report_for(peer));
-            writer.flush_within(self.identity.reply_timeout).await?;
+            writer.flush_within(self.context.reply_timeout).await?;
             met.map_err(invalid)?;
         }
         Ok(())
     }
 
     /// Members alone are remembered: whoever knows the cluster's id can say hello under any number of names.
-    fn meters_of(&self, id: u64) -> Arc<PeerMeters> {
+    fn metrics_of(&self, id: u64) -> Arc<PeerMetrics> {
         let metrics = self.raft.server_metrics();
         let is_member = metrics
             .borrow_watched()
@@ -174,16 +174,16 @@ impl PeerService {
             .get_node(&id)
             .is_some();
         if is_member {
-            self.identity.meters.peer(id)
+            self.context.metrics.peer(id)
         } else {
             Arc::default()
         }
     }
 
     fn refusal(&self, hello: &peer::Hello) -> Option<String> {
-        if hello.cluster_id != self.identity.cluster_id {
+        if hello.cluster_id != self.context.cluster_id {
             Some("cluster ID mismatch".to_owned())
-        } else if hello.to != self.identity.id {
+        } else if hello.to != self.context.id {
             Some("member ID mismatch".to_owned())
         } else if hello.version != PROTOCOL_VERSION {
             Some(format!(
@@ -197,9 +197,9 @@ impl PeerService {
 
     async fn serve_agreement(&self, mut reader: FrameReader, mut writer: FrameWriter) -> io::Result<()> {
         while let Some(frame) = reader.next().await? {
-            let question: peer::StateHashRequest = frame.expect(Kind::StateHash)?;
-            writer.put(Kind::StateHashReply, &self.hashes.answer(&question));
-            writer.flush_within(self.identity.reply_timeout).await?;
+            let request: peer::StateHashRequest = frame.expect(Kind::StateHash)?;
+            writer.put(Kind::StateHashReply, &self.hashes.answer(&request));
+            writer.flush_within(self.context.reply_timeout).await?;
         }
         Ok(())
     }

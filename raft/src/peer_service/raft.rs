@@ -51,11 +51,11 @@ impl PeerService {
                     while let Some(reply) = next {
                         let (result, quiet): (StreamAppendResult<TypeConfig>, bool) = reply?;
                         if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
-                            self.signs.append_received();
+                            self.evidence.append_received();
                         }
                         // A heartbeat names only an entry that this member has acknowledged to that leader.
                         if purpose == Purpose::Heartbeat && matches!(result, Err(StreamAppendError::Conflict(_))) {
-                            self.identity.amnesia.stop(peer);
+                            self.context.amnesia.stop(peer);
                         }
                         if result.is_err() || !quiet {
                             fail_point!("raftBeforeFollowerSend");
@@ -65,7 +65,7 @@ impl PeerService {
                         is_refused = result.is_err();
                         next = if is_refused { None } else { replies.next().now_or_never().flatten() };
                     }
-                    writer.flush_within(self.identity.reply_timeout).await?;
+                    writer.flush_within(self.context.reply_timeout).await?;
                     if is_refused {
                         return Ok(());
                     }
@@ -74,11 +74,11 @@ impl PeerService {
                     let Some(frame) = frame? else { return Ok(()) };
                     match frame.kind {
                         Kind::Append => {
-                            let Append { request, quiet } = append_request(frame, self.identity.id)?;
+                            let Append { request, quiet } = append_request(frame, self.context.id)?;
                             *replicates = true;
                             // The response may wait for a slow fsync, which must not look like a silent leader.
-                            if self.vote_lease.standing.followed(self.identity.id) == Some(request.vote) {
-                                self.signs.append_received();
+                            if self.vote_lease.vote_state.followed(self.context.id) == Some(request.vote) {
+                                self.evidence.append_received();
                             }
                             // openraft has it once this has been polled, which must happen in order: a future that gives
                             // way to others would let the next one pass.
@@ -95,7 +95,7 @@ impl PeerService {
     async fn answer_vote(&self, frame: Frame, writer: &mut FrameWriter) -> io::Result<()> {
         match frame.kind {
             kind @ (Kind::Vote | Kind::PreVote) => {
-                let request = vote_request(frame, self.identity.id)?;
+                let request = vote_request(frame, self.context.id)?;
                 let reply = match self.vote_lease.refusal(&request).await {
                     Some(refusal) => refusal,
                     None if kind == Kind::Vote => fatal_only(self.raft.vote(request).await)?,
@@ -118,7 +118,7 @@ impl PeerService {
             }
             kind => return Err(invalid(format!("{kind:?} frame on a replication connection"))),
         }
-        writer.flush_within(self.identity.reply_timeout).await
+        writer.flush_within(self.context.reply_timeout).await
     }
 }
 

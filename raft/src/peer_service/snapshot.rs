@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::PeerService;
 use super::validate::vote_of_another;
 use crate::codec::{decode_membership, invalid, log_id_of, vote_message};
-use crate::metrics::{PeerMeters, UnderWay};
+use crate::metrics::{InFlight, PeerMetrics};
 use crate::network::frame::{FrameReader, FrameWriter, Kind};
 use crate::state_machine::snapshot::SnapshotData;
 use crate::type_config::{SnapshotMeta, StoredMembership, Vote};
@@ -23,13 +23,13 @@ impl PeerService {
         &self,
         mut reader: FrameReader,
         mut writer: FrameWriter,
-        peer: &PeerMeters,
+        peer: &PeerMetrics,
     ) -> io::Result<()> {
         while let Some(frame) = reader.next().await? {
-            let _arriving = UnderWay::new(&peer.snapshots_arriving);
+            let _arriving = InFlight::new(&peer.snapshots_arriving);
             let began = Instant::now();
             let begin: peer::SnapshotBegin = frame.expect(Kind::SnapshotBegin)?;
-            let reply = match self.receive_audibly(&begin, &mut reader, &mut writer).await {
+            let reply = match self.receive_with_progress(&begin, &mut reader, &mut writer).await {
                 Ok(vote) => {
                     peer.snapshots_received.observe(began.elapsed());
                     peer::SnapshotReply {
@@ -48,7 +48,7 @@ impl PeerService {
             };
             let failed = !reply.error.is_empty();
             writer.put(Kind::SnapshotReply, &reply);
-            writer.flush_within(self.identity.reply_timeout).await?;
+            writer.flush_within(self.context.reply_timeout).await?;
             if failed {
                 return Ok(());
             }
@@ -57,14 +57,14 @@ impl PeerService {
     }
 
     /// Receives an image, and says in between that it is at it: else the sender gives up.
-    async fn receive_audibly(
+    async fn receive_with_progress(
         &self,
         begin: &peer::SnapshotBegin,
         reader: &mut FrameReader,
         writer: &mut FrameWriter,
     ) -> io::Result<peer::Vote> {
-        let mut receiving = std::pin::pin!(self.receive_image(begin, reader));
-        let mut ticks = tokio::time::interval(self.identity.redial_after);
+        let mut receiving = std::pin::pin!(self.receive_snapshot(begin, reader));
+        let mut ticks = tokio::time::interval(self.context.redial_after);
         let mut is_heard = true;
         loop {
             tokio::select! {
@@ -73,25 +73,25 @@ impl PeerService {
                 _ = ticks.tick(), if is_heard => {
                     writer.put_bytes(Kind::SnapshotProgress, b"");
                     // What has come in whole is installed all the same.
-                    is_heard = writer.flush_within(self.identity.reply_timeout).await.is_ok();
+                    is_heard = writer.flush_within(self.context.reply_timeout).await.is_ok();
                 }
             }
         }
     }
 
-    async fn receive_image(
+    async fn receive_snapshot(
         &self,
         begin: &peer::SnapshotBegin,
         reader: &mut FrameReader,
     ) -> io::Result<peer::Vote> {
-        let vote = vote_of_another(begin.vote.as_ref(), self.identity.id)?;
+        let vote = vote_of_another(begin.vote.as_ref(), self.context.id)?;
         let membership = decode_membership(begin.membership.clone())?;
         let meta = SnapshotMeta {
             last_log_id: begin.last.as_ref().map(log_id_of),
             last_membership: StoredMembership::new(begin.membership_at.as_ref().map(log_id_of), membership),
         };
-        let path = image_path(&*self.disk, &self.snapshot_directory);
-        let installed = self.install_image(vote, meta, &path, reader).await;
+        let path = snapshot_path(&*self.disk, &self.snapshot_directory);
+        let installed = self.install_snapshot(vote, meta, &path, reader).await;
         if self.disk.try_exists(&path)? {
             // It broke off, or openraft did not want it: it came from a leader of the past, or too late.
             self.disk.remove(&path)?;
@@ -99,7 +99,7 @@ impl PeerService {
         installed
     }
 
-    async fn install_image(
+    async fn install_snapshot(
         &self,
         vote: Vote,
         meta: SnapshotMeta,
@@ -113,7 +113,7 @@ impl PeerService {
             .blocking(move || ImageReader::create(disk, &target))
             .await?;
         loop {
-            let frame = tokio::time::timeout(self.identity.reply_timeout, reader.require())
+            let frame = tokio::time::timeout(self.context.reply_timeout, reader.require())
                 .await
                 .map_err(|_| {
                     io::Error::new(io::ErrorKind::TimedOut, "the sender of a snapshot is silent")
@@ -132,8 +132,8 @@ impl PeerService {
         }
         let finishing = Instant::now();
         self.executor.blocking(move || image.finish()).await?;
-        self.identity.meters.database_fsync.observe(finishing.elapsed());
-        self.identity.meters.database_save.observe(began.elapsed());
+        self.context.metrics.database_fsync.observe(finishing.elapsed());
+        self.context.metrics.database_save.observe(began.elapsed());
         let snapshot = Snapshot {
             meta,
             snapshot: SnapshotData::Received(path.to_owned()),
@@ -149,7 +149,7 @@ impl PeerService {
 
 /// Where the next received image is put together: a file that no other transfer uses, under a name of which the next start
 /// knows that nothing under it counts.
-fn image_path(disk: &dyn Disk, directory: &Path) -> PathBuf {
+fn snapshot_path(disk: &dyn Disk, directory: &Path) -> PathBuf {
     let target = directory.join("received");
     if mutant!("M44") {
         // Two transfers at the same time write into one file.
@@ -170,7 +170,7 @@ mod tests {
     fn transfers_at_the_same_time_write_into_files_of_their_own_which_the_next_start_removes() {
         let (disk, directory) = (FaultyDisk::new(), Path::new("/snap"));
         disk.create_directory(directory).unwrap();
-        let paths = [(); 2].map(|()| image_path(&disk, directory));
+        let paths = [(); 2].map(|()| snapshot_path(&disk, directory));
         assert_ne!(paths[0], paths[1]);
         for path in &paths {
             disk.open(path, true).unwrap();

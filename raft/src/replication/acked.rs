@@ -25,7 +25,7 @@ struct Peer {
     vote: Vote,
     matching: LogId,
     /// Whether a loss has been logged.
-    told: bool,
+    is_logged: bool,
 }
 
 impl Acknowledged {
@@ -42,7 +42,7 @@ impl Acknowledged {
                 let known = Peer {
                     vote: *vote,
                     matching,
-                    told: false,
+                    is_logged: false,
                 };
                 peers.insert(peer, known);
             }
@@ -62,8 +62,8 @@ impl Acknowledged {
         if known.vote != *vote || known.matching.index < conflict.index {
             return Ok(());
         }
-        if !known.told {
-            known.told = true;
+        if !known.is_logged {
+            known.is_logged = true;
             tracing::error!(
                 remote_peer_id = format!("{peer:x}"),
                 acknowledged_index = known.matching.index,

@@ -13,11 +13,11 @@ use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
 use tokio::time::Instant;
 
-use super::{Line, PeerClient, RpcResult, network_error};
+use super::{Channel, PeerClient, RpcResult, network_error};
 use crate::codec::{invalid, log_id_message, log_id_of, payload_bytes, vote_message, vote_of};
 use crate::network::frame::{Kind, Purpose};
 use crate::type_config::{TypeConfig, Vote};
-use crate::vote_state::Standing;
+use crate::vote_state::VoteState;
 
 /// Append requests on the way to one peer, at most. They are answered when they are on disk there, but they also tell what is
 /// committed: with too few of them a peer whose disk stands still could not even apply what the others have on theirs.
@@ -28,7 +28,7 @@ const BYTES_IN_FLIGHT_MAX: usize = 16 * 1024 * 1024;
 
 /// How long news of what is committed waits for the next append to go with, where nobody is known to wait for it. One client's
 /// puts, one after the other, take less.
-const NEWS_WAITS: Duration = Duration::from_millis(1);
+const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(1);
 
 impl PeerClient {
     /// Sends the first request of `input`, and returns the stream that sends the others and yields the responses.
@@ -49,12 +49,12 @@ impl PeerClient {
                 .acknowledged
                 .accepted(self.target, &first.vote, matching);
         }
-        if self.purpose == Purpose::Append && self.line.is_none() {
+        if self.purpose == Purpose::Append && self.channel.is_none() {
             // A new leader continues on the connection that brought it the vote. A new one takes two more round trips,
             // which on a long link is enough for the voter to campaign.
-            self.line = self.network.questions.take_idle(self.target);
+            self.channel = self.network.vote_connections.take_idle(self.target);
         }
-        let connected = self.take_line().await;
+        let connected = self.take_channel().await;
         if mutant!("M12") && connected.is_err() {
             // The quorum is openraft's own; with peers out of reach counted in, it is half of the members.
             let taken = futures::stream::iter([first]).chain(input).map(|request| {
@@ -63,27 +63,27 @@ impl PeerClient {
             });
             return Ok(Box::pin(taken) as BoxStream<'s, _>);
         }
-        let mut line = connected?;
+        let mut channel = connected?;
         let read_round = (self.purpose == Purpose::Heartbeat).then(|| self.network.reads.newest_round());
-        let message = append_message(&self.network.standing, &first);
-        line.link.writer.put(Kind::Append, &message);
-        let bytes = line.link.writer.pending();
-        let bound = self.network.identity.reply_timeout;
-        let sent = line.link.writer.flush_within(bound).await;
+        let message = append_message(&self.network.vote_state, &first);
+        channel.connection.writer.put(Kind::Append, &message);
+        let bytes = channel.connection.writer.pending();
+        let bound = self.network.context.reply_timeout;
+        let sent = channel.connection.writer.flush_within(bound).await;
         sent.map_err(network_error)?;
-        if line.owed == 0 {
-            line.silent_since = Instant::now();
+        if channel.owed == 0 {
+            channel.silent_since = Instant::now();
         }
         let pipeline = Pipeline {
             client: self,
             vote: first.vote,
-            line: Some(line),
+            channel: Some(channel),
             input: Some(input),
             in_flight: VecDeque::from([bytes]),
             bytes_in_flight: bytes,
             reply_deadline: Instant::now() + bound,
             read_round,
-            news: None,
+            notification: None,
         };
         let replies = futures::stream::unfold(Some(pipeline), |pipeline| async move {
             let mut pipeline = pipeline?;
@@ -91,12 +91,12 @@ impl PeerClient {
                 Ok(Some(Ok(matching))) => Some((Ok(Ok(matching)), Some(pipeline))),
                 Ok(Some(Err(refused))) => {
                     // What follows a refusal in the pipeline is refused too: drop the connection with it.
-                    pipeline.line = None;
+                    pipeline.channel = None;
                     Some((Ok(Err(refused)), None))
                 }
                 Ok(None) => None,
                 Err(error) => {
-                    pipeline.line = None;
+                    pipeline.channel = None;
                     Some((Err(network_error(error)), None))
                 }
             }
@@ -105,7 +105,7 @@ impl PeerClient {
     }
 
     /// Takes note of what the peer has, and refuses to hear that it has it no more.
-    pub(super) fn note(
+    pub(super) fn record(
         &self,
         vote: &Vote,
         result: StreamAppendResult<TypeConfig>,
@@ -124,11 +124,11 @@ impl PeerClient {
 
 /// An append request on the wire. Whoever gets it may tell clients what it says is committed.
 pub(super) fn append_message(
-    standing: &Standing,
+    vote_state: &VoteState,
     request: &AppendEntriesRequest<TypeConfig>,
 ) -> peer::AppendRequest {
     if let Some(committed) = request.leader_commit {
-        standing.commits(committed);
+        vote_state.commits(committed);
     }
     if !request.entries.is_empty() {
         kelson_storage::fail_point!("raftBeforeLeaderSend");
@@ -165,7 +165,7 @@ struct Pipeline<'s, S> {
     /// The leadership in whose name everything is sent.
     vote: Vote,
     /// None once it is of no more use.
-    line: Option<Line>,
+    channel: Option<Channel>,
     input: Option<S>,
     /// Bytes of each request that has no reply yet, and their sum.
     in_flight: VecDeque<usize>,
@@ -176,7 +176,7 @@ struct Pipeline<'s, S> {
     /// For a heartbeat, the newest read round at the time it was sent. Its response confirms the rounds up to that one.
     read_round: Option<u64>,
     /// A request that only tells what is committed, and when it goes out even alone. The next one says the same.
-    news: Option<(peer::AppendRequest, Instant)>,
+    notification: Option<(peer::AppendRequest, Instant)>,
 }
 
 impl<S> Pipeline<'_, S>
@@ -185,25 +185,25 @@ where
 {
     /// Sends what comes in and returns the next reply; none when everything sent has been answered.
     async fn next(&mut self) -> io::Result<Option<StreamAppendResult<TypeConfig>>> {
-        let timeout = self.client.network.identity.reply_timeout;
-        let Some(line) = &mut self.line else {
+        let timeout = self.client.network.context.reply_timeout;
+        let Some(channel) = &mut self.channel else {
             return Ok(None);
         };
         loop {
-            if self.in_flight.is_empty() && self.input.is_none() && self.news.is_none() {
+            if self.in_flight.is_empty() && self.input.is_none() && self.notification.is_none() {
                 return Ok(None);
             }
             let may_send =
                 self.in_flight.len() < APPENDS_IN_FLIGHT_MAX && self.bytes_in_flight < BYTES_IN_FLIGHT_MAX;
             let waiting = !self.in_flight.is_empty();
-            let news_due = self.news.as_ref().map(|(_, due)| *due);
+            let notification_due = self.notification.as_ref().map(|(_, due)| *due);
             let mut message = tokio::select! {
                 biased;
-                frame = line.link.reader.require_by(self.reply_deadline), if waiting => {
+                frame = channel.connection.reader.require_by(self.reply_deadline), if waiting => {
                     let result = append_result(frame?.expect(Kind::AppendReply)?)?;
-                    line.silent_since = Instant::now();
-                    self.reply_deadline = line.silent_since + timeout;
-                    if line.settles_debt(&result) {
+                    channel.silent_since = Instant::now();
+                    self.reply_deadline = channel.silent_since + timeout;
+                    if channel.settles_debt(&result) {
                         continue;
                     }
                     self.bytes_in_flight -= self.in_flight.pop_front().unwrap_or_default();
@@ -213,38 +213,38 @@ where
                     if let (Some(round), Ok(_)) = (round, &result) {
                         reads.has_vote(self.client.target, round, self.vote);
                     }
-                    return self.client.note(&self.vote, result).map(Some);
+                    return self.client.record(&self.vote, result).map(Some);
                 }
                 request = next_of(&mut self.input), if may_send && self.input.is_some() => {
                     let Some(request) = request else {
                         self.input = None;
                         continue;
                     };
-                    let message = append_message(&self.client.network.standing, &request);
-                    let news = self.news.take();
-                    let is_news = self.client.purpose == Purpose::Append && request.entries.is_empty();
-                    if is_news && !self.client.network.askers.may_wait(self.client.target) {
-                        let due = news.map_or_else(|| Instant::now() + NEWS_WAITS, |(_, due)| due);
-                        self.news = Some((message, due));
+                    let message = append_message(&self.client.network.vote_state, &request);
+                    let notification = self.notification.take();
+                    let is_notification = self.client.purpose == Purpose::Append && request.entries.is_empty();
+                    if is_notification && !self.client.network.waiting_peers.may_wait(self.client.target) {
+                        let due = notification.map_or_else(|| Instant::now() + COMMIT_NOTIFY_DELAY, |(_, due)| due);
+                        self.notification = Some((message, due));
                         continue;
                     }
                     message
                 }
-                () = wait_until(news_due), if news_due.is_some() => {
-                    let Some((message, _)) = self.news.take() else { continue };
+                () = wait_until(notification_due), if notification_due.is_some() => {
+                    let Some((message, _)) = self.notification.take() else { continue };
                     message
                 }
             };
             // The peer has all entries, and this one only tells what is committed: its answer would say what is known. A
             // refusal is read with the answer to the next request.
             message.quiet = self.client.purpose == Purpose::Append && message.entries.is_empty() && !waiting;
-            if message.quiet && self.client.network.outbox.lock().len() > 0 {
+            if message.quiet && self.client.network.pending.lock().len() > 0 {
                 // What is committed now answers clients of this member: they go first.
                 tokio::task::yield_now().await;
             }
-            line.link.writer.put(Kind::Append, &message);
-            let bytes = line.link.writer.pending();
-            line.link.writer.flush_within(timeout).await?;
+            channel.connection.writer.put(Kind::Append, &message);
+            let bytes = channel.connection.writer.pending();
+            channel.connection.writer.flush_within(timeout).await?;
             if !message.quiet {
                 if !waiting {
                     self.reply_deadline = Instant::now() + timeout;
@@ -259,10 +259,10 @@ where
 impl<S> Drop for Pipeline<'_, S> {
     /// Gives the connection back, unless appends are on it: what becomes of those is asked on a new one.
     fn drop(&mut self) {
-        if let Some(mut line) = self.line.take() {
-            line.owed += self.in_flight.len();
-            if line.owed == 0 || self.client.purpose == Purpose::Heartbeat {
-                self.client.line = Some(line);
+        if let Some(mut channel) = self.channel.take() {
+            channel.owed += self.in_flight.len();
+            if channel.owed == 0 || self.client.purpose == Purpose::Heartbeat {
+                self.client.channel = Some(channel);
             }
         }
     }

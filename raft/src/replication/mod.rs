@@ -26,29 +26,29 @@ use tokio::time::Instant;
 
 use self::acked::Acknowledged;
 use self::append::{append_message, append_result};
-use self::vote::Questions;
-use self::waiting_peers::Askers;
+use self::vote::VoteConnections;
+use self::waiting_peers::WaitingPeers;
 use crate::codec::{log_id_message, log_id_of, vote_message, vote_of};
-use crate::election::evidence::LeaderSigns;
+use crate::election::evidence::LeaderEvidence;
 use crate::leader::read_index::LeaderReads;
-use crate::network::connection::{Identity, Link};
+use crate::network::connection::{Connection, PeerContext};
 use crate::network::frame::{Kind, Purpose};
-use crate::pending::Outbox;
-use crate::state_machine::snapshot::{Images, SnapshotData};
+use crate::pending::PendingProposals;
+use crate::state_machine::snapshot::{SnapshotData, SnapshotSource};
 use crate::type_config::{PeerNode, TypeConfig, Vote};
-use crate::vote_state::Standing;
+use crate::vote_state::VoteState;
 
 /// Makes openraft's connections.
 #[derive(Clone)]
 pub(crate) struct Network {
-    pub(crate) identity: Arc<Identity>,
-    pub(crate) images: Images,
+    pub(crate) context: Arc<PeerContext>,
+    pub(crate) snapshots: SnapshotSource,
     pub(crate) acknowledged: Arc<Acknowledged>,
-    pub(crate) askers: Arc<Askers>,
-    pub(crate) questions: Arc<Questions>,
-    pub(crate) signs: Arc<LeaderSigns>,
-    pub(crate) standing: Arc<Standing>,
-    pub(crate) outbox: Arc<Mutex<Outbox>>,
+    pub(crate) waiting_peers: Arc<WaitingPeers>,
+    pub(crate) vote_connections: Arc<VoteConnections>,
+    pub(crate) evidence: Arc<LeaderEvidence>,
+    pub(crate) vote_state: Arc<VoteState>,
+    pub(crate) pending: Arc<Mutex<PendingProposals>>,
     pub(crate) reads: Arc<LeaderReads>,
 }
 
@@ -75,7 +75,7 @@ impl Network {
             target,
             urls: node.urls.clone(),
             purpose,
-            line: None,
+            channel: None,
             connecting: Mutex::default(),
             unreachable: false,
             asks_once: false,
@@ -84,8 +84,8 @@ impl Network {
 }
 
 /// A connection that has been made.
-struct Line {
-    link: Link,
+struct Channel {
+    connection: Connection,
     /// Replies on their way that nobody waits for any more, because openraft has given up on their heartbeats. They
     /// must not be taken for the replies to later ones.
     owed: usize,
@@ -93,10 +93,10 @@ struct Line {
     silent_since: Instant,
 }
 
-impl Line {
-    fn new(link: Link) -> Self {
+impl Channel {
+    fn new(connection: Connection) -> Self {
         Self {
-            link,
+            connection,
             owed: 0,
             silent_since: Instant::now(),
         }
@@ -111,7 +111,7 @@ impl Line {
     }
 }
 
-type Connecting = BoxFuture<'static, io::Result<Link>>;
+type Connecting = BoxFuture<'static, io::Result<Connection>>;
 
 /// One peer, for one purpose. Connects when needed, reconnects after any error.
 pub(crate) struct PeerClient {
@@ -119,7 +119,7 @@ pub(crate) struct PeerClient {
     target: u64,
     urls: Vec<String>,
     purpose: Purpose,
-    line: Option<Line>,
+    channel: Option<Channel>,
     /// A connection under way. openraft drops a heartbeat that takes longer than the time to the next one, and a
     /// connection with its hello takes two round trips more than a heartbeat on it: so the next one takes it over.
     /// Nobody ever locks it; it makes the future `Sync`.
@@ -133,27 +133,29 @@ pub(crate) struct PeerClient {
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
 impl PeerClient {
-    async fn take_line(&mut self) -> RpcResult<Line> {
-        let patience = self.network.identity.silence_timeout;
-        let line = self.line.take();
-        if let Some(line) = line.filter(|line| line.owed == 0 || line.silent_since.elapsed() < patience) {
-            return Ok(line);
+    async fn take_channel(&mut self) -> RpcResult<Channel> {
+        let timeout = self.network.context.silence_timeout;
+        let channel = self.channel.take();
+        if let Some(channel) =
+            channel.filter(|channel| channel.owed == 0 || channel.silent_since.elapsed() < timeout)
+        {
+            return Ok(channel);
         }
         let connecting = self.connecting.get_mut().get_or_insert_with(|| {
-            let (identity, target) = (self.network.identity.clone(), self.target);
+            let (context, target) = (self.network.context.clone(), self.target);
             let (urls, purpose) = (self.urls.clone(), self.purpose);
-            Box::pin(async move { Link::connect(&identity, target, &urls, purpose).await })
+            Box::pin(async move { Connection::connect(&context, target, &urls, purpose).await })
         });
         let connected = connecting.await;
         *self.connecting.get_mut() = None;
-        self.tell(connected.as_ref().err());
+        self.log_reachability(connected.as_ref().err());
         connected
-            .map(Line::new)
+            .map(Channel::new)
             .map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))
     }
 
     /// Says once that the peer cannot be reached, and once that it can again.
-    fn tell(&mut self, error: Option<&io::Error>) {
+    fn log_reachability(&mut self, error: Option<&io::Error>) {
         let peer = format!("{:x}", self.target);
         match error {
             Some(error) if !self.unreachable => {
@@ -176,14 +178,14 @@ impl PeerClient {
         message: &impl prost::Message,
         reply: Kind,
     ) -> RpcResult<M> {
-        let mut line = self.take_line().await?;
-        let timeout = self.network.identity.reply_timeout;
-        let answer = line
-            .link
+        let mut channel = self.take_channel().await?;
+        let timeout = self.network.context.reply_timeout;
+        let answer = channel
+            .connection
             .call(kind, message, reply, timeout)
             .await
             .map_err(network_error)?;
-        self.line = Some(line);
+        self.channel = Some(channel);
         Ok(answer)
     }
 }
@@ -200,10 +202,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
-        let message = append_message(&self.network.standing, &request);
+        let message = append_message(&self.network.vote_state, &request);
         let reply = self.call(Kind::Append, &message, Kind::AppendReply).await?;
         append_result(reply)
-            .and_then(|result| self.note(&request.vote, result))
+            .and_then(|result| self.record(&request.vote, result))
             .map(AppendEntriesResponse::from)
             .map_err(network_error)
     }
@@ -296,12 +298,12 @@ mod tests {
     async fn a_higher_term_is_heard_in_whichever_reply_it_comes() {
         let (here, _there) = tokio::io::duplex(64);
         let (reader, writer) = tokio::io::split(here);
-        let mut line = Line::new(Link::bare(Box::new(reader), Box::new(writer)));
-        line.owed = 2;
-        assert!(line.settles_debt(&Ok(None)));
+        let mut channel = Channel::new(Connection::bare(Box::new(reader), Box::new(writer)));
+        channel.owed = 2;
+        assert!(channel.settles_debt(&Ok(None)));
         let higher = Vote::from_leader_id(openraft::impls::leader_id_std::LeaderId::new(7, 1), true);
-        assert!(!line.settles_debt(&Err(StreamAppendError::HigherVote(higher))));
-        assert!(line.settles_debt(&Ok(None)));
-        assert!(!line.settles_debt(&Ok(None)), "nothing is owed any more");
+        assert!(!channel.settles_debt(&Err(StreamAppendError::HigherVote(higher))));
+        assert!(channel.settles_debt(&Ok(None)));
+        assert!(!channel.settles_debt(&Ok(None)), "nothing is owed any more");
     }
 }

@@ -7,19 +7,19 @@ use kelson_proto::peer;
 use kelson_storage::snapshot::ImageWriter;
 use tokio::time::Instant;
 
-use super::{Line, PeerClient};
+use super::{Channel, PeerClient};
 use crate::codec::{invalid, vote_message, vote_of};
-use crate::metrics::UnderWay;
-use crate::network::connection::Link;
+use crate::metrics::InFlight;
+use crate::network::connection::Connection;
 use crate::network::frame::{FrameReader, Kind};
 use crate::type_config::Vote;
 
 impl PeerClient {
     pub(super) async fn send_counted(&mut self, vote: &Vote) -> io::Result<Vote> {
-        let peer = self.network.identity.meters.peer(self.target);
-        let _on_the_way = UnderWay::new(&peer.snapshots_on_the_way);
+        let peer = self.network.context.metrics.peer(self.target);
+        let _in_flight = InFlight::new(&peer.snapshots_on_the_way);
         let began = Instant::now();
-        let sent = self.send_image(vote).await;
+        let sent = self.send_snapshot(vote).await;
         match &sent {
             Ok(_) => peer.snapshots_sent.observe(began.elapsed()),
             Err(_) => peer.snapshot_failures.add(1),
@@ -28,30 +28,32 @@ impl PeerClient {
     }
 
     /// Streams the image of the present durable checkpoint, which is at or after the one openraft named.
-    async fn send_image(&mut self, vote: &Vote) -> io::Result<Vote> {
-        let mut line = match self.line.take() {
-            Some(line) => line,
+    async fn send_snapshot(&mut self, vote: &Vote) -> io::Result<Vote> {
+        let mut channel = match self.channel.take() {
+            Some(channel) => channel,
             None => {
-                let identity = &self.network.identity;
-                Line::new(Link::connect(identity, self.target, &self.urls, self.purpose).await?)
+                let context = &self.network.context;
+                Channel::new(Connection::connect(context, self.target, &self.urls, self.purpose).await?)
             }
         };
-        let link = &mut line.link;
-        let bound = self.network.identity.reply_timeout;
-        let mut image = self.network.images.open().await?;
-        link.writer
+        let connection = &mut channel.connection;
+        let bound = self.network.context.reply_timeout;
+        let mut image = self.network.snapshots.open().await?;
+        connection
+            .writer
             .put(Kind::SnapshotBegin, &begin_message(vote, &image)?);
         loop {
-            let (returned, frame) = self.network.images.next_frame(image).await?;
+            let (returned, frame) = self.network.snapshots.next_frame(image).await?;
             image = returned;
             let Some(frame) = frame else { break };
-            link.writer.put_bytes(Kind::SnapshotData, &frame);
-            link.writer.flush_within(bound).await?;
+            connection.writer.put_bytes(Kind::SnapshotData, &frame);
+            connection.writer.flush_within(bound).await?;
         }
-        link.writer
+        connection
+            .writer
             .put(Kind::SnapshotEnd, &peer::SnapshotReply::default());
-        link.writer.flush_within(bound).await?;
-        let reply = snapshot_reply(&mut link.reader, bound).await?;
+        connection.writer.flush_within(bound).await?;
+        let reply = snapshot_reply(&mut connection.reader, bound).await?;
         if !reply.error.is_empty() {
             return Err(invalid(format!(
                 "member {:x} did not install the snapshot: {}",
@@ -59,7 +61,7 @@ impl PeerClient {
             )));
         }
         kelson_storage::reached!("snapshot_sent");
-        self.line = Some(line);
+        self.channel = Some(channel);
         vote_of(reply.vote.as_ref())
     }
 }

@@ -1,4 +1,4 @@
-//! [`Askers`]: which peers have clients of their own that wait for what this leader commits.
+//! [`WaitingPeers`]: which peers have clients of their own that wait for what this leader commits.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,15 +7,15 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// How long a peer counts as one that asks after it has.
-const ASKS_FOR: Duration = Duration::from_secs(1);
+const WAITING_WINDOW: Duration = Duration::from_secs(1);
 
 /// See the module.
 #[derive(Default)]
-pub(crate) struct Askers {
+pub(crate) struct WaitingPeers {
     last: Mutex<BTreeMap<u64, Instant>>,
 }
 
-impl Askers {
+impl WaitingPeers {
     /// The peer has forwarded commands, or asked for the index of a read.
     pub(crate) fn asked(&self, peer: u64) {
         self.last.lock().insert(peer, Instant::now());
@@ -24,7 +24,8 @@ impl Askers {
     /// Whether clients of the peer may be waiting.
     pub(crate) fn may_wait(&self, peer: u64) -> bool {
         let last = self.last.lock();
-        last.get(&peer).is_some_and(|asked| asked.elapsed() < ASKS_FOR)
+        last.get(&peer)
+            .is_some_and(|asked| asked.elapsed() < WAITING_WINDOW)
     }
 }
 
@@ -34,15 +35,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_peer_asks_for_a_while_after_it_has() {
-        let askers = Askers::default();
-        assert!(!askers.may_wait(1));
-        askers.asked(1);
-        assert!(askers.may_wait(1) && !askers.may_wait(2));
-        tokio::time::advance(ASKS_FOR / 2).await;
-        askers.asked(1);
-        tokio::time::advance(ASKS_FOR / 2).await;
-        assert!(askers.may_wait(1));
-        tokio::time::advance(ASKS_FOR / 2).await;
-        assert!(!askers.may_wait(1));
+        let waiting_peers = WaitingPeers::default();
+        assert!(!waiting_peers.may_wait(1));
+        waiting_peers.asked(1);
+        assert!(waiting_peers.may_wait(1) && !waiting_peers.may_wait(2));
+        tokio::time::advance(WAITING_WINDOW / 2).await;
+        waiting_peers.asked(1);
+        tokio::time::advance(WAITING_WINDOW / 2).await;
+        assert!(waiting_peers.may_wait(1));
+        tokio::time::advance(WAITING_WINDOW / 2).await;
+        assert!(!waiting_peers.may_wait(1));
     }
 }

@@ -11,7 +11,7 @@ use openraft_rt_tokio::TokioRuntime;
 use rand_of_openraft::SeedableRng;
 use rand_of_openraft::rngs::SmallRng;
 
-use super::sim_process::Life;
+use super::sim_process::SimProcess;
 
 /// See the module.
 #[derive(Debug)]
@@ -35,9 +35,9 @@ impl AsyncRuntime for MemberRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        match Life::current() {
+        match SimProcess::current() {
             None => TokioRuntime::spawn(future),
-            Some(life) => life.spawn(future),
+            Some(process) => process.spawn(future),
         }
     }
 
@@ -68,9 +68,9 @@ impl AsyncRuntime for MemberRuntime {
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {
-        match Life::current() {
+        match SimProcess::current() {
             None => rand_of_openraft::make_rng(),
-            Some(life) => SmallRng::seed_from_u64(life.random()),
+            Some(process) => SmallRng::seed_from_u64(process.random()),
         }
     }
 

@@ -2,7 +2,7 @@
 //! can run it elsewhere and a member's end can end it all.
 //!
 //! A member in earnest has tasks on the current runtime, blocking work on that runtime's pool, and one thread for each
-//! [`Worker`]. A simulated one has everything as tasks of its [`Life`].
+//! [`Worker`]. A simulated one has everything as tasks of its [`SimProcess`].
 
 use std::future::Future;
 use std::io;
@@ -15,24 +15,26 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::sim_process::Life;
+use super::sim_process::SimProcess;
 
 /// Where a member's tasks, workers and blocking calls run. The default is a member in earnest.
 #[derive(Clone, Default)]
 pub struct Executor {
-    life: Option<Arc<Life>>,
+    process: Option<Arc<SimProcess>>,
 }
 
 impl Executor {
-    /// Everything runs as tasks of `life`, which can be ended and stopped at any time.
-    pub fn simulated(life: Arc<Life>) -> Self {
-        Self { life: Some(life) }
+    /// Everything runs as tasks of `process`, which can be ended and stopped at any time.
+    pub fn simulated(process: Arc<SimProcess>) -> Self {
+        Self {
+            process: Some(process),
+        }
     }
 
     /// An empty set of tasks that run here.
     pub fn tasks(&self) -> Tasks {
         Tasks {
-            life: self.life.clone(),
+            process: self.process.clone(),
             set: Arc::default(),
         }
     }
@@ -43,9 +45,9 @@ impl Executor {
         F: Future + Send,
         F::Output: Send,
     {
-        match &self.life {
+        match &self.process {
             None => future.await,
-            Some(life) => life.clone().live(future).await,
+            Some(process) => process.clone().scope(future).await,
         }
     }
 
@@ -54,7 +56,7 @@ impl Executor {
         &self,
         work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, Blocked> {
-        if self.life.is_some() {
+        if self.process.is_some() {
             return work().map_err(Blocked::Fault);
         }
         match tokio::task::spawn_blocking(work).await {
@@ -65,26 +67,28 @@ impl Executor {
 
     /// A number that differs each time, to seed chance with.
     pub(crate) fn random(&self) -> u64 {
-        self.life.as_ref().map_or_else(rand::random, |life| life.random())
+        self.process
+            .as_ref()
+            .map_or_else(rand::random, |process| process.random())
     }
 
     /// What wakes a worker that will be started here.
-    pub(crate) fn bell(&self) -> Bell {
-        match self.life {
-            None => Bell::Thread(Condvar::new()),
-            Some(_) => Bell::Task(Notify::new()),
+    pub(crate) fn signal(&self) -> Signal {
+        match self.process {
+            None => Signal::Thread(Condvar::new()),
+            Some(_) => Signal::Task(Notify::new()),
         }
     }
 
     /// Starts a worker: a thread of its own, named `name`.
     pub(crate) fn start(&self, name: &str, worker: impl Worker) -> Result<Running, Fault> {
-        match &self.life {
+        match &self.process {
             None => std::thread::Builder::new()
                 .name(name.to_owned())
                 .spawn(move || run_thread(worker))
                 .map(Running::Thread)
                 .map_err(|source| Fault::io("start thread", std::path::Path::new(name), source)),
-            Some(life) => Ok(Running::Task(life.spawn(run_task(worker, life.clone())))),
+            Some(process) => Ok(Running::Task(process.spawn(run_task(worker, process.clone())))),
         }
     }
 }
@@ -113,7 +117,7 @@ pub(crate) trait Worker: Send + 'static {
     /// Blocks the thread until there is something to do, or for `limit`.
     fn wait(&self, limit: Option<Duration>);
     /// What is rung when there is something to do.
-    fn bell(&self) -> &Bell;
+    fn signal(&self) -> &Signal;
     /// Whether nobody waits for it most of the time, so that its thread had better let others go first.
     fn is_background(&self) -> bool {
         false
@@ -132,14 +136,14 @@ pub(crate) enum Next {
 }
 
 /// Wakes a worker.
-pub(crate) enum Bell {
+pub(crate) enum Signal {
     Thread(Condvar),
     Task(Notify),
 }
 
-impl Bell {
+impl Signal {
     /// Wakes the worker, or makes its next wait short.
-    pub(crate) fn ring(&self) {
+    pub(crate) fn notify(&self) {
         match self {
             Self::Thread(condvar) => {
                 condvar.notify_one();
@@ -161,7 +165,7 @@ impl Bell {
         }
     }
 
-    async fn rung(&self) {
+    async fn notified(&self) {
         match self {
             Self::Thread(_) => unreachable!("only simulated workers await their bell"),
             Self::Task(notify) => notify.notified().await,
@@ -187,18 +191,18 @@ fn run_thread(mut worker: impl Worker) {
 }
 
 /// The same with virtual time: a step itself takes none, so the time it would have waited for the disk comes before it.
-async fn run_task(mut worker: impl Worker, life: Arc<Life>) {
+async fn run_task(mut worker: impl Worker, process: Arc<SimProcess>) {
     loop {
         match worker.step() {
             Next::Again => {}
-            Next::Wait(None) => worker.bell().rung().await,
+            Next::Wait(None) => worker.signal().notified().await,
             // Woken or not, it goes on.
             Next::Wait(Some(limit)) => {
-                let _ = tokio::time::timeout(limit, worker.bell().rung()).await;
+                let _ = tokio::time::timeout(limit, worker.signal().notified()).await;
             }
             Next::End => return,
         }
-        tokio::time::sleep(life.disk_latency()).await;
+        tokio::time::sleep(process.disk_latency()).await;
     }
 }
 
@@ -223,7 +227,7 @@ impl Running {
 /// The tasks of one owner: they stop with it.
 #[derive(Clone)]
 pub struct Tasks {
-    life: Option<Arc<Life>>,
+    process: Option<Arc<SimProcess>>,
     set: Arc<Mutex<JoinSet<()>>>,
 }
 
@@ -232,9 +236,9 @@ impl Tasks {
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
         let mut set = self.set.lock();
         while set.try_join_next().is_some() {}
-        match &self.life {
+        match &self.process {
             None => set.spawn(task),
-            Some(life) => set.spawn(life.clone().live(task)),
+            Some(process) => set.spawn(process.clone().scope(task)),
         }
     }
 

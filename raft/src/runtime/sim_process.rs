@@ -1,4 +1,4 @@
-//! [`Life`]: one life of a simulated member, from start to crash. Whatever the member starts belongs to it, so that a
+//! [`SimProcess`]: one life of a simulated member, from start to crash. Whatever the member starts belongs to it, so that a
 //! crash can end all of it between two polls, and a stop (as SIGSTOP does it) can hold all of it.
 //!
 //! openraft starts tasks and draws random numbers through static functions that know no member. So each future of a
@@ -14,16 +14,20 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::task::{AbortHandle, JoinHandle};
 
+// The name of release 6d19d9b.
+#[doc(hidden)]
+pub use self::SimProcess as Life;
+
 thread_local! {
     /// Whose future is being polled on this thread.
-    static LIVING: RefCell<Option<Arc<Life>>> = const { RefCell::new(None) };
+    static CURRENT: RefCell<Option<Arc<SimProcess>>> = const { RefCell::new(None) };
 }
 
 /// Tasks kept in the list before finished ones are looked for.
 const TASKS_MIN: usize = 64;
 
 /// See the module.
-pub struct Life {
+pub struct SimProcess {
     state: Mutex<State>,
     disk_latency: Box<dyn Fn() -> Duration + Send + Sync>,
 }
@@ -39,7 +43,7 @@ struct State {
     held: Vec<Waker>,
 }
 
-impl Life {
+impl SimProcess {
     /// A life whose chance comes from `seed` and whose workers wait `disk_latency()` before each step.
     pub fn new(seed: u64, disk_latency: impl Fn() -> Duration + Send + Sync + 'static) -> Arc<Self> {
         Arc::new(Self {
@@ -67,7 +71,7 @@ impl Life {
         }
     }
 
-    /// Stops everything, until [`Life::go_on`]. Time goes on.
+    /// Stops everything, until [`SimProcess::go_on`]. Time goes on.
     pub fn stop(&self) {
         self.state.lock().stopped = true;
     }
@@ -86,7 +90,7 @@ impl Life {
 
     /// The life of the future that is being polled on this thread.
     pub(crate) fn current() -> Option<Arc<Self>> {
-        LIVING.with_borrow(Clone::clone)
+        CURRENT.with_borrow(Clone::clone)
     }
 
     /// Starts a task of this life.
@@ -99,7 +103,7 @@ impl Life {
             clippy::disallowed_methods,
             reason = "an edge: the life is the owner of the task"
         )]
-        let task = tokio::spawn(self.clone().live(future));
+        let task = tokio::spawn(self.clone().scope(future));
         let mut state = self.state.lock();
         if state.tasks.len() >= state.tidy_at {
             state.tasks.retain(|task| !task.is_finished());
@@ -111,9 +115,9 @@ impl Life {
     }
 
     /// `future` as a part of this life.
-    pub(crate) fn live<F: Future>(self: Arc<Self>, future: F) -> Living<F> {
-        Living {
-            life: self,
+    pub(crate) fn scope<F: Future>(self: Arc<Self>, future: F) -> Scoped<F> {
+        Scoped {
+            process: self,
             future: Box::pin(future),
         }
     }
@@ -143,39 +147,39 @@ impl Life {
 }
 
 /// A future that is polled as a part of its life, and not at all while the life is stopped or has ended.
-pub(crate) struct Living<F> {
-    life: Arc<Life>,
+pub(crate) struct Scoped<F> {
+    process: Arc<SimProcess>,
     future: Pin<Box<F>>,
 }
 
-impl<F: Future> Future for Living<F> {
+impl<F: Future> Future for Scoped<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
-        if !self.life.may_run(context.waker()) {
+        if !self.process.may_run(context.waker()) {
             return Poll::Pending;
         }
-        let _named = Named::new(&self.life);
+        let _current = CurrentGuard::new(&self.process);
         self.future.as_mut().poll(context)
     }
 }
 
 /// Names a life for as long as it exists, also when a poll panics.
-struct Named {
-    before: Option<Arc<Life>>,
+struct CurrentGuard {
+    before: Option<Arc<SimProcess>>,
 }
 
-impl Named {
-    fn new(life: &Arc<Life>) -> Self {
+impl CurrentGuard {
+    fn new(process: &Arc<SimProcess>) -> Self {
         Self {
-            before: LIVING.replace(Some(life.clone())),
+            before: CURRENT.replace(Some(process.clone())),
         }
     }
 }
 
-impl Drop for Named {
+impl Drop for CurrentGuard {
     fn drop(&mut self) {
-        LIVING.set(self.before.take());
+        CURRENT.set(self.before.take());
     }
 }
 
@@ -183,13 +187,13 @@ impl Drop for Named {
 mod tests {
     use super::*;
 
-    fn life() -> Arc<Life> {
-        Life::new(7, || Duration::ZERO)
+    fn process() -> Arc<SimProcess> {
+        SimProcess::new(7, || Duration::ZERO)
     }
 
     #[tokio::test(start_paused = true)]
     async fn what_a_task_starts_ends_with_the_life() {
-        let life = life();
+        let process = process();
         let counted = Arc::new(Mutex::new(0));
         let count = counted.clone();
         let forever = async move {
@@ -198,32 +202,32 @@ mod tests {
                 *count.lock() += 1;
             }
         };
-        let outer = life.spawn(async move {
-            let own = Life::current().expect("polled as a part of the life");
+        let outer = process.spawn(async move {
+            let own = SimProcess::current().expect("polled as a part of the life");
             [own.spawn(forever)]
         });
         let [inner] = outer.await.unwrap();
-        assert!(Life::current().is_none());
+        assert!(SimProcess::current().is_none());
         tokio::time::sleep(Duration::from_millis(2500)).await;
         assert_eq!(*counted.lock(), 2);
-        life.end();
+        process.end();
         assert!(inner.await.unwrap_err().is_cancelled());
         assert_eq!(*counted.lock(), 2);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_stopped_life_goes_on_where_it_was() {
-        let life = life();
+        let process = process();
         let start = tokio::time::Instant::now();
-        let task = life.spawn(async move {
+        let task = process.spawn(async move {
             tokio::time::sleep(Duration::from_secs(1)).await;
             start.elapsed()
         });
         tokio::task::yield_now().await;
-        life.stop();
+        process.stop();
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert!(!task.is_finished());
-        life.go_on();
+        process.go_on();
         assert_eq!(task.await.unwrap().as_secs(), 5);
     }
 }

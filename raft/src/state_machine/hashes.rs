@@ -21,7 +21,7 @@ pub(crate) struct StateHashes {
 
 impl StateHashes {
     /// The state at `at` has this hash. Positions come in order.
-    pub(crate) fn note(&self, at: LogPosition, hash: u64) {
+    pub(crate) fn record(&self, at: LogPosition, hash: u64) {
         let mut kept = self.kept.lock();
         if kept.len() == POSITIONS_KEPT {
             kept.pop_front();
@@ -30,7 +30,7 @@ impl StateHashes {
     }
 
     /// The state has been replaced: nothing is known of what was before.
-    pub(crate) fn forget(&self) {
+    pub(crate) fn clear(&self) {
         self.kept.lock().clear();
     }
 
@@ -47,9 +47,9 @@ impl StateHashes {
     }
 
     /// Answers another member.
-    pub(crate) fn answer(&self, question: &peer::StateHashRequest) -> peer::StateHashReply {
-        let known = (question.formula == FORMULA)
-            .then(|| self.at(question.index))
+    pub(crate) fn answer(&self, request: &peer::StateHashRequest) -> peer::StateHashReply {
+        let known = (request.formula == FORMULA)
+            .then(|| self.at(request.index))
             .flatten();
         match known {
             Some((at, hash)) => peer::StateHashReply {
@@ -77,14 +77,14 @@ mod tests {
         assert!(!ask(1, FORMULA).known);
         let last = 10 + POSITIONS_KEPT as u64;
         for index in 10..=last {
-            hashes.note(at(index), index * 2);
+            hashes.record(at(index), index * 2);
         }
         assert!(!ask(10, FORMULA).known, "forgotten");
         assert_eq!(ask(11, FORMULA).hash, 22);
         assert_eq!(ask(last, FORMULA).hash, last * 2);
         assert!(!ask(last + 1, FORMULA).known, "not applied yet");
         assert!(!ask(last, FORMULA + 1).known, "made in another way");
-        hashes.forget();
+        hashes.clear();
         assert!(!ask(last, FORMULA).known);
     }
 }

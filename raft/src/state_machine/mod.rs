@@ -33,14 +33,14 @@ use self::storage_thread::StorageThread;
 use crate::codec::{decode_membership, encode_membership};
 use crate::environment::{Environment, Observer};
 use crate::log::LogStorage;
-use crate::metrics::{Meters, Tally};
-use crate::pending::Outbox;
+use crate::metrics::{Metrics, Tally};
+use crate::pending::PendingProposals;
 use crate::runtime::executor::Executor;
 use crate::runtime::fault::FaultSignal;
 use crate::type_config::{LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig, log_id, position};
 
 /// Entries applied before other tasks get their turn. One entry holds up to 1,024 commands, a millisecond or two.
-const ENTRIES_PER_TURN: usize = 4;
+const ENTRIES_PER_YIELD: usize = 4;
 
 /// What an entry says.
 type Payload = EntryPayload<crate::type_config::Batch, u64, crate::type_config::PeerNode>;
@@ -69,7 +69,7 @@ pub enum LeaseChange {
 /// Where apply reports to.
 pub(crate) struct Feeds {
     /// This member's waiting clients.
-    pub(crate) outbox: Arc<Mutex<Outbox>>,
+    pub(crate) pending: Arc<Mutex<PendingProposals>>,
     /// The newest applied position and the main revision there.
     pub(crate) applied: watch::Sender<(Option<LogPosition>, u64)>,
     /// For the task that counts leases out.
@@ -92,7 +92,7 @@ pub(crate) struct StateMachine {
     cache: CacheBudget,
     fault: FaultSignal,
     warning_apply_duration: Duration,
-    meters: Arc<Meters>,
+    metrics: Arc<Metrics>,
     memberships: Memberships,
 }
 
@@ -134,12 +134,12 @@ struct Sink<'a> {
 
 impl ApplySink for Sink<'_> {
     fn response_reads(&mut self, id: CommandId) -> ResponseReads {
-        self.feeds.outbox.lock().response_reads(id)
+        self.feeds.pending.lock().response_reads(id)
     }
 
     fn outcome(&mut self, id: CommandId, outcome: Outcome) {
         self.tally.outcome(id, &outcome);
-        self.feeds.outbox.lock().complete(id, outcome);
+        self.feeds.pending.lock().complete(id, outcome);
     }
 
     fn lease_granted(&mut self, id: i64, ttl: i64) {
@@ -163,7 +163,7 @@ pub(crate) struct StateMachineParts {
     pub(crate) cache: CacheBudget,
     pub(crate) fault: FaultSignal,
     pub(crate) warning_apply_duration: Duration,
-    pub(crate) meters: Arc<Meters>,
+    pub(crate) metrics: Arc<Metrics>,
 }
 
 impl StateMachine {
@@ -178,7 +178,7 @@ impl StateMachine {
             cache,
             fault,
             warning_apply_duration,
-            meters,
+            metrics,
         } = parts;
         let mut memberships = Memberships::default();
         if let Some((at, bytes)) = store.membership() {
@@ -190,7 +190,7 @@ impl StateMachine {
             .applied
             .send_replace((store.applied(), store.reader().revision()));
         if let Some(at) = store.applied() {
-            feeds.hashes.note(at, store.rolling_hash());
+            feeds.hashes.record(at, store.rolling_hash());
         }
         Ok(Self {
             store: Some(store),
@@ -204,7 +204,7 @@ impl StateMachine {
             cache,
             fault,
             warning_apply_duration,
-            meters,
+            metrics,
             memberships,
         })
     }
@@ -231,11 +231,11 @@ impl StateMachine {
         if let Some(membership) = membership {
             self.memberships.add(StoredMembership::new(Some(id), membership));
         }
-        self.feeds.hashes.note(at, store.rolling_hash());
+        self.feeds.hashes.record(at, store.rolling_hash());
         let took = began.elapsed();
-        self.meters.apply.observe(&sink.tally, took);
+        self.metrics.apply.observe(&sink.tally, took);
         if took > self.warning_apply_duration {
-            self.meters.slow_applies.add(1);
+            self.metrics.slow_applies.add(1);
             tracing::warn!(
                 took = ?took,
                 "expected-duration" = ?self.warning_apply_duration,
@@ -324,7 +324,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut since_turn = 0;
+        let mut since_yield = 0;
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             let id = entry.log_id();
@@ -333,9 +333,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             if let Some(responder) = responder {
                 responder.send(());
             }
-            since_turn += 1;
-            if since_turn == ENTRIES_PER_TURN {
-                since_turn = 0;
+            since_yield += 1;
+            if since_yield == ENTRIES_PER_YIELD {
+                since_yield = 0;
                 self.publish();
                 self.wait_for_the_database().await?;
                 tokio::task::yield_now().await;

@@ -1,4 +1,4 @@
-//! [`Images`]: snapshot images of the database in place, made off the runtime.
+//! [`SnapshotSource`]: snapshot images of the database in place, made off the runtime.
 
 use std::io;
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ use openraft::storage::Snapshot;
 
 use super::storage_thread::StorageThread;
 use super::{LeaseChange, Memberships, StateMachine};
-use crate::metrics::UnderWay;
+use crate::metrics::InFlight;
 use crate::runtime::executor::{Blocked, Executor};
 use crate::type_config::{SnapshotMeta, StoredMembership, TypeConfig, log_id, position};
 
@@ -30,13 +30,13 @@ pub(crate) enum SnapshotData {
 
 /// Opens images of the present durable checkpoint.
 #[derive(Clone)]
-pub(crate) struct Images {
+pub(crate) struct SnapshotSource {
     storage: StorageThread,
     executor: Executor,
     open: Arc<dyn Fn() -> Result<ImageWriter, kelson_storage::error::Fault> + Send + Sync>,
 }
 
-impl Images {
+impl SnapshotSource {
     pub(crate) fn new(
         storage: StorageThread,
         executor: Executor,
@@ -127,8 +127,8 @@ impl StateMachine {
             // openraft offers our own checkpoint back at start; the store was opened from it.
             return Ok(());
         };
-        let meters = self.meters.clone();
-        let _applying = UnderWay::new(&meters.snapshots_applying);
+        let metrics = self.metrics.clone();
+        let _applying = InFlight::new(&metrics.snapshots_applying);
         let announced = meta.last_log_id.as_ref().map(position);
         if let Some(upto) = announced {
             self.log.announce(upto).await?;
@@ -162,9 +162,9 @@ impl StateMachine {
         }
         reached!("snapshot_installed");
         tracing::info!(applied = ?store.applied(), "installed a snapshot from the leader");
-        self.feeds.hashes.forget();
+        self.feeds.hashes.clear();
         if let Some(at) = store.applied() {
-            self.feeds.hashes.note(at, store.rolling_hash());
+            self.feeds.hashes.record(at, store.rolling_hash());
         }
         self.store = Some(store);
         self.memberships = Memberships::default();

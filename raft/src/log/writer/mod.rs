@@ -16,8 +16,8 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{Shared, Work};
-use crate::metrics::Meters;
-use crate::runtime::executor::{Bell, Next, Worker};
+use crate::metrics::Metrics;
+use crate::runtime::executor::{Next, Signal, Worker};
 use crate::runtime::fault::FaultSignal;
 use crate::type_config::TypeConfig;
 
@@ -25,14 +25,14 @@ use crate::type_config::TypeConfig;
 const GROUP_ITEMS_MAX: usize = 4096;
 
 /// How long a committed position waits for company before it is written alone.
-const COMMITTED_WAITS: Duration = Duration::from_secs(1);
+const COMMIT_SAVE_DELAY: Duration = Duration::from_secs(1);
 
 /// See the module.
 pub(super) struct Writer {
     wal: Wal,
     shared: Arc<Shared>,
     fault: FaultSignal,
-    meters: Arc<Meters>,
+    metrics: Arc<Metrics>,
     items: Vec<Work>,
     /// A committed position to write along with `items`.
     committed: Option<LogPosition>,
@@ -42,12 +42,12 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(wal: Wal, shared: Arc<Shared>, fault: FaultSignal, meters: Arc<Meters>) -> Self {
+    pub(super) fn new(wal: Wal, shared: Arc<Shared>, fault: FaultSignal, metrics: Arc<Metrics>) -> Self {
         Self {
             wal,
             shared,
             fault,
-            meters,
+            metrics,
             items: Vec::new(),
             committed: None,
             quiet_since: None,
@@ -72,13 +72,13 @@ impl Writer {
             self.outcome.write(&mut self.wal, item, &mut stop)?;
             if self.wal.buffered_bytes() > WAL_GROUP_BYTES_MAX {
                 reached!("wal_group_split");
-                self.outcome.finish(&mut self.wal, &self.shared, &self.meters)?;
+                self.outcome.finish(&mut self.wal, &self.shared, &self.metrics)?;
             }
         }
         if let Some(committed) = self.committed.take() {
             self.wal.save_committed(committed);
         }
-        self.outcome.finish(&mut self.wal, &self.shared, &self.meters)?;
+        self.outcome.finish(&mut self.wal, &self.shared, &self.metrics)?;
         Ok(stop)
     }
 
@@ -87,7 +87,7 @@ impl Writer {
         let committed = self.shared.queue.waiting.lock().committed.take();
         if let Some(committed) = committed {
             self.wal.save_committed(committed);
-            flush(&mut self.wal, false, &self.meters)?;
+            flush(&mut self.wal, false, &self.metrics)?;
         }
         Ok(())
     }
@@ -97,8 +97,8 @@ impl Writer {
         if self.items.is_empty() {
             // By the clock: it can be woken for what it had taken already.
             let quiet = self.quiet_since.get_or_insert_with(Instant::now).elapsed();
-            if quiet < COMMITTED_WAITS {
-                return Ok(Next::Wait(Some(COMMITTED_WAITS - quiet)));
+            if quiet < COMMIT_SAVE_DELAY {
+                return Ok(Next::Wait(Some(COMMIT_SAVE_DELAY - quiet)));
             }
             self.write_committed_alone()?;
             // Idle: put spare segments in order, a bounded step at a time, so that no append ever waits for one.
@@ -132,27 +132,27 @@ impl Worker for Writer {
     fn wait(&self, limit: Option<Duration>) {
         let mut waiting = self.shared.queue.waiting.lock();
         if waiting.work.is_empty() {
-            self.bell().wait(&mut waiting, limit);
+            self.signal().wait(&mut waiting, limit);
         }
     }
 
-    fn bell(&self) -> &Bell {
+    fn signal(&self) -> &Signal {
         &self.shared.queue.ready
     }
 }
 
 /// Writes what is buffered, and measures it. A sync's time includes that of the write, which waits for the device: etcd does that
 /// in its sync, so that is where alerts look for a slow disk.
-fn flush(wal: &mut Wal, sync: bool, meters: &Meters) -> Result<(), Fault> {
+fn flush(wal: &mut Wal, sync: bool, metrics: &Metrics) -> Result<(), Fault> {
     let bytes = wal.buffered_bytes() as u64;
-    meters.wal_bytes.add(bytes);
+    metrics.wal_bytes.add(bytes);
     let began = Instant::now();
     wal.flush_in_steps(sync, |step| {
         let took = began.elapsed();
         match step {
             FlushStep::Written if bytes == 0 => {}
-            FlushStep::Written => meters.wal_write.observe(took),
-            FlushStep::Synced => meters.wal_fsync.observe(took),
+            FlushStep::Written => metrics.wal_write.observe(took),
+            FlushStep::Synced => metrics.wal_fsync.observe(took),
         }
     })
 }
@@ -214,17 +214,17 @@ impl GroupOutcome {
         Ok(())
     }
 
-    fn finish(&mut self, wal: &mut Wal, shared: &Shared, meters: &Meters) -> Result<(), Fault> {
+    fn finish(&mut self, wal: &mut Wal, shared: &Shared, metrics: &Metrics) -> Result<(), Fault> {
         fail_point!("raftBeforeSave");
-        flush(wal, self.needs_sync, meters)?;
+        flush(wal, self.needs_sync, metrics)?;
         self.needs_sync = false;
         fail_point!("raftAfterSave");
         if let Some(index) = self.flushed.take() {
-            let mut table = shared.table.lock();
-            table.progress = table.progress.max(self.newest);
-            if table.truncations == self.truncations {
-                table.flushed = table.flushed.max(Some(index));
-                table.trim();
+            let mut cache = shared.cache.lock();
+            cache.progress = cache.progress.max(self.newest);
+            if cache.truncations == self.truncations {
+                cache.flushed = cache.flushed.max(Some(index));
+                cache.trim();
             } else {
                 reached!("wal_truncation_overtook_flush");
             }

@@ -18,7 +18,7 @@ fn log_and_writer(directory: &std::path::Path) -> (LogStorage, Writer) {
     let (wal, recovered) = open(directory, true);
     let log = LogStorage::over(1, &wal, &recovered, CACHE_BYTES, &Executor::default()).unwrap();
     let shared = log.shared.clone();
-    let writer = Writer::new(wal, shared, FaultSignal::default(), Arc::new(Meters::default()));
+    let writer = Writer::new(wal, shared, FaultSignal::default(), Arc::new(Metrics::default()));
     (log, writer)
 }
 
@@ -49,19 +49,19 @@ fn times(mark: &str) -> u64 {
 async fn a_group_that_is_too_large_is_written_in_parts_and_reported_whole() {
     let scratch = tempfile::tempdir().unwrap();
     let (mut log, mut writer) = log_and_writer(scratch.path());
-    let mut told = Vec::new();
+    let mut is_logged = Vec::new();
     for index in 0..5 {
         let (done, wait) = TypeConfig::oneshot();
         log.append([large(at(1, index), 3 << 20)], IOFlushed::signal(done))
             .await
             .unwrap();
-        told.push(wait);
+        is_logged.push(wait);
     }
     let before = times("wal_group_split");
     assert!(matches!(writer.step(), Next::Again));
     assert!(times("wal_group_split") > before);
     // Each part answers for its newest append, which speaks for those before it.
-    let answered: Vec<bool> = told
+    let answered: Vec<bool> = is_logged
         .into_iter()
         .map(|wait| wait.now_or_never().is_some())
         .collect();
@@ -85,9 +85,10 @@ async fn a_write_and_its_sync_are_measured_apart() {
         .await
         .unwrap();
     writer.step();
-    let counts = |meters: &Meters| [&meters.wal_write, &meters.wal_fsync].map(|meter| meter.cumulative().1);
-    assert_eq!(counts(&writer.meters), [1, 1]);
-    assert!(writer.meters.wal_bytes.get() > 0);
+    let counts =
+        |metrics: &Metrics| [&metrics.wal_write, &metrics.wal_fsync].map(|meter| meter.cumulative().1);
+    assert_eq!(counts(&writer.metrics), [1, 1]);
+    assert!(writer.metrics.wal_bytes.get() > 0);
 }
 
 fn reopened(directory: &std::path::Path) -> kelson_storage::wal::Recovered {
@@ -106,7 +107,7 @@ async fn a_committed_position_waits_for_company_and_not_for_ever() {
     log.save_committed(Some(at(1, 1))).await.unwrap();
     assert_eq!(
         writer.step(),
-        Next::Wait(Some(COMMITTED_WAITS)),
+        Next::Wait(Some(COMMIT_SAVE_DELAY)),
         "nothing is written for it"
     );
     drop((log, writer));
@@ -120,9 +121,9 @@ async fn a_committed_position_waits_for_company_and_not_for_ever() {
     log.save_committed(Some(at(1, 2))).await.unwrap();
     // Woken for nothing again and again, as under load: that is no quiet, in which the next segments could be seen to.
     for _ in 0..3 {
-        assert_eq!(writer.step(), Next::Wait(Some(COMMITTED_WAITS)));
+        assert_eq!(writer.step(), Next::Wait(Some(COMMIT_SAVE_DELAY)));
     }
-    tokio::time::advance(COMMITTED_WAITS).await;
+    tokio::time::advance(COMMIT_SAVE_DELAY).await;
     while writer.step() != Next::Wait(None) {}
     drop((log, writer));
     assert_eq!(reopened(scratch.path()).committed, Some(position(&at(1, 2))));

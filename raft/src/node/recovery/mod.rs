@@ -54,7 +54,7 @@ pub(super) fn open(environment: Environment, config: &NodeConfig) -> Result<Open
     }
     let began = Instant::now();
     let store = Store::open(disk.clone(), store_options)?;
-    tell_opening(store.opening(), began.elapsed());
+    log_opening(store.opening(), began.elapsed());
     check_owner(&store, config)?;
     if !has_log && store.applied().is_some() {
         return Err(unusable(
@@ -101,7 +101,7 @@ pub(super) fn open(environment: Environment, config: &NodeConfig) -> Result<Open
     })
 }
 
-fn tell_opening(opening: &Opening, took: Duration) {
+fn log_opening(opening: &Opening, took: Duration) {
     let Opening {
         from_index_file,
         unfit,

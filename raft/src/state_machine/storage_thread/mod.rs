@@ -18,14 +18,14 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use self::pacing::{
-    BITE_PAUSE, DURABLE_BYTES_MAX, DURABLE_EVERY, INDEX_FILE_POLL, IndexFiles, LOOK_PAUSE, Pacer,
-    QUIET_PAUSE_PART, RESTED_BYTES_MAX, STEP_PAUSE, compaction_pause, durable_every, is_quiet,
+    BATCH_PAUSE, DURABLE_BYTES_MAX, DURABLE_EVERY, INDEX_FILE_POLL, IndexFiles, Pacer, QUIET_PAUSE_PART,
+    SCAN_PAUSE, STEP_PAUSE, THROTTLED_BYTES_MAX, compaction_pause, durable_every, is_quiet,
 };
 use self::reclaim::Progress;
 use crate::environment::IndexFilePolicy;
 use crate::log::LogStorage;
-use crate::metrics::Meters;
-use crate::runtime::executor::{Bell, Executor, Next, Running, Worker};
+use crate::metrics::Metrics;
+use crate::runtime::executor::{Executor, Next, Running, Signal, Worker};
 use crate::runtime::fault::FaultSignal;
 
 /// Asks the storage thread for things; shared by the node and the state machine.
@@ -39,7 +39,7 @@ pub(crate) struct StorageThread {
 
 struct Shared {
     inbox: Mutex<Inbox>,
-    ready: Bell,
+    ready: Signal,
     /// Held for each step; who replaces the database holds it meanwhile.
     checkpointer: Mutex<Checkpointer>,
     durable: watch::Sender<Option<LogPosition>>,
@@ -70,18 +70,18 @@ impl StorageThread {
         durable: Option<LogPosition>,
         fault: FaultSignal,
         log: LogStorage,
-        meters: Arc<Meters>,
+        metrics: Arc<Metrics>,
         index_files: IndexFilePolicy,
         executor: &Executor,
     ) -> Result<(Self, Running), Fault> {
         let (sender, receiver) = watch::channel(durable);
         let shared = Arc::new(Shared {
             inbox: Mutex::new(Inbox::default()),
-            ready: executor.bell(),
+            ready: executor.signal(),
             checkpointer: Mutex::new(checkpointer),
             durable: sender,
         });
-        let writer = Writer::new(shared.clone(), fault, log, meters, index_files);
+        let writer = Writer::new(shared.clone(), fault, log, metrics, index_files);
         let progress = writer.progress.subscribe();
         let thread = executor.start("kelson-storage", writer)?;
         Ok((
@@ -99,7 +99,7 @@ impl StorageThread {
         let mut inbox = self.shared.inbox.lock();
         if !inbox.dirty {
             inbox.dirty = true;
-            self.shared.ready.ring();
+            self.shared.ready.notify();
         }
     }
 
@@ -110,7 +110,7 @@ impl StorageThread {
             let mut inbox = self.shared.inbox.lock();
             inbox.checkpoints.push(done);
         }
-        self.shared.ready.ring();
+        self.shared.ready.notify();
         wait.await.ok().flatten()
     }
 
@@ -134,7 +134,7 @@ impl StorageThread {
     /// Asks the thread to make a last durable checkpoint and end.
     pub(crate) fn stop(&self) {
         self.shared.inbox.lock().stop = true;
-        self.shared.ready.ring();
+        self.shared.ready.notify();
     }
 }
 
@@ -143,7 +143,7 @@ struct Writer {
     shared: Arc<Shared>,
     fault: FaultSignal,
     log: LogStorage,
-    meters: Arc<Meters>,
+    metrics: Arc<Metrics>,
     pacer: Pacer,
     /// When rows were written last, durably or not.
     last_write: Instant,
@@ -152,8 +152,8 @@ struct Writer {
     /// See `CheckpointStep`.
     unsynced_file_bytes: Option<u64>,
     unsynced: bool,
-    /// There were more than [`RESTED_BYTES_MAX`] to write before the last durable checkpoint.
-    has_much: bool,
+    /// There were more than [`THROTTLED_BYTES_MAX`] to write before the last durable checkpoint.
+    is_write_heavy: bool,
     /// There were fewer than [`QUIET_BYTES`] a second to write between the last two durable checkpoints.
     is_quiet: bool,
     /// Durable steps will free more of the database's space.
@@ -161,7 +161,7 @@ struct Writer {
     /// A compaction has more to delete, an index file more to write, a check more to read, or there is space to give back.
     pending: bool,
     /// The pause before it goes on.
-    bite_pause: Duration,
+    batch_pause: Duration,
     /// The pause between two bites that delete where there is much else to do, if a compaction is under way.
     compaction_pause: Option<Duration>,
     /// Whether the last step deferred a compaction for a long read.
@@ -175,25 +175,25 @@ impl Writer {
         shared: Arc<Shared>,
         fault: FaultSignal,
         log: LogStorage,
-        meters: Arc<Meters>,
+        metrics: Arc<Metrics>,
         index_files: IndexFilePolicy,
     ) -> Self {
         Self {
             shared,
             fault,
             log,
-            meters,
+            metrics,
             pacer: Pacer::default(),
             last_write: Instant::now(),
             last_durable: Instant::now(),
             unsynced_bytes: 0,
             unsynced_file_bytes: None,
             unsynced: false,
-            has_much: false,
+            is_write_heavy: false,
             is_quiet: false,
             space_pending: false,
             pending: true,
-            bite_pause: BITE_PAUSE,
+            batch_pause: BATCH_PAUSE,
             compaction_pause: None,
             compaction_waits: false,
             progress: watch::Sender::new(Progress::default()),
@@ -202,7 +202,7 @@ impl Writer {
                 age: IndexFileAge::default(),
                 began: Instant::now(),
                 took: Duration::ZERO,
-                under_way: false,
+                in_progress: false,
             },
         }
     }
@@ -210,8 +210,8 @@ impl Writer {
     /// How long after a durable checkpoint the next one is due.
     fn durable_every(&self) -> Duration {
         // What a compaction has deleted takes space until some more have followed.
-        let gives_back = self.space_pending && self.compaction_pause.is_none();
-        if gives_back {
+        let reclaims_space = self.space_pending && self.compaction_pause.is_none();
+        if reclaims_space {
             DURABLE_EVERY
         } else {
             durable_every(self.unsynced_bytes, self.unsynced_file_bytes)
@@ -219,14 +219,14 @@ impl Writer {
     }
 
     /// How long to wait between the last step and the next one; none: until there is something to do.
-    fn rest(&self, inbox: &Inbox) -> Option<Duration> {
+    fn next_pause(&self, inbox: &Inbox) -> Option<Duration> {
         if inbox.is_urgent() {
             Some(Duration::ZERO)
         } else if self.pending && inbox.reclaims > 0 && !self.compaction_waits {
             // A deferred compaction keeps its pauses: they add up to the time that a long read is granted.
             Some(Duration::ZERO)
         } else if self.pending {
-            Some(self.bite_pause)
+            Some(self.batch_pause)
         } else if inbox.dirty {
             // Gather what apply does in the next moments into one transaction.
             Some(STEP_PAUSE)
@@ -257,9 +257,9 @@ impl Writer {
             || !checkpoints.is_empty()
             || self.unsynced_bytes >= DURABLE_BYTES_MAX
             || self.last_durable.elapsed() >= self.durable_every();
-        let has_much = self.unsynced_bytes > RESTED_BYTES_MAX;
+        let is_write_heavy = self.unsynced_bytes > THROTTLED_BYTES_MAX;
         let is_quiet = is_quiet(self.unsynced_bytes, self.last_durable.elapsed());
-        if has_much || self.has_much || stop || reclaims || !checkpoints.is_empty() {
+        if is_write_heavy || self.is_write_heavy || stop || reclaims || !checkpoints.is_empty() {
             background::hurry();
         }
         let began = Instant::now();
@@ -269,7 +269,7 @@ impl Writer {
             let gathers = !durable && self.pending && self.last_write.elapsed() < STEP_PAUSE;
             if gathers && checkpointer.bite_without_commit()? {
                 // A compaction looks in about as many bites as it deletes in; they get half of its pause.
-                self.bite_pause = self.pause_of_compaction().map_or(LOOK_PAUSE, |pause| pause / 2);
+                self.batch_pause = self.pause_of_compaction().map_or(SCAN_PAUSE, |pause| pause / 2);
                 return Ok(());
             }
             self.last_write = began;
@@ -288,7 +288,7 @@ impl Writer {
             }
             step
         };
-        self.meters.backend_commit.observe(began.elapsed());
+        self.metrics.backend_commit.observe(began.elapsed());
         self.unsynced_bytes = step.unsynced_bytes;
         self.unsynced_file_bytes = step.unsynced_file_bytes;
         self.unsynced = !durable;
@@ -301,19 +301,19 @@ impl Writer {
             let pause = compaction_pause(step.index_file);
             self.compaction_pause.map_or(pause, |before| before.min(pause))
         });
-        self.bite_pause = match self.pause_of_compaction() {
+        self.batch_pause = match self.pause_of_compaction() {
             Some(pause) if !step.compaction_waits => pause,
-            _ => BITE_PAUSE,
+            _ => BATCH_PAUSE,
         };
         self.index_file.age = step.index_file;
-        if self.index_file.under_way && !step.index_file_pending {
+        if self.index_file.in_progress && !step.index_file_pending {
             self.index_file.took = self.index_file.began.elapsed();
         }
-        self.index_file.under_way = step.index_file_pending;
+        self.index_file.in_progress = step.index_file_pending;
         if durable {
-            self.meters.checkpoint.observe(began.elapsed());
+            self.metrics.checkpoint.observe(began.elapsed());
             self.last_durable = Instant::now();
-            self.has_much = has_much;
+            self.is_write_heavy = is_write_heavy;
             self.is_quiet = is_quiet;
             if step.durable.is_some() {
                 self.shared.durable.send_replace(step.durable);
@@ -331,9 +331,9 @@ impl Worker for Writer {
     fn step(&mut self) -> Next {
         let (checkpoints, stop, reclaims) = {
             let mut inbox = self.shared.inbox.lock();
-            let length = self.rest(&inbox);
-            if let Some(rest) = self.pacer.rest(length) {
-                return rest;
+            let length = self.next_pause(&inbox);
+            if let Some(wait) = self.pacer.remaining(length) {
+                return wait;
             }
             inbox.dirty = false;
             (
@@ -355,12 +355,12 @@ impl Worker for Writer {
     fn wait(&self, limit: Option<Duration>) {
         let mut inbox = self.shared.inbox.lock();
         // What came since the step that asked for this wait has rung already.
-        if self.pacer.rests(self.rest(&inbox)) {
-            self.bell().wait(&mut inbox, limit);
+        if self.pacer.is_pausing_for(self.next_pause(&inbox)) {
+            self.signal().wait(&mut inbox, limit);
         }
     }
 
-    fn bell(&self) -> &Bell {
+    fn signal(&self) -> &Signal {
         &self.shared.ready
     }
 

@@ -14,13 +14,13 @@ use crate::runtime::executor::Next;
 pub(super) const STEP_PAUSE: Duration = Duration::from_millis(50);
 
 /// Least pause between two bites of a compaction. Longer: space comes back later. Shorter: less time for the other work.
-pub(super) const BITE_PAUSE: Duration = Duration::from_millis(4);
+pub(super) const BATCH_PAUSE: Duration = Duration::from_millis(4);
 
 /// Longest pause between two bites of a compaction that deletes.
-const BITE_PAUSE_MAX: Duration = Duration::from_millis(20);
+const BATCH_PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// The pauses between the bites that delete are so long in all, unless that makes one shorter than [`BITE_PAUSE`], as with more
-/// than two million rows, or longer than [`BITE_PAUSE_MAX`]. Longer: space comes back later, and it should within a minute.
+/// The pauses between the bites that delete are so long in all, unless that makes one shorter than [`BATCH_PAUSE`], as with more
+/// than two million rows, or longer than [`BATCH_PAUSE_MAX`]. Longer: space comes back later, and it should within a minute.
 /// Shorter: a compaction wants more of the cores at once, and at four fifths of what members can do puts queue up for a second.
 const COMPACTION_PAUSES: Duration = Duration::from_secs(16);
 
@@ -34,7 +34,7 @@ pub(super) const QUIET_PAUSE_PART: u32 = 4;
 /// Pause after a bite that committed nothing: of a compaction that looks for rows, an index file, a check, or space to give
 /// back. Longer: before a compaction of three million rows deletes the first one, it reads for twenty seconds. Shorter: less
 /// time for the other work, and for the log's syncs, which wait for each hole that is made.
-pub(super) const LOOK_PAUSE: Duration = Duration::from_millis(2);
+pub(super) const SCAN_PAUSE: Duration = Duration::from_millis(2);
 
 /// Time between durable checkpoints while there is much to write. Longer: less disk work, more log to replay after a crash.
 pub(super) const DURABLE_EVERY: Duration = Duration::from_secs(1);
@@ -55,7 +55,7 @@ pub(super) const DURABLE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// With more bytes than this between two durable checkpoints the thread does not rest amid its steps: under puts of 16 KiB that
 /// cost a seventh more CPU. 14,000 puts of 256 B a second make as many.
-pub(super) const RESTED_BYTES_MAX: u64 = 4 * 1024 * 1024;
+pub(super) const THROTTLED_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// What an index file may cost: it is not begun before so many times as long as the last one took have passed.
 const INDEX_FILE_SHARE: u32 = 30;
@@ -67,9 +67,9 @@ const INDEX_FILE_ROWS_PART: u64 = 20;
 const INDEX_FILE_KEYS_PART: u64 = 64;
 
 /// With so many times the rows that a start reads quickly, index files come so many times as often.
-const INDEX_FILE_HURRIES_FROM: u64 = 10;
+const INDEX_FILE_SPEEDUP_FROM: u64 = 10;
 
-const INDEX_FILE_HURRY: u32 = 6;
+const INDEX_FILE_SPEEDUP: u32 = 6;
 
 /// How often it is looked whether the time for an owed index file has come.
 pub(super) const INDEX_FILE_POLL: Duration = Duration::from_secs(1);
@@ -85,10 +85,10 @@ pub(super) struct Pacer {
 impl Pacer {
     /// What is left of a pause of `length`, which begins now unless one of that length is under way; a pause without a length
     /// lasts until there is something to do. None: the step is due.
-    pub(super) fn rest(&mut self, length: Option<Duration>) -> Option<Next> {
+    pub(super) fn remaining(&mut self, length: Option<Duration>) -> Option<Next> {
         let now = Instant::now();
-        let under_way = self.pause.filter(|(same, _)| *same == length);
-        let (_, began) = *self.pause.insert(under_way.unwrap_or((length, now)));
+        let in_progress = self.pause.filter(|(same, _)| *same == length);
+        let (_, began) = *self.pause.insert(in_progress.unwrap_or((length, now)));
         let left = length.map(|length| length.saturating_sub(now - began));
         if left == Some(Duration::ZERO) {
             self.pause = None;
@@ -98,7 +98,7 @@ impl Pacer {
     }
 
     /// Whether the pause under way is of this length.
-    pub(super) fn rests(&self, length: Option<Duration>) -> bool {
+    pub(super) fn is_pausing_for(&self, length: Option<Duration>) -> bool {
         self.pause.is_some_and(|(same, _)| same == length)
     }
 }
@@ -109,7 +109,7 @@ pub(super) struct IndexFiles {
     pub(super) age: IndexFileAge,
     pub(super) began: Instant,
     pub(super) took: Duration,
-    pub(super) under_way: bool,
+    pub(super) in_progress: bool,
 }
 
 impl IndexFiles {
@@ -117,13 +117,13 @@ impl IndexFiles {
     pub(super) fn is_owed(&self) -> bool {
         let from_rows = self.policy.from_rows;
         let enough = from_rows / INDEX_FILE_ROWS_PART + self.age.keys / INDEX_FILE_KEYS_PART;
-        self.age.rows >= from_rows && !self.under_way && (self.age.void || self.age.behind >= enough.max(1))
+        self.age.rows >= from_rows && !self.in_progress && (self.age.void || self.age.behind >= enough.max(1))
     }
 
     /// Whether it may be begun now.
     pub(super) fn is_due(&self) -> bool {
-        let every = if self.age.behind >= self.policy.from_rows * INDEX_FILE_HURRIES_FROM {
-            self.policy.every / INDEX_FILE_HURRY
+        let every = if self.age.behind >= self.policy.from_rows * INDEX_FILE_SPEEDUP_FROM {
+            self.policy.every / INDEX_FILE_SPEEDUP
         } else {
             self.policy.every
         };
@@ -151,8 +151,8 @@ pub(super) fn is_quiet(row_bytes: u64, time: Duration) -> bool {
 pub(super) fn compaction_pause(contents: IndexFileAge) -> Duration {
     // Those that stay for a while, because the compaction is not of the present, only make it shorter.
     let dead = contents.rows.saturating_sub(contents.keys);
-    let bites = u32::try_from(dead / COMPACTION_ROWS_PER_BITE as u64).unwrap_or(u32::MAX);
-    (COMPACTION_PAUSES / bites.max(1)).clamp(BITE_PAUSE, BITE_PAUSE_MAX)
+    let batches = u32::try_from(dead / COMPACTION_ROWS_PER_BITE as u64).unwrap_or(u32::MAX);
+    (COMPACTION_PAUSES / batches.max(1)).clamp(BATCH_PAUSE, BATCH_PAUSE_MAX)
 }
 
 #[cfg(test)]
@@ -165,12 +165,16 @@ mod tests {
     async fn what_rings_amid_a_pause_does_not_end_it() {
         let mut pacer = Pacer::default();
         let wait = |length| Some(Next::Wait(Some(length)));
-        assert_eq!(pacer.rest(Some(BITE_PAUSE)), wait(BITE_PAUSE));
-        tokio::time::advance(BITE_PAUSE / 4).await;
-        assert_eq!(pacer.rest(Some(BITE_PAUSE)), wait(BITE_PAUSE * 3 / 4));
-        tokio::time::advance(BITE_PAUSE * 3 / 4).await;
-        assert_eq!(pacer.rest(Some(BITE_PAUSE)), None);
-        assert_eq!(pacer.rest(Some(BITE_PAUSE)), wait(BITE_PAUSE), "the next one");
+        assert_eq!(pacer.remaining(Some(BATCH_PAUSE)), wait(BATCH_PAUSE));
+        tokio::time::advance(BATCH_PAUSE / 4).await;
+        assert_eq!(pacer.remaining(Some(BATCH_PAUSE)), wait(BATCH_PAUSE * 3 / 4));
+        tokio::time::advance(BATCH_PAUSE * 3 / 4).await;
+        assert_eq!(pacer.remaining(Some(BATCH_PAUSE)), None);
+        assert_eq!(
+            pacer.remaining(Some(BATCH_PAUSE)),
+            wait(BATCH_PAUSE),
+            "the next one"
+        );
     }
 
     /// A compaction of 700,000 rows was over in 15 s of each minute, in which members that were asked for four fifths of what
@@ -184,11 +188,11 @@ mod tests {
                 ..IndexFileAge::default()
             })
         };
-        assert_eq!(pause(0), BITE_PAUSE_MAX);
-        assert_eq!(pause(100_000), BITE_PAUSE_MAX);
+        assert_eq!(pause(0), BATCH_PAUSE_MAX);
+        assert_eq!(pause(100_000), BATCH_PAUSE_MAX);
         assert_eq!(pause(800_000), COMPACTION_PAUSES / 1600);
-        assert_eq!(pause(2_000_000), BITE_PAUSE);
-        assert_eq!(pause(20_000_000), BITE_PAUSE);
+        assert_eq!(pause(2_000_000), BATCH_PAUSE);
+        assert_eq!(pause(20_000_000), BATCH_PAUSE);
     }
 
     /// A compaction of two million rows took half of a minute beside 500 puts a second, and each took up to twice as long then.
@@ -217,11 +221,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn another_pause_begins_anew_and_none_is_none() {
         let mut pacer = Pacer::default();
-        assert_eq!(pacer.rest(None), Some(Next::Wait(None)));
-        assert_eq!(pacer.rest(None), Some(Next::Wait(None)), "rung for nothing");
+        assert_eq!(pacer.remaining(None), Some(Next::Wait(None)));
+        assert_eq!(pacer.remaining(None), Some(Next::Wait(None)), "rung for nothing");
         tokio::time::advance(STEP_PAUSE).await;
-        assert_eq!(pacer.rest(Some(STEP_PAUSE)), Some(Next::Wait(Some(STEP_PAUSE))));
-        assert!(pacer.rests(Some(STEP_PAUSE)) && !pacer.rests(None));
-        assert_eq!(pacer.rest(Some(Duration::ZERO)), None, "somebody waits");
+        assert_eq!(
+            pacer.remaining(Some(STEP_PAUSE)),
+            Some(Next::Wait(Some(STEP_PAUSE)))
+        );
+        assert!(pacer.is_pausing_for(Some(STEP_PAUSE)) && !pacer.is_pausing_for(None));
+        assert_eq!(pacer.remaining(Some(Duration::ZERO)), None, "somebody waits");
     }
 }

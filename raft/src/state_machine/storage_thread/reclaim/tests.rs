@@ -15,12 +15,12 @@ use kelson_storage::wal::{Wal, WalOptions};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::super::StorageThread;
-use super::super::pacing::BITE_PAUSE;
+use super::super::pacing::BATCH_PAUSE;
 use crate::environment::IndexFilePolicy;
 use crate::log::LogStorage;
 use crate::runtime::executor::Executor;
 use crate::runtime::fault::FaultSignal;
-use crate::runtime::sim_process::Life;
+use crate::runtime::sim_process::SimProcess;
 
 const DATABASE: &str = "/d/db";
 /// Delete batches that compacting the whole history takes.
@@ -52,7 +52,7 @@ impl Fixture {
             segment_bytes: 1 << 20,
         };
         let (wal, recovered) = Wal::open(Arc::new(disk.clone()), options, true).unwrap();
-        let executor = Executor::simulated(Life::new(0, || Duration::ZERO));
+        let executor = Executor::simulated(SimProcess::new(0, || Duration::ZERO));
         let fault = FaultSignal::default();
         let (log, _) =
             LogStorage::start(1, wal, &recovered, 0, fault.clone(), Arc::default(), &executor).unwrap();
@@ -131,7 +131,7 @@ async fn rows_and_their_space_are_gone_on_return_and_no_pause_was_taken() {
     assert!(fixture.store.reader().compaction_finished(target.unwrap()));
     let left = fixture.bytes_on_disk();
     assert!(left < full / 8, "{left} of {full} bytes are left");
-    assert!(began.elapsed() < BITE_PAUSE * BATCHES, "{:?}", began.elapsed());
+    assert!(began.elapsed() < BATCH_PAUSE * BATCHES, "{:?}", began.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
@@ -147,7 +147,7 @@ async fn a_long_read_keeps_its_rows_and_a_cancelled_call_restores_the_pacing() {
     assert!(cancelled.is_err(), "the compaction waits for the read");
     assert_eq!(fixture.rows(), ROWS + 1);
     drop(view);
-    sleep(BITE_PAUSE * BATCHES / 2).await;
+    sleep(BATCH_PAUSE * BATCHES / 2).await;
     assert!(fixture.rows() > 1, "the compaction is paced");
     sleep(MINUTE).await;
     assert_eq!(fixture.rows(), 1);
