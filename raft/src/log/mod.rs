@@ -4,6 +4,7 @@
 //! synced the group it was written in. One sync covers everything that waited for it.
 
 mod cache;
+mod watermarks;
 mod writer;
 
 use std::collections::VecDeque;
@@ -25,6 +26,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use self::cache::LogCache;
+pub(crate) use self::watermarks::Watermarks;
 use self::writer::Writer;
 use crate::codec::{decode_vote, encode_vote, entry_of, payload_bytes};
 use crate::metrics::Metrics;
@@ -51,6 +53,7 @@ struct Shared {
     id: u64,
     cache: Mutex<LogCache>,
     vote_state: Arc<VoteState>,
+    watermarks: Watermarks,
     reader: WalReader,
     queue: Arc<Queue>,
     executor: Executor,
@@ -137,6 +140,11 @@ impl LogStorage {
         self.shared.vote_state.clone()
     }
 
+    /// Returns the marks that the log, apply and the storage thread check their order against.
+    pub(crate) fn watermarks(&self) -> &Watermarks {
+        &self.shared.watermarks
+    }
+
     /// The index up to which the log is on disk; 0 for none.
     pub(crate) fn flushed(&self) -> u64 {
         self.shared.cache.lock().flushed.unwrap_or(0)
@@ -179,6 +187,10 @@ impl LogStorage {
                 .max(vote.as_ref().map(term_start))
                 .unwrap_or_default(),
         };
+        let watermarks = Watermarks::default();
+        if let Some(committed) = cache.committed {
+            watermarks.committed(committed.index());
+        }
         let queue = Arc::new(Queue {
             waiting: Mutex::default(),
             ready: executor.signal(),
@@ -188,6 +200,7 @@ impl LogStorage {
             id,
             cache: Mutex::new(cache),
             vote_state: Arc::new(VoteState::new(vote)),
+            watermarks,
             reader: wal.reader(),
             queue,
             executor: executor.clone(),
@@ -240,6 +253,7 @@ impl LogStorage {
     /// Forgets durably what the state at `upto` holds. The next entry follows `upto`.
     pub(crate) async fn begin_after(&self, upto: LogPosition) -> io::Result<()> {
         let (done, wait) = oneshot::channel();
+        self.shared.watermarks.purging(upto.index);
         self.shared.cache.lock().purge(log_id(upto));
         self.shared.queue.push(Work::Purge(upto, Some(done)));
         wait.await.map_err(|_| stopped())
@@ -372,6 +386,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         if let Some(committed) = committed {
+            self.shared.watermarks.committed(committed.index());
             self.shared.vote_state.commits(committed);
             self.shared.cache.lock().committed = Some(committed);
             self.shared.queue.waiting.lock().committed = Some(position(&committed));
@@ -436,6 +451,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
+        self.shared.watermarks.purging(log_id.index());
         self.shared.cache.lock().purge(log_id);
         self.shared.queue.push(Work::Purge(position(&log_id), None));
         Ok(())

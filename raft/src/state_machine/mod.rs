@@ -217,6 +217,7 @@ impl StateMachine {
 
     fn apply_entry(&mut self, id: LogId, payload: Payload) -> Result<(), Fault> {
         let at = position(&id);
+        self.log.watermarks().applying(at.index);
         let began = Instant::now();
         let store = self.store.as_mut().expect("as above");
         let proposals = match &payload {

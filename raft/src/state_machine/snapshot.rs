@@ -134,7 +134,7 @@ impl StateMachine {
             self.log.announce(upto).await?;
         }
         let store = self.store.take().expect("as above");
-        let storage = self.storage.clone();
+        let (storage, log) = (self.storage.clone(), self.log.clone());
         let disk = self.disk.clone();
         let database = self.database.clone();
         let cache = self.cache;
@@ -148,6 +148,10 @@ impl StateMachine {
                 store.replace(tables)?;
                 fail_point!("raftAfterApplySnap");
                 let durable = store.applied();
+                if let Some(at) = durable {
+                    // While the storage thread is excluded: its next step reports this position.
+                    log.watermarks().restored(at.index);
+                }
                 let checkpointer = store.checkpointer();
                 Ok((store, checkpointer, durable))
             })

@@ -74,6 +74,9 @@ impl StorageThread {
         index_files: IndexFilePolicy,
         executor: &Executor,
     ) -> Result<(Self, Running), Fault> {
+        if let Some(at) = durable {
+            log.watermarks().restored(at.index);
+        }
         let (sender, receiver) = watch::channel(durable);
         let shared = Arc::new(Shared {
             inbox: Mutex::new(Inbox::default()),
@@ -315,7 +318,8 @@ impl Writer {
             self.last_durable = Instant::now();
             self.is_write_heavy = is_write_heavy;
             self.is_quiet = is_quiet;
-            if step.durable.is_some() {
+            if let Some(at) = step.durable {
+                self.log.watermarks().checkpointed(at.index);
                 self.shared.durable.send_replace(step.durable);
             }
         }

@@ -32,6 +32,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 struct Fixture {
     disk: FaultyDisk,
     store: Store,
+    log: LogStorage,
     thread: StorageThread,
     commands: u64,
 }
@@ -61,7 +62,7 @@ impl Fixture {
             store.checkpointer(),
             None,
             fault,
-            log,
+            log.clone(),
             Arc::default(),
             policy,
             &executor,
@@ -70,6 +71,7 @@ impl Fixture {
         let mut fixture = Self {
             disk,
             store,
+            log,
             thread,
             commands: 0,
         };
@@ -100,6 +102,8 @@ impl Fixture {
             low: id.seq,
             command,
         }]);
+        self.log.watermarks().committed(at.index);
+        self.log.watermarks().applying(at.index);
         self.store.apply_batch(at, &batch, &mut ()).unwrap();
         self.thread.wake();
     }
