@@ -1,4 +1,4 @@
-//! Log entries, votes and memberships as bytes, and back. One encoding serves the log and the wire.
+//! Encoding of log entries, votes and memberships. The WAL and the peer protocol use the same encoding.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,7 +13,7 @@ use crate::type_config::{
     Batch, Entry, KIND_BATCH, KIND_BLANK, KIND_MEMBERSHIP, LogId, Membership, PeerNode, Vote,
 };
 
-/// The payload of an entry, as the log stores it and the wire carries it. A batch is not copied.
+/// Encodes an entry's payload for the WAL and the wire. A batch is shared, not copied.
 pub(crate) fn payload_bytes(entry: &Entry) -> Bytes {
     match &entry.payload {
         EntryPayload::Blank => Bytes::from_static(&[KIND_BLANK]),
@@ -28,8 +28,8 @@ pub(crate) fn payload_bytes(entry: &Entry) -> Bytes {
     }
 }
 
-/// The entry of a payload that [`payload_bytes`] made. An unknown kind is refused: it comes from a newer version or
-/// from damage.
+/// Decodes a payload from [`payload_bytes`]. An unknown kind is an error: it comes from a newer release or
+/// from corruption.
 pub(crate) fn entry_of(id: LogId, payload: Bytes) -> io::Result<Entry> {
     let payload = match payload.first() {
         Some(&KIND_BLANK) => EntryPayload::Blank,
@@ -40,12 +40,12 @@ pub(crate) fn entry_of(id: LogId, payload: Bytes) -> io::Result<Entry> {
     Ok(Entry::new(id, payload))
 }
 
-/// A membership as bytes, for the store and for snapshots.
+/// Encodes a membership for the store and for snapshots.
 pub(crate) fn encode_membership(membership: &Membership) -> Bytes {
     membership_message(membership).encode_to_vec().into()
 }
 
-/// Reads what [`encode_membership`] wrote.
+/// Decodes the output of [`encode_membership`].
 pub(crate) fn decode_membership(bytes: Bytes) -> io::Result<Membership> {
     let message = peer::Membership::decode(bytes)
         .map_err(|error| invalid(format!("membership does not decode: {error}")))?;
@@ -84,7 +84,7 @@ fn membership_message(membership: &Membership) -> peer::Membership {
     }
 }
 
-/// A vote on the wire.
+/// Converts a vote to its wire message.
 pub(crate) fn vote_message(vote: &Vote) -> peer::Vote {
     peer::Vote {
         term: vote.leader_id.term,
@@ -93,7 +93,7 @@ pub(crate) fn vote_message(vote: &Vote) -> peer::Vote {
     }
 }
 
-/// A vote from the wire.
+/// Converts a wire message to a vote. A missing message is an error.
 pub(crate) fn vote_of(message: Option<&peer::Vote>) -> io::Result<Vote> {
     let message = message.ok_or_else(|| invalid("a vote is missing".to_owned()))?;
     Ok(if message.committed {
@@ -103,19 +103,19 @@ pub(crate) fn vote_of(message: Option<&peer::Vote>) -> io::Result<Vote> {
     })
 }
 
-/// A vote as bytes, for the log.
+/// Encodes a vote for the WAL.
 pub(crate) fn encode_vote(vote: &Vote) -> Bytes {
     vote_message(vote).encode_to_vec().into()
 }
 
-/// Reads what [`encode_vote`] wrote.
+/// Decodes the output of [`encode_vote`].
 pub(crate) fn decode_vote(bytes: Bytes) -> io::Result<Vote> {
     let message =
         peer::Vote::decode(bytes).map_err(|error| invalid(format!("vote does not decode: {error}")))?;
     vote_of(Some(&message))
 }
 
-/// A log id on the wire.
+/// Converts a log id to its wire message.
 pub(crate) fn log_id_message(id: &LogId) -> peer::LogId {
     peer::LogId {
         term: id.committed_leader_id().term,
@@ -123,12 +123,12 @@ pub(crate) fn log_id_message(id: &LogId) -> peer::LogId {
     }
 }
 
-/// A log id from the wire.
+/// Converts a wire message to a log id.
 pub(crate) fn log_id_of(message: &peer::LogId) -> LogId {
     LogId::new_term_index(message.term, message.index)
 }
 
-/// An error for bytes that no member of this version wrote.
+/// Returns an `InvalidData` error, for bytes that no member of this release would write.
 pub(crate) fn invalid(what: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }

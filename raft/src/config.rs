@@ -1,4 +1,4 @@
-//! Node settings.
+//! [`NodeConfig`]: the settings that a node starts with, and the paths and timeouts derived from them.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,69 +8,71 @@ use kelson_storage::limits::CacheBudget;
 /// One member of the static bootstrap configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BootstrapMember {
-    /// Derived as etcd derives it.
+    /// The member id, derived as etcd derives it.
     pub id: u64,
-    /// Where peers reach it, e.g. `http://10.0.0.1:2380`.
+    /// The URLs at which peers reach the member, such as `http://10.0.0.1:2380`.
     pub peer_urls: Vec<String>,
 }
 
-/// What a node must know at start. Times are durations; sizes are bytes or entries as named.
+/// The settings of a node. They do not change while it runs.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// This member.
+    /// This member's id.
     pub id: u64,
-    /// The cluster; other clusters' peers are refused.
+    /// The cluster id. Peers of another cluster are refused.
     pub cluster_id: u64,
-    /// Where everything is kept: `<data_dir>/member/...`.
+    /// The data directory. The files are in `<data_dir>/member/`.
     pub data_dir: std::path::PathBuf,
-    /// The log's directory when it is not below `data_dir`.
+    /// The WAL directory, if it is not `<data_dir>/member/wal`.
     pub wal_dir: Option<std::path::PathBuf>,
-    /// Founding members; used only when there is no data yet.
+    /// The initial members. They are used only if the data directory is empty.
     pub bootstrap: Vec<BootstrapMember>,
     /// `host:port` addresses to listen on for peers.
     pub listen_peer: Vec<String>,
-    /// Leader's heartbeat period.
+    /// The interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// Shortest election timeout.
+    /// The minimum election timeout. Most other timeouts of the node are derived from it.
     pub election_timeout: Duration,
-    /// Entries applied between checkpoints that allow the log to be purged.
+    /// Number of entries applied between two purges of the log.
     pub snapshot_count: u64,
-    /// Entries kept behind a checkpoint for slow followers.
+    /// Number of entries that a purge keeps below the checkpoint, for slow followers.
     pub snapshot_catchup_entries: u64,
-    /// Files of the log (64 MiB each) that may hold entries which a checkpoint covers; 0: any number. Fewer: a follower
-    /// that was away comes back by a snapshot sooner. More: disk.
+    /// Number of WAL segments (64 MiB each) above which checkpointed entries are purged regardless of the
+    /// entry counts; 0 means no limit. A lower value makes a returning follower need a snapshot sooner. A
+    /// higher one takes more disk space.
     pub max_wals: u64,
-    /// Bytes kept in memory so as not to be read again: pages, records, events, log entries.
+    /// Total size of the caches for pages, records, events and log entries, in bytes.
     pub cache_bytes: u64,
-    /// Largest encoded command.
+    /// Maximum size of an encoded command, in bytes.
     pub max_request_bytes: usize,
     /// Whether elections start with a pre-vote round.
     pub pre_vote: bool,
-    /// Applying one log entry for longer than this is worth a line in the log.
+    /// Time to apply one log entry above which a warning is logged.
     pub warning_apply_duration: Duration,
-    /// Never sync (tests only).
+    /// Skips every fsync, so that a power loss can lose acknowledged writes. For tests only.
     pub unsafe_no_fsync: bool,
 }
 
 impl NodeConfig {
-    /// How the cache is divided.
+    /// Returns the division of `cache_bytes` among the caches.
     pub fn cache(&self) -> CacheBudget {
         CacheBudget::of(self.cache_bytes)
     }
 
-    /// The database file.
+    /// Returns the path of the database file.
     pub fn database(&self) -> PathBuf {
         self.data_dir.join("member").join("snap").join("db")
     }
 
-    /// The directory of the log's segments.
+    /// Returns the directory of the WAL segments.
     pub fn log_directory(&self) -> PathBuf {
         self.wal_dir
             .clone()
             .unwrap_or_else(|| self.data_dir.join("member").join("wal"))
     }
 
-    /// The deadline of proposals and reads. Source: etcd's `ReqTimeout`.
+    /// Returns the timeout of proposals and reads: 5 s plus two election timeouts. Source: etcd's
+    /// `ReqTimeout`.
     pub fn request_timeout(&self) -> Duration {
         Duration::from_secs(5) + 2 * self.election_timeout
     }

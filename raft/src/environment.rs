@@ -1,4 +1,4 @@
-//! [`Environment`]: the world a node lives in. The real one, unless a simulation brings its own.
+//! [`Environment`]: the disk, network and executor that a node runs on. A simulation replaces all three.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,30 +12,33 @@ use crate::config::NodeConfig;
 use crate::network::transport::{TcpTransport, Transport};
 use crate::runtime::executor::Executor;
 
-/// Everything that comes from outside of a node. The clock is tokio's, which a simulation pauses.
+/// The external dependencies of a node. The clock is not among them: it is tokio's, which a simulation
+/// pauses.
 #[derive(Clone)]
 pub struct Environment {
-    /// Where the data is.
+    /// The file system that holds the data directory.
     pub disk: Arc<dyn Disk>,
-    /// The way to the peers.
+    /// The transport for peer connections.
     pub transport: Arc<dyn Transport>,
-    /// Where tasks and threads run.
+    /// The executor for tasks, threads and blocking calls.
     pub executor: Executor,
-    /// Hears of each entry, if anybody wants to.
+    /// An optional observer of every applied entry.
     pub observer: Option<Arc<dyn Observer>>,
-    /// Bytes of one segment of the log. Small ones let a simulation use many of them.
+    /// Size of a WAL segment, in bytes. A simulation uses a small one to exercise many segments.
     pub wal_segment_bytes: u64,
-    /// When the index is written to a file, so that the next start need not read every row.
+    /// When to write the index to a file, which saves the next startup from reading every row.
     pub index_files: IndexFilePolicy,
 }
 
 /// When index files are written. Small values let a simulation write many of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexFilePolicy {
-    /// Rows of the database below which a start is quick without: a row takes it 2 to 3 us.
+    /// Number of database rows below which no index file is written. Startup takes 2 to 3 µs per row without
+    /// one.
     pub from_rows: u64,
-    /// Shortest time from the start, or the last one, to the next; a sixth of it while very much is written. Longer: more rows
-    /// to read at the start after a crash. Shorter: the file, some 40 bytes a key, is written more often.
+    /// Minimum time from startup, or from the last index file, to the next. Under heavy writes it is divided
+    /// by 6. A longer time leaves more rows to read after a crash. A shorter one writes the file, about 40
+    /// bytes per key, more often.
     pub every: Duration,
 }
 
@@ -48,14 +51,15 @@ impl Default for IndexFilePolicy {
     }
 }
 
-/// Hears what a member does, to check it from outside. Called on the applying task; must not block.
+/// Observes a member's applied entries, for external checkers. It is called on the apply task and must not
+/// block.
 pub trait Observer: Send + Sync + 'static {
-    /// The entry at `at` has been applied, and this is the store's rolling hash now.
+    /// Reports that the entry at `at` has been applied, with the store's resulting rolling hash.
     fn applied(&self, at: LogPosition, rolling_hash: u64);
 }
 
 impl Environment {
-    /// The disk, the network and the threads of this machine.
+    /// Returns the production environment: the operating system's files, TCP and threads.
     pub fn real(config: &NodeConfig) -> Self {
         let disk = if config.unsafe_no_fsync {
             RealDisk::without_sync()

@@ -1,27 +1,32 @@
-//! Errors of node operations.
+//! The errors of [`Node`](crate::node::Node)'s operations.
+//!
+//! They are transient refusals. A deterministic rejection of a command is part of its outcome, and a fatal
+//! local error is a [`Fault`](kelson_storage::error::Fault).
 
-/// Why a proposal returned no outcome. Callers care about one thing: may it still happen?
+/// Why a proposal returned no outcome. Each variant states whether the command may still commit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// The encoded command is larger than `max_request_bytes`. It never entered a log.
     #[error("request is too large")]
     TooLarge,
-    /// Too many commands are waiting already. It never entered a log.
+    /// Too many commands are pending on this member. The command never entered a log.
     #[error("too many requests")]
     TooManyRequests,
-    /// No leader was known all the time until the deadline. It never entered a log.
+    /// No leader was known at any time before the deadline. The command never entered a log.
     #[error("no leader until the deadline")]
     NoLeader,
-    /// May or may not commit later: the deadline passed.
+    /// The deadline passed. The command may still commit.
     #[error("request timed out")]
     Timeout,
-    /// As `Timeout`, and a leader was lost within the two election timeouts before the start of the request, or after it.
+    /// The deadline passed, and a leader was lost during the request or within two election timeouts before
+    /// it. The command may still commit.
     #[error("request timed out, possibly due to previous leader failure")]
     TimeoutLeaderFailed,
-    /// As `Timeout`, and the leader could not be reached all the time.
+    /// The deadline passed, and the connection to the leader failed during the request. The command may still
+    /// commit.
     #[error("request timed out, possibly due to connection lost")]
     TimeoutConnectionLost,
-    /// This node is stopping; what was in flight may or may not commit.
+    /// This node is stopping. A command that was in flight may still commit.
     #[error("server stopped")]
     Stopped,
 }
@@ -32,7 +37,7 @@ pub enum ReadIndexError {
     /// The deadline passed.
     #[error("request timed out")]
     Timeout,
-    /// The leader changed meanwhile and the deadline has passed.
+    /// The deadline passed, and the leader changed during the request.
     #[error("leader changed")]
     LeaderChanged,
     /// This node is stopping.
@@ -40,13 +45,13 @@ pub enum ReadIndexError {
     Stopped,
 }
 
-/// Why the leader could not be asked.
+/// Why a call to the leader failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LeaderCallError {
-    /// No leader until the deadline.
+    /// No leader responded before the deadline.
     #[error("no leader")]
     NoLeader,
-    /// The leader refused; the text is for the client.
+    /// The leader refused the call. The text is meant for the client.
     #[error("{0}")]
     Refused(String),
     /// This node is stopping.
@@ -60,10 +65,10 @@ pub enum TransferError {
     /// This node is not the leader.
     #[error("not leader")]
     NotLeader,
-    /// The target is no voter.
+    /// The target is not a voter.
     #[error("bad leader transferee")]
     BadTransferee,
-    /// It did not happen in time.
+    /// The target did not become the leader in time.
     #[error("request timed out, leader transfer took too long")]
     Timeout,
 }

@@ -1,4 +1,87 @@
-//! openraft fitted to Kelson's storage and wire. What leaves this crate is [`node::Node`]; openraft's types do not.
+//! Kelson's consensus layer: replicates commands with Raft and applies them to `kelson_storage`.
+//!
+//! The [openraft](https://docs.rs/openraft) library provides the core algorithm: terms, vote counting, log
+//! matching and the commit rule. This crate provides its log, state machine, network and timers, and adds
+//! request forwarding, batching and linearizable reads. The server uses it through [`node::Node`]; no
+//! openraft type leaves the crate.
+//!
+//! A node runs as tasks on one current-thread tokio runtime, plus two threads that block on the disk: the log
+//! thread and the storage thread. `docs/internals/tasks.md` lists them all.
+//!
+//! # Layers
+//!
+//! A module imports only from those listed above it.
+//!
+//! | module | role |
+//! |---|---|
+//! | [`config`], [`error`], [`metrics`] | settings, errors and metrics |
+//! | [`runtime`] | tasks, threads and fatal errors, real or simulated |
+//! | `type_config`, `codec` | openraft's type parameters; the encoding of entries and votes |
+//! | `vote_state` | the current vote and commit index, readable without openraft's core |
+//! | `pending` | this member's proposals that await their outcome |
+//! | `amnesia` | detection of a member that has lost durable state |
+//! | [`network`] | transport, frames and the outbound handshake |
+//! | [`environment`] | the disk, transport and executor that a node runs on |
+//! | `log` | the Raft log: cache, log thread, and the order of log positions |
+//! | `state_machine` | apply, checkpoints and snapshots |
+//! | `election` | election timer, vote lease, heartbeats and leader tracking |
+//! | `leader` | batching and read confirmation on the leader |
+//! | `forward` | routing of this member's requests to the leader |
+//! | `replication` | outbound Raft RPCs |
+//! | `peer_service` | inbound RPCs |
+//! | [`node`] | the public handle, startup, recovery and maintenance tasks |
+//! | [`offline`], `testing` | access to a stopped member's log; entry points for fuzzers |
+//!
+//! # A write
+//!
+//! 1. [`node::Node::propose`] gives the command an id, encodes it and queues it in `pending.rs`.
+//! 2. `forward/mod.rs` sends it to the leader, where `peer_service/forward.rs` receives it. On the leader
+//!    itself it skips the network.
+//! 3. `leader/batcher.rs` packs the queued commands into one entry and proposes it to openraft.
+//! 4. `log/mod.rs` caches the entry, and `log/writer/mod.rs` writes and syncs it. Concurrently,
+//!    `replication/append.rs` sends it to each follower's `peer_service/raft.rs`, which logs it the same way.
+//! 5. Once a quorum has synced it, `state_machine/mod.rs` applies it in memory on every member. On the member
+//!    that proposed the command, that completes the call through `pending.rs`.
+//! 6. Later, `state_machine/storage_thread/` writes the result to the database and makes a durable checkpoint,
+//!    and `node/purge.rs` discards the log below it.
+//!
+//! # A linearizable read
+//!
+//! 1. [`node::Node::read_index`] queues the read in `forward/reads.rs`, which batches reads into rounds.
+//! 2. `forward/mod.rs` sends the round, with this member's vote, to the leader's `peer_service/forward.rs`. On
+//!    the leader itself it skips the network.
+//! 3. `leader/read_index.rs` collects votes until `vote_state.rs` finds that a quorum still holds the leader's,
+//!    and returns the commit index.
+//! 4. `forward/reads.rs` completes the read once this member has applied that index. The caller then reads the
+//!    store through [`node::Node::reader`].
+//!
+//! # Invariants
+//!
+//! Log positions obey `purged <= durable checkpoint <= applied <= committed`, which `log/watermarks.rs`
+//! asserts. A local error that could break a guarantee of `docs/guarantees.md` stops the member through
+//! [`runtime::fault`].
+//!
+//! # Differences from the Raft paper
+//!
+//! * **Reads are confirmed by votes.** ReadIndex (Raft thesis 6.4) takes a round of heartbeats. Here a
+//!   follower's request carries its vote, so in a cluster of three the request itself completes the quorum.
+//!   No read depends on a clock or a lease.
+//! * **A broken connection starts an election early.** Followers wait for the whole election timeout only if
+//!   the leader is silent. Pre-vote (thesis 9.6) and a vote lease (thesis 4.2.3) keep a false alarm from
+//!   deposing the leader.
+//! * **The origin responds to the client.** The leader returns no outcome. The proposing member computes it
+//!   in its own apply, resends pending commands after a leader change, and relies on apply to drop
+//!   duplicates. Sessions (thesis 6.3) thus belong to members, not to clients.
+//! * **An entry holds a batch** of up to 1,024 commands. Log indexes start at 0, as in openraft.
+//! * **The leader syncs in parallel with its followers** (thesis 10.2.1), and a member may apply a committed
+//!   entry before its own fsync. After a crash the database can be ahead of the log, which `node/recovery/`
+//!   handles.
+//! * **The state machine is persistent.** A snapshot is its latest durable checkpoint. The commit index is
+//!   saved too, lazily, so that a restart can replay the log without a leader.
+//! * **Two of Raft's assumptions are checked.** `amnesia/` stops a member whose disk has lost votes or
+//!   entries, and `node/consistency.rs` one whose state has diverged.
+//! * **Membership is fixed** at bootstrap.
+//! do not.
 
 mod amnesia;
 mod codec;

@@ -1,5 +1,6 @@
-//! The log of a member that does not run: its entries one by one, and its state replayed from them. Nothing here needs a
-//! runtime; over a [`kelson_storage::read_only_disk::ReadOnlyDisk`] nothing is written either.
+//! Offline access to the log of a stopped member: lists its entries and replays its state.
+//!
+//! Nothing here needs a runtime. On a [`kelson_storage::read_only_disk::ReadOnlyDisk`], no file is modified.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,21 +20,21 @@ use crate::log::committed_in;
 use crate::state_machine::apply_entry;
 use crate::type_config::log_id;
 
-/// Bytes of entries read at once.
+/// Size of one read from the WAL, in bytes.
 const READ_BYTES: usize = 4 * 1024 * 1024;
 
-/// What an entry of the log says.
+/// The decoded content of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Content {
-    /// Nothing: a leader's first entry.
+    /// The empty entry with which a leader begins its term.
     Blank,
     /// Commands of clients and members, in order.
     Commands(Vec<Proposal>),
-    /// Who the members are.
+    /// A cluster membership.
     Membership {
-        /// The ids that vote; more than one set while a change is under way.
+        /// The ids of the voters. There is more than one set during a membership change.
         voters: Vec<Vec<u64>>,
-        /// All members, learners included, and where their peers reach them.
+        /// The id and peer URLs of every member, including learners.
         peers: Vec<(u64, Vec<String>)>,
     },
 }
@@ -41,15 +42,15 @@ pub enum Content {
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Where it stands.
+    /// The entry's term and index.
     pub position: LogPosition,
-    /// What it says.
+    /// The entry's decoded payload.
     pub content: Content,
     /// CRC-32 of the entry's bytes, the same on every member that has the entry.
     pub crc: u32,
 }
 
-/// The log as it was left.
+/// The log of a stopped member.
 pub struct Log {
     directory: std::path::PathBuf,
     recovered: Recovered,
@@ -59,10 +60,10 @@ pub struct Log {
 }
 
 impl Log {
-    /// Reads and checks the whole log in `directory`.
+    /// Reads and verifies the whole log in `directory`.
     ///
     /// # Errors
-    /// Those of [`Wal::open`]: there is none, it is damaged, it is of another member, it is in use.
+    /// Those of [`Wal::open`]: the log is missing, corrupt, another member's, or in use.
     pub fn open(
         disk: Arc<dyn Disk>,
         directory: &Path,
@@ -86,26 +87,26 @@ impl Log {
         })
     }
 
-    /// Index of the oldest entry that has not been purged.
+    /// Returns the index of the oldest entry that has not been purged.
     pub fn first(&self) -> u64 {
         self.recovered.purged.map_or(0, |purged| purged.index + 1)
     }
 
-    /// The newest entry, or what was purged if there is none.
+    /// Returns the position of the newest entry, or of the last purged one if the log is empty.
     pub fn last(&self) -> Option<LogPosition> {
         self.recovered.last
     }
 
-    /// The newest entry that this member knew to be committed. Saved without a sync of its own, so after a power cut
-    /// entries behind it may be committed too.
+    /// Returns the newest position that this member had saved as committed. It is saved without an fsync of
+    /// its own, so after a power loss later entries may be committed too.
     pub fn committed(&self) -> Option<LogPosition> {
         self.committed
     }
 
-    /// Term and candidate of the last vote.
+    /// Returns the term and candidate of the last vote.
     ///
     /// # Errors
-    /// [`Fault::Damaged`] if it does not decode.
+    /// [`Fault::Unusable`] if the vote cannot be decoded.
     pub fn vote(&self) -> Result<Option<(u64, u64)>, Fault> {
         let Some(bytes) = self.recovered.vote.clone() else {
             return Ok(None);
@@ -114,15 +115,17 @@ impl Log {
         Ok(Some((vote.leader_id.term, vote.leader_id.voted_for)))
     }
 
-    /// File, offset and bytes of a write that had not fully reached the disk; a start would cut it.
+    /// Returns the file, offset and length of a torn write at the end of the log, which startup would
+    /// truncate.
     pub fn torn_tail(&self) -> Option<&(std::path::PathBuf, u64, u64)> {
         self.recovered.tail_cut.as_ref()
     }
 
-    /// Hands the entries from index `from` up to but not including `to` to `visit`, in order. It returns whether to go on.
+    /// Calls `visit` with each entry of `from..to`, in order, until it returns `false`.
     ///
     /// # Errors
-    /// [`Fault::Damaged`] for bytes that are not what was written, and those of `visit`.
+    /// [`Fault::Damaged`] for a corrupt record, [`Fault::Unusable`] for an entry that this release cannot
+    /// decode, and the errors of `visit`.
     pub fn for_each(
         &self,
         from: u64,
@@ -141,12 +144,15 @@ impl Log {
         })
     }
 
-    /// Opens the database and applies to it the committed entries it lacks, up to but not including index `to`. Returns
-    /// the state and the position that the database itself was at. What is applied is written to the database as the
-    /// server does, so `disk` is one that keeps writes to itself.
+    /// Opens the database and applies the committed entries that it lacks, up to but excluding index `to`.
+    /// Returns the resulting store and the database's own position before the replay.
+    ///
+    /// Applied entries are written to the database as in the server, so `disk` must be one that keeps writes
+    /// in memory.
     ///
     /// # Errors
-    /// Those of [`Store::open`] and of apply; [`Fault::Unusable`] if log and database do not fit each other.
+    /// Those of [`Store::open`] and of apply, and [`Fault::Unusable`] if the log and the database do not
+    /// match.
     pub fn replay(
         &self,
         disk: Arc<dyn Disk>,

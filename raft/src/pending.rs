@@ -1,7 +1,7 @@
-//! [`PendingProposals`]: the commands of this member's clients that have no outcome yet.
+//! [`PendingProposals`]: the commands of this member's clients that have no outcome yet. No I/O.
 //!
-//! Pure bookkeeping: who waits for which sequence number, what must be sent (again), who has waited too long. All
-//! waits are equally long, so they end in the order in which they began.
+//! It tracks which caller waits for each sequence number, which commands must be sent or resent, and which
+//! have timed out. All have the same timeout, so they expire in the order of their proposal.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use tokio::time::Instant;
 
 use crate::error::ProposeError;
 
-/// Most commands of one member that may wait at once. Beyond it clients are told "too many requests".
+/// Maximum number of pending commands per member. Beyond it, clients get "too many requests".
 pub(crate) const OUTSTANDING_COMMANDS_MAX: usize = 64 * 1024;
 
-/// Most bytes of commands of one member that may wait at once.
+/// Maximum total size of a member's pending commands, in bytes.
 pub(crate) const OUTSTANDING_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 type Answer = oneshot::Sender<Result<Outcome, ProposeError>>;
@@ -32,7 +32,7 @@ struct Slot {
     since: Instant,
 }
 
-/// See the module.
+/// The pending commands of one incarnation of this member, by sequence number.
 pub(crate) struct PendingProposals {
     origin: u64,
     session: u64,
@@ -48,6 +48,8 @@ pub(crate) struct PendingProposals {
 }
 
 impl PendingProposals {
+    /// Creates an empty queue for member `origin`. `session` is its incarnation, which keeps command ids
+    /// unique across restarts.
     pub(crate) fn new(origin: u64, session: u64) -> Self {
         Self {
             origin,
@@ -61,7 +63,8 @@ impl PendingProposals {
         }
     }
 
-    /// The id of the next command and the low mark to send with it.
+    /// Returns the id of the next command, and the low mark to send with it: the lowest sequence number
+    /// without an outcome.
     pub(crate) fn next_id(&self) -> (CommandId, u64) {
         let seq = self.low + self.slots.len() as u64;
         (
@@ -74,12 +77,13 @@ impl PendingProposals {
         )
     }
 
-    /// Whether one more command of `bytes` fits the bounds.
+    /// Whether one more command of `bytes` bytes is within the limits.
     pub(crate) fn has_room(&self, bytes: usize) -> bool {
         self.slots.len() < OUTSTANDING_COMMANDS_MAX && self.bytes + bytes <= OUTSTANDING_BYTES_MAX
     }
 
-    /// Adds the command that [`PendingProposals::next_id`] named.
+    /// Adds the command with the id from [`PendingProposals::next_id`], and returns the receiver of its
+    /// outcome.
     pub(crate) fn push(
         &mut self,
         bytes: Bytes,
@@ -97,12 +101,13 @@ impl PendingProposals {
         wait
     }
 
-    /// Number of commands without an outcome.
+    /// Returns the number of commands from the oldest one without an outcome onward.
     pub(crate) fn len(&self) -> usize {
         self.slots.len()
     }
 
-    /// Returns how apply reads the response to `id`: not at all, unless a caller on this member still waits for it.
+    /// Returns how apply reads the response to `id`: not at all, unless a caller on this member still waits
+    /// for it.
     pub(crate) fn response_reads(&self, id: CommandId) -> ResponseReads {
         let is_ours = id.origin == self.origin && id.session == self.session;
         let index = id.seq.checked_sub(self.low).filter(|_| is_ours);
@@ -112,7 +117,8 @@ impl PendingProposals {
             .map_or(ResponseReads::Skip, |slot| slot.reads)
     }
 
-    /// Delivers an outcome that this member's apply computed. Not ours, or given up: nothing happens.
+    /// Delivers an outcome that this member's apply computed. It is ignored if the command is another
+    /// member's, another incarnation's, or has timed out.
     pub(crate) fn complete(&mut self, id: CommandId, outcome: Outcome) {
         if id.origin != self.origin || id.session != self.session || id.seq < self.low {
             return;
@@ -132,7 +138,8 @@ impl PendingProposals {
         self.drop_answered();
     }
 
-    /// Takes up to `commands` commands and about `bytes` bytes that have not been sent to the present leader.
+    /// Returns up to `commands` commands, of about `bytes` bytes in total, that have not been sent to the
+    /// current leader, and marks them as sent.
     pub(crate) fn take_unsent(&mut self, commands: usize, bytes: usize) -> Vec<Bytes> {
         self.unsent = self.unsent.max(self.low);
         let mut taken = Vec::new();
@@ -151,7 +158,7 @@ impl PendingProposals {
         taken
     }
 
-    /// Everything without an outcome must be sent again: the leader is another, or the way to it was interrupted.
+    /// Marks every pending command as unsent, because the leader has changed or the connection to it broke.
     pub(crate) fn resend_all(&mut self) {
         if !self.slots.is_empty() {
             kelson_storage::reached!("commands_sent_again");
@@ -159,8 +166,8 @@ impl PendingProposals {
         self.unsent = self.low;
     }
 
-    /// Whether something has waited for longer than `timeout` while apply brought none of ours. Once it has said so,
-    /// the patience begins anew.
+    /// Whether a command has been pending for longer than `timeout` while none has completed. After returning
+    /// `true`, it waits another `timeout` before it does so again.
     pub(crate) fn is_stuck(&mut self, now: Instant, timeout: Duration) -> bool {
         if std::mem::take(&mut self.progressed) {
             self.last_progress = Some(now);
@@ -178,8 +185,8 @@ impl PendingProposals {
         stuck
     }
 
-    /// Gives up on commands older than `timeout`. `why` gets the time the command was proposed at and whether it was
-    /// ever sent to a leader. Returns how many there were.
+    /// Fails the commands that are at least `timeout` old, and returns their number. `why` maps the time of a
+    /// command's proposal to its error.
     pub(crate) fn expire(
         &mut self,
         now: Instant,
@@ -203,7 +210,7 @@ impl PendingProposals {
         expired
     }
 
-    /// Gives up on everything: the node is stopping.
+    /// Fails every pending command with `error`.
     pub(crate) fn fail_all(&mut self, error: &ProposeError) {
         for slot in &mut self.slots {
             if let Some(answer) = slot.answer.take() {

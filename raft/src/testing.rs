@@ -1,4 +1,4 @@
-//! Doors for fuzzers: what a peer's bytes go through, without a peer.
+//! Entry points for fuzzers: the decoding of a peer's bytes, without a connection.
 
 use std::io;
 
@@ -10,10 +10,10 @@ use crate::network::frame::{Frame, Kind, take_frame};
 use crate::peer_service::validate::{append_request, proposals, vote_request};
 use crate::replication::append::append_result;
 
-/// The member that the bytes are for.
+/// The id of the member that receives the bytes.
 const OWN: u64 = 1;
 
-/// Reads a byte stream as a connection's: frames, and the message in each.
+/// Decodes `bytes` as a connection's stream: its frames, and the message in each.
 pub fn read_frames(bytes: &[u8]) {
     let mut buffer = BytesMut::from(bytes);
     while let Ok(Some(frame)) = take_frame(&mut buffer) {
@@ -22,7 +22,7 @@ pub fn read_frames(bytes: &[u8]) {
     }
 }
 
-/// Reads the body of a frame that has passed its checksum. An unknown kind is nothing.
+/// Decodes the body of a frame that has passed its checksum. An unknown kind is ignored.
 pub fn read_message(kind: u8, body: &[u8]) {
     if let Some(kind) = Kind::of(kind) {
         let body = Bytes::copy_from_slice(body);

@@ -1,4 +1,4 @@
-//! The one place where openraft's type parameters are chosen.
+//! openraft's type parameters, the payload type of a log entry, and conversions of log positions.
 
 use std::fmt;
 
@@ -7,8 +7,8 @@ use kelson_storage::revision::LogPosition;
 use openraft::impls::leader_id_std;
 
 openraft::declare_raft_types!(
-    /// Kelson's choice of openraft's parameters. `leader_id_std` gives one leader per term, so that the term alone
-    /// identifies the leader of an entry.
+    /// Kelson's choice of openraft's parameters. `leader_id_std` gives one leader per term, so that the term
+    /// alone identifies the leader of an entry.
     pub(crate) TypeConfig:
         D = Batch,
         R = (),
@@ -18,34 +18,43 @@ openraft::declare_raft_types!(
         AsyncRuntime = crate::runtime::adapter::MemberRuntime,
 );
 
+/// The term and index of an entry.
 pub(crate) type LogId = openraft::alias::LogIdOf<TypeConfig>;
+/// A term and the candidate voted for. It is *committed* once a quorum has granted it, which makes that
+/// member the leader.
 pub(crate) type Vote = openraft::alias::VoteOf<TypeConfig>;
+/// A log entry.
 pub(crate) type Entry = openraft::alias::EntryOf<TypeConfig>;
+/// The voters and learners of the cluster.
 pub(crate) type Membership = openraft::Membership<u64, PeerNode>;
+/// A membership with the log id of its entry.
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
+/// The last log id and the membership of a snapshot.
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 
-/// What openraft keeps about a member: where its peers reach it.
+/// The data that openraft's membership keeps for a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerNode {
     /// Peer URLs, as configured.
     pub urls: Vec<String>,
 }
 
-/// First byte of every payload in the log and on the wire.
+/// First payload byte of a blank entry, in the WAL and on the wire.
 pub(crate) const KIND_BLANK: u8 = 0;
+/// First payload byte of an entry with commands.
 pub(crate) const KIND_BATCH: u8 = 1;
+/// First payload byte of a membership entry.
 pub(crate) const KIND_MEMBERSHIP: u8 = 2;
 
-/// The commands of one entry: the kind byte, then what `kelson_storage::codec` encoded. Log, wire and apply share
-/// these bytes.
+/// The commands of one entry: the kind byte, followed by proposals in the encoding of
+/// `kelson_storage::codec`. The log, the wire and apply share these bytes without copying.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Batch {
     bytes: Bytes,
 }
 
 impl Batch {
-    /// A batch of encoded proposals, in order.
+    /// Concatenates encoded proposals into a batch.
     pub(crate) fn of<'a>(proposals: impl Iterator<Item = &'a Bytes> + Clone) -> Self {
         let total: usize = proposals.clone().map(Bytes::len).sum();
         let mut bytes = BytesMut::with_capacity(total + 1);
@@ -58,18 +67,18 @@ impl Batch {
         }
     }
 
-    /// The whole payload, kind byte included.
+    /// Returns the whole payload, including the kind byte.
     pub(crate) fn payload(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// From a payload whose kind byte says `KIND_BATCH`.
+    /// Wraps a payload whose kind byte is [`KIND_BATCH`].
     pub(crate) fn from_payload(payload: Bytes) -> Self {
         debug_assert_eq!(payload.first(), Some(&KIND_BATCH));
         Self { bytes: payload }
     }
 
-    /// The encoded proposals.
+    /// Returns the encoded proposals.
     pub(crate) fn proposals(&self) -> Bytes {
         self.bytes.slice(1..)
     }
@@ -87,7 +96,7 @@ impl fmt::Display for Batch {
     }
 }
 
-/// Our position of openraft's log id.
+/// Converts openraft's log id to a log position.
 pub(crate) fn position(id: &LogId) -> LogPosition {
     LogPosition {
         term: id.committed_leader_id().term,
@@ -95,7 +104,7 @@ pub(crate) fn position(id: &LogId) -> LogPosition {
     }
 }
 
-/// openraft's log id of our position.
+/// Converts a log position to openraft's log id.
 pub(crate) fn log_id(position: LogPosition) -> LogId {
     LogId::new_term_index(position.term, position.index)
 }

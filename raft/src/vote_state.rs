@@ -1,9 +1,9 @@
-//! [`VoteState`]: which vote this member has, and what it knows to be committed, at this very moment.
+//! [`VoteState`]: this member's current vote and commit index, readable without a request to openraft's core.
 //!
-//! openraft's core knows that too, but a question to the core of a busy member waits twice behind all that the member has
-//! to do, and a linearizable read would ask such questions on two members. Whatever the core says to anybody goes
-//! through this crate first, and leaves its mark here before it is said: a vote on its way to the disk, commits on their way to
-//! peers and to apply, memberships on their way to the log.
+//! The core has both, but on a busy member a request to it waits twice behind all other work, and a
+//! linearizable read would need such requests on two members. Everything that the core sends out passes
+//! through this crate, and is recorded here first: a vote before it is saved, a commit before it reaches
+//! peers or apply, and a membership before it enters the log.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,8 @@ use tokio::sync::watch;
 
 use crate::type_config::{LogId, StoredMembership, Vote};
 
-/// See the module.
+/// This member's vote, commit index and newest membership index. They are never older than what any peer or
+/// client has seen.
 pub(crate) struct VoteState {
     known: Mutex<Known>,
     saving: watch::Sender<VoteSave>,
@@ -31,8 +32,8 @@ pub(crate) struct VoteSave {
 struct Known {
     /// The newest vote. Nobody hears of a vote before it is on disk, and it is here before that.
     vote: Option<Vote>,
-    /// Whether the vote is of this life. A leader of an earlier one does not lead any more, and may have told of commits
-    /// that it has forgotten.
+    /// Whether the vote was cast in this incarnation. The leader of an earlier one no longer leads, and may
+    /// have reported commits that it did not save.
     is_of_this_incarnation: bool,
     committed: Option<LogId>,
     /// Index of the newest membership that has entered the log since startup, unless it was truncated.
@@ -40,7 +41,7 @@ struct Known {
 }
 
 impl VoteState {
-    /// That of a member that has just started.
+    /// Creates the state at startup, with the vote recovered from the WAL.
     pub(crate) fn new(vote: Option<Vote>) -> Self {
         let known = Known {
             vote,
@@ -57,7 +58,7 @@ impl VoteState {
         }
     }
 
-    /// `vote` is about to be saved.
+    /// Records `vote` before it is saved.
     pub(crate) fn votes(&self, vote: Vote) {
         let mut known = self.known.lock();
         known.vote = Some(vote);
@@ -85,13 +86,13 @@ impl VoteState {
         (vote.committed && vote.leader_id.voted_for != id).then_some(vote)
     }
 
-    /// Somebody is about to hear that everything up to `upto` is committed.
+    /// Records that the entries up to `upto` are committed. Call it before a peer or apply learns that.
     pub(crate) fn commits(&self, upto: LogId) {
         let mut known = self.known.lock();
         known.committed = known.committed.max(Some(upto));
     }
 
-    /// A membership is about to enter the log at `index`.
+    /// Records a membership before it enters the log at `index`.
     pub(crate) fn has_membership_at(&self, index: u64) {
         self.known.lock().membership = Some(index);
     }
@@ -102,24 +103,25 @@ impl VoteState {
         known.membership = known.membership.filter(|index| Some(*index) <= last);
     }
 
-    /// This member's vote, if it is that of `leader`, which it follows.
+    /// Returns this member's vote if it is a committed vote for `leader`.
     pub(crate) fn vote_for(&self, leader: u64) -> Option<Vote> {
         let vote = self.known.lock().vote?;
         (vote.committed && vote.leader_id.voted_for == leader).then_some(vote)
     }
 
-    /// The vote by which member `id` leads and knows all that was ever committed; none if it does not, as far as is
-    /// known here.
+    /// Returns the vote by which this member (`id`) leads, once it has committed an entry of its own term and
+    /// so knows every earlier commit. Returns `None` otherwise.
     pub(crate) fn leads(&self, id: u64) -> Option<Vote> {
         let known = *self.known.lock();
         known.leadership(id).map(|(vote, _)| vote)
     }
 
-    /// The index that reads must wait for which had arrived anywhere before `peers` said that they have the vote `reported_vote`;
-    /// none if that does not show that member `id`, which is this one, led then.
+    /// Returns the read index for reads that arrived before `peers` reported `reported_vote`, or `None` if
+    /// those reports do not prove that this member (`id`) was the leader at that time.
     ///
-    /// If this member has the same vote now, none of them had voted for a later leader when the reads arrived. With
-    /// `peers` it must be a quorum: then there was no such leader, and what this one has committed is all there was.
+    /// Votes only move forward. If `peers` and this member form a quorum and all hold the same vote, no later
+    /// leader had been elected when the reads arrived. This member's commit index therefore covers every
+    /// write acknowledged before them.
     pub(crate) fn confirmed_read_index(
         &self,
         id: u64,

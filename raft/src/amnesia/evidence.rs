@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use kelson_proto::peer;
 use kelson_storage::revision::LogPosition;
 
-/// Number of its own incarnations that a member remembers. An older sighting is checked by its progress alone.
+/// Number of its own incarnations that a member remembers. An older sighting is checked by its progress
+/// alone.
 pub(super) const HISTORY_MAX: usize = 64;
 
 /// Number of members of which sightings are kept. It bounds the file and the reports.
@@ -30,7 +31,8 @@ pub(super) fn progress_message(progress: LogPosition) -> Option<peer::LogId> {
     })
 }
 
-/// Whether `history`, oldest first, belongs to a data directory that lacks something `sighting` proves the member had.
+/// Whether `history`, oldest first, belongs to a data directory that lacks something `sighting` proves the
+/// member had.
 pub(super) fn contradicts(history: &[peer::Incarnation], sighting: &peer::Sighting) -> bool {
     let earlier = history.iter().take_while(|own| own.number < sighting.number);
     let from_sighting = &history[earlier.count()..];
@@ -65,15 +67,18 @@ pub(super) struct Sightings {
 }
 
 impl Sightings {
+    /// Returns the newest sighting of `member`.
     pub(super) fn of(&self, member: u64) -> Option<&peer::Sighting> {
         self.by_member.get(&member)
     }
 
+    /// Returns all sightings, ordered by member id.
     pub(super) fn to_vec(&self) -> Vec<peer::Sighting> {
         self.by_member.values().copied().collect()
     }
 
-    /// Keeps `sighting` if it is newer than the known one. Of two with equal numbers and different nonces, the first stays.
+    /// Keeps `sighting` if it is newer than the known one. Of two with equal numbers and different nonces,
+    /// the first stays.
     pub(super) fn merge(&mut self, sighting: peer::Sighting) -> Merged {
         let merged = match self.by_member.get(&sighting.member) {
             None if self.by_member.len() >= SIGHTINGS_MAX => return Merged::Nothing,

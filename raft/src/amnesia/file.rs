@@ -1,6 +1,7 @@
 //! The file `member/incarnations`: `KELSNINC | version u32 | crc32 u32 | IncarnationFile`, little-endian.
 //!
-//! The checksum covers the protobuf message. The file is replaced by a rename, so a crash leaves the old or the new one.
+//! The checksum covers the protobuf message. The file is replaced by a rename, so a crash leaves the old or
+//! the new one.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,8 +12,11 @@ use kelson_storage::disk::Disk;
 use kelson_storage::error::Fault;
 use prost::Message;
 
+/// The first bytes of the file.
 const MAGIC: &[u8; 8] = b"KELSNINC";
+/// Version of the file format.
 const VERSION: u32 = 1;
+/// Size of the magic, version and checksum, in bytes.
 const HEADER_BYTES: usize = 16;
 
 /// Size above which the file is corrupt, in bytes. A full history with all sightings takes less than 8 KiB.

@@ -1,19 +1,25 @@
-//! Detection of a member that has lost durable state: a wiped data directory, or one restored from an old copy.
+//! Detection of a member that has lost durable state: a wiped data directory, or one restored from an old
+//! copy.
 //!
-//! Raft assumes that a member never forgets a vote or an acknowledged entry. One that does can form a quorum with a
-//! lagging member and elect a leader without the committed entries. Only its peers can know, so they keep records:
+//! Raft assumes that a member never forgets a vote or an acknowledged entry. One that does can form a quorum
+//! with a lagging member and elect a leader without the committed entries. Only its peers can know, so they
+//! keep records:
 //!
-//! * Each process lifetime of a member is an *incarnation*, with a number, a random nonce and the member's durable
-//!   *progress* at startup. Progress is the greater of the last log position and `(current term, 0)`. It never decreases,
-//!   because an entry is only truncated in a later term.
-//! * A *sighting* is the newest incarnation of a peer that is known here, with the progress that it has reported.
+//! * Each process lifetime of a member is an *incarnation*, with a number, a random nonce and the member's
+//!   durable *progress* at startup. Progress is the greater of the last log position and `(current term, 0)`.
+//!   It never decreases, because an entry is only truncated in a later term.
+//! * A *sighting* is the newest incarnation of a peer that is known here, with the progress that it has
+//!   reported.
 //! * Both ends of every peer connection exchange their history and their sightings in the hello, check them
-//!   ([`evidence`]), and make a new incarnation durable ([`file`]) before any Raft message passes. `node/gossip.rs` repeats the
-//!   exchange every second, so that progress stays current and sightings reach members that never met.
-//! * A member that starts empty takes no part in Raft until it is *admitted*: until it forms a quorum with peers that have
-//!   no record of it. It is not recorded before that, so a wrong start does not lock out the real directory.
+//!   ([`evidence`]), and make a new incarnation durable ([`file`]) before any Raft message passes.
+//!   `node/gossip.rs` repeats the exchange every second, so that progress stays current and sightings reach
+//!   members that never met.
+//! * A member that starts empty takes no part in Raft until it is *admitted*: until it forms a quorum with
+//!   peers that have no record of it. It is not recorded before that, so a wrong start does not lock out the
+//!   real directory.
 //!
-//! A member that a peer contradicts marks its directory and stops. `docs/operations.md` lists what no peer can detect.
+//! A member that a peer contradicts marks its directory and stops. `docs/operations.md` lists what no peer
+//! can detect.
 
 mod evidence;
 mod file;
@@ -40,7 +46,8 @@ use self::file::IncarnationFile;
 use crate::runtime::executor::Executor;
 use crate::runtime::fault::FaultSignal;
 
-/// Time between two writes of the records while only the peers' progress changes. Each write costs two fsyncs.
+/// Time between two writes of the records while only the peers' progress changes. Each write costs two
+/// fsyncs.
 const SAVE_EVERY: Duration = Duration::from_secs(5);
 
 /// What [`AmnesiaGuard::open`] needs.
@@ -52,8 +59,8 @@ pub(crate) struct GuardParts {
     pub(crate) incarnation: u64,
     /// Returns this member's durable progress.
     pub(crate) progress: Box<dyn Fn() -> LogPosition + Send + Sync>,
-    /// Returns whether the store holds the name of a member. This covers a peer that last ran release 6d19d9b, of which
-    /// there is no sighting.
+    /// Returns whether the store holds the name of a member. This covers a peer that last ran release
+    /// 6d19d9b, of which there is no sighting.
     pub(crate) has_published: Box<dyn Fn(u64) -> bool + Send + Sync>,
     pub(crate) executor: Executor,
     pub(crate) fault: FaultSignal,
@@ -142,16 +149,20 @@ impl AmnesiaGuard {
         }
     }
 
+    /// Lets this member take part in Raft, unless a peer has contradicted it.
     pub(crate) fn admit(&self) {
         if self.records.lock().refusal.is_empty() {
             self.admitted.send_replace(true);
         }
     }
 
+    /// Returns a receiver of the peers that were tried, and whether each has responded without contradicting
+    /// this member.
     pub(crate) fn contacts(&self) -> watch::Receiver<BTreeMap<u64, bool>> {
         self.contacts.subscribe()
     }
 
+    /// Records a failed attempt to reach `peer`.
     pub(crate) fn unreachable(&self, peer: u64) {
         self.contacts.send_modify(|contacts| {
             contacts.entry(peer).or_default();
@@ -169,8 +180,8 @@ impl AmnesiaGuard {
         }
     }
 
-    /// Checks `peer` and this member against each other's records, and records the peer durably. `report` is `None` for a
-    /// peer of release 6d19d9b.
+    /// Checks `peer` and this member against each other's records, and records the peer durably. `report` is
+    /// `None` for a peer of release 6d19d9b.
     ///
     /// # Errors
     /// The reason why the two must not exchange Raft messages. If this member is the cause, it is stopping.
@@ -259,8 +270,8 @@ impl AmnesiaGuard {
         }
     }
 
-    /// Refuses all further connections and has [`Self::run`] stop this member, because `witness` has shown that it lost
-    /// state. Returns the reason.
+    /// Refuses all further connections and has [`Self::run`] stop this member, because `witness` has shown
+    /// that it lost state. Returns the reason.
     pub(crate) fn stop(&self, witness: u64) -> String {
         kelson_storage::reached!("lost_state_detected");
         let finding = if (self.parts.progress)() == NO_PROGRESS {

@@ -1,4 +1,4 @@
-//! The task that starts campaigns.
+//! [`Campaign`]: the task that runs the election timer and makes openraft campaign when it is due.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,7 @@
-//! Evidence about the leader.
+//! [`LeaderEvidence`]: what the peer connections show about the leader and about an election in progress.
+//!
+//! The connection tasks record messages, broken connections and refused votes here. The election timer, the
+//! vote lease and the leader tracker read them.
 
 use std::time::Duration;
 
@@ -8,22 +11,22 @@ use tokio::time::Instant;
 
 use crate::type_config::{LogId, Vote};
 
-/// Time for which a follower refuses to vote after the leader's last message if the leader's connection has broken, in
-/// percent of the election timeout. It is short for a fast failover, but longer than a heartbeat interval, which is at
-/// most 20%.
+/// Time for which a follower refuses to vote after the leader's last message if the leader's connection has
+/// broken, in percent of the election timeout. It is short for a fast failover, but longer than a heartbeat
+/// interval, which is at most 20%.
 const LEASE_PERCENT: u32 = 30;
 
-/// Time for which a follower refuses to vote after the leader's last message while the leader's connection is open, in
-/// percent of the election timeout. It must expire before another follower campaigns, which may have missed the last
-/// heartbeat.
+/// Time for which a follower refuses to vote after the leader's last message while the leader's connection is
+/// open, in percent of the election timeout. It must expire before another follower campaigns, which may have
+/// missed the last heartbeat.
 const CONNECTED_LEASE_PERCENT: u32 = 75;
 
-/// For how long a leader's lease keeps this member from voting for others.
+/// Returns the length of the lease of a leader whose connection has broken.
 pub(super) fn lease(election_timeout: Duration) -> Duration {
     election_timeout * LEASE_PERCENT / 100
 }
 
-/// What this member hears of its leader. Shared by the connections it comes in on.
+/// The signs that the leader is alive or dead, shared by all peer connections.
 #[derive(Default)]
 pub(crate) struct LeaderEvidence {
     seen: Mutex<Seen>,
@@ -34,13 +37,14 @@ pub(crate) struct LeaderEvidence {
     pub(super) refused: Notify,
 }
 
+/// The last message from a leader, and the connection that has broken since.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Seen {
     pub(super) heard: Option<Instant>,
     pub(super) lost: Option<Lost>,
 }
 
-/// A replication connection that its leader made and that has ended.
+/// The end of a replication connection that a leader had opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Lost {
     pub(super) leader: u64,
@@ -48,7 +52,8 @@ pub(super) struct Lost {
 }
 
 impl LeaderEvidence {
-    /// A message of the leader was accepted just now. Our own clock, because openraft keeps a leader it cannot hear.
+    /// Records that a message from the leader was accepted. The time is tracked here because openraft keeps
+    /// reporting a leader that it no longer receives anything from.
     pub(crate) fn heard_now(&self) {
         let mut seen = self.seen.lock();
         seen.heard = Some(Instant::now());
@@ -61,7 +66,7 @@ impl LeaderEvidence {
         *self.appended.lock() = Some(Instant::now());
     }
 
-    /// Whether `leader` was heard so recently that this member must not vote for another.
+    /// Whether the last append from `leader` is so recent that this member must not vote for another.
     pub(crate) fn lease_holds(&self, leader: u64, election_timeout: Duration) -> bool {
         let is_lost = self.seen().lost.is_some_and(|lost| lost.leader == leader);
         let percent = if is_lost {
@@ -73,12 +78,12 @@ impl LeaderEvidence {
         appended.is_some_and(|at| at.elapsed() < election_timeout * percent / 100)
     }
 
-    /// When a leader was last heard.
+    /// Returns the time of the last message from a leader.
     pub(crate) fn heard(&self) -> Option<Instant> {
         self.seen.lock().heard
     }
 
-    /// A replication connection from `peer` has ended.
+    /// Records that a replication connection from `peer` has ended, and wakes the election timer.
     pub(crate) fn connection_lost(&self, peer: u64) {
         self.seen.lock().lost = Some(Lost {
             leader: peer,
@@ -87,7 +92,8 @@ impl LeaderEvidence {
         self.connection_lost.notify_one();
     }
 
-    /// Reports that a peer refused this member its vote, so that the timer need not wait for the election's result.
+    /// Reports that a peer refused this member its vote, so that the timer need not wait for the election's
+    /// result.
     pub(crate) fn vote_refused(&self, refusal: &Refusal) {
         if refusal.is_of_a_taken_term() {
             self.in_a_taken_term.notify_one();
@@ -96,29 +102,31 @@ impl LeaderEvidence {
         }
     }
 
+    /// Returns a copy of the current evidence.
     pub(super) fn seen(&self) -> Seen {
         *self.seen.lock()
     }
 }
 
-/// A vote that was asked for and not given.
+/// A vote request that a peer refused.
 pub(crate) struct Refusal {
-    /// Who asked, and the last entry of its log.
+    /// The candidate's last log id and member id.
     pub(crate) candidate: (Option<LogId>, u64),
-    /// Who refused, and the last entry of its log.
+    /// The refusing member's last log id and member id.
     pub(crate) refuser: (Option<LogId>, u64),
-    /// The term that the vote was asked for.
+    /// The term of the request.
     pub(crate) term: u64,
-    /// The vote that the refuser had given already.
+    /// The vote that the refusing member had already cast.
     pub(crate) given: Vote,
 }
 
 impl Refusal {
-    /// Whether the candidate came too late and no more than that, so that it would be elected in the next term.
+    /// Whether the candidate was refused only because the term was taken, so that it would win the next one.
     ///
-    /// openraft refuses candidates that know less and keeps its term: so they all stand in one term, each votes for itself,
-    /// and the one that could win asks in vain. Two that know the same and stood at once have both asked in vain; of them
-    /// the one with the greater id goes on, and the other waits for it.
+    /// openraft refuses a candidate with a shorter log without adopting its term. All members can therefore
+    /// campaign in one term and vote for themselves, and the one that could win is refused. If two candidates
+    /// with equal logs campaign simultaneously, both are refused; the one with the greater id retries, and
+    /// the other waits for it.
     pub(crate) fn is_of_a_taken_term(&self) -> bool {
         let given = &self.given.leader_id;
         let (last, refuser) = &self.refuser;

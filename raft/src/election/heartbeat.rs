@@ -1,8 +1,9 @@
-//! When a leader says that it lives.
+//! The leader's heartbeat timer.
 //!
-//! openraft's heartbeat interval is also how long it waits for the answer to a heartbeat. With `--heartbeat-interval` for
-//! it, members whose round trip takes longer could confirm no read, where etcd's are only slower. So openraft is given the
-//! longest wait that it takes, and the operator's interval is kept here.
+//! openraft uses its heartbeat interval as the timeout for a heartbeat's response too. If that were
+//! `--heartbeat-interval`, members with a longer round trip could confirm no read by heartbeats, whereas etcd
+//! only gets slower. So openraft gets the longest interval that it accepts, and this task sends heartbeats at
+//! the configured one.
 
 use std::time::Duration;
 

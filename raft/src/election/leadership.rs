@@ -1,7 +1,8 @@
-//! Who leads, as far as this member can honestly say.
+//! Leader tracking: the leader that this member reports to clients and forwards to.
 //!
-//! openraft keeps naming a leader that a partitioned member has not heard for hours. Here a leader is known only while
-//! it is heard (on a follower) or while a quorum answers (on the leader itself).
+//! openraft keeps reporting a leader for as long as a member is partitioned from it. Here a follower reports
+//! a leader only while it receives its messages, and a leader reports itself only while a quorum responds.
+//! Both expire after two election timeouts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,14 +21,14 @@ use crate::type_config::TypeConfig;
 
 type InstantOf = openraft::alias::InstantOf<TypeConfig>;
 
-/// Who leads in which term; leader 0: nobody, as far as known.
+/// The current leader and term. `leader` is 0 if none is known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Leadership {
     pub(crate) leader: u64,
     pub(crate) term: u64,
 }
 
-/// When leaders were gained and lost, to explain timeouts as etcd does.
+/// The times at which leaders were gained and lost, used to choose among etcd's timeout errors.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LeadershipHistory {
     known_since: Option<Instant>,
@@ -48,17 +49,22 @@ impl LeadershipHistory {
         }
     }
 
-    /// The connection to the leader broke.
+    /// Records that the connection to the leader broke.
     pub(crate) fn connection_lost(&mut self, now: Instant) {
         self.connection_lost_at = Some(now);
     }
 
-    /// Whether the leader changed within `period` before `now`.
+    /// Whether a leader was lost within `period` before `now`.
     pub(crate) fn changed_within(&self, period: Duration, now: Instant) -> bool {
         self.lost_at.is_some_and(|at| now.duration_since(at) <= period)
     }
 
-    /// Why a command proposed at `since` has no outcome at its deadline `now` (API specification 11.1 and 11.3).
+    /// Returns the error for a command that was proposed at `since` and has no outcome at its deadline `now`.
+    ///
+    /// It is `NoLeader` if no leader was known at any time since then. Otherwise it is `TimeoutLeaderFailed`
+    /// if a leader was lost after `since` or up to two election timeouts before, then `TimeoutConnectionLost`
+    /// if the connection to the leader broke meanwhile, and else `Timeout`. Source: etcd's
+    /// `parseProposeCtxErr`.
     pub(crate) fn explain(&self, since: Instant, now: Instant, election_timeout: Duration) -> ProposeError {
         let lost_after_start = self.lost_at.is_some_and(|at| at >= since);
         match (self.known_since, self.lost_at) {
@@ -72,7 +78,7 @@ impl LeadershipHistory {
     }
 }
 
-/// Keeps `leadership` true until the node stops.
+/// Keeps `leadership` and `history` up to date until the node stops.
 pub(crate) async fn watch_leadership(
     raft: Raft,
     evidence: Arc<LeaderEvidence>,

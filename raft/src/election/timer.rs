@@ -1,15 +1,16 @@
-//! When a member stands for election.
+//! The election timer: computes when this member campaigns. It performs no I/O and reads no clock.
 //!
-//! openraft's own timer knows silence only. This one also takes evidence: a leader whose process dies resets its
-//! connections at once, and there is no point in waiting out a timeout that is there for leaders of which nothing is
-//! known. Silence alone is judged as etcd judges it, no sooner than one election timeout.
+//! openraft's timer reacts only to silence. This one also uses evidence: when the leader's process dies, its
+//! connections are reset immediately, so followers need not wait for a timeout that exists for silent
+//! failures. On silence alone a member waits at least one election timeout, as in etcd.
 //!
-//! Evidence can be wrong (a leader may drop one connection and live), so every campaign begins with a pre-vote round:
-//! members that have heard the leader within its lease refuse, and nothing has changed. A campaign that is refused is
-//! tried again as long as the evidence stands.
+//! Evidence can be wrong, because a live leader may drop one connection. So, unless pre-vote is disabled,
+//! every campaign begins with a pre-vote round: members within the leader's lease refuse it, and no term
+//! changes. A refused campaign is retried for as long as the evidence stands.
 //!
-//! An election in progress is given a whole election timeout, as in etcd, and time spent in this member's own fsync does
-//! not count. Only a refusal shortens that wait. A missing response does not, because the voter may be in its fsync.
+//! An election in progress is given a whole election timeout, as in etcd, and time spent in this member's own
+//! fsync does not count. Only a refusal shortens that wait. A missing response does not, because the voter
+//! may be in its fsync.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -20,45 +21,49 @@ use tokio::time::Instant;
 use super::evidence::{Seen, lease};
 use crate::type_config::Vote;
 
-/// Silence after which a member stands, in percent of the election timeout: at random, so that two seldom stand at once.
+/// Silence after which a member campaigns, in percent of the election timeout. It is randomized so that two
+/// members rarely campaign simultaneously.
 const SILENCE_PERCENT: Range<u32> = 100..125;
 
-/// Pause after the lease of a leader whose connection broke, in percent of the election timeout.
+/// Delay after the lease of a leader whose connection broke, in percent of the election timeout.
 const EVIDENCE_PERCENT: Range<u32> = 0..8;
 
-/// Pause after a campaign on evidence that was refused.
+/// Delay before a campaign on evidence is retried, in percent of the election timeout.
 const RETRY_PERCENT: Range<u32> = 3..8;
 
-/// Pause after a campaign that only came in somebody else's term. An election timeout is ten round trips or more: if that
-/// other one was elected, it has been heard by then.
+/// Delay after a campaign that was refused only because its term was taken, in percent of the election
+/// timeout. An election timeout is at least ten round trips, so if the other candidate won, its first message
+/// has arrived by then.
 const TAKEN_TERM_PERCENT: Range<u32> = 8..15;
 
 /// Pause after a refused vote or a failed pre-vote, in percent of the election timeout.
 const UNDECIDED_PERCENT: Range<u32> = 25..60;
 
-/// Wait for the result of an election, in percent of the election timeout. Source: etcd's randomized election timeout.
+/// Wait for the result of an election, in percent of the election timeout. Source: etcd's randomized election
+/// timeout.
 const UNDECIDED_SLOW_PERCENT: Range<u32> = 100..200;
 
-/// Number of consecutive undecided elections that a refusal may cut short. The limit keeps a fast member that refuses
-/// from interrupting every election that a slow voter would have decided.
+/// Number of consecutive undecided elections that a refusal may cut short. The limit keeps a fast member that
+/// refuses from interrupting every election that a slow voter would have decided.
 const UNDECIDED_QUICK_ROUNDS: u32 = 2;
 
-/// Campaigns without any answer or vote that are tried as quickly. More than for votes, since nobody's disk pays for a
-/// pre-vote, and a cluster that comes together again must not wait long.
+/// Number of consecutive unsuccessful campaigns that are retried after the short [`UNDECIDED_PERCENT`]. It
+/// exceeds [`UNDECIDED_QUICK_ROUNDS`] because a pre-vote costs no fsync, and a cluster must recover quickly
+/// when a partition heals.
 const FRUITLESS_QUICK_ROUNDS: u32 = 5;
 
-/// What decides about the next campaign.
+/// The inputs from which the timer computes the next campaign.
 #[derive(Clone, Copy)]
 pub(super) struct Situation {
-    /// This member could be elected at all.
+    /// Whether this member may campaign: it is a voter, is not the leader, and is not saving a vote.
     pub(super) may_stand: bool,
-    /// Nobody else votes.
+    /// Whether this member is the only voter.
     pub(super) alone: bool,
     pub(super) leader: Option<u64>,
     pub(super) seen: Seen,
 }
 
-/// Times of campaigns. Pure but for the chance it is given.
+/// The state of the election timer. It is deterministic, given its RNG.
 pub(super) struct Timer<R> {
     election_timeout: Duration,
     rng: R,
@@ -80,6 +85,7 @@ pub(super) struct Timer<R> {
 }
 
 impl<R: Rng> Timer<R> {
+    /// Creates a timer whose first wait begins at `now`.
     pub(super) fn new(election_timeout: Duration, rng: R, now: Instant) -> Self {
         let mut timer = Self {
             election_timeout,
@@ -115,7 +121,7 @@ impl<R: Rng> Timer<R> {
         Duration::from_micros(self.rng.random_range(range))
     }
 
-    /// Another vote than before, given or taken, is a sign that somebody leads or stands.
+    /// Restarts the wait if the vote has changed, which shows that a member leads or campaigns.
     pub(super) fn observe_vote(&mut self, vote: &Vote, now: Instant) {
         if self.vote.as_ref() != Some(vote) {
             if vote.is_committed() {
@@ -148,7 +154,8 @@ impl<R: Rng> Timer<R> {
         self.sign = now;
     }
 
-    /// When to stand, if nothing changes until then. None: not as things are.
+    /// Returns the time of the next campaign unless `situation` changes first, or `None` if this member may
+    /// not campaign.
     pub(super) fn due(&mut self, situation: &Situation) -> Option<Instant> {
         if !situation.may_stand {
             return None;
@@ -171,7 +178,7 @@ impl<R: Rng> Timer<R> {
         Some(due.max(self.not_before))
     }
 
-    /// The connection of the leader that is still believed in broke, and nothing was heard since.
+    /// Whether the current leader's connection broke after the last message from it.
     pub(super) fn has_evidence(&self, situation: &Situation) -> bool {
         situation
             .seen
@@ -179,7 +186,7 @@ impl<R: Rng> Timer<R> {
             .is_some_and(|lost| Some(lost.leader) == situation.leader && lost.at >= self.sign)
     }
 
-    /// A campaign begins now.
+    /// Records the start of a campaign and draws the delay before the next.
     pub(super) fn stood(&mut self, situation: &Situation, now: Instant) {
         let pause = if self.has_evidence(situation) {
             RETRY_PERCENT

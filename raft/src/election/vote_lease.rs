@@ -1,9 +1,10 @@
-//! Leader stickiness (Raft thesis 4.2.3): a follower that has recently heard its leader votes for no other member.
+//! Leader stickiness (Raft thesis 4.2.3): a follower that has recently heard its leader votes for no other
+//! member.
 //!
 //! openraft uses one duration for that lease, for the deadline of vote requests, and for the age of a quorum
-//! acknowledgement beyond which the leader refuses writes. The last two need the whole election timeout on slow disks
-//! and long links, while a fast failover needs a short lease. So openraft gets the whole timeout, and followers enforce
-//! the lease here. The lease only prevents needless elections: no read depends on it.
+//! acknowledgement beyond which the leader refuses writes. The last two need the whole election timeout on
+//! slow disks and long links, while a fast failover needs a short lease. So openraft gets the whole timeout,
+//! and followers enforce the lease here. The lease only prevents needless elections: no read depends on it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +27,8 @@ pub(crate) struct VoteLease {
 }
 
 impl VoteLease {
-    /// Returns a refusal if the leader's lease holds. Otherwise releases openraft's lease and returns `None`, so that
-    /// openraft decides by terms and logs alone.
+    /// Returns a refusal if the leader's lease holds. Otherwise releases openraft's lease and returns `None`,
+    /// so that openraft decides by terms and logs alone.
     pub(crate) async fn refusal(
         &self,
         request: &VoteRequest<TypeConfig>,
@@ -48,7 +49,8 @@ impl VoteLease {
 /// Disables the lease that openraft holds for the leader of `followed`, for the rest of that term.
 ///
 /// A leadership transfer that names another member as its target does exactly that and nothing else
-/// (`RaftMsg::HandleTransferLeader` in openraft's `core/raft_core.rs`). It has no effect if the vote has changed.
+/// (`RaftMsg::HandleTransferLeader` in openraft's `core/raft_core.rs`). It has no effect if the vote has
+/// changed.
 pub(crate) async fn release_openraft_lease(raft: &Raft, followed: Vote) {
     let request = TransferLeaderRequest::new(followed, followed.leader_id.voted_for, None);
     // This fails only if the core has stopped, which the caller's next request reports.

@@ -48,7 +48,8 @@ impl LeaderCalls {
         self.open.is_empty()
     }
 
-    /// Returns the token and body of each call that has not been sent to the current leader, and marks it as sent.
+    /// Returns the token and body of each call that has not been sent to the current leader, and marks it as
+    /// sent.
     pub(super) fn take_unsent(&mut self) -> Vec<(u64, Bytes)> {
         self.open
             .iter_mut()
@@ -67,7 +68,8 @@ impl LeaderCalls {
         }
     }
 
-    /// Delivers a response. `None` means that the receiver was not the leader, so the call waits for the next one.
+    /// Delivers a response. `None` means that the receiver was not the leader, so the call waits for the next
+    /// one.
     pub(super) fn finish(&mut self, token: u64, answer: Option<Result<Bytes, String>>) {
         let Some(answer) = answer else { return };
         if let Some(call) = self.open.remove(&token) {

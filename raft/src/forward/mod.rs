@@ -1,7 +1,12 @@
-//! The way from this member to the leader, which may be this member: commands, read barriers and questions.
+//! The client's side of every request: takes this member's commands, reads and calls to the leader.
 //!
-//! One task owns the way. It finds the leader, keeps one connection to it, and when the leader changes or the
-//! connection breaks it sends everything that has no outcome yet again: apply drops second copies.
+//! One task, [`Forwarder::run`], follows the current leader. If that is this member, it hands requests
+//! directly to [`crate::leader`]. Otherwise it keeps one connection to the leader, which [`watchdog`] checks.
+//! When the leader changes or the connection breaks, it resends everything that has no outcome; apply drops
+//! duplicate commands. It also enforces the request deadlines.
+//!
+//! The requests wait in three queues: commands in [`crate::pending`], linearizable reads in [`reads`], and
+//! lease calls in [`calls`].
 
 mod calls;
 mod reads;
@@ -36,22 +41,23 @@ use crate::pending::PendingProposals;
 use crate::type_config::{LogId, log_id};
 use crate::vote_state::VoteState;
 
-/// How often deadlines are looked at.
+/// Interval between two checks of the request deadlines.
 const SWEEP_EVERY: Duration = Duration::from_millis(100);
 
-/// Without any outcome for this long, everything is sent again: a leader may have dropped it while stepping down.
+/// Time without any outcome after which all pending commands are resent. A leader may have dropped them while
+/// stepping down.
 const STUCK_AFTER: Duration = Duration::from_secs(1);
 
 /// Pause between two attempts to reach the leader.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Commands that one Forward frame carries at most.
+/// Maximum number of commands in one `Forward` frame.
 const FORWARD_COMMANDS_MAX: usize = 1024;
 
 /// Token of a read barrier that only probes the connection. The tokens of real rounds start at 1.
 const PROBE_TOKEN: u64 = 0;
 
-/// See the module.
+/// The queues of requests for the leader, and the task that sends them.
 pub(crate) struct Forwarder {
     pub(crate) pending: Arc<Mutex<PendingProposals>>,
     pub(crate) reads: Mutex<ReadQueue>,
@@ -66,7 +72,7 @@ pub(crate) struct Forwarder {
     election_timeout: Duration,
 }
 
-/// What [`Forwarder`] is made of.
+/// The arguments of [`Forwarder::new`].
 pub(crate) struct ForwarderParts {
     pub(crate) pending: Arc<Mutex<PendingProposals>>,
     pub(crate) vote_state: Arc<VoteState>,
@@ -78,7 +84,7 @@ pub(crate) struct ForwarderParts {
     pub(crate) election_timeout: Duration,
 }
 
-/// What the task watches.
+/// The node state that [`Forwarder::run`] follows.
 #[derive(Clone)]
 pub(crate) struct Watched {
     pub(crate) leadership: watch::Receiver<Leadership>,
@@ -88,6 +94,7 @@ pub(crate) struct Watched {
 }
 
 impl Forwarder {
+    /// Creates a forwarder with empty queues of reads and calls.
     pub(crate) fn new(parts: ForwarderParts) -> Self {
         Self {
             pending: parts.pending,
@@ -104,26 +111,26 @@ impl Forwarder {
         }
     }
 
-    /// Something was added to one of the queues.
+    /// Wakes the task after a request was added to one of the queues.
     pub(crate) fn wake(&self) {
         self.wake.notify_one();
     }
 
-    /// Adds a question to the leader.
+    /// Queues a call to the leader and returns the receiver of its response.
     pub(crate) fn ask(&self, body: Bytes) -> oneshot::Receiver<Result<Bytes, LeaderCallError>> {
         let wait = self.calls.lock().push(body, Instant::now());
         self.wake();
         wait
     }
 
-    /// Ends everything that waits: the node is stopping.
+    /// Fails every queued request, because the node is stopping.
     pub(crate) fn stop(&self) {
         self.pending.lock().fail_all(&ProposeError::Stopped);
         self.reads.lock().fail_all(&ReadIndexError::Stopped);
         self.calls.lock().fail_all(&LeaderCallError::Stopped);
     }
 
-    /// Runs for as long as the node lives.
+    /// Sends requests to the current leader and checks their deadlines, until the node stops.
     pub(crate) async fn run(&self, mut watched: Watched) {
         let mut sweep = tokio::time::interval(SWEEP_EVERY);
         sweep.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

@@ -1,11 +1,12 @@
-//! Linearizable reads by ReadIndex (Raft thesis 6.4).
+//! [`ReadQueue`]: the client's side of linearizable reads by ReadIndex (Raft thesis 6.4). No I/O.
 //!
-//! On every member, [`ReadQueue`] gathers the reads of its own clients into rounds, so that few are on the way to the leader at a
-//! time. A read joins only a round that starts after it has arrived. No clock is trusted anywhere.
+//! Every member batches the reads of its own clients into rounds, so that few requests to the leader are in
+//! flight. A read joins only a round that starts after its arrival. Safety depends on no clock.
 //!
-//! A round is confirmed by votes. A follower that asks the leader says which vote it has, after its reads have arrived: if it makes
-//! a quorum with the leader, as in a cluster of three, that is all it takes ([`crate::vote_state`]). Else, and for reads that came to
-//! the leader itself, the leader asks its followers ([`crate::leader::read_index`]).
+//! A round is confirmed by votes. A follower's request carries the vote that it has after its reads arrived.
+//! If the follower and the leader form a quorum, as in a cluster of three, that is sufficient
+//! ([`crate::vote_state`]). Otherwise, and for the leader's own reads, the leader queries its followers
+//! ([`crate::leader::read_index`]). The reads then wait until this member has applied the read index.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,12 +19,12 @@ use tokio::time::Instant;
 use crate::error::ReadIndexError;
 use crate::type_config::LogId;
 
-/// Rounds of a member's own reads under way at once. The next one starts before the last is answered, so that a read waits for
-/// hardly more than its own.
+/// Maximum number of this member's rounds in flight. Rounds overlap so that a read waits for little more than
+/// its own.
 const ROUNDS_MAX: usize = 4;
 
-/// Age at which a round counts as slow in the metrics. Source: etcd's `readIndexRetryTime`. A slow round is not retried:
-/// its connection loses nothing, and over a long link the retry would be just as slow.
+/// Age at which a round counts as slow in the metrics. Source: etcd's `readIndexRetryTime`. A slow round is
+/// not retried: its connection loses nothing, and over a long link the retry would be just as slow.
 const ROUND_SLOW: Duration = Duration::from_millis(500);
 
 /// A client's read that waits for its barrier.
@@ -32,9 +33,8 @@ pub(crate) struct Waiter {
     done: oneshot::Sender<Result<(), ReadIndexError>>,
 }
 
-/// A member's own reads: waiting for the next round, in a round that is under way, or for apply.
-///
-/// Pure bookkeeping; whoever talks to the leader drives it.
+/// This member's linearizable reads. Each waits for the next round, for its round's response, or for apply.
+/// The forwarder drives the queue.
 #[derive(Default)]
 pub(crate) struct ReadQueue {
     next: Vec<Waiter>,
@@ -52,7 +52,7 @@ struct Round {
 }
 
 impl ReadQueue {
-    /// Adds a read.
+    /// Adds a read to the next round and returns the receiver of its result.
     pub(crate) fn push(&mut self, now: Instant) -> oneshot::Receiver<Result<(), ReadIndexError>> {
         let (done, wait) = oneshot::channel();
         let waiter = Waiter { since: now, done };
@@ -64,7 +64,8 @@ impl ReadQueue {
         wait
     }
 
-    /// Starts a round if reads wait and not too many are under way. Returns its token.
+    /// Starts a round and returns its token, if reads are waiting and fewer than [`ROUNDS_MAX`] rounds are in
+    /// flight.
     pub(crate) fn start_round(&mut self, now: Instant) -> Option<u64> {
         if self.next.is_empty() || self.rounds.len() >= ROUNDS_MAX {
             return None;
@@ -79,7 +80,8 @@ impl ReadQueue {
         Some(self.token)
     }
 
-    /// The answer of round `token`; none: not confirmed. `applied` is where apply stands.
+    /// Handles the response to round `token`. `index` is the read index, or `None` if the round was not
+    /// confirmed, in which case its reads join the next round. `applied` is this member's applied index.
     pub(crate) fn finish_round(&mut self, token: u64, index: Option<Option<LogId>>, applied: Option<u64>) {
         let Some(Round { reads, .. }) = self.rounds.remove(&token) else {
             return;
@@ -102,8 +104,8 @@ impl ReadQueue {
         }
     }
 
-    /// Gives up on the rounds under way: the leader changed, or the connection to it broke. Their reads
-    /// join the next one, under a new token.
+    /// Abandons the rounds in flight, because the leader changed or the connection to it broke. Their reads
+    /// join the next round, under a new token.
     pub(crate) fn abandon_rounds(&mut self) {
         let rounds = std::mem::take(&mut self.rounds);
         self.requeue(rounds.into_values().flat_map(|round| round.reads).collect());
@@ -131,12 +133,12 @@ impl ReadQueue {
         !self.rounds.is_empty()
     }
 
-    /// Whether some read only waits for apply.
+    /// Whether a confirmed read is waiting for apply.
     pub(crate) fn waits_for_apply(&self) -> bool {
         !self.applying.is_empty()
     }
 
-    /// Apply has reached `applied`.
+    /// Completes the reads whose read index is at most `applied`.
     pub(crate) fn applied(&mut self, applied: Option<u64>) {
         while let Some(entry) = self.applying.first_entry() {
             if Some(*entry.key()) > applied {
@@ -146,7 +148,7 @@ impl ReadQueue {
         }
     }
 
-    /// Ends reads older than `timeout` with `error`. Returns how many there were.
+    /// Fails the reads that are at least `timeout` old with `error`, and returns their number.
     pub(crate) fn expire(&mut self, now: Instant, timeout: Duration, error: &ReadIndexError) -> usize {
         let mut count = 0;
         let expired = |waiter: &mut Waiter| now.duration_since(waiter.since) >= timeout;
@@ -161,7 +163,7 @@ impl ReadQueue {
         count
     }
 
-    /// Ends all reads: the node is stopping.
+    /// Fails every read with `error`.
     pub(crate) fn fail_all(&mut self, error: &ReadIndexError) {
         self.abandon_rounds();
         let applying = std::mem::take(&mut self.applying);

@@ -1,8 +1,8 @@
 //! Liveness check for a connection whose requests have no bounded response time.
 //!
-//! Forwarded commands get no response at all, so silence alone does not show that a forwarding connection is dead. The
-//! watchdog asks for a probe once the connection has been silent while something depends on it, and declares it dead
-//! if the probe gets no response either.
+//! Forwarded commands get no response at all, so silence alone does not show that a forwarding connection is
+//! dead. The watchdog asks for a probe once the connection has been silent while something depends on it, and
+//! declares it dead if the probe gets no response either.
 
 use std::time::Duration;
 
@@ -33,7 +33,8 @@ enum State {
 }
 
 impl Watchdog {
-    /// Creates a watchdog that asks for a probe after `probe_after` of silence and waits `probe_timeout` for a response.
+    /// Creates a watchdog that asks for a probe after `probe_after` of silence and waits `probe_timeout` for
+    /// a response.
     pub(crate) fn new(probe_after: Duration, probe_timeout: Duration) -> Self {
         Self {
             probe_after,

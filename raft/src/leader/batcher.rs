@@ -1,7 +1,8 @@
-//! From proposed commands to Raft entries: the leader's side.
+//! [`Batcher`]: packs proposed commands into Raft entries on the leader.
 //!
-//! Commands that wait at the same moment share one entry. No timer is involved: an idle leader takes a lone command
-//! at once, a busy one finds many waiting when an earlier entry has been applied.
+//! Commands that are queued at the same time share one entry. There is no batching timer: an idle leader
+//! proposes a single command immediately, and a busy one finds many queued when an earlier entry has been
+//! applied.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,20 +19,22 @@ use tokio::sync::Notify;
 use crate::state_machine::Raft;
 use crate::type_config::Batch;
 
-/// Entries proposed and not yet applied, at most. With four the cores had nothing to do for a fifth of the time under 64 clients, as
-/// all of them waited for syncs; more than eight make smaller batches that are no faster.
+/// Maximum number of entries that are proposed and not yet applied. With 4, the cores were idle 20% of the
+/// time under 64 clients, which all waited for fsyncs. More than 8 makes batches smaller without raising
+/// throughput.
 const ENTRIES_IN_FLIGHT_MAX: usize = 8;
 
-/// Pause before an entry is proposed again that openraft refused though this node leads (a transfer is under way).
+/// Delay before proposing an entry again that openraft refused although this node leads, as it does during a
+/// leadership transfer.
 const REFUSED_PAUSE: Duration = Duration::from_millis(5);
 
-/// Commands that wait to become entries on the leader: its own and the forwarded ones.
+/// The leader's queue of encoded commands, both its own and forwarded ones.
 pub(crate) struct Batcher {
     queue: Mutex<VecDeque<Bytes>>,
     arrived: Notify,
 }
 
-/// What became of an entry, as far as the sequencer must care.
+/// The result of proposing an entry.
 enum Fate {
     Applied,
     /// Never appended here; its commands may be proposed again.
@@ -41,6 +44,7 @@ enum Fate {
 }
 
 impl Batcher {
+    /// Creates an empty queue.
     pub(crate) fn new() -> Self {
         Self {
             queue: Mutex::new(VecDeque::new()),
@@ -48,7 +52,7 @@ impl Batcher {
         }
     }
 
-    /// Queues encoded commands. Nothing is promised: their origins send them again when they hear of a new leader.
+    /// Queues encoded commands. They may be dropped: their origins resend them when the leader changes.
     pub(crate) fn push(&self, proposals: impl IntoIterator<Item = Bytes>) {
         self.queue.lock().extend(proposals);
         self.arrived.notify_one();
@@ -78,7 +82,7 @@ impl Batcher {
         Some(batch)
     }
 
-    /// Turns what waits into entries for as long as the node lives.
+    /// Proposes the queued commands in batches until the node stops.
     pub(crate) async fn run(&self, raft: &Raft) {
         let mut in_flight = FuturesUnordered::new();
         loop {

@@ -1,4 +1,11 @@
-//! What only the leader does.
+//! The work that only the leader does.
+//!
+//! * [`batcher`] packs commands into log entries.
+//! * [`read_index`] confirms leadership for linearizable reads.
+//! * [`service`] is the server's hook for calls that only the leader can serve.
+//!
+//! Requests arrive from this member's [`crate::forward`] and from other members through
+//! [`crate::peer_service`].
 
 pub(crate) mod batcher;
 pub(crate) mod read_index;

@@ -1,13 +1,14 @@
 //! [`LeaderReads`]: the leader's side of linearizable reads (Raft thesis 6.4).
 //!
-//! Reads are grouped into numbered rounds. A round is confirmed when a quorum has shown this leader's vote in response to
-//! a request that was sent after the round began. Two kinds of request count: a `VoteCheck` on a follower's forwarding
-//! connection, which bypasses the follower's disk, and a heartbeat, which covers a follower without that connection.
-//! Each request carries the number of the newest round at the time it was sent, so a delayed response confirms only
-//! rounds that are older than its own request.
+//! Reads are grouped into numbered rounds. A round is confirmed when a quorum has shown this leader's vote in
+//! response to a request that was sent after the round began. Two kinds of request count: a `VoteCheck` on a
+//! follower's forwarding connection, which bypasses the follower's disk, and a heartbeat, which covers a
+//! follower without that connection. Each request carries the number of the newest round at the time it was
+//! sent, so a delayed response confirms only rounds that are older than its own request.
 //!
-//! openraft's ReadIndex is never used. In 0.10.0-alpha.37 it credits a delayed append response with the send time of a
-//! later request (`drain_acked` in `replication/inflight_append_queue.rs`), which lets a deposed leader confirm a read.
+//! openraft's ReadIndex is never used. In 0.10.0-alpha.37 it credits a delayed append response with the send
+//! time of a later request (`drain_acked` in `replication/inflight_append_queue.rs`), which lets a deposed
+//! leader confirm a read.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,14 +24,14 @@ use crate::state_machine::Raft;
 use crate::type_config::{LogId, StoredMembership, Vote};
 use crate::vote_state::VoteState;
 
-/// Delay before a member that is not the leader refuses its open rounds. Refused reads are retried immediately, so
-/// without a delay they would spin until the new leader is known.
+/// Delay before a member that is not the leader refuses its open rounds. Refused reads are retried
+/// immediately, so without a delay they would spin until the new leader is known.
 const REFUSED_PAUSE: Duration = Duration::from_millis(5);
 
 /// Receives the index that a round's reads must wait for. Dropping it refuses the round.
 type Confirmed = oneshot::Sender<Option<LogId>>;
 
-/// The membership that is in effect, as far as is known.
+/// A function that returns the effective membership, as openraft last reported it.
 pub(crate) type MembershipNow = Arc<dyn Fn() -> Arc<StoredMembership> + Send + Sync>;
 
 /// Confirms that this member was the leader when reads arrived.
@@ -62,6 +63,7 @@ struct Round {
 }
 
 impl LeaderReads {
+    /// Creates the rounds of member `id`. A round that is not confirmed within `round_timeout` is refused.
     pub(crate) fn new(
         id: u64,
         vote_state: Arc<VoteState>,
@@ -79,8 +81,8 @@ impl LeaderReads {
         }
     }
 
-    /// Opens a round. Resolves with the index that reads which arrived before this call must wait for, or with `None` if
-    /// leadership was not confirmed.
+    /// Opens a round. Resolves with the index that reads which arrived before this call must wait for, or
+    /// with `None` if leadership was not confirmed.
     pub(crate) fn confirm(&self) -> impl Future<Output = Option<Option<LogId>>> + Send + use<> {
         let (confirmed, wait) = oneshot::channel();
         let mut rounds = self.rounds.lock();
@@ -97,12 +99,14 @@ impl LeaderReads {
         async move { wait.await.ok() }
     }
 
-    /// Returns the number of the newest round. A request that is sent after this call can confirm rounds up to it.
+    /// Returns the number of the newest round. A request that is sent after this call can confirm rounds up
+    /// to it.
     pub(crate) fn newest_round(&self) -> u64 {
         *self.newest.borrow()
     }
 
-    /// The index that a follower's reads must wait for which had arrived when it had `vote`; none if the two are no quorum.
+    /// Returns the read index for reads that arrived at follower `peer` before it reported `vote`, or `None`
+    /// if that report alone does not confirm this member's leadership.
     pub(crate) fn index_by_vote(&self, peer: u64, vote: Vote) -> Option<LogId> {
         let index = self
             .vote_state
@@ -113,8 +117,8 @@ impl LeaderReads {
         index
     }
 
-    /// Shows the number of the newest round, and wakes for each. Asking for the votes of that round is enough: they speak
-    /// for all that began before.
+    /// Returns a receiver of the newest round's number. A vote check for that round also covers all earlier
+    /// ones.
     pub(crate) fn watch_rounds(&self) -> watch::Receiver<u64> {
         let mut newest = self.newest.subscribe();
         // Those that are open already have not been asked here.
@@ -157,8 +161,9 @@ impl LeaderReads {
         }
     }
 
-    /// Handles the rounds that no response settles, until the node stops: it confirms them when a new leader commits its
-    /// first entry, and refuses them at their deadline or when this member is no longer the leader.
+    /// Handles the rounds that no response settles, until the node stops: it confirms them when a new leader
+    /// commits its first entry, and refuses them at their deadline or when this member is no longer the
+    /// leader.
     pub(crate) async fn run(&self, raft: &Raft) {
         let mut commits = raft.data_metrics();
         let mut votes = self.vote_state.watch_vote();

@@ -1,4 +1,4 @@
-//! The in-memory tail of the log.
+//! [`LogCache`]: the newest log entries and the log's bounds, in memory. No I/O.
 
 use std::collections::VecDeque;
 
@@ -8,35 +8,36 @@ use openraft::entry::RaftEntry;
 
 use crate::type_config::{Entry, LogId, Vote};
 
-/// What an entry costs in the cache beyond its payload.
+/// Memory that a cached entry is charged beyond its payload, in bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// The newest entries and the log's edges.
+/// A contiguous suffix of the log, with the log's bounds, vote and commit index.
 pub(super) struct LogCache {
     pub(super) entries: VecDeque<Entry>,
     pub(super) cache_bytes: usize,
-    /// Bytes of entries kept for replication. A follower further behind is served from the file.
+    /// Cache budget, in bytes. A follower that is further behind is served from the WAL.
     pub(super) cache_bytes_max: usize,
-    /// Entries at or below this index are in the file; only they may leave the cache.
+    /// Index up to which entries are durable in the WAL. Only those may be evicted.
     pub(super) flushed: Option<u64>,
-    /// Truncations made here. The thread, which lags, must have made as many before it may speak of `flushed`:
-    /// the same index may hold another entry by now.
+    /// Number of truncations. The log thread lags, and may advance `flushed` only once it has made as many,
+    /// because the same index may hold another entry by then.
     pub(super) truncations: u64,
     pub(super) last: Option<LogId>,
     pub(super) purged: Option<LogId>,
     pub(super) vote: Option<Vote>,
     pub(super) committed: Option<LogId>,
-    /// See [`super::LogStorage::progress`].
+    /// The greater of the newest durable log position and `(durable term, 0)`.
     pub(super) progress: LogPosition,
 }
 
 impl LogCache {
-    /// Changes whenever entries leave the log, at either end.
+    /// Returns a value that changes whenever the log is truncated or purged.
     pub(super) fn cuts(&self) -> (u64, Option<LogId>) {
         (self.truncations, self.purged)
     }
 
-    /// Reads from the cache; none when it does not go back to `from`.
+    /// Returns the entries of `from..to`, up to about `bytes` but at least one, or `None` if the cache does
+    /// not reach back to `from`.
     pub(super) fn cached(&self, from: u64, to: u64, bytes: usize) -> Option<Vec<Entry>> {
         let first = self.entries.front()?.index();
         if from < first {
@@ -55,8 +56,9 @@ impl LogCache {
         Some(entries)
     }
 
-    /// The index up to which the file may be asked. Past it, entries are in the cache or nowhere: as long as the
-    /// thread has not made a truncation, the file still shows what was cut off, in the place of what came after.
+    /// Returns the index below which the WAL may be read. Later entries are in the cache or do not exist:
+    /// until the log thread has made a truncation, the WAL still returns the truncated entries in place of
+    /// their successors.
     pub(super) fn end_in_file(&self) -> u64 {
         match self.entries.front() {
             Some(first) => first.index(),
@@ -64,6 +66,7 @@ impl LogCache {
         }
     }
 
+    /// Appends `entry`, which must directly follow the last cached one.
     pub(super) fn push(&mut self, entry: Entry) {
         if let Some(last) = self.entries.back() {
             assert_eq!(entry.index(), last.index() + 1, "log entries out of order");
@@ -73,7 +76,7 @@ impl LogCache {
         self.entries.push_back(entry);
     }
 
-    /// Drops old entries past the budget, but none that is not in the file yet.
+    /// Evicts the oldest entries while the cache exceeds its budget, except those that are not yet durable.
     pub(super) fn trim(&mut self) {
         while self.cache_bytes > self.cache_bytes_max
             && self
@@ -91,6 +94,7 @@ impl LogCache {
         }
     }
 
+    /// Removes the entries after `last`.
     pub(super) fn truncate_after(&mut self, last: Option<LogId>) {
         let keep = last.map_or(0, |id| id.index() + 1);
         while self.entries.back().is_some_and(|entry| entry.index() >= keep) {
@@ -103,6 +107,7 @@ impl LogCache {
         self.last = last;
     }
 
+    /// Removes the entries up to `upto`, which may be beyond the log's end after a snapshot.
     pub(super) fn purge(&mut self, upto: LogId) {
         while self
             .entries

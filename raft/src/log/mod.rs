@@ -1,7 +1,8 @@
-//! openraft's log over [`kelson_storage::wal`]: a shared table of recent entries, and one thread that owns the file.
+//! The Raft log: openraft's log storage over [`kelson_storage::wal`].
 //!
-//! An entry can be read as soon as `append` returns, because it is in memory; it counts as stored when the thread has
-//! synced the group it was written in. One sync covers everything that waited for it.
+//! An entry is readable as soon as `append` returns, because it is in the [`cache`]. It counts as stored once
+//! the log thread ([`writer`]) has synced it. One fsync covers all the work that was queued for it (group
+//! commit). [`watermarks`] asserts that the log is purged, checkpointed, applied and committed in order.
 
 mod cache;
 mod watermarks;
@@ -35,14 +36,14 @@ use crate::runtime::fault::FaultSignal;
 use crate::type_config::{Entry, LogId, TypeConfig, Vote, log_id, position};
 use crate::vote_state::VoteState;
 
-/// Bytes of entries that one read for replication returns at most. Source: etcd's raft `MaxSizePerMsg`, 1 MiB.
+/// Size limit of one read for replication, in bytes. Source: etcd's raft `MaxSizePerMsg`, 1 MiB.
 const READ_BYTES_MAX: usize = 1024 * 1024;
 
-/// An append of so few bytes of payload is one of few commands: the other tasks have little to do then, and the followers hear of
-/// it before this member's own log thread.
+/// Payload size up to which the leader sends an append to its followers before it wakes its own log thread,
+/// in bytes. Such an append holds few commands, so the other tasks have little to do and the delay is short.
 const SMALL_APPEND_BYTES: usize = 1024;
 
-/// The log as openraft sees it. Clones share it.
+/// openraft's handle of the log. Clones share the log.
 #[derive(Clone)]
 pub(crate) struct LogStorage {
     shared: Arc<Shared>,
@@ -101,7 +102,7 @@ impl Queue {
     }
 }
 
-/// Ends the log thread when asked to.
+/// The handle that stops the log thread.
 pub(crate) struct LogThread {
     queue: Arc<Queue>,
     thread: Running,
@@ -118,7 +119,7 @@ impl LogThread {
 }
 
 impl LogStorage {
-    /// Starts the log thread of member `id` over an opened log, of whose entries `cache_bytes` are kept in memory.
+    /// Starts the log thread of member `id` over an opened WAL, with a cache of `cache_bytes` for entries.
     pub(crate) fn start(
         id: u64,
         wal: Wal,
@@ -135,7 +136,7 @@ impl LogStorage {
         Ok((log, LogThread { queue, thread }))
     }
 
-    /// What openraft tells the log, before it tells others.
+    /// Returns the vote and commit index, which the log learns from openraft before any peer or client does.
     pub(crate) fn vote_state(&self) -> Arc<VoteState> {
         self.shared.vote_state.clone()
     }
@@ -145,17 +146,18 @@ impl LogStorage {
         &self.shared.watermarks
     }
 
-    /// The index up to which the log is on disk; 0 for none.
+    /// Returns the index up to which the log is durable, or 0 if it has no durable entry.
     pub(crate) fn flushed(&self) -> u64 {
         self.shared.cache.lock().flushed.unwrap_or(0)
     }
 
-    /// Returns the greater of the newest durable log position and `(durable term, 0)`. No crash or truncation lowers it.
+    /// Returns the greater of the newest durable log position and `(durable term, 0)`. No crash or truncation
+    /// lowers it.
     pub(crate) fn progress(&self) -> LogPosition {
         self.shared.cache.lock().progress
     }
 
-    /// Index of the newest entry that may go so that the log takes no more than `files` files.
+    /// Returns the index up to which the log must be purged to fit in `files` segments, or `None` if it fits.
     pub(crate) fn newest_beyond_files(&self, files: u64) -> Option<u64> {
         self.shared.reader.newest_beyond_files(files)
     }
@@ -208,10 +210,10 @@ impl LogStorage {
         Ok(Self { shared })
     }
 
-    /// Wakes the log thread for what followers hear of first, for as long as the node lives.
+    /// Wakes the log thread for small appends after the replication tasks have run, until the node stops.
     ///
-    /// Woken at once, it took the core from the task that was about to tell them, though a follower's sync is waited for longer
-    /// than the leader's.
+    /// If it is woken immediately, the log thread takes the core from the task that is about to send the
+    /// entry, although a commit waits longer for a follower's fsync than for the leader's.
     pub(crate) async fn wake_behind_followers(self) {
         loop {
             self.shared.queue.soon.notified().await;
@@ -233,15 +235,15 @@ impl LogStorage {
         }
     }
 
-    /// Makes the number of this process' life durable.
+    /// Makes the number of this incarnation durable.
     pub(crate) async fn save_incarnation(&self, incarnation: u64) -> io::Result<()> {
         let (done, wait) = oneshot::channel();
         self.shared.queue.push(Work::Incarnation(incarnation, done));
         wait.await.map_err(|_| stopped())
     }
 
-    /// Notes durably that the state at `upto`, which the log may not reach, is about to come from the leader: a
-    /// database that is found there later is this announced one, and not one whose log has been lost.
+    /// Records durably that a snapshot at `upto`, which may be beyond the log's end, is about to be
+    /// installed. Recovery can then distinguish that database from one whose log was lost.
     pub(crate) async fn announce(&self, upto: LogPosition) -> io::Result<()> {
         let (done, wait) = oneshot::channel();
         // A position from before would be written after it, and hide it.
@@ -250,7 +252,8 @@ impl LogStorage {
         wait.await.map_err(|_| stopped())
     }
 
-    /// Forgets durably what the state at `upto` holds. The next entry follows `upto`.
+    /// Durably purges the log up to `upto`, the position of an installed snapshot. The next entry follows
+    /// `upto`.
     pub(crate) async fn begin_after(&self, upto: LogPosition) -> io::Result<()> {
         let (done, wait) = oneshot::channel();
         self.shared.watermarks.purging(upto.index);
@@ -458,15 +461,15 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 }
 
-/// What is known to be committed of the entries in the log. A position whose entry is neither there nor purged was an
-/// announcement ([`LogStorage::announce`]) of a state that has not come: it says nothing of this log, which may hold entries that
-/// the announced state would have replaced.
+/// Returns the saved commit position if it applies to this log.
 ///
-/// Simulation seed 833819: the received database could not be renamed, and the next start took the end of its log for
-/// committed, an entry of a former leader.
+/// A position whose entry is neither in the log nor purged announces a snapshot ([`LogStorage::announce`])
+/// that was never installed, for example because renaming the received database failed (simulation seed
+/// 833819). It proves nothing about this log, which may hold a former leader's entries that the snapshot
+/// would have replaced.
 ///
 /// # Errors
-/// [`Fault::Damaged`], [`Fault::Io`]: the entry cannot be read.
+/// [`Fault::Damaged`] or [`Fault::Io`] if the entry cannot be read.
 pub(crate) fn committed_in(recovered: &Recovered, log: &WalReader) -> Result<Option<LogPosition>, Fault> {
     let Some(committed) = recovered.committed.filter(|at| Some(*at) > recovered.purged) else {
         return Ok(recovered.committed);

@@ -1,7 +1,8 @@
-//! How long commands take to apply.
+//! Apply latency by kind of command.
 //!
-//! Time is taken once for each entry, as many commands in one are: each of them counts with an equal share of it. So
-//! counts and sums are true, and buckets tell slow entries rather than the one slow command inside.
+//! Time is measured once per entry, because an entry holds many commands, and each command is charged an
+//! equal share. Counts and sums are therefore exact, but the buckets show slow entries rather than a single
+//! slow command.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use kelson_storage::error::Rejected;
 
 use super::Histogram;
 
-/// Kinds of commands, in the order of their declaration, and what etcd calls them. Source: etcd `uberApplier.dispatch`.
+/// The kinds of commands in declaration order, with etcd's label for each. Source: etcd
+/// `uberApplier.dispatch`.
 const OPERATIONS: [(CommandKind, &str); 9] = [
     (CommandKind::Put, "Put"),
     (CommandKind::DeleteRange, "DeleteRange"),
@@ -28,7 +30,7 @@ const OPERATIONS: [(CommandKind, &str); 9] = [
 /// By kind, what was rejected and what was not.
 type ByKind<T> = [[T; 2]; OPERATIONS.len()];
 
-/// See the module.
+/// Histograms of apply latency, by kind of command and by success.
 #[derive(Debug)]
 pub struct ApplyMetrics(ByKind<Histogram>);
 
@@ -41,7 +43,7 @@ impl Default for ApplyMetrics {
 }
 
 impl ApplyMetrics {
-    /// The operation, whether it succeeded, and how long it took; all that there could be.
+    /// Returns every histogram with its labels: the operation and whether it succeeded.
     pub fn labelled(&self) -> impl Iterator<Item = (&'static str, bool, &Histogram)> {
         self.0.iter().zip(OPERATIONS).flat_map(|(fates, (_, name))| {
             let fates = fates.iter().zip([false, true]);
@@ -49,7 +51,7 @@ impl ApplyMetrics {
         })
     }
 
-    /// The entry that `tally` is of took `length` to apply.
+    /// Records that the entry counted by `tally` took `length` to apply.
     pub(crate) fn observe(&self, tally: &Tally<'_>, length: Duration) {
         let commands = tally.counts.as_flattened().iter().sum();
         let Some(share) = length.checked_div(commands) else {
@@ -64,14 +66,14 @@ impl ApplyMetrics {
     }
 }
 
-/// What the commands of one entry were. Copies that were dropped are not among them.
+/// Counts the commands of one entry by kind and success. Dropped duplicates are not counted.
 pub(crate) struct Tally<'a> {
     commands: Kinds<'a>,
     counts: ByKind<u32>,
 }
 
 impl<'a> Tally<'a> {
-    /// Of an entry with these proposals.
+    /// Creates an empty tally for an entry with these encoded proposals.
     pub(crate) fn of(proposals: &'a [u8]) -> Self {
         Self {
             commands: kinds(proposals),
@@ -79,7 +81,7 @@ impl<'a> Tally<'a> {
         }
     }
 
-    /// The outcome of a command; they come in the order of the proposals.
+    /// Counts the outcome of a command. Outcomes must arrive in the order of the proposals.
     pub(crate) fn outcome(&mut self, of: CommandId, outcome: &Outcome) {
         let Some((_, kind)) = self.commands.find(|(id, _)| *id == of) else {
             debug_assert!(false, "an outcome without a proposal, or out of order");

@@ -1,4 +1,5 @@
-//! What a node counts and measures about itself, for metrics. Nothing here decides anything.
+//! The node's counters, gauges and histograms, which the server exports to Prometheus. No decision depends on
+//! them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ pub(crate) use apply::Tally;
 #[doc(hidden)]
 pub use self::{ApplyMetrics as ApplyMeters, Metrics as Meters, PeerMetrics as PeerMeters};
 
-/// A number that only grows.
+/// A monotonic counter.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
@@ -26,29 +27,29 @@ impl Counter {
         self.0.fetch_add(amount, Ordering::Relaxed);
     }
 
-    /// The present value.
+    /// Returns the current value.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// A number that goes up and down.
+/// A value that can rise and fall.
 #[derive(Debug, Default)]
 pub struct Gauge(AtomicI64);
 
 impl Gauge {
-    /// Adds `amount`, and returns the sum.
+    /// Adds `amount` and returns the new value.
     pub fn add(&self, amount: i64) -> i64 {
         self.0.fetch_add(amount, Ordering::Relaxed) + amount
     }
 
-    /// The present value.
+    /// Returns the current value.
     pub fn get(&self) -> i64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// How often something took how long, in buckets with upper bounds.
+/// A histogram of durations, with inclusive upper bounds.
 #[derive(Debug)]
 pub struct Histogram {
     bounds: Vec<Duration>,
@@ -58,12 +59,13 @@ pub struct Histogram {
 }
 
 impl Histogram {
-    /// `count` buckets whose bounds double from `first`. Source: Prometheus' `ExponentialBuckets(first, 2, count)`.
+    /// Creates `count` buckets whose bounds double from `first`. Source: Prometheus'
+    /// `ExponentialBuckets(first, 2, count)`.
     pub fn doubling(first: Duration, count: u32) -> Self {
         Self::with_bounds((0..count).map(|doublings| first * (1 << doublings)).collect())
     }
 
-    /// Buckets with these upper bounds, in order.
+    /// Creates buckets with these upper bounds, which must ascend.
     pub fn with_bounds(bounds: Vec<Duration>) -> Self {
         Self {
             counts: (0..=bounds.len()).map(|_| AtomicU64::new(0)).collect(),
@@ -72,12 +74,12 @@ impl Histogram {
         }
     }
 
-    /// Something took `length`.
+    /// Records one observation of `length`.
     pub fn observe(&self, length: Duration) {
         self.observe_times(length, 1);
     }
 
-    /// So many things took `length` each.
+    /// Records `times` observations of `length`.
     pub fn observe_times(&self, length: Duration, times: u64) {
         let bucket = self.bounds.partition_point(|bound| *bound < length);
         self.counts[bucket].fetch_add(times, Ordering::Relaxed);
@@ -86,7 +88,7 @@ impl Histogram {
         self.nanoseconds.fetch_add(nanoseconds, Ordering::Relaxed);
     }
 
-    /// For each bound, how many were at most that long; then how many there were at all.
+    /// Returns each bound with the number of observations up to it, and the total number of observations.
     pub fn cumulative(&self) -> (Vec<(Duration, u64)>, u64) {
         let mut sum = 0;
         let mut upto = |count: &AtomicU64| {
@@ -99,7 +101,7 @@ impl Histogram {
         (buckets, all)
     }
 
-    /// The sum of all lengths.
+    /// Returns the sum of all observations.
     pub fn sum(&self) -> Duration {
         Duration::from_nanos(self.nanoseconds.load(Ordering::Relaxed))
     }
@@ -115,34 +117,34 @@ fn transfers() -> Histogram {
     Histogram::doubling(Duration::from_millis(100), 10)
 }
 
-/// See the module.
+/// The metrics of one node.
 #[derive(Debug)]
 pub struct Metrics {
-    /// Writes of records to the log, without the sync.
+    /// Latency of WAL writes, without the fsync.
     pub wal_write: Histogram,
-    /// Syncs of the log, with the write before them.
+    /// Latency of WAL fsyncs, including the write before each.
     pub wal_fsync: Histogram,
-    /// Commands being applied.
+    /// Latency of applying commands.
     pub apply: ApplyMetrics,
-    /// Databases from other members, from the first byte until they are durable.
+    /// Time to receive a snapshot, from its first byte until it is durable.
     pub database_save: Histogram,
-    /// The last part of that: the sync of the file, with what was still to write.
+    /// Time to finish a received snapshot: its remaining writes and the fsync.
     pub database_fsync: Histogram,
-    /// Transactions on the database.
+    /// Latency of database transactions.
     pub backend_commit: Histogram,
-    /// Those of them that were synced, with what they wrote before that.
+    /// Latency of durable database transactions, including their writes.
     pub checkpoint: Histogram,
-    /// Commands whose outcome this member gave up on.
+    /// Number of proposals that timed out on this member.
     pub proposals_failed: Counter,
-    /// Entries whose apply took longer than the configured warning.
+    /// Number of entries whose apply took longer than `warning_apply_duration`.
     pub slow_applies: Counter,
-    /// Linearizable reads that were not confirmed in time.
+    /// Number of linearizable reads that timed out.
     pub read_indexes_failed: Counter,
-    /// Quorum rounds for reads that were given up for another one.
+    /// Number of read rounds that had no response after 500 ms.
     pub slow_read_indexes: Counter,
-    /// Bytes of records written to the log.
+    /// Bytes of records written to the WAL.
     pub wal_bytes: Counter,
-    /// Snapshots being installed here.
+    /// Number of snapshots that this member is installing.
     pub snapshots_applying: Gauge,
     /// By member id.
     peers: Mutex<BTreeMap<u64, Arc<PeerMetrics>>>,
@@ -169,36 +171,36 @@ impl Default for Metrics {
     }
 }
 
-/// What is measured about one peer.
+/// The metrics of the traffic with one peer.
 #[derive(Debug)]
 pub struct PeerMetrics {
-    /// Bytes sent to it.
+    /// Bytes sent to the peer.
     pub sent_bytes: Counter,
-    /// Bytes that came from it.
+    /// Bytes received from the peer.
     pub received_bytes: Counter,
-    /// Messages from it that broke off or were damaged.
+    /// Number of truncated or corrupt frames from the peer.
     pub receive_failures: Counter,
-    /// Attempts to send to it that failed.
+    /// Number of failed attempts to connect to the peer.
     pub send_failures: Counter,
-    /// Heartbeats among them.
+    /// Number of failed attempts to open a heartbeat connection. `send_failures` includes them.
     pub heartbeat_failures: Counter,
-    /// Time of a question and its answer.
+    /// Round-trip time to the peer, measured by the state hash requests.
     pub round_trip: Histogram,
-    /// Connections to it that are open.
+    /// Number of open outbound connections to the peer.
     pub links: Gauge,
-    /// How often the last of them broke.
+    /// Number of times that the last open connection to the peer ended.
     pub disconnections: Counter,
-    /// Snapshots that it installed, and how long each transfer took.
+    /// Duration of the snapshot transfers that the peer completed.
     pub snapshots_sent: Histogram,
-    /// Snapshots that it did not install.
+    /// Number of failed snapshot transfers to the peer.
     pub snapshot_failures: Counter,
-    /// Snapshots on the way to it.
+    /// Number of snapshot transfers to the peer in flight.
     pub snapshots_on_the_way: Gauge,
-    /// Snapshots from it that were installed, and how long each transfer took.
+    /// Duration of the completed snapshot transfers from the peer.
     pub snapshots_received: Histogram,
-    /// Snapshots from it that were not installed.
+    /// Number of failed snapshot transfers from the peer.
     pub snapshot_receive_failures: Counter,
-    /// Snapshots on the way from it.
+    /// Number of snapshot transfers from the peer in flight.
     pub snapshots_arriving: Gauge,
 }
 
@@ -225,17 +227,18 @@ impl Default for PeerMetrics {
 }
 
 impl Metrics {
-    /// What is measured about the peer `id`; made when first asked for.
+    /// Returns the metrics of peer `id`, which are created on first use.
     pub fn peer(&self, id: u64) -> Arc<PeerMetrics> {
         self.peers.lock().entry(id).or_default().clone()
     }
 }
 
-/// Counts a connection for as long as it lives.
+/// Counts a connection in [`PeerMetrics::links`] until it is dropped.
 #[derive(Debug)]
 pub(crate) struct OpenConnection(Arc<PeerMetrics>);
 
 impl OpenConnection {
+    /// Counts a new connection to `peer`.
     pub(crate) fn new(peer: Arc<PeerMetrics>) -> Self {
         peer.links.add(1);
         Self(peer)
@@ -250,11 +253,12 @@ impl Drop for OpenConnection {
     }
 }
 
-/// Counts something under way for as long as it lives.
+/// Counts an operation in a gauge until it is dropped.
 #[derive(Debug)]
 pub(crate) struct InFlight<'a>(&'a Gauge);
 
 impl<'a> InFlight<'a> {
+    /// Increments `gauge`.
     pub(crate) fn new(gauge: &'a Gauge) -> Self {
         gauge.add(1);
         Self(gauge)

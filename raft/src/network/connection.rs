@@ -1,4 +1,4 @@
-//! [`Connection`]: a connection to one peer that has said hello.
+//! [`Connection`]: an outbound peer connection. Dialing, the hello handshake, and single calls.
 
 use std::io;
 use std::sync::Arc;
@@ -15,15 +15,15 @@ use crate::amnesia::AmnesiaGuard;
 use crate::codec::invalid;
 use crate::metrics::{Metrics, OpenConnection};
 
-/// Who this member is to its peers, and how it reaches them.
+/// What every peer connection needs: this member's ids, the transport, the amnesia guard and the timeouts.
 pub(crate) struct PeerContext {
     pub(crate) cluster_id: u64,
     pub(crate) id: u64,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) amnesia: Arc<AmnesiaGuard>,
-    /// Time after which a second connection attempt starts alongside the first. The kernel retransmits a SYN only after
-    /// 1, 3 and 7 s, so a new attempt finds a repaired link sooner.
+    /// Time after which a second connection attempt starts alongside the first. The kernel retransmits a SYN
+    /// only after 1, 3 and 7 s, so a new attempt finds a repaired link sooner.
     pub(crate) redial_after: Duration,
     /// Timeout for name resolution and the TCP and TLS handshakes, which take up to four round trips.
     pub(crate) dial_timeout: Duration,
@@ -31,11 +31,11 @@ pub(crate) struct PeerContext {
     pub(crate) hello_timeout: Duration,
     /// Silence after which a connection that owes a response to a heartbeat or a vote request is not reused.
     pub(crate) silence_timeout: Duration,
-    /// Bound on waiting for any reply.
+    /// Timeout for a response, and for a write to the peer.
     pub(crate) reply_timeout: Duration,
 }
 
-/// See the module.
+/// An outbound connection whose handshake has completed.
 pub(crate) struct Connection {
     pub(crate) reader: FrameReader,
     pub(crate) writer: FrameWriter,
@@ -44,7 +44,8 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Connects to the first of `urls` that responds as `target`. The next URL is tried when one fails or is slow.
+    /// Connects to the first of `urls` that responds as `target`. The next URL is tried when one fails or is
+    /// slow.
     pub(crate) async fn connect(
         context: &PeerContext,
         target: u64,
@@ -124,7 +125,7 @@ impl Connection {
         })
     }
 
-    /// Over these two halves, without a hello.
+    /// Creates a connection over these halves, without a handshake.
     #[cfg(test)]
     pub(crate) fn bare(reader: Reader, writer: Writer) -> Self {
         Self {
@@ -134,12 +135,13 @@ impl Connection {
         }
     }
 
-    /// Counts it no more among the connections to the peer: nobody listens on it, and would hear if it broke.
+    /// Removes this connection from the count of open ones. Use it for a connection that no task reads
+    /// continuously, whose failure would go unnoticed.
     pub(crate) fn stop_counting(&mut self) {
         self.open = None;
     }
 
-    /// Sends one message and waits for the reply.
+    /// Sends one request and waits up to `timeout` for a response of kind `reply`.
     pub(crate) async fn call<M: Message + Default>(
         &mut self,
         kind: Kind,

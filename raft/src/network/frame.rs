@@ -1,7 +1,8 @@
-//! Frames: `length u32 | crc32 u32 | kind u8 | message`, little-endian; length and crc cover kind and message.
+//! Framing: `length u32 | crc32 u32 | kind u8 | message`, little-endian. Length and CRC cover the kind and
+//! the message.
 //!
-//! TCP's own checksum is weak and these bytes become state, so each frame is checked again. A frame that does not
-//! check, or is longer than any member sends, ends the connection.
+//! TCP's checksum is weak and these bytes become replicated state, so each frame has its own. A frame with a
+//! wrong checksum or an excessive length ends the connection.
 
 use std::io;
 use std::sync::Arc;
@@ -17,21 +18,24 @@ use super::transport::{Reader, Writer};
 use crate::codec::invalid;
 use crate::metrics::PeerMetrics;
 
-/// Version of this protocol; both ends must speak the same.
+/// Version of the peer protocol. Both ends of a connection must have the same.
 pub(crate) const PROTOCOL_VERSION: u32 = 3;
 
-/// Largest frame that is accepted, in bytes. Larger than the largest request a member can be configured for, plus
-/// what shares a frame with it.
+/// Maximum size of a received frame, in bytes. It exceeds the largest request that a member can be configured
+/// for, plus whatever shares its frame.
 pub(crate) const FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
 
+/// Size of a frame's length and checksum, in bytes.
 const HEADER_BYTES: usize = 8;
+/// Capacity of a new read buffer, in bytes.
 const READ_AHEAD_BYTES: usize = 64 * 1024;
-/// Room that a read wants. Only below it is a new buffer begun: entries keep slices of the old one alive.
+/// Free buffer capacity below which a read allocates a new buffer, in bytes. Allocating rarely saves memory,
+/// because log entries keep slices of old buffers alive.
 const READ_CAPACITY_BYTES_MIN: usize = 8 * 1024;
-/// Capacity above which a writer's buffer is given back after a large frame.
+/// Capacity above which a writer frees its buffer after a flush, in bytes.
 const KEEP_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// What a connection is for.
+/// The purpose of a connection, which its hello declares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// Log replication and votes.
@@ -40,7 +44,7 @@ pub(crate) enum Purpose {
     Heartbeat = 2,
     /// Snapshot transfer.
     Snapshot = 3,
-    /// Commands, read barriers and questions to the leader, and its question for votes.
+    /// Commands, read index requests and calls to the leader, and the leader's vote checks.
     Forward = 4,
     /// Comparison of state hashes.
     Agreement = 5,
@@ -49,6 +53,7 @@ pub(crate) enum Purpose {
 }
 
 impl Purpose {
+    /// Returns the purpose with this wire number, if there is one.
     pub(crate) fn of(number: u32) -> Option<Self> {
         [
             Self::Append,
@@ -63,7 +68,7 @@ impl Purpose {
     }
 }
 
-/// What a frame holds. The messages are those of `proto/peer/raft.proto`.
+/// The kind of a frame's message. The messages are defined in `proto/peer/raft.proto`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Hello = 1,
@@ -75,7 +80,7 @@ pub(crate) enum Kind {
     Transfer = 7,
     TransferReply = 8,
     SnapshotBegin = 9,
-    /// One frame of the image, as it is.
+    /// One frame of the snapshot stream, without protobuf encoding.
     SnapshotData = 10,
     SnapshotEnd = 11,
     SnapshotReply = 12,
@@ -86,9 +91,9 @@ pub(crate) enum Kind {
     LeaderReply = 17,
     StateHash = 18,
     StateHashReply = 19,
-    /// From who receives a snapshot: it is still at it.
+    /// A keepalive from the member that is receiving or installing a snapshot.
     SnapshotProgress = 20,
-    /// The leader asks a follower which vote it has.
+    /// The leader's request for a follower's current vote.
     VoteCheck = 21,
     VoteCheckReply = 22,
     /// Both the request and the response on a connection for [`Purpose::Incarnations`].
@@ -96,6 +101,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
+    /// Returns the kind with this wire number, if there is one.
     pub(crate) fn of(number: u8) -> Option<Self> {
         use Kind::*;
         [
@@ -136,7 +142,7 @@ pub(crate) struct Frame {
 }
 
 impl Frame {
-    /// Decodes the message; payloads inside share the frame's bytes.
+    /// Decodes the message. Its payloads share the frame's bytes, without a copy.
     pub(crate) fn message<M: Message + Default>(self) -> io::Result<M> {
         let kind = self.kind;
         M::decode(self.body).map_err(|error| invalid(format!("{kind:?} frame does not decode: {error}")))
@@ -161,7 +167,7 @@ impl Frame {
     }
 }
 
-/// Reads frames. `next` may be dropped and called again: nothing is lost.
+/// Reads frames from a connection. Its methods are cancel safe.
 pub(crate) struct FrameReader {
     reader: Reader,
     buffer: BytesMut,
@@ -170,6 +176,7 @@ pub(crate) struct FrameReader {
 }
 
 impl FrameReader {
+    /// Wraps the reading half of a connection.
     pub(crate) fn new(reader: Reader) -> Self {
         Self {
             reader,
@@ -178,12 +185,12 @@ impl FrameReader {
         }
     }
 
-    /// What comes from now on comes from `peer`.
+    /// Counts all further traffic in the metrics of `peer`.
     pub(crate) fn count_for(&mut self, peer: Arc<PeerMetrics>) {
         self.peer = Some(peer);
     }
 
-    /// The next frame; none at the end of the connection.
+    /// Returns the next frame, or `None` if the connection has ended between two frames.
     pub(crate) async fn next(&mut self) -> io::Result<Option<Frame>> {
         let next = self.read_frame().await;
         if let (Err(error), Some(peer)) = (&next, &self.peer) {
@@ -216,20 +223,20 @@ impl FrameReader {
         }
     }
 
-    /// The next frame; the end of the connection is an error.
+    /// Returns the next frame. The end of the connection is an error.
     pub(crate) async fn require(&mut self) -> io::Result<Frame> {
         self.next()
             .await?
             .ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 
-    /// As [`Self::require`]; an error if nothing comes for so long.
+    /// Returns the next frame, or a timeout error after `bound`.
     pub(crate) async fn require_within(&mut self, bound: Duration) -> io::Result<Frame> {
         self.require_by(Instant::now() + bound).await
     }
 
-    /// Returns the next frame, or a timeout error at `deadline`. Use it in a `select!` loop, where a relative timeout
-    /// would restart with every iteration.
+    /// Returns the next frame, or a timeout error at `deadline`. Use it in a `select!` loop, where a relative
+    /// timeout would restart with every iteration.
     pub(crate) async fn require_by(&mut self, deadline: Instant) -> io::Result<Frame> {
         tokio::time::timeout_at(deadline, self.require())
             .await
@@ -237,6 +244,7 @@ impl FrameReader {
     }
 }
 
+/// Removes the first frame from `buffer` and verifies it. Returns `None` if it is incomplete.
 pub(crate) fn take_frame(buffer: &mut BytesMut) -> io::Result<Option<Frame>> {
     let Some(header) = buffer.first_chunk::<HEADER_BYTES>() else {
         return Ok(None);
@@ -260,7 +268,7 @@ pub(crate) fn take_frame(buffer: &mut BytesMut) -> io::Result<Option<Frame>> {
     Ok(Some(Frame { kind, body }))
 }
 
-/// Collects frames and writes them with as few system calls as possible.
+/// Buffers frames, so that several share one write system call.
 pub(crate) struct FrameWriter {
     writer: Writer,
     buffer: BytesMut,
@@ -269,6 +277,7 @@ pub(crate) struct FrameWriter {
 }
 
 impl FrameWriter {
+    /// Wraps the writing half of a connection.
     pub(crate) fn new(writer: Writer) -> Self {
         Self {
             writer,
@@ -277,26 +286,27 @@ impl FrameWriter {
         }
     }
 
-    /// What is written from now on goes to `peer`.
+    /// Counts all further traffic in the metrics of `peer`.
     pub(crate) fn count_for(&mut self, peer: Arc<PeerMetrics>) {
         self.peer = Some(peer);
     }
 
-    /// Adds a message.
+    /// Buffers a frame with a protobuf message.
     pub(crate) fn put(&mut self, kind: Kind, message: &impl Message) {
         self.frame(kind, message.encoded_len(), |buffer| {
             message.encode(buffer).expect("BytesMut grows as needed");
         });
     }
 
-    /// Adds a hello. Concatenated protobuf messages decode as one, in which each reader finds the fields that it knows.
+    /// Adds a hello. Concatenated protobuf messages decode as one, in which each reader finds the fields that
+    /// it knows.
     pub(crate) fn put_hello(&mut self, hello: &peer::Hello, incarnations: Option<peer::IncarnationReport>) {
         let mut body = hello.encode_to_vec();
         body.extend(peer::HelloExtension { incarnations }.encode_to_vec());
         self.put_bytes(Kind::Hello, &body);
     }
 
-    /// Adds bytes as they are.
+    /// Buffers a frame whose body is `bytes`.
     pub(crate) fn put_bytes(&mut self, kind: Kind, bytes: &[u8]) {
         self.frame(kind, bytes.len(), |buffer| buffer.put_slice(bytes));
     }
@@ -315,12 +325,13 @@ impl FrameWriter {
         header[4..].copy_from_slice(&crc32fast::hash(content).to_le_bytes());
     }
 
-    /// Bytes waiting to be written.
+    /// Returns the number of buffered bytes.
     pub(crate) fn pending(&self) -> usize {
         self.buffer.len()
     }
 
-    /// As [`Self::flush`]; an error if the other side does not take it in for so long.
+    /// Writes the buffered frames, or returns a timeout error if the peer does not accept them within
+    /// `bound`.
     pub(crate) async fn flush_within(&mut self, bound: Duration) -> io::Result<()> {
         tokio::time::timeout(bound, self.flush())
             .await
@@ -332,7 +343,7 @@ impl FrameWriter {
             })
     }
 
-    /// Writes what was added.
+    /// Writes the buffered frames.
     pub(crate) async fn flush(&mut self) -> io::Result<()> {
         self.writer.write_all(&self.buffer).await?;
         if let Some(peer) = &self.peer {

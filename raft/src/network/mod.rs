@@ -1,5 +1,9 @@
-//! Between members: frames over one TCP connection per purpose, so that a large snapshot or a full append pipeline
-//! never delays a heartbeat.
+//! The peer network's lowest layer: byte streams ([`transport`]), checksummed frames (`frame.rs`) and the
+//! outbound handshake (`connection.rs`).
+//!
+//! A member opens one connection to a peer for each purpose, so that a large snapshot or a full append
+//! pipeline never delays a heartbeat. The RPCs are in `replication/`, `forward/` and `peer_service/`, and
+//! `docs/internals/peer-protocol.md` describes the protocol.
 
 pub(crate) mod connection;
 pub(crate) mod frame;

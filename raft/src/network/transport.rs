@@ -1,4 +1,5 @@
-//! [`Transport`]: how bytes get from member to member. The seam below which a simulation puts its own network.
+//! [`Transport`]: the byte streams between members. The server implements it with TLS, and a simulation with
+//! its own network.
 
 use std::io;
 
@@ -11,7 +12,7 @@ pub type Reader = Box<dyn AsyncRead + Send + Sync + Unpin>;
 /// The writing half of a connection.
 pub type Writer = Box<dyn AsyncWrite + Send + Sync + Unpin>;
 
-/// Makes and accepts connections.
+/// Opens and accepts peer connections.
 pub trait Transport: Send + Sync + 'static {
     /// Connects to the host and port of a peer URL such as `http://10.0.0.1:2380`.
     fn connect<'a>(&'a self, url: &'a str) -> BoxFuture<'a, io::Result<(Reader, Writer)>>;
@@ -21,11 +22,11 @@ pub trait Transport: Send + Sync + 'static {
 
 /// A bound listener.
 pub trait Listener: Send + 'static {
-    /// The next connection.
+    /// Waits for the next connection.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Reader, Writer)>>;
 }
 
-/// Plain TCP without delay.
+/// Unencrypted TCP with `TCP_NODELAY`.
 pub struct TcpTransport;
 
 impl Transport for TcpTransport {

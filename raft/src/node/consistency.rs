@@ -1,9 +1,10 @@
-//! Whether this member's state is the one that the others hold.
+//! [`ConsistencyCheck`]: detects a member whose state has diverged from its peers'.
 //!
-//! Apply is a pure function, so members that have applied the same log position have the same rolling hash. Each
-//! member keeps the hashes of its newest positions and asks the others, round by round, for theirs. Who finds that a
-//! quorum agrees on something else stops: going on would serve answers that nobody else would give. Where a
-//! difference stands and no quorum agrees on anything, nobody can tell who is right, and this member stops too.
+//! Apply is deterministic, so members at the same log position have the same rolling hash. Each member keeps
+//! the hashes of its newest positions and periodically requests its peers'. If a hash differs, a member
+//! continues only if a quorum shares its own, because otherwise it could serve responses that no other member
+//! would. Without any such quorum the correct state is unknown, and every member that sees the difference
+//! stops.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -23,8 +24,8 @@ use crate::state_machine::Raft;
 use crate::state_machine::hashes::{FORMULA, StateHashes};
 use crate::type_config::PeerNode;
 
-/// Time between two rounds. A difference is found in the second round after it arose. Source: reliability R14 wants
-/// five seconds or less.
+/// Interval between two rounds. A divergence is detected in the second round after it arose, which must be
+/// within 5 s.
 const ROUND_EVERY: Duration = Duration::from_secs(1);
 
 /// What a round came to.
@@ -57,7 +58,7 @@ fn evaluate(own: Held, others: &[(u64, Held)], quorum: usize) -> Verdict {
     }
 }
 
-/// What a round needs.
+/// The task that compares this member's state hashes with its peers'.
 pub(crate) struct ConsistencyCheck {
     pub(crate) raft: Raft,
     pub(crate) context: Arc<PeerContext>,
@@ -67,7 +68,8 @@ pub(crate) struct ConsistencyCheck {
 }
 
 impl ConsistencyCheck {
-    /// Compares, round by round, until the node stops or has found that it must.
+    /// Runs a comparison every [`ROUND_EVERY`] until the node stops. On divergence it raises a fault and
+    /// returns.
     pub(crate) async fn run(self) {
         let mut connections = BTreeMap::<u64, Connection>::new();
         let mut noted = None;

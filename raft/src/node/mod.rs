@@ -1,4 +1,8 @@
-//! [`Node`]: the running Raft participant, as the server sees it.
+//! [`Node`]: the running Raft participant, and the crate's interface to the server.
+//!
+//! `recovery/` opens the data directory, and `start.rs` builds the layers on it. This folder also holds the
+//! tasks that use several layers: log purging (`purge.rs`), the state hash comparison (`consistency.rs`), the
+//! exchange of incarnation reports (`gossip.rs`) and leadership transfer (`transfer.rs`).
 
 mod consistency;
 mod gossip;
@@ -46,17 +50,18 @@ pub use crate::config::{BootstrapMember, NodeConfig};
 #[doc(hidden)]
 pub use crate::error::{LeaderCallError as AskLeaderError, ProposeError, ReadIndexError, TransferError};
 
-/// Bytes of a proposal that are not the command: id, low mark and frame.
+/// Allowance for the bytes of a proposal that are not the command: its id, low mark and framing.
 const PROPOSAL_OVERHEAD_BYTES: usize = 64;
 
-/// What this node knows about the cluster right now. Cheap to read.
+/// This node's view of the cluster at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// This member.
+    /// This member's id.
     pub id: u64,
-    /// The leader, if this node has heard from one within an election timeout (or is it); else 0.
+    /// The leader's id, or 0 if none is known. A follower knows a leader for two election timeouts after its
+    /// last message, and a leader knows itself for as long after a quorum's last response.
     pub leader: u64,
-    /// The newest term this node knows.
+    /// The newest term that this node has saved.
     pub term: u64,
     /// Index of the newest committed entry.
     pub committed: u64,
@@ -64,7 +69,7 @@ pub struct NodeStatus {
     pub applied: u64,
     /// Whether this member is a learner.
     pub is_learner: bool,
-    /// Leaders seen since the process started.
+    /// Number of leader changes seen since the process started.
     pub leader_changes: u64,
 }
 
@@ -75,13 +80,13 @@ impl NodeStatus {
     }
 }
 
-/// Handle of the running node. Cheap to clone; the node stops with [`Node::shutdown`].
+/// A handle of the running node. It is cheap to clone. The node runs until [`Node::shutdown`].
 #[derive(Clone)]
 pub struct Node {
     inner: Arc<Inner>,
 }
 
-/// What the handle shares; filled by `start`.
+/// The state that all clones of a [`Node`] share.
 pub(crate) struct Inner {
     pub(crate) config: NodeConfig,
     pub(crate) raft: Raft,
@@ -104,21 +109,25 @@ pub(crate) struct Inner {
     pub(crate) stopping: AtomicBool,
 }
 
-/// The threads of a member, joined at the end.
+/// The log thread and the storage thread, which shutdown joins.
 pub(crate) struct Threads {
     pub(crate) log: LogThread,
     pub(crate) storage: Running,
 }
 
 impl Node {
-    /// Opens or makes the data below `config.data_dir`, starts the log and storage threads, listens for peers, joins.
-    /// Must be called on the current-thread runtime that will run it.
+    /// Opens or creates the data in `config.data_dir`, starts the log and storage threads, listens for peers
+    /// and joins the cluster. It must be called on the current-thread runtime that will run the node.
+    ///
+    /// # Errors
+    /// A peer address cannot be bound, or the data directory is unreadable, corrupt, incomplete or another
+    /// member's.
     pub async fn start(config: NodeConfig) -> Result<Self, Fault> {
         let environment = Environment::real(&config);
         Self::start_in(environment, config).await
     }
 
-    /// The same in a world of the caller's.
+    /// Starts a node like [`Node::start`], in the given environment.
     pub async fn start_in(environment: Environment, config: NodeConfig) -> Result<Self, Fault> {
         let executor = environment.executor.clone();
         let inner = executor.within(start::start(environment, config)).await?;
@@ -127,23 +136,28 @@ impl Node {
         })
     }
 
-    /// This member's id.
+    /// Returns this member's id.
     pub fn id(&self) -> u64 {
         self.inner.config.id
     }
 
-    /// Cluster id.
+    /// Returns the cluster id.
     pub fn cluster_id(&self) -> u64 {
         self.inner.config.cluster_id
     }
 
-    /// Replicates `command` and answers from this member's own apply. Works on every member; hides leader changes;
-    /// gives up 5 s + 2 election timeouts after the call.
+    /// Replicates `command` and returns the outcome that this member's own apply computed. It works on every
+    /// member and retries across leader changes; the command is applied at most once.
+    ///
+    /// # Errors
+    /// The command was refused, or had no outcome after [`Node::request_timeout`]. [`ProposeError`] states
+    /// whether it may still commit.
     pub async fn propose(&self, command: Command) -> Result<Outcome, ProposeError> {
         self.propose_with(command, ResponseReads::Inline).await
     }
 
-    /// As [`Node::propose`], with a choice of how apply reads the records of the response.
+    /// Proposes `command` like [`Node::propose`]. `reads` selects how apply reads the records of the
+    /// response.
     pub async fn propose_with(
         &self,
         command: Command,
@@ -169,13 +183,17 @@ impl Node {
         wait.await.unwrap_or(Err(ProposeError::Stopped))
     }
 
-    /// Number of commands of this member's clients that have no outcome yet.
+    /// Returns the number of this member's proposals that have no outcome yet.
     pub fn proposals_pending(&self) -> usize {
         self.inner.pending.lock().len()
     }
 
-    /// Returns once this member has applied everything that was committed when the call was made (Raft thesis 6.4).
-    /// Calls made at the same time share one quorum round.
+    /// Waits until this member has applied everything that was committed at the time of the call, so that a
+    /// following read of the store is linearizable (Raft thesis 6.4). Concurrent calls share one quorum
+    /// round.
+    ///
+    /// # Errors
+    /// The node is stopping, or [`Node::request_timeout`] has passed.
     pub async fn read_index(&self) -> Result<(), ReadIndexError> {
         if self.inner.stopping.load(Ordering::Relaxed) {
             return Err(ReadIndexError::Stopped);
@@ -185,13 +203,13 @@ impl Node {
         wait.await.unwrap_or(Err(ReadIndexError::Stopped))
     }
 
-    /// The store, for reading.
+    /// Returns the store's reader. Call [`Node::read_index`] first for a linearizable read.
     pub fn reader(&self) -> &StoreReader {
         &self.inner.reader
     }
 
-    /// Completes, without pacing, the compactions that this member has applied, and waits until their space is free. Returns
-    /// `false` if the member stops first. Dropping the future restores the pacing.
+    /// Completes, without pacing, the compactions that this member has applied, and waits until their space
+    /// is free. Returns `false` if the member stops first. Dropping the future restores the pacing.
     pub async fn reclaim_space(&self) -> bool {
         self.inner
             .storage
@@ -200,7 +218,7 @@ impl Node {
             .is_some()
     }
 
-    /// What this node knows about the cluster.
+    /// Returns this node's current view of the cluster. It performs no I/O.
     pub fn status(&self) -> NodeStatus {
         let leadership = *self.inner.leadership.borrow();
         let data = self.inner.raft.data_metrics();
@@ -225,12 +243,12 @@ impl Node {
         }
     }
 
-    /// What this node counts and measures about itself.
+    /// Returns this node's metrics.
     pub fn metrics(&self) -> &Metrics {
         &self.inner.metrics
     }
 
-    /// The other members, by id, and what is measured about them.
+    /// Returns the id and the metrics of every other member.
     pub fn peer_metrics(&self) -> Vec<(u64, Arc<PeerMetrics>)> {
         let server = self.inner.raft.server_metrics();
         let server = server.borrow_watched();
@@ -239,17 +257,18 @@ impl Node {
         others.map(|id| (id, self.inner.metrics.peer(id))).collect()
     }
 
-    /// Wakes whenever `status().leader` or `term` changes.
+    /// Returns a receiver of `(leader, term)` that wakes when either changes.
     pub fn leader_changes(&self) -> watch::Receiver<(u64, u64)> {
         self.inner.leader_changes.clone()
     }
 
-    /// Wakes whenever apply has moved on; the value is the store's main revision.
+    /// Returns a receiver of the store's main revision that wakes when apply advances it.
     pub fn applied_revisions(&self) -> watch::Receiver<u64> {
         self.inner.applied_revisions.clone()
     }
 
-    /// Everything apply does to leases from now on. One consumer: a second call gets a channel that stays silent.
+    /// Returns the receiver of the lease changes that apply makes. There is one consumer: a second call
+    /// returns a closed channel.
     pub fn lease_changes(&self) -> mpsc::UnboundedReceiver<LeaseChange> {
         self.inner
             .lease_changes
@@ -258,7 +277,8 @@ impl Node {
             .unwrap_or_else(|| mpsc::unbounded_channel().1)
     }
 
-    /// Whether this node is leader and a quorum says so after the call was made. Returns the term it holds for.
+    /// Returns the term if this node is the leader and a quorum confirms that after the call, and `None`
+    /// otherwise.
     pub async fn confirm_leadership(&self) -> Option<u64> {
         let before = *self.inner.leadership.borrow();
         if before.leader != self.id() {
@@ -269,12 +289,16 @@ impl Node {
         (after == before).then_some(before.term)
     }
 
-    /// Registers who answers other members' questions to the leader.
+    /// Registers the handler of calls to the leader, from this member and from others.
     pub fn serve_leader(&self, service: Arc<dyn LeaderService>) {
         *self.inner.leader_service.lock() = Some(service);
     }
 
-    /// Asks the leader, which may be this node; retries until the deadline of 5 s + 2 election timeouts.
+    /// Sends `request` to the leader's [`LeaderService`], which may be this node's, and retries across leader
+    /// changes.
+    ///
+    /// # Errors
+    /// The leader refused, the node is stopping, or [`Node::request_timeout`] has passed.
     pub async fn call_leader(&self, request: Bytes) -> Result<Bytes, LeaderCallError> {
         if self.inner.stopping.load(Ordering::Relaxed) {
             return Err(LeaderCallError::Stopped);
@@ -286,22 +310,22 @@ impl Node {
             .unwrap_or(Err(LeaderCallError::Stopped))
     }
 
-    /// The deadline of proposals and reads: 5 s + 2 election timeouts.
+    /// Returns the timeout of proposals and reads: 5 s plus two election timeouts.
     pub fn request_timeout(&self) -> Duration {
         self.inner.config.request_timeout()
     }
 
-    /// The shortest election timeout.
+    /// Returns the minimum election timeout.
     pub fn election_timeout(&self) -> Duration {
         self.inner.config.election_timeout
     }
 
-    /// Resolves when the node has died of a fault: the process must end within 1 s.
+    /// Resolves with the node's first fault. The process must then exit within 1 s.
     pub async fn fault(&self) -> Fault {
         self.inner.fault.wait().await
     }
 
-    /// Hands leadership over if this node has it, checkpoints, stops all tasks and threads.
+    /// Transfers leadership if this node has it, writes a final checkpoint, and stops all tasks and threads.
     pub async fn shutdown(&self) {
         self.hand_over().await;
         self.inner.stopping.store(true, Ordering::Relaxed);

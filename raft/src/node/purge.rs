@@ -1,4 +1,5 @@
-//! Purging: the one place that lets go of log entries, and only of those that a durable checkpoint covers.
+//! Log purging (log compaction in the Raft paper): decides how many of the entries that a durable checkpoint
+//! covers are discarded.
 
 use kelson_storage::revision::LogPosition;
 use openraft::async_runtime::WatchReceiver;
@@ -7,19 +8,20 @@ use tokio::sync::watch;
 use crate::log::LogStorage;
 use crate::state_machine::Raft;
 
-/// How many times as many files are kept while a follower still needs what is in them: one that has installed a snapshot
-/// would otherwise need the next one at once, for as long as values are large and many.
+/// Factor by which the segment limit grows while a follower still needs the entries. Without it, under many
+/// large writes a follower that has just installed a snapshot would immediately need the next.
 const FILES_FOR_FOLLOWERS: u64 = 4;
 
-/// How much of the log is kept.
+/// The limits on how much of the log is kept.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Retention {
-    /// Entries applied between two purges.
+    /// Number of entries applied between two purges.
     pub(crate) snapshot_count: u64,
-    /// Entries kept behind a checkpoint for slow followers.
+    /// Number of entries kept below the checkpoint, for slow followers.
     pub(crate) catchup_entries: u64,
-    /// Files of the log above which it is purged whatever the other two say; 0: no bound. An entry holds up to a thousand
-    /// commands or one of megabytes, so that a count of entries alone bounds nothing.
+    /// Number of WAL segments above which the log is purged regardless of the entry counts; 0 means no limit.
+    /// Counts alone do not bound the size, because an entry holds up to 1,024 commands, or one of several
+    /// megabytes.
     pub(crate) files_max: u64,
 }
 
@@ -49,7 +51,8 @@ fn slowest_follower(raft: &Raft) -> Option<u64> {
     matched.min()
 }
 
-/// Watches durable checkpoints; when a purge is due tells openraft of the newest one and purges the log below it.
+/// Follows the durable checkpoints until the node stops. When a purge is due, it registers a checkpoint with
+/// openraft as its snapshot and purges the log below it.
 pub(crate) async fn purge_log(
     raft: Raft,
     log: LogStorage,

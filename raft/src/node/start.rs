@@ -1,4 +1,7 @@
-//! From a data directory to a running node.
+//! Startup: builds a node from a data directory, with one function per layer.
+//!
+//! A simulation seed reproduces a run only if tasks are spawned and random numbers are drawn in the same
+//! order, so reordering the steps changes what every recorded seed does.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -52,7 +55,8 @@ use crate::state_machine::{Feeds, LeaseChange, Raft, StateMachine, StateMachineP
 use crate::type_config::{PeerNode, TypeConfig};
 use crate::vote_state::VoteState;
 
-/// Bound on dialling a peer, beyond the election timeout. Source: etcd's peer dial timeout.
+/// Time added to the dial and hello timeouts, beyond their multiple of the election timeout. Source: etcd's
+/// peer dial timeout.
 const DIAL_EXTRA: Duration = Duration::from_secs(1);
 
 /// What every layer is built from.
@@ -304,7 +308,8 @@ fn peer_context(base: &Base, amnesia: Arc<AmnesiaGuard>) -> Arc<PeerContext> {
     })
 }
 
-/// Starts openraft over the log, the state machine and the outbound RPCs. It replays the committed entries first.
+/// Starts openraft over the log, the state machine and the outbound RPCs. It replays the committed entries
+/// first.
 async fn start_consensus(
     base: &Base,
     log: &LogLayer,
@@ -532,14 +537,14 @@ fn raft_config(config: &NodeConfig) -> Result<Config, Fault> {
     let lease = millis(config.election_timeout).max(4);
     let raft = Config {
         cluster_name: format!("{:x}", config.cluster_id),
-        // Not when heartbeats are sent, which `heartbeat` says, but how long their answers may take.
+        // The timeout of a heartbeat's response. `election::heartbeat` decides when heartbeats are sent.
         heartbeat_interval: lease - 2,
         enable_elect: false,
         // The deadline of a vote request, the voter's fsync included, and the age of a quorum acknowledgement beyond
         // which the leader refuses writes.
         election_timeout_min: lease - 1,
         election_timeout_max: lease,
-        // Checkpoints are the storage thread's; this crate tells openraft of them and purges (reliability R7).
+        // The log may be purged only below a durable checkpoint, so `purge` triggers snapshots and purges.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         replication_lag_threshold: u64::MAX,
@@ -571,7 +576,8 @@ async fn initialize(raft: &Raft, config: &NodeConfig) -> Result<(), Fault> {
         .map_err(|error| unusable(&config.data_dir, format!("cannot bootstrap the cluster: {error}")))
 }
 
-/// A dead core is a fault: a member without one must not linger (reliability P16).
+/// Raises a fault when openraft's core stops. A member without it must exit rather than keep accepting
+/// requests that it cannot serve.
 async fn watch_core(raft: Raft, fault: FaultSignal, data_dir: std::path::PathBuf) {
     let mut metrics = raft.metrics();
     loop {

@@ -1,4 +1,4 @@
-//! Leadership transfer.
+//! Leadership transfer (Raft thesis 3.10), on request and before a graceful shutdown.
 
 use std::time::Duration;
 
@@ -8,11 +8,15 @@ use tokio::time::Instant;
 use super::Node;
 use crate::error::TransferError;
 
-/// How long a shutdown waits for leadership to move. Source: etcd's request timeout bounds its own attempt.
+/// Time for which a shutdown waits for the leadership transfer. Source: etcd bounds its attempt by its
+/// request timeout.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Node {
-    /// Hands leadership to `target` and waits until it has moved.
+    /// Transfers leadership to `target` and waits until this member sees it as the leader.
+    ///
+    /// # Errors
+    /// This node is not the leader, `target` is not a voter, or the transfer did not complete in time.
     pub async fn transfer_leader(&self, target: u64) -> Result<(), TransferError> {
         if self.status().leader != self.id() {
             return Err(TransferError::NotLeader);
@@ -49,7 +53,8 @@ impl Node {
         }
     }
 
-    /// Moves leadership to the voter that is furthest, if this node leads a cluster of several. Gives up after some seconds.
+    /// Transfers leadership to the voter with the longest replicated log, if this node leads a cluster of
+    /// several voters. It gives up after 5 s, and only logs a failure.
     pub async fn hand_over(&self) {
         if !self.status().is_leader() {
             tracing::info!("skipped leadership transfer; local server is not leader");

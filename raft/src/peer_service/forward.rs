@@ -1,4 +1,4 @@
-//! The leader's end of a forwarding connection.
+//! The leader's end of a forwarding connection: commands, read index requests, calls and vote checks.
 
 use std::io;
 
@@ -14,8 +14,10 @@ use crate::network::frame::{FrameReader, FrameWriter, Kind};
 use crate::type_config::LogId;
 
 impl PeerService {
-    /// Commands need no reply: their origin hears from its own apply. Barriers and questions are answered as they
-    /// are decided.
+    /// Serves a forwarding connection from `peer` until it ends.
+    ///
+    /// Commands get no response, because their origin learns the outcome from its own apply. Read index
+    /// requests and calls are answered as they complete, in any order.
     pub(super) async fn serve_forward(
         &self,
         peer: u64,

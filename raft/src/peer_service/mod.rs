@@ -1,4 +1,9 @@
-//! What peers ask of this member: one task per connection. Nothing reaches openraft before the hello has been checked.
+//! Inbound RPCs: accepts peer connections, and serves each in its own task.
+//!
+//! Nothing reaches openraft before the hello has passed the checks of cluster id, member id, protocol version
+//! and lost state. The hello's purpose then selects the handler: [`raft`] for appends and votes, [`snapshot`]
+//! for snapshots, and [`forward`] for requests to the leader. State hashes and incarnation reports are served
+//! here. [`validate`] decodes and checks the requests.
 
 mod forward;
 mod raft;
@@ -28,7 +33,7 @@ use crate::runtime::executor::{Executor, Tasks};
 use crate::state_machine::Raft;
 use crate::state_machine::hashes::StateHashes;
 
-/// Everything a connection may need.
+/// The state that the handlers of inbound connections share.
 pub(crate) struct PeerService {
     pub(crate) context: Arc<PeerContext>,
     pub(crate) raft: Raft,
@@ -38,17 +43,17 @@ pub(crate) struct PeerService {
     pub(crate) leader_service: LeaderServiceSlot,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) executor: Executor,
-    /// Where received images are put together.
+    /// The directory in which received snapshots are assembled.
     pub(crate) snapshot_directory: PathBuf,
-    /// What is heard of the leader.
+    /// Where the handlers record the leader's messages and broken connections.
     pub(crate) evidence: Arc<LeaderEvidence>,
     pub(crate) vote_lease: VoteLease,
-    /// What this member's state was at its newest positions.
+    /// This member's state hashes at its newest positions.
     pub(crate) hashes: Arc<StateHashes>,
 }
 
 impl PeerService {
-    /// Accepts connections for as long as the node lives.
+    /// Accepts connections and spawns a task for each, until the node stops.
     pub(crate) async fn listen(self: Arc<Self>, mut listener: Box<dyn Listener>, tasks: Tasks) {
         loop {
             match listener.accept().await {

@@ -1,4 +1,4 @@
-//! Inbound appends and votes.
+//! The receiving end of append, heartbeat, vote and leadership transfer RPCs.
 
 use std::io;
 
@@ -22,15 +22,17 @@ use crate::replication::append::APPENDS_IN_FLIGHT_MAX;
 use crate::state_machine::Raft;
 use crate::type_config::TypeConfig;
 
-/// Appends handed to openraft and not yet answered; more than a client keeps in flight.
+/// Maximum number of appends per connection that openraft has not yet responded to. It exceeds what a leader
+/// keeps in flight.
 const APPEND_QUEUE: usize = 2 * APPENDS_IN_FLIGHT_MAX;
 
 impl PeerService {
-    /// Appends are handed on as they come, and answered in that order when they are on disk; the rest is answered one by one.
+    /// Serves an append or heartbeat connection until it ends. Sets `replicates` once an append has arrived.
     ///
-    /// None waits for those before it: they tell what is committed, and that can be applied while this member's own disk stands
-    /// still. openraft's pipeline takes 64 at most, which is what a busy leader sends in some milliseconds.
-    /// Sets `replicates` once an append has arrived.
+    /// Appends go to openraft as they arrive, and are acknowledged in that order once they are durable. None
+    /// waits for its predecessors, because appends also carry the commit index, and committed entries can be
+    /// applied while this member's disk stalls. openraft's own pipeline holds at most 64, which a busy leader
+    /// sends in a few milliseconds. Other requests are served one at a time.
     pub(super) async fn serve_raft(
         &self,
         peer: u64,

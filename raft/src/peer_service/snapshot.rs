@@ -1,4 +1,5 @@
-//! Receiving a snapshot.
+//! The receiving end of a snapshot transfer: writes the stream to a temporary database file, and passes the
+//! verified file to openraft.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,6 +20,7 @@ use crate::state_machine::snapshot::SnapshotData;
 use crate::type_config::{SnapshotMeta, StoredMembership, Vote};
 
 impl PeerService {
+    /// Receives and installs snapshots until the connection ends or a transfer fails.
     pub(super) async fn serve_snapshots(
         &self,
         mut reader: FrameReader,

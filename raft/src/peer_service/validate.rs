@@ -1,8 +1,8 @@
-//! What peers sent, as requests for openraft and for the sequencer.
+//! Decoding and validation of peers' requests, before they reach openraft or the batcher.
 //!
-//! What no sound member sends is refused here, with an error that ends the connection: openraft takes on trust that
-//! entries are in order and that nobody speaks in this member's own name, and a command that cannot be read would stop
-//! every member that applies it, for ever.
+//! A request that no correct member sends is an error that ends the connection. openraft assumes that entries
+//! are in order and that no peer uses this member's id, and an undecodable command would permanently stop
+//! every member that applies it.
 
 use std::io;
 
@@ -16,7 +16,7 @@ use crate::codec::{entry_of, invalid, log_id_of, vote_of};
 use crate::network::frame::Frame;
 use crate::type_config::{Entry, LogId, TypeConfig, Vote};
 
-/// A vote that another member than `own` was given or asks for.
+/// Decodes a vote, and refuses one that names member `own` as the candidate or leader.
 pub(crate) fn vote_of_another(message: Option<&peer::Vote>, own: u64) -> io::Result<Vote> {
     let vote = vote_of(message)?;
     if vote.leader_id.voted_for == own {
@@ -25,14 +25,14 @@ pub(crate) fn vote_of_another(message: Option<&peer::Vote>, own: u64) -> io::Res
     Ok(vote)
 }
 
-/// What an append frame asks for.
+/// A decoded append frame.
 pub(crate) struct Append {
     pub(crate) request: AppendEntriesRequest<TypeConfig>,
-    /// Whether only a refusal is answered.
+    /// Whether the sender wants a response only if the append is refused.
     pub(crate) quiet: bool,
 }
 
-/// What an append frame to member `own` asks for. Its entries follow one another without a gap, and each can be applied.
+/// Decodes an append frame for member `own`, and checks that its entries are contiguous and can be applied.
 pub(crate) fn append_request(frame: Frame, own: u64) -> io::Result<Append> {
     let message: peer::AppendRequest = frame.message()?;
     let vote = vote_of_another(message.vote.as_ref(), own)?;
@@ -88,7 +88,7 @@ fn check(entry: &Entry) -> Result<(), String> {
     }
 }
 
-/// The commands in a forward frame, each of which can be read.
+/// Returns the encoded commands of a `Forward` frame, after checking that each can be decoded.
 pub(crate) fn proposals(frame: Frame) -> io::Result<Vec<Bytes>> {
     let message: peer::Forward = frame.message()?;
     for proposal in &message.proposals {
@@ -103,7 +103,7 @@ fn check_commands(batch: &Bytes) -> Result<(), String> {
         .map_err(|error| error.to_string())
 }
 
-/// The request in a frame that asks for a vote, or for the promise of one.
+/// Decodes a vote or pre-vote request for member `own`.
 pub(crate) fn vote_request(frame: Frame, own: u64) -> io::Result<VoteRequest<TypeConfig>> {
     let message: peer::VoteRequest = frame.message()?;
     let mut request = VoteRequest::new(

@@ -1,10 +1,11 @@
-//! What each peer has acknowledged to this leader, to notice a log that went back.
+//! [`Acknowledged`]: what each peer has acknowledged to this leader, to detect a peer whose log has
+//! regressed.
 //!
-//! A peer that lost what it had acknowledged (a directory restored from a copy, a disk that forgot a sync) may have
-//! been needed for a majority, so its entries must not simply be sent again. openraft takes such a conflict for its own
-//! broken promise: with assertions on it panics, on the leader; without, it waits for ever. Here it is an error of that
-//! peer alone, logged once, and replication to it stays where it is. The peer stops by itself ([`crate::amnesia`]) unless it
-//! runs release 6d19d9b.
+//! A peer can lose acknowledged entries if its directory is restored from a copy or its disk ignores an
+//! fsync. Its acknowledgement may have been part of a quorum, so the entries must not simply be sent again.
+//! openraft treats such a conflict as a broken invariant of its own: the leader panics if assertions are
+//! enabled, and otherwise waits forever. Here it is an error of that peer alone, logged once, and replication
+//! to the peer stalls. The peer stops by itself ([`crate::amnesia`]) unless it runs release 6d19d9b.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +15,7 @@ use parking_lot::Mutex;
 
 use crate::type_config::{LogId, Vote};
 
-/// See the module.
+/// The highest log id that each peer has acknowledged to this leader.
 #[derive(Default)]
 pub(crate) struct Acknowledged {
     peers: Mutex<BTreeMap<u64, Peer>>,
@@ -29,7 +30,7 @@ struct Peer {
 }
 
 impl Acknowledged {
-    /// The peer has everything up to `matching`, as told to the leader of `vote`.
+    /// Records that `peer` has acknowledged the entries up to `matching` to the leader of `vote`.
     pub(crate) fn accepted(&self, peer: u64, vote: &Vote, matching: LogId) {
         let mut peers = self.peers.lock();
         match peers.get_mut(&peer) {
@@ -49,7 +50,8 @@ impl Acknowledged {
         }
     }
 
-    /// The peer does not have the entry at `conflict`. An error if it had acknowledged it.
+    /// Checks a report that `peer` lacks the entry `conflict`. Returns an error if it had acknowledged that
+    /// entry to the same leader.
     pub(crate) fn refused(&self, peer: u64, vote: &Vote, conflict: &LogId) -> io::Result<()> {
         let mut peers = self.peers.lock();
         let Some(known) = peers.get_mut(&peer) else {

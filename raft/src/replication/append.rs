@@ -1,4 +1,4 @@
-//! The append pipeline.
+//! Outbound appends and heartbeats, pipelined over one connection. Responses arrive in request order.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,19 +19,21 @@ use crate::network::frame::{Kind, Purpose};
 use crate::type_config::{TypeConfig, Vote};
 use crate::vote_state::VoteState;
 
-/// Append requests on the way to one peer, at most. They are answered when they are on disk there, but they also tell what is
-/// committed: with too few of them a peer whose disk stands still could not even apply what the others have on theirs.
+/// Maximum number of append requests in flight to one peer. A peer responds only after its fsync, but appends
+/// also carry the commit index: with a low limit, a peer whose disk stalls could not apply what the others
+/// have committed.
 pub(crate) const APPENDS_IN_FLIGHT_MAX: usize = 1024;
 
-/// No append is sent while so many bytes of others are on the way to that peer.
+/// Bytes of appends in flight to one peer at which sending pauses.
 const BYTES_IN_FLIGHT_MAX: usize = 16 * 1024 * 1024;
 
-/// How long news of what is committed waits for the next append to go with, where nobody is known to wait for it. One client's
-/// puts, one after the other, take less.
+/// Time for which a commit notification waits to share the next append, if the peer is not known to have
+/// waiting clients. It exceeds the interval between one client's sequential puts.
 const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(1);
 
 impl PeerClient {
-    /// Sends the first request of `input`, and returns the stream that sends the others and yields the responses.
+    /// Sends the first request of `input`, and returns the stream that sends the others and yields the
+    /// responses.
     pub(super) async fn open_pipeline<'s, S>(
         &'s mut self,
         mut input: S,
@@ -104,7 +106,8 @@ impl PeerClient {
         Ok(Box::pin(replies) as BoxStream<'s, _>)
     }
 
-    /// Takes note of what the peer has, and refuses to hear that it has it no more.
+    /// Records the peer's acknowledgement. Returns an error if `result` shows that it has lost acknowledged
+    /// entries.
     pub(super) fn record(
         &self,
         vote: &Vote,
@@ -122,7 +125,8 @@ impl PeerClient {
     }
 }
 
-/// An append request on the wire. Whoever gets it may tell clients what it says is committed.
+/// Converts an append request to its wire message. It first records the commit index in `vote_state`, because
+/// the receiver may expose those entries to its clients.
 pub(super) fn append_message(
     vote_state: &VoteState,
     request: &AppendEntriesRequest<TypeConfig>,
@@ -149,6 +153,7 @@ pub(super) fn append_message(
     }
 }
 
+/// Converts an append response from the wire to openraft's result.
 pub(crate) fn append_result(reply: peer::AppendReply) -> io::Result<StreamAppendResult<TypeConfig>> {
     use peer::append_reply::Outcome;
     match reply.outcome {

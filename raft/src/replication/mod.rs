@@ -1,4 +1,9 @@
-//! openraft's network towards one peer. Appends are pipelined over one connection; replies come in the same order.
+//! Outbound Raft RPCs: openraft's network interface.
+//!
+//! openraft creates a [`PeerClient`] for each peer and purpose. [`append`] pipelines appends and heartbeats,
+//! [`vote`] sends the one-shot RPCs, and [`snapshot`] streams snapshots. [`acked`] detects a peer that has
+//! lost acknowledged entries, and [`waiting_peers`] tracks which peers need commit notifications without
+//! delay. [`crate::peer_service`] is the other end.
 
 mod acked;
 pub(crate) mod append;
@@ -38,7 +43,7 @@ use crate::state_machine::snapshot::{SnapshotData, SnapshotSource};
 use crate::type_config::{PeerNode, TypeConfig, Vote};
 use crate::vote_state::VoteState;
 
-/// Makes openraft's connections.
+/// The factory of openraft's peer clients, and the state that they share.
 #[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) context: Arc<PeerContext>,
@@ -113,7 +118,7 @@ impl Channel {
 
 type Connecting = BoxFuture<'static, io::Result<Connection>>;
 
-/// One peer, for one purpose. Connects when needed, reconnects after any error.
+/// The client for one peer and one purpose. It connects on demand, and reconnects after any error.
 pub(crate) struct PeerClient {
     network: Network,
     target: u64,

@@ -1,4 +1,5 @@
-//! Sending a snapshot.
+//! The sending end of a snapshot transfer: streams a durable checkpoint to a follower that needs purged
+//! entries.
 
 use std::io;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use crate::network::frame::{FrameReader, Kind};
 use crate::type_config::Vote;
 
 impl PeerClient {
+    /// Sends a snapshot, records the transfer in the peer's metrics, and returns the peer's vote.
     pub(super) async fn send_counted(&mut self, vote: &Vote) -> io::Result<Vote> {
         let peer = self.network.context.metrics.peer(self.target);
         let _in_flight = InFlight::new(&peer.snapshots_on_the_way);

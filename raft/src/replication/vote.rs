@@ -1,4 +1,4 @@
-//! One-shot RPCs.
+//! One-shot RPCs (votes, pre-votes and leadership transfers), and the connections that are kept between them.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +13,11 @@ use crate::election::evidence::Refusal;
 use crate::network::frame::Kind;
 use crate::type_config::TypeConfig;
 
-/// Connections for single questions (votes, transfers), by member. openraft makes a client for each, and bounds it by less
-/// than what dialling, the hello and the question take over a slow link: what one client has begun the next goes on with.
+/// Per-peer connections for one-shot RPCs.
+///
+/// openraft creates a new client for each RPC, with a timeout that can be shorter than connect, handshake and
+/// request on a slow link. Keeping the connection here, even while it is still being established, lets the
+/// next attempt reuse it.
 #[derive(Default)]
 pub(crate) struct VoteConnections {
     kept: Mutex<BTreeMap<u64, Kept>>,
@@ -58,6 +61,7 @@ impl Drop for PeerClient {
 }
 
 impl PeerClient {
+    /// Sends a vote or pre-vote request, and reports a refused vote to the election timer.
     pub(super) async fn ask_for_vote(
         &mut self,
         kind: Kind,
@@ -83,7 +87,8 @@ impl PeerClient {
         Ok(VoteResponse::new(vote, last, reply.granted))
     }
 
-    /// The one question of a client, on the connection of the client before it if there was one.
+    /// Sends a one-shot RPC, on the previous client's connection if one was kept. If that connection fails,
+    /// it retries once on a new one.
     pub(super) async fn ask<M: prost::Message + Default>(
         &mut self,
         kind: Kind,

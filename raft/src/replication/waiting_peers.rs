@@ -1,4 +1,5 @@
-//! [`WaitingPeers`]: which peers have clients of their own that wait for what this leader commits.
+//! [`WaitingPeers`]: the peers whose clients may be waiting for this leader's commits. They get commit
+//! notifications without delay.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,17 +7,17 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// How long a peer counts as one that asks after it has.
+/// Time for which a peer counts as waiting after its last request.
 const WAITING_WINDOW: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// The time of each peer's last forwarded command or read index request.
 #[derive(Default)]
 pub(crate) struct WaitingPeers {
     last: Mutex<BTreeMap<u64, Instant>>,
 }
 
 impl WaitingPeers {
-    /// The peer has forwarded commands, or asked for the index of a read.
+    /// Records that `peer` has forwarded commands or requested a read index.
     pub(crate) fn asked(&self, peer: u64) {
         self.last.lock().insert(peer, Instant::now());
     }

@@ -1,6 +1,8 @@
-//! [`MemberRuntime`]: openraft's way to the runtime. It is openraft's own fit to tokio, but that tasks and chance are
-//! those of the simulated member that asks, if one does. Neither is asked for on a hot path: openraft starts a task per
-//! peer and per leadership, and draws a number per election timeout.
+//! [`MemberRuntime`]: openraft's async runtime.
+//!
+//! It is openraft's tokio runtime, except that in a simulation tasks and random numbers belong to the calling
+//! [`SimProcess`]. Neither lookup is on a hot path: openraft spawns tasks per peer and per leadership, and
+//! draws one number per election timeout.
 
 use std::future::Future;
 use std::time::Duration;
@@ -13,7 +15,7 @@ use rand_of_openraft::rngs::SmallRng;
 
 use super::sim_process::SimProcess;
 
-/// See the module.
+/// A tokio runtime for openraft that is aware of simulated processes.
 #[derive(Debug)]
 pub(crate) struct MemberRuntime(TokioRuntime);
 

@@ -1,8 +1,8 @@
-//! The edge where threads and tasks begin. Everything a member runs is started through here, so that a simulation
-//! can run it elsewhere and a member's end can end it all.
+//! [`Executor`]: starts every task and thread of a member, so that a simulation can run them itself and a
+//! shutdown can end them all.
 //!
-//! A member in earnest has tasks on the current runtime, blocking work on that runtime's pool, and one thread for each
-//! [`Worker`]. A simulated one has everything as tasks of its [`SimProcess`].
+//! In production, tasks run on the current runtime, blocking work on its pool, and each `Worker` on its own
+//! thread. In a simulation, all three run as tasks of a [`SimProcess`].
 
 use std::future::Future;
 use std::io;
@@ -17,21 +17,22 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::sim_process::SimProcess;
 
-/// Where a member's tasks, workers and blocking calls run. The default is a member in earnest.
+/// Runs a member's tasks, workers and blocking calls. The default is the production executor.
 #[derive(Clone, Default)]
 pub struct Executor {
     process: Option<Arc<SimProcess>>,
 }
 
 impl Executor {
-    /// Everything runs as tasks of `process`, which can be ended and stopped at any time.
+    /// Returns an executor that runs everything as tasks of `process`, which can be killed or suspended at
+    /// any time.
     pub fn simulated(process: Arc<SimProcess>) -> Self {
         Self {
             process: Some(process),
         }
     }
 
-    /// An empty set of tasks that run here.
+    /// Returns an empty set of tasks that run on this executor.
     pub fn tasks(&self) -> Tasks {
         Tasks {
             process: self.process.clone(),
@@ -39,7 +40,7 @@ impl Executor {
         }
     }
 
-    /// Polls `future` as a part of the member, so that what it starts belongs to the member too.
+    /// Polls `future` as part of the member, so that the tasks it spawns belong to the member too.
     pub async fn within<F>(&self, future: F) -> F::Output
     where
         F: Future + Send,
@@ -51,7 +52,7 @@ impl Executor {
         }
     }
 
-    /// Runs work that may touch the disk, off the runtime. A simulation has nothing else to do meanwhile.
+    /// Runs `work`, which may block on the disk, off the runtime. A simulation runs it inline.
     pub(crate) async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
@@ -65,14 +66,14 @@ impl Executor {
         }
     }
 
-    /// A number that differs each time, to seed chance with.
+    /// Returns a random number, which in a simulation comes from the process's seed.
     pub(crate) fn random(&self) -> u64 {
         self.process
             .as_ref()
             .map_or_else(rand::random, |process| process.random())
     }
 
-    /// What wakes a worker that will be started here.
+    /// Creates the signal for a worker that this executor will run.
     pub(crate) fn signal(&self) -> Signal {
         match self.process {
             None => Signal::Thread(Condvar::new()),
@@ -80,7 +81,7 @@ impl Executor {
         }
     }
 
-    /// Starts a worker: a thread of its own, named `name`.
+    /// Starts `worker` on a thread named `name`, or as a task in a simulation.
     pub(crate) fn start(&self, name: &str, worker: impl Worker) -> Result<Running, Fault> {
         match &self.process {
             None => std::thread::Builder::new()
@@ -99,7 +100,7 @@ pub(crate) enum Blocked {
     /// The work failed.
     #[error("{0}")]
     Fault(Fault),
-    /// The runtime is ending, or the work panicked.
+    /// The runtime is shutting down, or the work panicked.
     #[error("interrupted: {0}")]
     Interrupted(String),
 }
@@ -110,39 +111,40 @@ impl From<Blocked> for io::Error {
     }
 }
 
-/// Something that has a thread of its own because it waits for the disk.
+/// A loop that needs its own thread because it blocks on the disk.
 pub(crate) trait Worker: Send + 'static {
-    /// Does some of what there is to do. Waits for nothing but the disk.
+    /// Does a bounded amount of work. It may block on the disk, but on nothing else.
     fn step(&mut self) -> Next;
-    /// Blocks the thread until there is something to do, or for `limit`.
+    /// Blocks the thread until there is work, or for at most `limit`.
     fn wait(&self, limit: Option<Duration>);
-    /// What is rung when there is something to do.
+    /// Returns the signal that is notified when there is work.
     fn signal(&self) -> &Signal;
-    /// Whether nobody waits for it most of the time, so that its thread had better let others go first.
+    /// Whether requests rarely wait for this worker, so that its thread should be throttled in favor of
+    /// others.
     fn is_background(&self) -> bool {
         false
     }
 }
 
-/// What a worker wants after a step.
+/// What a worker needs after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// Another step.
+    /// Run another step immediately.
     Again,
-    /// To be woken, at the latest after so long.
+    /// Wait for the signal, or for at most this long.
     Wait(Option<Duration>),
-    /// Nothing more.
+    /// Exit.
     End,
 }
 
-/// Wakes a worker.
+/// Wakes a worker: a condition variable for a thread, a `Notify` for a simulated task.
 pub(crate) enum Signal {
     Thread(Condvar),
     Task(Notify),
 }
 
 impl Signal {
-    /// Wakes the worker, or makes its next wait short.
+    /// Wakes the worker. A simulated worker that is not waiting returns immediately from its next wait.
     pub(crate) fn notify(&self) {
         match self {
             Self::Thread(condvar) => {
@@ -152,7 +154,8 @@ impl Signal {
         }
     }
 
-    /// Blocks a worker's thread. What it waits for must be looked at under `guard` before.
+    /// Blocks a worker's thread for at most `limit`. The caller must have checked its condition under
+    /// `guard`, or it can miss a notification.
     pub(crate) fn wait<T>(&self, guard: &mut MutexGuard<'_, T>, limit: Option<Duration>) {
         let Self::Thread(condvar) = self else {
             unreachable!("only threads block, and a worker's bell comes from the executor that runs it");
@@ -206,14 +209,15 @@ async fn run_task(mut worker: impl Worker, process: Arc<SimProcess>) {
     }
 }
 
-/// A worker that has been started.
+/// The join handle of a worker.
 pub(crate) enum Running {
     Thread(std::thread::JoinHandle<()>),
     Task(tokio::task::JoinHandle<()>),
 }
 
 impl Running {
-    /// Waits until the worker has ended, which somebody must have told it to. Says whether it ended in order.
+    /// Waits for the worker to exit, which the caller must have requested. Returns `false` if it panicked or
+    /// was aborted.
     pub(crate) async fn ended(self) -> bool {
         match self {
             Self::Thread(thread) => tokio::task::spawn_blocking(move || thread.join().is_ok())
@@ -224,7 +228,7 @@ impl Running {
     }
 }
 
-/// The tasks of one owner: they stop with it.
+/// A set of tasks with one owner. They are aborted when the last clone is dropped.
 #[derive(Clone)]
 pub struct Tasks {
     process: Option<Arc<SimProcess>>,
@@ -232,7 +236,7 @@ pub struct Tasks {
 }
 
 impl Tasks {
-    /// Starts a task on the current runtime. Finished ones are forgotten as new ones come.
+    /// Spawns a task on the current runtime, and reaps the tasks that have finished.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
         let mut set = self.set.lock();
         while set.try_join_next().is_some() {}
@@ -242,7 +246,7 @@ impl Tasks {
         }
     }
 
-    /// Stops all tasks at their next await.
+    /// Aborts every task at its next await.
     pub fn abort_all(&self) {
         self.set.lock().abort_all();
     }

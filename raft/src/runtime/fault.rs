@@ -1,4 +1,4 @@
-//! [`FaultSignal`]: how any part of a member says that the member must stop.
+//! [`FaultSignal`]: how any part of a member reports a fatal error.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use kelson_storage::error::Fault;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// The first fault of a member. Raised from any thread, awaited by whoever ends the process.
+/// Holds a member's first fault. Any thread can raise it, and the task that ends the process awaits it.
 #[derive(Clone, Default)]
 pub struct FaultSignal {
     inner: Arc<Inner>,
@@ -19,7 +19,7 @@ struct Inner {
 }
 
 impl FaultSignal {
-    /// Reports a fault. The first one counts; later ones are its consequences and are only logged.
+    /// Logs and reports a fault. Only the first is kept, because later ones are usually its consequences.
     pub fn raise(&self, fault: Fault) {
         tracing::error!(error = %fault, "this member must stop");
         let mut first = self.inner.fault.lock();
@@ -31,7 +31,7 @@ impl FaultSignal {
         self.inner.raised.notify_one();
     }
 
-    /// Resolves with the fault once there is one. One waiter.
+    /// Resolves with the fault once one is raised. It supports one waiter.
     pub async fn wait(&self) -> Fault {
         loop {
             if let Some(fault) = self.inner.fault.lock().take() {

@@ -1,4 +1,8 @@
-//! Where a member's tasks and threads run.
+//! Execution and fatal errors.
+//!
+//! [`executor`] starts every task and thread of a member. [`sim_process`] is its backend in the deterministic
+//! simulation, and `adapter.rs` routes openraft's tasks and random numbers the same way. [`fault`] carries a
+//! fatal error from any thread to the task that ends the process.
 
 pub(crate) mod adapter;
 pub mod executor;

@@ -1,8 +1,10 @@
-//! [`SimProcess`]: one life of a simulated member, from start to crash. Whatever the member starts belongs to it, so that a
-//! crash can end all of it between two polls, and a stop (as SIGSTOP does it) can hold all of it.
+//! [`SimProcess`]: one process lifetime of a simulated member, from startup to crash.
 //!
-//! openraft starts tasks and draws random numbers through static functions that know no member. So each future of a
-//! life, while it is polled, names the life in a thread-local, and those functions ask there.
+//! Every task that the member spawns belongs to it, so a crash can end them all between two polls, and a
+//! suspension (like SIGSTOP) can hold them all.
+//!
+//! openraft spawns tasks and draws random numbers through static functions that take no member. So while a
+//! future of a process is polled, a thread-local names the process, and those functions look it up there.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -23,10 +25,10 @@ thread_local! {
     static CURRENT: RefCell<Option<Arc<SimProcess>>> = const { RefCell::new(None) };
 }
 
-/// Tasks kept in the list before finished ones are looked for.
+/// Minimum length of the task list at which finished tasks are removed.
 const TASKS_MIN: usize = 64;
 
-/// See the module.
+/// The tasks, RNG and disk latency of one simulated process.
 pub struct SimProcess {
     state: Mutex<State>,
     disk_latency: Box<dyn Fn() -> Duration + Send + Sync>,
@@ -44,7 +46,8 @@ struct State {
 }
 
 impl SimProcess {
-    /// A life whose chance comes from `seed` and whose workers wait `disk_latency()` before each step.
+    /// Creates a process whose RNG is seeded with `seed`, and whose workers wait `disk_latency()` between
+    /// steps.
     pub fn new(seed: u64, disk_latency: impl Fn() -> Duration + Send + Sync + 'static) -> Arc<Self> {
         Arc::new(Self {
             state: Mutex::new(State {
@@ -59,7 +62,7 @@ impl SimProcess {
         })
     }
 
-    /// Ends everything: nothing of it is polled again.
+    /// Kills the process: none of its futures is polled again.
     pub fn end(&self) {
         let tasks = {
             let mut state = self.state.lock();
@@ -71,12 +74,12 @@ impl SimProcess {
         }
     }
 
-    /// Stops everything, until [`SimProcess::go_on`]. Time goes on.
+    /// Suspends the process until [`SimProcess::go_on`]. The clock keeps running.
     pub fn stop(&self) {
         self.state.lock().stopped = true;
     }
 
-    /// Ends a stop.
+    /// Resumes a suspended process.
     pub fn go_on(&self) {
         let held = {
             let mut state = self.state.lock();
@@ -88,12 +91,12 @@ impl SimProcess {
         }
     }
 
-    /// The life of the future that is being polled on this thread.
+    /// Returns the process whose future is being polled on this thread.
     pub(crate) fn current() -> Option<Arc<Self>> {
         CURRENT.with_borrow(Clone::clone)
     }
 
-    /// Starts a task of this life.
+    /// Spawns a task that belongs to this process.
     pub(crate) fn spawn<F>(self: &Arc<Self>, future: F) -> JoinHandle<F::Output>
     where
         F: Future + Send + 'static,
@@ -114,7 +117,7 @@ impl SimProcess {
         task
     }
 
-    /// `future` as a part of this life.
+    /// Wraps `future` so that it is polled as part of this process.
     pub(crate) fn scope<F: Future>(self: Arc<Self>, future: F) -> Scoped<F> {
         Scoped {
             process: self,
@@ -122,11 +125,12 @@ impl SimProcess {
         }
     }
 
+    /// Returns the simulated time that a worker's next step waits for the disk.
     pub(crate) fn disk_latency(&self) -> Duration {
         (self.disk_latency)()
     }
 
-    /// A number of this life's own chance (splitmix64).
+    /// Returns the next number of this process's RNG (splitmix64).
     pub(crate) fn random(&self) -> u64 {
         let mut state = self.state.lock();
         state.random = state.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -146,7 +150,7 @@ impl SimProcess {
     }
 }
 
-/// A future that is polled as a part of its life, and not at all while the life is stopped or has ended.
+/// A future that is polled as part of its process, and never while that is suspended or killed.
 pub(crate) struct Scoped<F> {
     process: Arc<SimProcess>,
     future: Pin<Box<F>>,
@@ -164,7 +168,7 @@ impl<F: Future> Future for Scoped<F> {
     }
 }
 
-/// Names a life for as long as it exists, also when a poll panics.
+/// Sets the current process until it is dropped, even if a poll panics.
 struct CurrentGuard {
     before: Option<Arc<SimProcess>>,
 }

@@ -1,4 +1,5 @@
-//! Recent state hashes.
+//! [`StateHashes`]: the store's rolling hash at the newest applied positions, which members compare to detect
+//! divergence.
 
 use std::collections::VecDeque;
 
@@ -6,11 +7,11 @@ use kelson_proto::peer;
 use kelson_storage::revision::LogPosition;
 use parking_lot::Mutex;
 
-/// Positions whose hash is kept: several seconds of entries under the highest load, so that a member that is asked
-/// still knows what another one noted a round ago.
+/// Number of positions whose hash is kept. It covers several seconds at peak throughput, so a member still
+/// has the position that a peer selected one round earlier.
 const POSITIONS_KEPT: usize = 8192;
 
-/// Names the way the hash is made. Members that make it in another way do not compare.
+/// Version of the hash function. Members with different versions do not compare hashes.
 pub(crate) const FORMULA: u32 = 1;
 
 /// Hashes of the newest applied positions, oldest first.
@@ -20,7 +21,7 @@ pub(crate) struct StateHashes {
 }
 
 impl StateHashes {
-    /// The state at `at` has this hash. Positions come in order.
+    /// Records the hash of the state at `at`. Positions must be consecutive.
     pub(crate) fn record(&self, at: LogPosition, hash: u64) {
         let mut kept = self.kept.lock();
         if kept.len() == POSITIONS_KEPT {
@@ -29,11 +30,12 @@ impl StateHashes {
         kept.push_back((at, hash));
     }
 
-    /// The state has been replaced: nothing is known of what was before.
+    /// Discards all hashes, because a snapshot has replaced the state.
     pub(crate) fn clear(&self) {
         self.kept.lock().clear();
     }
 
+    /// Returns the newest position and its hash.
     pub(crate) fn newest(&self) -> Option<(LogPosition, u64)> {
         self.kept.lock().back().copied()
     }
@@ -46,7 +48,7 @@ impl StateHashes {
         kept.get(place).copied()
     }
 
-    /// Answers another member.
+    /// Returns the response to a peer's request for the hash at an index.
     pub(crate) fn answer(&self, request: &peer::StateHashRequest) -> peer::StateHashReply {
         let known = (request.formula == FORMULA)
             .then(|| self.at(request.index))

@@ -1,4 +1,8 @@
-//! openraft's state machine over [`Store`]: apply, and snapshots as handles of the durable checkpoint.
+//! The replicated state machine: openraft's interface to [`Store`].
+//!
+//! This file applies committed entries in memory, and delivers their outcomes, lease changes and [`hashes`].
+//! [`storage_thread`] writes the applied state to the database in the background. [`snapshot`] presents its
+//! durable checkpoints to openraft as snapshots, and installs those from the leader.
 
 pub(crate) mod hashes;
 pub(crate) mod snapshot;
@@ -39,46 +43,48 @@ use crate::runtime::executor::Executor;
 use crate::runtime::fault::FaultSignal;
 use crate::type_config::{LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig, log_id, position};
 
-/// Entries applied before other tasks get their turn. One entry holds up to 1,024 commands, a millisecond or two.
+/// Number of entries applied before yielding to other tasks. An entry holds up to 1,024 commands, which take
+/// 1 to 2 ms.
 const ENTRIES_PER_YIELD: usize = 4;
 
 /// What an entry says.
 type Payload = EntryPayload<crate::type_config::Batch, u64, crate::type_config::PeerNode>;
 
+/// The handle of openraft's core.
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// A change of a lease that apply made, for the task that counts leases out.
+/// A change that apply made to the leases, for the server's lease expiry task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseChange {
-    /// Granted with this TTL in seconds; it counts from now.
+    /// A lease was granted. Its TTL starts now.
     Granted {
         /// Lease id.
         id: i64,
-        /// Seconds.
+        /// Time to live, in seconds.
         ttl: i64,
     },
-    /// Gone.
+    /// A lease was revoked.
     Revoked {
         /// Lease id.
         id: i64,
     },
-    /// The store was replaced by a snapshot: read all leases again.
+    /// A snapshot replaced the store, so all leases must be read again.
     Reset,
 }
 
-/// Where apply reports to.
+/// The consumers of apply's results.
 pub(crate) struct Feeds {
-    /// This member's waiting clients.
+    /// The proposals of this member, which receive their outcomes.
     pub(crate) pending: Arc<Mutex<PendingProposals>>,
     /// The newest applied position and the main revision there.
     pub(crate) applied: watch::Sender<(Option<LogPosition>, u64)>,
-    /// For the task that counts leases out.
+    /// Lease changes, for the lease expiry task.
     pub(crate) leases: mpsc::UnboundedSender<LeaseChange>,
-    /// For the comparison with other members.
+    /// State hashes, for the consistency check.
     pub(crate) hashes: Arc<StateHashes>,
 }
 
-/// See the module.
+/// Applies committed entries to the store. openraft owns it and calls one method at a time.
 pub(crate) struct StateMachine {
     /// None only while a snapshot is being installed on another thread.
     store: Option<Store>,
@@ -152,7 +158,7 @@ impl ApplySink for Sink<'_> {
     }
 }
 
-/// What the state machine is made of.
+/// The arguments of [`StateMachine::new`].
 pub(crate) struct StateMachineParts {
     pub(crate) store: Store,
     pub(crate) feeds: Feeds,
@@ -167,6 +173,8 @@ pub(crate) struct StateMachineParts {
 }
 
 impl StateMachine {
+    /// Creates the state machine and publishes the store's position. It fails if the stored membership is
+    /// corrupt.
     pub(crate) fn new(parts: StateMachineParts) -> Result<Self, Fault> {
         let StateMachineParts {
             store,
@@ -276,7 +284,7 @@ impl StateMachine {
     }
 }
 
-/// Applies one committed entry; returns the membership if it is one.
+/// Applies one committed entry to `store`. Returns the new membership if the entry holds one.
 pub(crate) fn apply_entry(
     store: &mut Store,
     id: LogId,

@@ -1,4 +1,8 @@
-//! [`SnapshotSource`]: snapshot images of the database in place, made off the runtime.
+//! Snapshots: building, reading and installing them.
+//!
+//! A snapshot is the database at a durable checkpoint, so building one only forces a checkpoint. Its data
+//! bypasses openraft: the sender streams it from a [`SnapshotSource`], and the receiver replaces its database
+//! file with the one that it has assembled.
 
 use std::io;
 use std::path::PathBuf;
@@ -20,15 +24,15 @@ use crate::metrics::InFlight;
 use crate::runtime::executor::{Blocked, Executor};
 use crate::type_config::{SnapshotMeta, StoredMembership, TypeConfig, log_id, position};
 
-/// What openraft passes around as a snapshot. The data itself never goes through openraft.
+/// The handle that openraft passes around in place of a snapshot's data.
 pub(crate) enum SnapshotData {
-    /// This member's own durable checkpoint, whatever it is when the transfer begins.
+    /// This member's own durable checkpoint, at whichever position it has when a transfer begins.
     Checkpoint,
-    /// A verified database file received from the leader, not yet in place.
+    /// A verified database file from the leader that is not yet installed.
     Received(PathBuf),
 }
 
-/// Opens images of the present durable checkpoint.
+/// Reads snapshots of the current durable checkpoint, off the runtime.
 #[derive(Clone)]
 pub(crate) struct SnapshotSource {
     storage: StorageThread,
@@ -37,6 +41,7 @@ pub(crate) struct SnapshotSource {
 }
 
 impl SnapshotSource {
+    /// Creates a source that calls `open` after each checkpoint that it forces.
     pub(crate) fn new(
         storage: StorageThread,
         executor: Executor,
@@ -49,7 +54,7 @@ impl SnapshotSource {
         }
     }
 
-    /// Forces a checkpoint and holds it for reading.
+    /// Forces a durable checkpoint and opens it for reading.
     pub(crate) async fn open(&self) -> io::Result<ImageWriter> {
         self.storage
             .checkpoint()
@@ -59,7 +64,8 @@ impl SnapshotSource {
         Ok(self.executor.blocking(move || open()).await?)
     }
 
-    /// Reads the next frame; the image travels to the blocking thread and back.
+    /// Returns `image` and its next frame, or `None` at its end. `image` moves to the blocking thread and
+    /// back.
     pub(crate) async fn next_frame(
         &self,
         mut image: ImageWriter,
@@ -72,7 +78,7 @@ impl SnapshotSource {
     }
 }
 
-/// Forces a durable checkpoint and names its position.
+/// Builds a snapshot for openraft by forcing a durable checkpoint and reporting its position.
 pub(crate) struct SnapshotBuilder {
     pub(super) storage: StorageThread,
     pub(super) known: Vec<StoredMembership>,
@@ -104,6 +110,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 }
 
 impl StateMachine {
+    /// Returns openraft's description of the checkpoint at `at`.
     pub(super) fn snapshot_at(
         &mut self,
         at: Option<LogPosition>,
@@ -122,6 +129,10 @@ impl StateMachine {
         }
     }
 
+    /// Replaces the database with a received snapshot.
+    ///
+    /// The log first announces the snapshot, then the file is replaced, and then the log is purged. Recovery
+    /// handles a crash between any two of these steps.
     pub(super) async fn install(&mut self, meta: &SnapshotMeta, data: SnapshotData) -> Result<(), io::Error> {
         let SnapshotData::Received(received) = data else {
             // openraft offers our own checkpoint back at start; the store was opened from it.

@@ -1,5 +1,7 @@
-//! [`Writer`]: the thread that owns the log file. Takes all that waits, up to a bound, writes it with one sync, then
-//! reports.
+//! [`Writer`]: the log thread, which owns the WAL.
+//!
+//! It implements group commit: it takes the queued work up to a limit, writes it with one fsync, and then
+//! reports completion.
 
 use std::io;
 use std::sync::Arc;
@@ -21,13 +23,15 @@ use crate::runtime::executor::{Next, Signal, Worker};
 use crate::runtime::fault::FaultSignal;
 use crate::type_config::TypeConfig;
 
-/// Work items taken from the queue at once; their bytes are bounded by `WAL_GROUP_BYTES_MAX`.
+/// Maximum number of work items taken from the queue in one step. `WAL_GROUP_BYTES_MAX` limits the bytes per
+/// fsync.
 const GROUP_ITEMS_MAX: usize = 4096;
 
-/// How long a committed position waits for company before it is written alone.
+/// Idle time after which the commit position is written on its own. Until then it waits to share another
+/// write.
 const COMMIT_SAVE_DELAY: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// The state of the log thread.
 pub(super) struct Writer {
     wal: Wal,
     shared: Arc<Shared>,
@@ -42,6 +46,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
+    /// Creates the writer of `wal`, which takes its work from `shared`.
     pub(super) fn new(wal: Wal, shared: Arc<Shared>, fault: FaultSignal, metrics: Arc<Metrics>) -> Self {
         Self {
             wal,

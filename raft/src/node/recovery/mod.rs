@@ -1,4 +1,9 @@
-//! Recovery.
+//! Recovery: opens or creates the WAL and the database, and checks that they belong together.
+//!
+//! The log may end after the database's position, in which case openraft replays the committed entries. It
+//! may end before it only after a snapshot installation, or if a quorum committed entries that this member
+//! had not synced. Any other gap means that acknowledged entries are missing, and the member refuses to
+//! start.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,7 +20,7 @@ use crate::codec::decode_membership;
 use crate::config::NodeConfig;
 use crate::environment::Environment;
 
-/// What was found in, or made in, the data directory.
+/// The opened WAL and store of a data directory.
 pub(super) struct Opened {
     pub(super) wal: Wal,
     pub(super) recovered: Recovered,
@@ -23,8 +28,10 @@ pub(super) struct Opened {
     pub(super) is_new: bool,
 }
 
-/// Opens what is there, or makes it when nothing is. Half of it is refused: a log without its database, or a database
-/// without its log, would come back as a member that forgot what it promised.
+/// Opens the WAL and the database, or creates them if neither exists. It blocks.
+///
+/// A WAL without its database, or a used database without its WAL, is refused: the member would return
+/// without the votes and entries that it has acknowledged.
 pub(super) fn open(environment: Environment, config: &NodeConfig) -> Result<Opened, Fault> {
     let disk = environment.disk;
     let database = config.database();
@@ -157,10 +164,12 @@ fn check_owner(store: &Store, config: &NodeConfig) -> Result<(), Fault> {
     ))
 }
 
+/// Returns the directory that contains `path`.
 pub(super) fn parent(path: &Path) -> &Path {
     path.parent().unwrap_or(Path::new("."))
 }
 
+/// Returns a fault stating that `path` cannot be used, and why.
 pub(super) fn unusable(path: &Path, what: String) -> Fault {
     Fault::Unusable {
         path: path.to_owned(),

@@ -1,7 +1,11 @@
-//! The thread that writes the applied state to the database behind apply's back.
+//! The storage thread: writes the applied state to the database in the background.
 //!
-//! Rows go out every few milliseconds without a sync; once in a while, or after many bytes, a durable checkpoint
-//! makes everything up to one log position survive a crash. Only below such a position may the log be purged.
+//! Rows are written in batches without an fsync. Periodically, or after many bytes, a durable checkpoint
+//! makes the state up to one log position survive a crash. The log may be purged only up to such a position.
+//!
+//! The thread also deletes compacted rows, writes index files, verifies rows and punches holes, in small
+//! batches. [`pacing`] spaces that work out to protect request latency, and [`reclaim`] suspends the pacing
+//! on request.
 
 mod pacing;
 mod reclaim;
@@ -28,7 +32,7 @@ use crate::metrics::Metrics;
 use crate::runtime::executor::{Executor, Next, Running, Signal, Worker};
 use crate::runtime::fault::FaultSignal;
 
-/// Asks the storage thread for things; shared by the node and the state machine.
+/// A handle of the storage thread, shared by the node and the state machine.
 #[derive(Clone)]
 pub(crate) struct StorageThread {
     shared: Arc<Shared>,
@@ -97,7 +101,7 @@ impl StorageThread {
         ))
     }
 
-    /// Tells that apply has moved.
+    /// Notifies the thread that apply has advanced.
     pub(crate) fn wake(&self) {
         let mut inbox = self.shared.inbox.lock();
         if !inbox.dirty {
@@ -106,7 +110,8 @@ impl StorageThread {
         }
     }
 
-    /// Makes the applied state durable now and returns its position. None: the thread has stopped.
+    /// Forces a durable checkpoint and returns its position. Returns `None` if the thread has stopped,
+    /// nothing has been applied, or a snapshot replaced the state meanwhile.
     pub(crate) async fn checkpoint(&self) -> Option<LogPosition> {
         let (done, wait) = oneshot::channel();
         {
@@ -117,12 +122,13 @@ impl StorageThread {
         wait.await.ok().flatten()
     }
 
-    /// The newest durable position, and a way to wait for the next.
+    /// Returns a receiver of the newest durable position.
     pub(crate) fn durable(&self) -> watch::Receiver<Option<LogPosition>> {
         self.durable.clone()
     }
 
-    /// Runs `replace` while no step is under way, then takes `durable` for the durable position. Blocks.
+    /// Runs `replace` between two steps of the thread, then adopts the checkpointer and the durable position
+    /// that it returns. It blocks.
     pub(crate) fn replace<T>(
         &self,
         replace: impl FnOnce() -> Result<(T, Checkpointer, Option<LogPosition>), Fault>,
@@ -134,7 +140,7 @@ impl StorageThread {
         Ok(value)
     }
 
-    /// Asks the thread to make a last durable checkpoint and end.
+    /// Requests a final durable checkpoint, after which the thread exits.
     pub(crate) fn stop(&self) {
         self.shared.inbox.lock().stop = true;
         self.shared.ready.notify();
@@ -165,7 +171,7 @@ struct Writer {
     pending: bool,
     /// The pause before it goes on.
     batch_pause: Duration,
-    /// The pause between two bites that delete where there is much else to do, if a compaction is under way.
+    /// Pause between two delete batches under normal write load, if a compaction is in progress.
     compaction_pause: Option<Duration>,
     /// Whether the last step deferred a compaction for a long read.
     compaction_waits: bool,
@@ -242,7 +248,7 @@ impl Writer {
         }
     }
 
-    /// The pause between two bites that delete, if a compaction is under way.
+    /// Returns the pause between two delete batches, if a compaction is in progress.
     fn pause_of_compaction(&self) -> Option<Duration> {
         let part = if self.is_quiet { QUIET_PAUSE_PART } else { 1 };
         self.compaction_pause.map(|pause| pause / part)

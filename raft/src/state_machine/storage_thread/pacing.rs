@@ -1,4 +1,7 @@
-//! Pacing of the storage thread.
+//! Pacing of the storage thread: the pauses between its steps, and when checkpoints and index files are due.
+//!
+//! Background work competes with requests for the CPU, and with the WAL's fsyncs for the disk. The constants
+//! trade its progress against request latency; `docs/internals/tuning.md` lists the measurements.
 
 use std::time::Duration;
 
@@ -9,73 +12,89 @@ use tokio::time::Instant;
 use crate::environment::IndexFilePolicy;
 use crate::runtime::executor::Next;
 
-/// Pause between two steps while there is something to write. Longer: bigger transactions, more memory in the overlay.
-/// A step has its price: at 20 ms it was a fourteenth of the CPU of a lone client's puts.
+/// Pause between two steps while there are rows to write. A longer one means larger transactions and more
+/// memory in the overlay. Each step has a fixed cost: at 20 ms, steps took 7% of the CPU time of a single
+/// client's puts.
 pub(super) const STEP_PAUSE: Duration = Duration::from_millis(50);
 
-/// Least pause between two bites of a compaction. Longer: space comes back later. Shorter: less time for the other work.
+/// Minimum pause between two batches of a compaction under normal write load. A longer one delays space
+/// reclamation, and a shorter one leaves less time for other work.
 pub(super) const BATCH_PAUSE: Duration = Duration::from_millis(4);
 
-/// Longest pause between two bites of a compaction that deletes.
+/// Maximum pause between two delete batches of a compaction.
 const BATCH_PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// The pauses between the bites that delete are so long in all, unless that makes one shorter than [`BATCH_PAUSE`], as with more
-/// than two million rows, or longer than [`BATCH_PAUSE_MAX`]. Longer: space comes back later, and it should within a minute.
-/// Shorter: a compaction wants more of the cores at once, and at four fifths of what members can do puts queue up for a second.
+/// Total pause time spread over one compaction's delete batches. Each pause is clamped between
+/// [`BATCH_PAUSE`], which applies above two million rows, and [`BATCH_PAUSE_MAX`].
+///
+/// A higher value delays space reclamation, whose target is one minute. A lower one takes CPU from writes: at
+/// 80% of peak throughput, puts then queue for about a second.
 const COMPACTION_PAUSES: Duration = Duration::from_secs(16);
 
-/// With fewer bytes of rows a second, as 900 puts of 256 B have, a compaction's pauses are shorter.
+/// Write rate below which a compaction's pauses are shortened, in bytes of rows per second. It equals about
+/// 900 puts of 256 B per second.
 const QUIET_BYTES: u64 = 256 * 1024;
 
-/// So many times. Each second of the compaction slows few puts down as much as with longer pauses, and there are half as many.
-/// Without any pauses their p99 was 14 instead of 2 to 4 ms.
+/// Divisor of a compaction's pauses below [`QUIET_BYTES`]. At such a load, puts are slowed no more than with
+/// the full pauses, and for half as long. Without any pauses their p99 was 14 ms instead of 2 to 4 ms.
 pub(super) const QUIET_PAUSE_PART: u32 = 4;
 
-/// Pause after a bite that committed nothing: of a compaction that looks for rows, an index file, a check, or space to give
-/// back. Longer: before a compaction of three million rows deletes the first one, it reads for twenty seconds. Shorter: less
-/// time for the other work, and for the log's syncs, which wait for each hole that is made.
+/// Pause after a batch that committed nothing: a compaction's scan, or a part of an index file, of the row
+/// check or of hole punching. A longer one delays deletion: a compaction of three million rows scans for 20 s
+/// before its first delete. A shorter one leaves less time for other work, and for the WAL's fsyncs, which
+/// wait for each punched hole.
 pub(super) const SCAN_PAUSE: Duration = Duration::from_millis(2);
 
-/// Time between durable checkpoints while there is much to write. Longer: less disk work, more log to replay after a crash.
+/// Interval between durable checkpoints under normal write load. A longer one means less disk work, and more
+/// log to replay after a crash.
 pub(super) const DURABLE_EVERY: Duration = Duration::from_secs(1);
 
-/// The same while there is little to write. The log's syncs wait for each checkpoint, and beside a compaction most of what one
-/// writes is pages that the next bites replace.
+/// Interval between durable checkpoints under light write load. The WAL's fsyncs wait for each checkpoint,
+/// and during a compaction a checkpoint mostly writes pages that the next batches replace.
 const DURABLE_EVERY_MAX: Duration = Duration::from_secs(4);
 
-/// What is not little any more: so many bytes of rows, as 3,500 puts of 256 B have.
+/// Bytes of unsynced rows from which [`DURABLE_EVERY`] applies instead of [`DURABLE_EVERY_MAX`]. It equals
+/// about 3,500 puts of 256 B.
 const DURABLE_BYTES_MIN: u64 = 1024 * 1024;
 
-/// Or so many of the database's file. A compaction of rows that are scattered has more in a second, and a checkpoint of more
-/// than twice as much would not rest amid its blocks.
+/// Unsynced bytes of the database file from which [`DURABLE_EVERY`] applies instead of [`DURABLE_EVERY_MAX`].
+/// A compaction of scattered rows dirties more than this per second, and a checkpoint of more than twice as
+/// much would not pause between its blocks.
 const DURABLE_FILE_BYTES_MIN: u64 = 8 * 1024 * 1024;
 
 /// Bytes written since the last durable checkpoint that force the next one.
 pub(super) const DURABLE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// With more bytes than this between two durable checkpoints the thread does not rest amid its steps: under puts of 16 KiB that
-/// cost a seventh more CPU. 14,000 puts of 256 B a second make as many.
+/// Bytes of rows between two durable checkpoints above which the thread's CPU throttling is disabled. Under
+/// puts of 16 KiB, throttling cost 14% more CPU. 14,000 puts of 256 B per second reach this limit.
 pub(super) const THROTTLED_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// What an index file may cost: it is not begun before so many times as long as the last one took have passed.
+/// Minimum interval between two index files, as a multiple of the time that the last one took. It limits them
+/// to about 3% of the time.
 const INDEX_FILE_SHARE: u32 = 30;
 
-/// A new index file is worth it when so many rows have been written: a part of the rows that a start reads quickly
-/// without, and a part of the keys that it holds.
+/// Divisor of `IndexFilePolicy::from_rows` in the threshold for a new index file, which is worthwhile after
+/// `from_rows / INDEX_FILE_ROWS_PART + keys / INDEX_FILE_KEYS_PART` new rows.
 const INDEX_FILE_ROWS_PART: u64 = 20;
 
+/// Divisor of the number of keys in the threshold for a new index file; see [`INDEX_FILE_ROWS_PART`].
 const INDEX_FILE_KEYS_PART: u64 = 64;
 
-/// With so many times the rows that a start reads quickly, index files come so many times as often.
+/// Number of rows newer than the index file, as a multiple of `IndexFilePolicy::from_rows`, from which
+/// [`INDEX_FILE_SPEEDUP`] applies.
 const INDEX_FILE_SPEEDUP_FROM: u64 = 10;
 
+/// Divisor of the interval between index files while many rows are newer than the last one.
 const INDEX_FILE_SPEEDUP: u32 = 6;
 
-/// How often it is looked whether the time for an owed index file has come.
+/// Interval between two checks of whether a needed index file is due.
 pub(super) const INDEX_FILE_POLL: Duration = Duration::from_secs(1);
 
-/// The pauses between steps. What comes amid one can ask for another one: apply that wakes this thread after a quiet time
-/// has only begun. What asks for the same one does not end it: puts ring amid a compaction, too, hundreds of times a second.
+/// Tracks the pause between two steps.
+///
+/// A wakeup that calls for a different pause starts that one: when apply wakes an idle thread, more writes
+/// are about to follow. A wakeup that calls for the same pause does not end it, because puts wake the thread
+/// hundreds of times per second during a compaction too.
 #[derive(Default)]
 pub(super) struct Pacer {
     /// The length of the pause under way, and when it began.
@@ -83,8 +102,8 @@ pub(super) struct Pacer {
 }
 
 impl Pacer {
-    /// What is left of a pause of `length`, which begins now unless one of that length is under way; a pause without a length
-    /// lasts until there is something to do. None: the step is due.
+    /// Returns the remainder of a pause of `length`, or `None` if the next step is due. The pause starts now
+    /// unless one of that length is in progress. A pause without a length lasts until there is work.
     pub(super) fn remaining(&mut self, length: Option<Duration>) -> Option<Next> {
         let now = Instant::now();
         let in_progress = self.pause.filter(|(same, _)| *same == length);
@@ -97,13 +116,13 @@ impl Pacer {
         Some(Next::Wait(left))
     }
 
-    /// Whether the pause under way is of this length.
+    /// Whether the pause in progress has this length.
     pub(super) fn is_pausing_for(&self, length: Option<Duration>) -> bool {
         self.pause.is_some_and(|(same, _)| same == length)
     }
 }
 
-/// When index files are written.
+/// The schedule of index files.
 pub(super) struct IndexFiles {
     pub(super) policy: IndexFilePolicy,
     pub(super) age: IndexFileAge,
@@ -113,14 +132,14 @@ pub(super) struct IndexFiles {
 }
 
 impl IndexFiles {
-    /// Whether a start would be much quicker with a new one.
+    /// Whether a new index file would make startup much faster.
     pub(super) fn is_owed(&self) -> bool {
         let from_rows = self.policy.from_rows;
         let enough = from_rows / INDEX_FILE_ROWS_PART + self.age.keys / INDEX_FILE_KEYS_PART;
         self.age.rows >= from_rows && !self.in_progress && (self.age.void || self.age.behind >= enough.max(1))
     }
 
-    /// Whether it may be begun now.
+    /// Whether a new index file is needed and may be started now.
     pub(super) fn is_due(&self) -> bool {
         let every = if self.age.behind >= self.policy.from_rows * INDEX_FILE_SPEEDUP_FROM {
             self.policy.every / INDEX_FILE_SPEEDUP
@@ -131,7 +150,8 @@ impl IndexFiles {
     }
 }
 
-/// How long after a durable checkpoint the next one is due, with so much to write.
+/// Returns the interval between durable checkpoints, given the unsynced bytes of rows and of the database
+/// file.
 pub(super) fn durable_every(row_bytes: u64, file_bytes: Option<u64>) -> Duration {
     // Where it is not known how much it is, it may be much.
     let file_bytes = file_bytes.unwrap_or(u64::MAX);
@@ -142,12 +162,13 @@ pub(super) fn durable_every(row_bytes: u64, file_bytes: Option<u64>) -> Duration
     }
 }
 
-/// Whether so many bytes of rows in that time are few.
+/// Whether `row_bytes` in `time` is a write rate below [`QUIET_BYTES`].
 pub(super) fn is_quiet(row_bytes: u64, time: Duration) -> bool {
     u128::from(row_bytes) * 1000 < u128::from(QUIET_BYTES) * time.as_millis()
 }
 
-/// The pause between two bites that delete rows, so that a compaction that has more to do is not over much later.
+/// Returns the pause between two delete batches. It shrinks as the number of dead rows grows, so that a
+/// larger compaction does not take much longer.
 pub(super) fn compaction_pause(contents: IndexFileAge) -> Duration {
     // Those that stay for a while, because the compaction is not of the present, only make it shorter.
     let dead = contents.rows.saturating_sub(contents.keys);

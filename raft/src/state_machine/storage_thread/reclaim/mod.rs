@@ -1,14 +1,14 @@
 //! Space reclamation on request: the storage thread's part of the Defragment RPC.
 //!
-//! The storage thread normally spreads a compaction and the hole punching after it over many seconds, to protect write latency.
-//! While a caller waits here, it does the same work without pauses.
+//! The storage thread normally spreads a compaction and the hole punching after it over many seconds, to
+//! protect write latency. While a caller waits here, it does the same work without pauses.
 
 use kelson_storage::store::{CheckpointStep, Checkpointer};
 
 use super::{Shared, StorageThread};
 
-/// Most durable checkpoints that one call forces after the last delete. redb needs 3 to free the deleted pages; the bound keeps
-/// later compactions from prolonging the call.
+/// Most durable checkpoints that one call forces after the last delete. redb needs 3 to free the deleted
+/// pages; the bound keeps later compactions from prolonging the call.
 const FREEING_CHECKPOINTS_MAX: usize = 3;
 
 /// How far compaction and hole punching had come after the storage thread's last step.
@@ -50,8 +50,9 @@ impl Drop for Unpaced<'_> {
 }
 
 impl StorageThread {
-    /// Waits until the compaction at revision `target` has deleted its rows, their pages are free, and the holes planned for
-    /// them are punched. Returns `None` if the thread ends first. Cancel safe: the work then continues at its normal pace.
+    /// Waits until the compaction at revision `target` has deleted its rows, their pages are free, and the
+    /// holes planned for them are punched. Returns `None` if the thread ends first. Cancel safe: the work
+    /// then continues at its normal pace.
     pub(crate) async fn reclaim(&self, target: Option<u64>) -> Option<()> {
         let _unpaced = Unpaced::new(&self.shared);
         // Wakes the thread, and brings the progress up to date if a snapshot has replaced the database.

@@ -1,4 +1,5 @@
-//! A real storage thread as a simulated task. The clock is paused, so elapsed time counts the thread's pauses and nothing else.
+//! A real storage thread as a simulated task. The clock is paused, so elapsed time counts the thread's pauses
+//! and nothing else.
 
 use std::path::Path;
 use std::sync::Arc;
