@@ -48,7 +48,7 @@ pub(crate) fn encode_membership(membership: &Membership) -> Bytes {
 /// Decodes the output of [`encode_membership`].
 pub(crate) fn decode_membership(bytes: Bytes) -> io::Result<Membership> {
     let message = peer::Membership::decode(bytes)
-        .map_err(|error| invalid(format!("membership does not decode: {error}")))?;
+        .map_err(|error| invalid(format!("cannot decode a membership: {error}")))?;
     let configs: Vec<BTreeSet<u64>> = message
         .configs
         .into_iter()
@@ -111,7 +111,7 @@ pub(crate) fn encode_vote(vote: &Vote) -> Bytes {
 /// Decodes the output of [`encode_vote`].
 pub(crate) fn decode_vote(bytes: Bytes) -> io::Result<Vote> {
     let message =
-        peer::Vote::decode(bytes).map_err(|error| invalid(format!("vote does not decode: {error}")))?;
+        peer::Vote::decode(bytes).map_err(|error| invalid(format!("cannot decode a vote: {error}")))?;
     vote_of(Some(&message))
 }
 

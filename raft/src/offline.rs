@@ -164,14 +164,14 @@ impl Log {
             cache: CacheBudget::default(),
         };
         if !kelson_storage::tables::Tables::try_exists(disk.as_ref(), database)? {
-            return Err(self.unusable("there is no database beside this log".to_owned()));
+            return Err(self.unusable("the database for this log is missing".to_owned()));
         }
         let mut store = Store::open(disk, options)?;
         let checkpoint = store.applied();
         let next = checkpoint.map_or(0, |at| at.index + 1);
         if checkpoint > self.last() || next < self.first() {
             return Err(self.unusable(format!(
-                "the log holds entries {} to {:?}, the database is at {checkpoint:?}: they do not fit",
+                "the log holds entries {} to {:?}, the database is at {checkpoint:?}: they do not match",
                 self.first(),
                 self.last()
             )));

@@ -142,7 +142,7 @@ impl Forwarder {
             } else if leadership.leader == self.context.id {
                 self.serve_as_leader(&mut watched, &mut sweep).await;
             } else if let Err(error) = self.serve_as_follower(leadership, &mut watched, &mut sweep).await {
-                tracing::debug!(%error, leader = format!("{:x}", leadership.leader), "lost the way to the leader");
+                tracing::debug!(%error, leader = format!("{:x}", leadership.leader), "lost the connection to the leader");
                 watched.history.lock().connection_lost(Instant::now());
                 self.pause(&mut watched, &mut sweep).await;
             }
@@ -278,7 +278,7 @@ impl Forwarder {
                             let probe = peer::ReadIndexRequest { token: PROBE_TOKEN, vote: self.vote_for(leadership) };
                             connection.writer.put(Kind::ReadIndex, &probe);
                         }
-                        Check::Dead => return Err(io::Error::new(io::ErrorKind::TimedOut, "the leader is silent")),
+                        Check::Dead => return Err(io::Error::new(io::ErrorKind::TimedOut, "the leader did not respond to a probe")),
                     }
                 }
             }

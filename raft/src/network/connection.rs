@@ -154,9 +154,12 @@ impl Connection {
             self.writer.flush().await?;
             self.reader.require().await?.expect(reply)
         };
-        tokio::time::timeout(timeout, exchange)
-            .await
-            .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "no reply in time")))
+        tokio::time::timeout(timeout, exchange).await.unwrap_or_else(|_| {
+            Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "timed out waiting for a response",
+            ))
+        })
     }
 }
 

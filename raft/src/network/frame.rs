@@ -240,7 +240,12 @@ impl FrameReader {
     pub(crate) async fn require_by(&mut self, deadline: Instant) -> io::Result<Frame> {
         tokio::time::timeout_at(deadline, self.require())
             .await
-            .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "the peer is silent")))
+            .unwrap_or_else(|_| {
+                Err(io::Error::new(
+                    io::ErrorKind::TimedOut,
+                    "timed out reading from the peer",
+                ))
+            })
     }
 }
 
@@ -252,7 +257,7 @@ pub(crate) fn take_frame(buffer: &mut BytesMut) -> io::Result<Option<Frame>> {
     let length = u32::from_le_bytes([header[0], header[1], header[2], header[3]]) as usize;
     let crc = u32::from_le_bytes([header[4], header[5], header[6], header[7]]);
     if length == 0 || length > FRAME_BYTES_MAX {
-        return Err(invalid(format!("frame of {length} bytes")));
+        return Err(invalid(format!("invalid frame length of {length} bytes")));
     }
     if buffer.len() < HEADER_BYTES + length {
         buffer.reserve(HEADER_BYTES + length - buffer.len());
@@ -338,7 +343,7 @@ impl FrameWriter {
             .unwrap_or_else(|_| {
                 Err(io::Error::new(
                     io::ErrorKind::TimedOut,
-                    "the peer takes nothing in",
+                    "timed out writing to the peer",
                 ))
             })
     }

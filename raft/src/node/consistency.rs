@@ -91,7 +91,7 @@ impl ConsistencyCheck {
                         tracing::error!(
                             index = at.index,
                             members = hexadecimal(&differing),
-                            "members hold another state than the quorum and will stop"
+                            "members have diverged from the quorum and will stop"
                         );
                     }
                     known_to_differ = differing;
@@ -150,7 +150,7 @@ impl ConsistencyCheck {
                     }
                 }
                 Err(error) => {
-                    tracing::debug!(member = format!("{id:x}"), %error, "no state hash from a member")
+                    tracing::debug!(member = format!("{id:x}"), %error, "cannot get a member's state hash")
                 }
             }
         }

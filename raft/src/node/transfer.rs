@@ -69,10 +69,7 @@ impl Node {
         match tokio::time::timeout(HANDOVER_TIMEOUT, self.transfer_leader(target)).await {
             Ok(Ok(())) => tracing::info!(transferee_member_id = to, "leadership transfer finished"),
             Ok(Err(error)) => tracing::warn!(transferee_member_id = to, %error, "leadership transfer failed"),
-            Err(_) => tracing::warn!(
-                transferee_member_id = to,
-                "leadership transfer failed: it took too long"
-            ),
+            Err(_) => tracing::warn!(transferee_member_id = to, "leadership transfer failed: timed out"),
         }
     }
 

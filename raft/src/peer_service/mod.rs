@@ -78,7 +78,9 @@ impl PeerService {
         let mut writer = FrameWriter::new(writer);
         let hello = tokio::time::timeout(self.context.hello_timeout, reader.require())
             .await
-            .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "no hello in time"))??;
+            .map_err(|_| {
+                io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for the peer's hello")
+            })??;
         let (hello, report) = hello.hello()?;
         let (refusal, own_report) = match self.refusal(&hello) {
             Some(refusal) => (Some(refusal), None),

@@ -118,7 +118,7 @@ impl PeerService {
             let frame = tokio::time::timeout(self.context.reply_timeout, reader.require())
                 .await
                 .map_err(|_| {
-                    io::Error::new(io::ErrorKind::TimedOut, "the sender of a snapshot is silent")
+                    io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for snapshot data")
                 })??;
             match frame.kind {
                 Kind::SnapshotData => {

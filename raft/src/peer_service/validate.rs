@@ -20,7 +20,7 @@ use crate::type_config::{Entry, LogId, TypeConfig, Vote};
 pub(crate) fn vote_of_another(message: Option<&peer::Vote>, own: u64) -> io::Result<Vote> {
     let vote = vote_of(message)?;
     if vote.leader_id.voted_for == own {
-        return Err(invalid(format!("vote {vote} is in this member's own name")));
+        return Err(invalid(format!("vote {vote} from a peer names this member")));
     }
     Ok(vote)
 }

@@ -158,7 +158,7 @@ impl Signal {
     /// `guard`, or it can miss a notification.
     pub(crate) fn wait<T>(&self, guard: &mut MutexGuard<'_, T>, limit: Option<Duration>) {
         let Self::Thread(condvar) = self else {
-            unreachable!("only threads block, and a worker's bell comes from the executor that runs it");
+            unreachable!("only threads block, and a worker's signal comes from the executor that runs it");
         };
         match limit {
             Some(limit) => {
@@ -170,7 +170,7 @@ impl Signal {
 
     async fn notified(&self) {
         match self {
-            Self::Thread(_) => unreachable!("only simulated workers await their bell"),
+            Self::Thread(_) => unreachable!("only simulated workers await their signal"),
             Self::Task(notify) => notify.notified().await,
         }
     }
@@ -179,7 +179,7 @@ impl Signal {
 fn run_thread(mut worker: impl Worker) {
     let is_background = worker.is_background();
     if is_background && let Err(error) = background::give_way() {
-        tracing::debug!(%error, "the system does not let this thread give way to others");
+        tracing::debug!(%error, "cannot change the scheduling of a background thread");
     }
     loop {
         if is_background {

@@ -102,10 +102,7 @@ impl SimProcess {
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "an edge: the life is the owner of the task"
-        )]
+        #[expect(clippy::disallowed_methods, reason = "the simulated process owns the task")]
         let task = tokio::spawn(self.clone().scope(future));
         let mut state = self.state.lock();
         if state.tasks.len() >= state.tidy_at {

@@ -227,7 +227,10 @@ impl StateMachine {
         let at = position(&id);
         self.log.watermarks().applying(at.index);
         let began = Instant::now();
-        let store = self.store.as_mut().expect("as above");
+        let store = self
+            .store
+            .as_mut()
+            .expect("the store is absent only during install_snapshot");
         let proposals = match &payload {
             EntryPayload::Normal(batch) => batch.proposals(),
             _ => Bytes::new(),

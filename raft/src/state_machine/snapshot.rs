@@ -144,7 +144,10 @@ impl StateMachine {
         if let Some(upto) = announced {
             self.log.announce(upto).await?;
         }
-        let store = self.store.take().expect("as above");
+        let store = self
+            .store
+            .take()
+            .expect("openraft installs one snapshot at a time");
         let (storage, log) = (self.storage.clone(), self.log.clone());
         let disk = self.disk.clone();
         let database = self.database.clone();

@@ -132,7 +132,7 @@ fn has_all_it_held(recovered: &Recovered, store: &Store) -> bool {
 /// committed. Either a snapshot had replaced the database and the log had only heard of its coming, or see
 /// [`has_all_it_held`].
 fn follow(wal: &mut Wal, recovered: &mut Recovered, upto: LogPosition) -> Result<(), Fault> {
-    tracing::info!(end = ?recovered.last, state = ?upto, "the log ends before the database, and goes on after it");
+    tracing::info!(end = ?recovered.last, state = ?upto, "the database is ahead of the log; the log resumes at its position");
     wal.truncate_after(recovered.purged)?;
     wal.purge(upto)?;
     wal.flush(true)?;

@@ -293,7 +293,7 @@ impl Writer {
                 checkpointer.finish_index_file();
             }
             if let Some(failure) = checkpointer.take_index_file_failure() {
-                tracing::warn!(%failure, "could not write the index file; the next start reads all rows");
+                tracing::warn!(%failure, "could not write the index file; the next startup reads all rows");
             }
             step
         };
