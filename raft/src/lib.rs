@@ -42,16 +42,16 @@
 //!    `replication/append.rs` sends it to each follower's `peer_service/raft.rs`, which logs it the same way.
 //! 5. Once a quorum has synced it, `state_machine/mod.rs` applies it in memory on every member. On the member
 //!    that proposed the command, that completes the call through `pending.rs`.
-//! 6. Later, `state_machine/storage_thread/` writes the result to the database and makes a durable checkpoint,
-//!    and `node/purge.rs` discards the log below it.
+//! 6. Later, `state_machine/storage_thread/` writes the result to the database and makes a durable
+//!    checkpoint, and `node/purge.rs` discards the log below it.
 //!
 //! # A linearizable read
 //!
 //! 1. [`node::Node::read_index`] queues the read in `forward/reads.rs`, which batches reads into rounds.
-//! 2. `forward/mod.rs` sends the round, with this member's vote, to the leader's `peer_service/forward.rs`. On
-//!    the leader itself it skips the network.
-//! 3. `leader/read_index.rs` collects votes until `vote_state.rs` finds that a quorum still holds the leader's,
-//!    and returns the commit index.
+//! 2. `forward/mod.rs` sends the round, with this member's vote, to the leader's `peer_service/forward.rs`.
+//!    On the leader itself it skips the network.
+//! 3. `leader/read_index.rs` collects votes until `vote_state.rs` finds that a quorum still holds the
+//!    leader's, and returns the commit index.
 //! 4. `forward/reads.rs` completes the read once this member has applied that index. The caller then reads the
 //!    store through [`node::Node::reader`].
 //!
@@ -81,7 +81,6 @@
 //! * **Two of Raft's assumptions are checked.** `amnesia/` stops a member whose disk has lost votes or
 //!   entries, and `node/consistency.rs` one whose state has diverged.
 //! * **Membership is fixed** at bootstrap.
-//! do not.
 
 mod amnesia;
 mod codec;

@@ -11,7 +11,7 @@
 //! * A *sighting* is the newest incarnation of a peer that is known here, with the progress that it has
 //!   reported.
 //! * Both ends of every peer connection exchange their history and their sightings in the hello, check them
-//!   ([`evidence`]), and make a new incarnation durable ([`file`]) before any Raft message passes.
+//!   (`evidence.rs`), and make a new incarnation durable (`file.rs`) before any Raft message passes.
 //!   `node/gossip.rs` repeats the exchange every second, so that progress stays current and sightings reach
 //!   members that never met.
 //! * A member that starts empty takes no part in Raft until it is *admitted*: until it forms a quorum with

@@ -163,7 +163,7 @@ struct Writer {
     unsynced: bool,
     /// There were more than [`THROTTLED_BYTES_MAX`] to write before the last durable checkpoint.
     is_write_heavy: bool,
-    /// There were fewer than [`QUIET_BYTES`] a second to write between the last two durable checkpoints.
+    /// There were fewer than `QUIET_BYTES` a second to write between the last two durable checkpoints.
     is_quiet: bool,
     /// Durable steps will free more of the database's space.
     space_pending: bool,
@@ -274,10 +274,10 @@ impl Writer {
         let began = Instant::now();
         let step = {
             let mut checkpointer = self.shared.checkpointer.lock();
-            // Most bites leave the database as it is: rows gather meanwhile as they do without them.
+            // Most batches commit nothing, and new rows accumulate meanwhile as usual.
             let gathers = !durable && self.pending && self.last_write.elapsed() < STEP_PAUSE;
             if gathers && checkpointer.bite_without_commit()? {
-                // A compaction looks in about as many bites as it deletes in; they get half of its pause.
+                // A compaction has about as many scan batches as delete batches. They get half the pause.
                 self.batch_pause = self.pause_of_compaction().map_or(SCAN_PAUSE, |pause| pause / 2);
                 return Ok(());
             }
@@ -364,7 +364,7 @@ impl Worker for Writer {
 
     fn wait(&self, limit: Option<Duration>) {
         let mut inbox = self.shared.inbox.lock();
-        // What came since the step that asked for this wait has rung already.
+        // Work that arrived since the last step has sent its notification already.
         if self.pacer.is_pausing_for(self.next_pause(&inbox)) {
             self.signal().wait(&mut inbox, limit);
         }
