@@ -6,7 +6,7 @@ use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use kelson_proto::{etcdserverpb as pb, mvccpb};
 use kelson_server::convert::range_reply;
-use kelson_server::services::grpc::outbound::encode;
+use kelson_server::grpc::encode::encode;
 use kelson_storage::applied::RangeResult;
 use prost::Message;
 

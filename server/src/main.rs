@@ -3,7 +3,8 @@
 use std::io::Write;
 use std::process::ExitCode;
 
-use kelson_server::config::{self, Ending, Loaded, LogSettings, usage};
+use kelson_server::config::flags::usage;
+use kelson_server::config::{self, Ending, Loaded, LogSettings};
 use kelson_server::descriptors;
 use kelson_server::logging::{self, FATAL};
 use kelson_server::offline;
@@ -44,7 +45,7 @@ fn run(Loaded { config, notes }: Loaded, arguments: &[String]) -> ExitCode {
     }
     tracing::info!(args = ?arguments, "Running: ");
     #[cfg(debug_assertions)]
-    if let Err(cause) = kelson_server::fail_points::start() {
+    if let Err(cause) = server::fail_points::start() {
         return end(Ending::Invalid(cause));
     }
     descriptors::start(config.max_wals);

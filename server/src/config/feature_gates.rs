@@ -126,7 +126,7 @@ impl FeatureGates {
                 .split_once('=')
                 .map(|(name, value)| (name.trim(), value.trim()))
                 .ok_or_else(|| format!("missing bool value for {setting}"))?;
-            let value = super::go_value::parse_bool(value).map_err(|_| {
+            let value = super::flags::go_value::parse_bool(value).map_err(|_| {
                 format!(
                     "invalid value of {name}={value}, err: strconv.ParseBool: parsing {value:?}: invalid syntax"
                 )

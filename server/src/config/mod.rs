@@ -3,31 +3,35 @@
 //! Nothing that was asked for is dropped in silence: a flag is served, or changes nothing harmful and is named in the
 //! log, or ends the start.
 
-mod build;
+pub mod bootstrap;
+pub mod diagnostics;
 pub mod feature_gates;
-pub mod file;
 pub mod flags;
-pub mod founding;
-pub mod go_value;
-pub mod grammar;
-pub mod identity;
-pub mod note;
-pub mod security;
+pub mod ids;
 #[cfg(test)]
 mod tests;
+pub mod tls;
+pub mod tls_policy;
 pub mod urls;
-pub mod usage;
-pub mod values;
+mod validate;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use feature_gates::FeatureGates;
 use kelson_storage::real_disk::RealDisk;
-use note::Note;
-use security::Security;
-use urls::Url;
+
+use self::diagnostics::Note;
+use self::feature_gates::FeatureGates;
+use self::flags::merge::Values;
+use self::tls::Security;
+use self::urls::Url;
+
+// Paths of release 6d19d9b.
+#[doc(hidden)]
+pub use self::flags::{file, go_value, merge as values, parse as grammar, usage};
+#[doc(hidden)]
+pub use self::{bootstrap as founding, diagnostics as note, ids as identity, tls as security};
 
 /// Checked settings of one member.
 #[derive(Clone, Debug)]
@@ -96,7 +100,7 @@ impl Config {
 /// Settings that should be the same on every member.
 #[derive(Clone, Debug)]
 pub struct ClusterSettings {
-    /// `--initial-cluster` as given, or this member alone. Read only when there is no data yet: see [`founding`].
+    /// `--initial-cluster` as given, or this member alone. Read only when there is no data yet: see [`bootstrap`].
     pub initial_cluster: String,
     /// `--initial-cluster-token`.
     pub token: String,
@@ -255,9 +259,9 @@ pub fn load(
             "the command {command} is not served by this server"
         )));
     }
-    let mut values = values::Values::read(arguments, environment)?;
+    let mut values = Values::read(arguments, environment)?;
     let mut notes = values.take_notes();
-    let config = build::config(&values, &mut notes, default_host).map_err(Ending::Invalid)?;
+    let config = validate::config(&values, &mut notes, default_host).map_err(Ending::Invalid)?;
     Ok(Loaded { config, notes })
 }
 

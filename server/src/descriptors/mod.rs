@@ -17,7 +17,7 @@ pub(crate) use self::peer_listener::{PeerConnection, PeerListener};
 pub(crate) use self::peer_slots::{PeerSlots, Slot};
 pub(crate) use self::pool::{Permit, Pool, configure};
 use self::shares::Shares;
-use crate::http::metrics::Text;
+use crate::metrics::Text;
 
 static BUDGET: OnceLock<Budget> = OnceLock::new();
 

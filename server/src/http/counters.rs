@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::health::{Check, PROBES};
-use super::metrics::Text;
+use crate::metrics::Text;
 
 /// Outcomes of one check of one probe.
 #[derive(Default)]

@@ -6,7 +6,7 @@ use kelson_raft::node::Node;
 use kelson_storage::command::{AlarmKind, Range};
 use kelson_storage::store::StoreReader;
 
-use super::metrics::Text;
+use crate::metrics::{self, Text};
 use crate::status::ClientError;
 use crate::watch::WatchHub;
 
@@ -62,7 +62,7 @@ pub struct Running {
     /// Its watch hub.
     pub watch_hub: WatchHub,
     /// What its metrics say about its configuration.
-    pub facts: super::metrics::Facts,
+    pub facts: metrics::Facts,
 }
 
 impl Member for Running {
@@ -101,7 +101,7 @@ impl Member for Running {
     }
 
     fn metrics(&self, text: &mut Text) {
-        super::metrics::member(text, &self.node, self.watch_hub.counts(), &self.facts);
+        metrics::member(text, &self.node, self.watch_hub.counts(), &self.facts);
     }
 }
 

@@ -3,17 +3,10 @@
 //! [`Endpoints`] maps a path to an answer; what it needs to know about the member comes through [`member::Member`], so
 //! every body can be tested without one. [`listener`] and [`connection`] own the sockets.
 
-mod authority;
-pub mod connection;
 mod counters;
-mod gathered;
 pub mod health;
-pub mod listener;
 pub mod member;
-pub mod metrics;
-mod process;
 pub mod query;
-pub mod stream;
 #[cfg(test)]
 mod tests;
 
@@ -28,6 +21,12 @@ use self::health::Probe;
 use self::member::{Member, Starting};
 use self::query::Query;
 use crate::version::{SERVER_VERSION, STORAGE_VERSION};
+
+// Paths of release 6d19d9b.
+#[doc(hidden)]
+pub use crate::metrics;
+#[doc(hidden)]
+pub use crate::net::{connection, listener, stream};
 
 /// An answer with its whole body.
 pub type Reply = Response<Full<Bytes>>;
@@ -118,10 +117,10 @@ impl Endpoints {
     }
 
     fn metrics(&self) -> Reply {
-        let mut text = metrics::Text::default();
+        let mut text = crate::metrics::Text::default();
         self.member().metrics(&mut text);
         self.shared.counters.write(&mut text);
-        process::write(&mut text);
+        crate::metrics::process::write(&mut text);
         crate::descriptors::budget().write_metrics(&mut text);
         text.counter(
             "kelson_log_dropped_lines_total",
@@ -158,7 +157,7 @@ fn plain_text(status: StatusCode, body: impl Into<Bytes>) -> Reply {
     reply
 }
 
-fn not_found() -> Reply {
+pub(crate) fn not_found() -> Reply {
     plain_text(StatusCode::NOT_FOUND, "404 page not found\n")
 }
 

@@ -3,8 +3,8 @@ use futures::future::BoxFuture;
 use http_body_util::BodyExt;
 use kelson_storage::command::AlarmKind;
 
-use super::metrics::Text;
 use super::*;
+use crate::metrics::Text;
 
 #[derive(Clone, Default)]
 struct Scripted {

@@ -18,7 +18,7 @@ use kelson_storage::disk::Disk;
 use kelson_storage::error::Fault;
 use kelson_storage::read_only_disk::ReadOnlyDisk;
 
-use crate::config::grammar::{self, Arity, GrammarError};
+use crate::config::flags::parse::{self, Arity, GrammarError};
 use crate::data_dir::{self, Identity};
 
 /// Exit code of a command line that cannot be read, as the server's.
@@ -149,7 +149,7 @@ fn read_flags(arguments: &[String], names: &[&str]) -> Result<Result<Flags, Tool
         "all" => value.parse::<bool>().map(drop).map_err(|error| error.to_string()),
         _ => Ok(()),
     };
-    let line = grammar::parse(arguments, arity, check)?;
+    let line = parse::parse(arguments, arity, check)?;
     if let Some(stray) = line.stray {
         return Ok(Err(ToolError::Syntax(format!("'{stray}' is not a valid flag"))));
     }

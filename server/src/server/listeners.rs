@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use crate::config::Config;
-use crate::config::security::TlsSettings;
+use crate::config::tls::TlsSettings;
+use crate::config::tls_policy::Policy;
 use crate::config::urls::Url;
-use crate::http::listener::{Listener, TlsSite};
+use crate::net::listener::{Listener, TlsSite};
 use crate::tls::peers::PeerTransport;
-use crate::tls::{Acceptor, Endpoint, Policy, Rejections, self_signed};
+use crate::tls::{Acceptor, Endpoint, Rejections, self_signed};
 
 /// See the module.
 pub(super) struct Listeners {

@@ -18,10 +18,10 @@ use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
 use super::GRPC_OVERHEAD_BYTES;
-use super::budget::{Reservation, ResponseBudget};
-use super::grpc::meter::GrpcMeters;
-use super::request_meters::{RequestKind, RequestMeters};
+use super::metrics::{RequestKind, RequestMeters};
+use crate::grpc::metrics::GrpcMeters;
 use crate::lease::LeaseKeeper;
+use crate::response_budget::{Reservation, ResponseBudget};
 use crate::status::ClientError;
 use crate::watch::WatchHub;
 
@@ -33,7 +33,7 @@ const QUOTA_BYTES_DEFAULT: i64 = 2 * 1024 * 1024 * 1024;
 const COMMAND_OVERHEAD_BYTES: usize = 18;
 
 /// Reads that may run beside the runtime at once; the others wait. Each one may use a share of the budget's scratch pool.
-pub(super) const LONG_READS_MAX: usize = 4;
+pub(crate) const LONG_READS_MAX: usize = 4;
 
 /// Long lists that may hold a window of records at once, so that slow clients do not add up to much memory. The others
 /// read a piece at a time, at a higher cost.
@@ -75,7 +75,7 @@ pub struct ServiceContext {
     /// This member's quota refused something since its NOSPACE alarm was last seen cleared.
     pub(super) quota_used_up: AtomicBool,
     /// Bounds the memory of responses.
-    pub(super) budget: ResponseBudget,
+    pub(crate) budget: ResponseBudget,
     lease_ids: Mutex<StdRng>,
     long_reads: Arc<Semaphore>,
     windows: Arc<Semaphore>,
@@ -116,7 +116,7 @@ impl ServiceContext {
     }
 
     /// Reserves memory for a response, waiting up to the request timeout. Refused with ResourceExhausted.
-    pub(super) async fn reserve(&self, bytes: usize) -> Result<Reservation, ClientError> {
+    pub(crate) async fn reserve(&self, bytes: usize) -> Result<Reservation, ClientError> {
         self.budget.reserve(bytes, self.node.request_timeout()).await
     }
 

@@ -13,7 +13,7 @@ use futures::{FutureExt, Stream, StreamExt};
 use kelson_proto::etcdserverpb as pb;
 
 use super::ServiceContext;
-use super::grpc::repeated::RepeatedField;
+use crate::grpc::repeated::RepeatedField;
 use crate::status::ClientError;
 use crate::watch::{WatchRequests, WatchResponses};
 
@@ -32,7 +32,7 @@ pub fn watch(
 
 /// Removes the events from a long response, to be encoded in chunks. A response holds a whole revision, of any size,
 /// and its events are shared with other watchers.
-pub(super) fn detach_events(response: &mut pb::WatchResponse) -> RepeatedField {
+pub(crate) fn detach_events(response: &mut pb::WatchResponse) -> RepeatedField {
     const EVENTS_FIELD: u32 = 11;
     RepeatedField::new(EVENTS_FIELD, std::mem::take(&mut response.events))
 }

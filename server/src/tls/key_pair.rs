@@ -15,7 +15,7 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::config::security::KeyPairFiles;
+use crate::config::tls::KeyPairFiles;
 
 /// See the module.
 #[derive(Debug)]

@@ -7,7 +7,6 @@
 mod issuer;
 mod key_pair;
 pub mod peers;
-mod policy;
 mod refusal;
 mod rejections;
 mod revocation;
@@ -28,12 +27,14 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use self::key_pair::ReloadedPair;
-pub use self::policy::Policy;
+// Also the path of release 6d19d9b.
 pub use self::rejections::{Endpoint, Rejections};
 pub use self::san::belongs_to;
 pub use self::self_signed::self_signed;
 use self::verifiers::ClientVerifier;
-use crate::config::security::TlsSettings;
+use crate::config::tls::TlsSettings;
+#[doc(hidden)]
+pub use crate::config::tls_policy::Policy;
 
 /// Time for a client to finish its handshake. Source: etcd's `handshakeTimeout`.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

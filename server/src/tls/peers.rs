@@ -16,8 +16,9 @@ use tokio_rustls::{TlsConnector, TlsStream};
 
 use super::key_pair::ReloadedPair;
 use super::verifiers::ServerVerifier;
-use super::{Acceptor, Endpoint, Policy, Rejected, Rejections, belongs_to, in_plain_words};
-use crate::config::security::TlsSettings;
+use super::{Acceptor, Endpoint, Rejected, Rejections, belongs_to, in_plain_words};
+use crate::config::tls::TlsSettings;
+use crate::config::tls_policy::Policy;
 use crate::descriptors::{PeerConnection, PeerListener, Slot};
 
 /// See the module.

@@ -10,7 +10,7 @@ use rcgen::{
 };
 use time::{Duration, OffsetDateTime};
 
-use crate::config::security::KeyPairFiles;
+use crate::config::tls::KeyPairFiles;
 
 /// Days of a year of `--self-signed-cert-validity`. Source: etcd `SelfCert`.
 const DAYS_PER_YEAR: i64 = 365;

@@ -17,7 +17,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::issuer::{self, Role};
 use super::refusal::{Defect, Refusal};
 use super::revocation::{Crl, CrlFile};
-use crate::config::security::TlsSettings;
+use crate::config::tls::TlsSettings;
 
 /// The CA bundle, the revocation list and the allowed names of one kind of endpoint.
 #[derive(Debug)]

@@ -8,10 +8,10 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use super::Policy;
 use super::issuer::Role;
 use super::trust::Trust;
-use crate::config::security::TlsSettings;
+use crate::config::tls::TlsSettings;
+use crate::config::tls_policy::Policy;
 
 /// Requires and verifies the certificate of a client or peer that connects to this member.
 #[derive(Debug)]

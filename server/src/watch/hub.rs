@@ -18,12 +18,12 @@ use kelson_storage::mutant;
 use kelson_storage::reached;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::catch_up::CatchUp;
 use super::index::GroupIndex;
-use super::outbox::{Outbox, Queued};
 use super::range::{EmptyRange, WatchedRange};
-use super::roster::{Filters, Place, Roster, Selected, Slot, Watcher};
+use super::send_queue::{Outbox, Queued};
 use super::stream::{Request, StreamId};
+use super::unsynced::CatchUp;
+use super::watchers::{Filters, Place, Roster, Selected, Slot, Watcher};
 
 /// Cancel reason of a create with a negative `start_revision`. Source: API specification 6.2.
 const REASON_NEGATIVE_START: &str = "etcdserver: mvcc: required revision has been compacted";

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use super::interval_tree::IntervalTree;
 use super::range::WatchedRange;
-use super::roster::Slot;
+use super::watchers::Slot;
 
 /// Watchers by what they watch. An event costs its matches, not the number of watchers.
 pub(crate) struct GroupIndex {

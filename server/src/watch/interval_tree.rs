@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::roster::Slot;
+use super::watchers::Slot;
 
 /// Index of a node in the arena.
 type Link = Option<u32>;

@@ -9,22 +9,22 @@
 //! otherwise. A watcher that is behind, because it starts in the past, because its client is slow, or because the
 //! store was replaced by a snapshot, re-reads history until it has caught up. Apply waits for nobody.
 
-mod catch_up;
-mod deliver;
 mod encode;
 mod fragment;
 mod hub;
 mod index;
 mod interval_tree;
-mod outbox;
 mod range;
-mod roster;
+mod send_queue;
 mod stream;
+mod synced;
 mod task;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod unsynced;
+mod watchers;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

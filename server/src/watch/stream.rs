@@ -10,7 +10,7 @@ use kelson_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, mpsc};
 
 use super::fragment;
-use super::outbox::Outbox;
+use super::send_queue::Outbox;
 
 /// Requests of one stream whose replies the client has not taken yet. Source: etcd's control queue of a watch stream.
 pub(crate) const STREAM_REQUESTS_MAX: usize = 16;

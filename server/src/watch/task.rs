@@ -18,10 +18,10 @@ use tokio::time::Instant;
 use tracing::{debug, error};
 
 use super::WatchCounts;
-use super::catch_up::{BITE_BYTES, BITE_BYTES_BESIDE_EVENTS};
 use super::encode::Past;
 use super::hub::{Hub, Identity, Present};
 use super::stream::{Message, StreamId};
+use super::unsynced::{BITE_BYTES, BITE_BYTES_BESIDE_EVENTS};
 
 /// Events handled before other tasks get the runtime.
 const SLICE_EVENTS: usize = 1024;

@@ -6,7 +6,7 @@
 use bytes::{Buf, Bytes};
 use prost::encoding::{WireType, decode_key, decode_varint};
 
-use crate::services::grpc::inbound::{MALFORMED, malformed};
+use crate::grpc::decode::{MALFORMED, malformed};
 use crate::status::ClientError;
 
 /// Deepest nesting of messages that Go's protobuf decoder follows. Source: `protowire.DefaultRecursionLimit`.

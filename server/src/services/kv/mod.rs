@@ -32,7 +32,7 @@ pub(crate) use self::reply::Reply;
 use self::reply::WHOLE_BYTES_MAX;
 pub use self::streamed::LongReply;
 use self::write::WriteResponse;
-use super::request_meters::RequestKind;
+use super::metrics::RequestKind;
 use super::{ServiceContext, quota};
 use crate::convert;
 use crate::status::ClientError;

@@ -16,10 +16,10 @@ use kelson_storage::store::ReadView;
 
 use super::windows::{self, Windows};
 use crate::convert;
+use crate::grpc::encode::SEND_BUFFER_BYTES;
+use crate::grpc::repeated::CHUNK_BYTES;
+use crate::response_budget::Reservation;
 use crate::services::ServiceContext;
-use crate::services::budget::Reservation;
-use crate::services::grpc::outbound::SEND_BUFFER_BYTES;
-use crate::services::grpc::repeated::CHUNK_BYTES;
 use crate::status::ClientError;
 
 /// Keys in the first chunk. Source: etcd.

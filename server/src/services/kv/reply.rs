@@ -7,9 +7,9 @@ use prost::Message;
 
 use super::layout::Outline;
 use super::streamed::{LongReply, Plan};
+use crate::grpc::encode::{ReplyBody, encode, long_reply, reply};
+use crate::response_budget::Reservation;
 use crate::services::ServiceContext;
-use crate::services::budget::Reservation;
-use crate::services::grpc::outbound::{ReplyBody, encode, long_reply, reply};
 use crate::status::ClientError;
 
 /// Responses whose records take up to this many bytes of memory are read in one step, which is faster than streaming.

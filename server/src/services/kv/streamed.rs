@@ -14,10 +14,10 @@ use kelson_storage::store::RangeQuery;
 use super::layout::{Measured, Outline, Part, Reads, length_of};
 use super::reply::WHOLE_BYTES_MAX;
 use super::windows::{self, Windows};
+use crate::grpc::encode::{SEND_BUFFER_BYTES, check_length};
+use crate::grpc::repeated::{CHUNK_BYTES, FIELD_PREFIX_BYTES_MAX, RepeatedField};
+use crate::response_budget::Reservation;
 use crate::services::ServiceContext;
-use crate::services::budget::Reservation;
-use crate::services::grpc::outbound::{SEND_BUFFER_BYTES, check_length};
-use crate::services::grpc::repeated::{CHUNK_BYTES, FIELD_PREFIX_BYTES_MAX, RepeatedField};
 use crate::status::ClientError;
 
 /// Bytes of chunks that the HTTP/2 layer holds for a client that does not read: its send buffer, the chunks that

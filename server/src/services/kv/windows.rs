@@ -6,8 +6,8 @@ use kelson_storage::store::{RangeCursor, RangeQuery, ReadError};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::INLINE_KEYS_MAX;
+use crate::response_budget::Reservation;
 use crate::services::ServiceContext;
-use crate::services::budget::Reservation;
 use crate::status::{ClientError, Code};
 
 /// Bytes of a large window. The more records one lookup has, the more of them share a page of the database: of a

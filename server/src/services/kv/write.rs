@@ -17,9 +17,9 @@ use super::reply::{Reply, WHOLE_BYTES_MAX};
 use super::streamed::Plan;
 use super::{INLINE_KEYS_MAX, estimate};
 use crate::convert;
+use crate::grpc::encode::check_length;
+use crate::response_budget::Reservation;
 use crate::services::ServiceContext;
-use crate::services::budget::Reservation;
-use crate::services::grpc::outbound::check_length;
 use crate::status::{ClientError, Code};
 
 /// Apply reads up to 16 KiB for a response. That covers most single objects, for which a read costs less than the

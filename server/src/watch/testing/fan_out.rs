@@ -15,7 +15,7 @@ use prost::Message;
 use super::world::{IDENTITY, TERM};
 use crate::watch::encode::Past;
 use crate::watch::hub::{Hub, Present};
-use crate::watch::outbox::Outbox;
+use crate::watch::send_queue::Outbox;
 use crate::watch::stream::{Request, StreamId};
 
 /// A hub and its streams.

@@ -21,7 +21,7 @@ use prost::Message;
 
 use crate::watch::encode::Past;
 use crate::watch::hub::{Hub, Identity, Present};
-use crate::watch::outbox::Outbox;
+use crate::watch::send_queue::Outbox;
 use crate::watch::stream::{Request, StreamId};
 use crate::watch::task::Source;
 
