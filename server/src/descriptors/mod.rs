@@ -17,7 +17,6 @@ pub(crate) use self::peer_listener::{PeerConnection, PeerListener};
 pub(crate) use self::peer_slots::{PeerSlots, Slot};
 pub(crate) use self::pool::{Permit, Pool, configure};
 use self::shares::Shares;
-use crate::metrics::Text;
 
 static BUDGET: OnceLock<Budget> = OnceLock::new();
 
@@ -69,39 +68,5 @@ impl Budget {
             metrics: Pool::new("metrics", shares.metrics),
             peer: PeerSlots::new(Pool::new("peer", shares.peer)),
         }
-    }
-
-    /// Writes the metrics of all pools.
-    pub(crate) fn write_metrics(&self, text: &mut Text) {
-        let mut family = |name, kind, help, value: fn(&Pool) -> u64| {
-            text.family(name, kind, help);
-            for pool in [&self.client, &self.metrics, self.peer.pool()] {
-                text.sample(name, &[("listener", pool.name())], value(pool));
-            }
-        };
-        family(
-            "kelson_listener_connections",
-            "gauge",
-            "Accepted connections that are open.",
-            |pool| pool.in_use() as u64,
-        );
-        family(
-            "kelson_listener_connections_limit",
-            "gauge",
-            "Connections that the file descriptor limit allows.",
-            |pool| pool.capacity() as u64,
-        );
-        family(
-            "kelson_listener_shed_connections_total",
-            "counter",
-            "Connections closed because the connection limit was reached.",
-            Pool::shed_total,
-        );
-        family(
-            "kelson_listener_accept_errors_total",
-            "counter",
-            "Failed calls of accept.",
-            Pool::accept_errors_total,
-        );
     }
 }

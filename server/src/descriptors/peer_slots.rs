@@ -40,7 +40,7 @@ impl PeerSlots {
         }
     }
 
-    pub(super) fn pool(&self) -> &Pool {
+    pub(crate) fn pool(&self) -> &Pool {
         &self.pool
     }
 

@@ -82,23 +82,23 @@ impl Pool {
         tokio::time::sleep(ACCEPT_PAUSE).await;
     }
 
-    pub(super) fn name(&self) -> &'static str {
+    pub(crate) fn name(&self) -> &'static str {
         self.name
     }
 
-    pub(super) fn capacity(&self) -> usize {
+    pub(crate) fn capacity(&self) -> usize {
         self.capacity
     }
 
-    pub(super) fn in_use(&self) -> usize {
+    pub(crate) fn in_use(&self) -> usize {
         self.capacity - self.permits.available_permits()
     }
 
-    pub(super) fn shed_total(&self) -> u64 {
+    pub(crate) fn shed_total(&self) -> u64 {
         self.shed.lock().total
     }
 
-    pub(super) fn accept_errors_total(&self) -> u64 {
+    pub(crate) fn accept_errors_total(&self) -> u64 {
         self.accept_errors.lock().total
     }
 }

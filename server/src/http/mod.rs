@@ -121,7 +121,7 @@ impl Endpoints {
         self.member().metrics(&mut text);
         self.shared.counters.write(&mut text);
         crate::metrics::process::write(&mut text);
-        crate::descriptors::budget().write_metrics(&mut text);
+        crate::metrics::descriptors::write(&mut text, crate::descriptors::budget());
         text.counter(
             "kelson_log_dropped_lines_total",
             "Log lines dropped because a log output was blocked or failing.",

@@ -1,19 +1,20 @@
 //! `/metrics` in Prometheus' text format: what this member can say truthfully, under etcd's names and types.
 
+pub(crate) mod descriptors;
 mod grpc;
 mod node;
 pub(crate) mod process;
 mod requests;
+mod text;
 
-use std::fmt::{Display, Write};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kelson_raft::meters::Histogram;
 use kelson_raft::node::{Node, NodeStatus};
 use kelson_storage::command::{AlarmKind, Range};
 use kelson_storage::store::StoreReader;
 
+pub use self::text::Text;
 use crate::config::feature_gates::{FeatureGates, Stage};
 use crate::grpc::metrics::GrpcMeters;
 use crate::lease::LeaseKeeper;
@@ -38,76 +39,6 @@ pub struct Facts {
     pub leases: LeaseKeeper,
     /// `--metrics=extensive`.
     pub extensive: bool,
-}
-
-/// Metrics being written, family by family.
-#[derive(Default)]
-pub struct Text {
-    text: String,
-}
-
-impl Text {
-    /// Opens a family: its samples follow.
-    pub fn family(&mut self, name: &str, kind: &str, help: &str) {
-        writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}").expect("a String takes everything");
-    }
-
-    /// One sample of the open family. Label values must need no escapes.
-    pub fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
-        self.text.push_str(name);
-        for (at, (label, content)) in labels.iter().enumerate() {
-            let open = if at == 0 { '{' } else { ',' };
-            write!(self.text, "{open}{label}=\"{content}\"").expect("a String takes everything");
-        }
-        if !labels.is_empty() {
-            self.text.push('}');
-        }
-        writeln!(self.text, " {value}").expect("a String takes everything");
-    }
-
-    /// A gauge without labels.
-    pub fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
-        self.family(name, "gauge", help);
-        self.sample(name, &[], value);
-    }
-
-    /// A counter without labels.
-    pub fn counter(&mut self, name: &str, help: &str, value: impl Display) {
-        self.family(name, "counter", help);
-        self.sample(name, &[], value);
-    }
-
-    /// A gauge that is 1 and says what it says in one label.
-    fn info(&mut self, name: &str, help: &str, label: &str, content: &str) {
-        self.family(name, "gauge", help);
-        self.sample(name, &[(label, content)], 1);
-    }
-
-    /// A histogram without labels.
-    pub fn histogram(&mut self, name: &str, help: &str, histogram: &Histogram) {
-        self.family(name, "histogram", help);
-        self.histogram_samples(name, &[], histogram);
-    }
-
-    /// One histogram of the open family.
-    pub fn histogram_samples(&mut self, name: &str, labels: &[(&str, &str)], histogram: &Histogram) {
-        let (buckets, all) = histogram.cumulative();
-        let mut bucket = |bound: &str, count: u64| {
-            let labels: Vec<_> = labels.iter().copied().chain([("le", bound)]).collect();
-            self.sample(&format!("{name}_bucket"), &labels, count);
-        };
-        for (bound, count) in buckets {
-            bucket(&bound.as_secs_f64().to_string(), count);
-        }
-        bucket("+Inf", all);
-        self.sample(&format!("{name}_sum"), labels, histogram.sum().as_secs_f64());
-        self.sample(&format!("{name}_count"), labels, all);
-    }
-
-    /// What was written.
-    pub fn finish(self) -> String {
-        self.text
-    }
 }
 
 /// Writes what a running member knows.

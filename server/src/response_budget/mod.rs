@@ -21,7 +21,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::services::context::LONG_READS_MAX;
 use crate::status::{ClientError, Code};
 
 /// The default of `--response-memory-bytes`. A streamed response reserves about 2 MiB whatever its length, so this
@@ -30,6 +29,9 @@ pub const RESPONSE_MEMORY_BYTES_DEFAULT: u64 = 1024 * 1024 * 1024;
 
 /// The smallest `--response-memory-bytes`: enough for two streamed responses with records of the default maximum size.
 pub const RESPONSE_MEMORY_BYTES_MIN: u64 = 16 * 1024 * 1024;
+
+/// Reads that may run beside the runtime at once; the others wait. Each one may use a share of the budget's scratch pool.
+pub(crate) const LONG_READS_MAX: usize = 4;
 
 /// Responses of up to this many bytes are not counted: they are about the size of their HTTP/2 stream's own state.
 const EXEMPT_BYTES_MAX: usize = 1024;

@@ -21,7 +21,7 @@ use super::GRPC_OVERHEAD_BYTES;
 use super::metrics::{RequestKind, RequestMeters};
 use crate::grpc::metrics::GrpcMeters;
 use crate::lease::LeaseKeeper;
-use crate::response_budget::{Reservation, ResponseBudget};
+use crate::response_budget::{LONG_READS_MAX, Reservation, ResponseBudget};
 use crate::status::ClientError;
 use crate::watch::WatchHub;
 
@@ -31,9 +31,6 @@ const QUOTA_BYTES_DEFAULT: i64 = 2 * 1024 * 1024 * 1024;
 /// What `InternalRaftRequest` adds to a request in etcd, in bytes: header with id, and the tag and length of the
 /// request itself. A request of `max_request_bytes` minus this is the largest accepted.
 const COMMAND_OVERHEAD_BYTES: usize = 18;
-
-/// Reads that may run beside the runtime at once; the others wait. Each one may use a share of the budget's scratch pool.
-pub(crate) const LONG_READS_MAX: usize = 4;
 
 /// Long lists that may hold a window of records at once, so that slow clients do not add up to much memory. The others
 /// read a piece at a time, at a higher cost.

@@ -14,6 +14,7 @@ use kelson_storage::command::{Range, SortOrder, SortTarget};
 use kelson_storage::mvcc::range::{RangeSize, SortLimits};
 use kelson_storage::store::ReadView;
 
+use super::range::read;
 use super::windows::{self, Windows};
 use crate::convert;
 use crate::grpc::encode::SEND_BUFFER_BYTES;
@@ -78,7 +79,7 @@ pub(crate) async fn open_range_stream(
     if !serializable {
         context.node.read_index().await?;
     }
-    let (revision, query) = super::read(&context, &range, |_, _| false, ReadView::query).await?;
+    let (revision, query) = read(&context, &range, |_, _| false, ReadView::query).await?;
     let size = windows::measure(&context, &query).await?;
     // Chunks have their full size only if memory is plentiful.
     let full_bytes = context.limits.max_request_bytes.saturating_mul(2);
