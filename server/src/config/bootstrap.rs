@@ -12,7 +12,7 @@ use super::{ClusterSettings, ids};
 
 /// A cluster to be founded, as one of its members sees it. All members compute the same ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Founding {
+pub struct Bootstrap {
     /// This member.
     pub member_id: u64,
     /// The cluster.
@@ -23,7 +23,11 @@ pub struct Founding {
 
 type UrlsByName = BTreeMap<String, Vec<Url>>;
 
-impl Founding {
+/// The name of [`Bootstrap`] in release 6d19d9b.
+#[doc(hidden)]
+pub type Founding = Bootstrap;
+
+impl Bootstrap {
     /// Reads the flags of the member called `name`. Errors are etcd's texts.
     pub fn new(name: &str, cluster: &ClusterSettings) -> Result<Self, String> {
         let by_name = parse(&cluster.initial_cluster)
@@ -154,10 +158,10 @@ mod tests {
     #[test]
     fn a_single_member_gets_etcds_ids() {
         let settings = settings("default=http://localhost:2380", "http://localhost:2380");
-        let founding = Founding::new("default", &settings).expect("valid");
-        assert_eq!(format!("{:x}", founding.member_id), "8e9e05c52164694d");
-        assert_eq!(format!("{:x}", founding.cluster_id), "cdf818194e3a8c32");
-        assert_eq!(founding.members.len(), 1);
+        let bootstrap = Bootstrap::new("default", &settings).expect("valid");
+        assert_eq!(format!("{:x}", bootstrap.member_id), "8e9e05c52164694d");
+        assert_eq!(format!("{:x}", bootstrap.cluster_id), "cdf818194e3a8c32");
+        assert_eq!(bootstrap.members.len(), 1);
     }
 
     #[test]
@@ -170,8 +174,8 @@ mod tests {
             "b=http://127.0.0.1:3,b=http://127.0.0.1:2,a=http://127.0.0.1:1",
             "http://127.0.0.1:2,http://127.0.0.1:3",
         );
-        let a = Founding::new("a", &a).expect("valid");
-        let b = Founding::new("b", &b).expect("valid");
+        let a = Bootstrap::new("a", &a).expect("valid");
+        let b = Bootstrap::new("b", &b).expect("valid");
         assert_eq!((a.cluster_id, &a.members), (b.cluster_id, &b.members));
         assert_ne!(a.member_id, b.member_id);
     }
@@ -212,7 +216,7 @@ mod tests {
                 "error setting up initial cluster: URL scheme must be http, https, unix, or unixs: ",
             ),
         ] {
-            let error = Founding::new("a", &settings(cluster, advertised)).expect_err(cluster);
+            let error = Bootstrap::new("a", &settings(cluster, advertised)).expect_err(cluster);
             assert_eq!(error, message);
         }
     }
@@ -220,6 +224,6 @@ mod tests {
     #[test]
     fn names_that_resolve_to_the_same_address_agree() {
         let settings = settings("a=http://127.0.0.1:1", "http://127.0.0.1:01");
-        assert!(Founding::new("a", &settings).is_ok());
+        assert!(Bootstrap::new("a", &settings).is_ok());
     }
 }

@@ -23,7 +23,7 @@ use tokio_util::task::TaskTracker;
 use tower::Service;
 
 use super::authority::Lenient;
-use super::coalesce::Gathered;
+use super::coalesce::CoalescingWriter;
 use super::listener::{Accepted, Listener};
 use crate::config::Keepalive;
 use crate::http::{Endpoints, Surface};
@@ -212,7 +212,7 @@ async fn connection<G: Grpc>(
     };
     let Some(stream) = shaken else { return };
     let service = hyper::service::service_fn(move |request| site.answer(request).map(Ok::<_, Infallible>));
-    let stream = TokioIo::new(Lenient::new(Gathered::new(stream)));
+    let stream = TokioIo::new(Lenient::new(CoalescingWriter::new(stream)));
     let mut connection = pin!(builder.serve_connection(stream, service));
     let ended = tokio::select! {
         ended = connection.as_mut() => Some(ended),

@@ -1,4 +1,4 @@
-//! [`Front`]: from an HTTP/2 request to its handler and back.
+//! [`Router`]: from an HTTP/2 request to its handler and back.
 //!
 //! Put, Range and Txn, which are most of all calls, are looked for first and held inline; the rest share one boxed
 //! future. A client that resets its stream drops the future of the call and all work in it.
@@ -31,18 +31,22 @@ use crate::status::ClientError;
 
 /// A service for one connection or for all; clones share everything.
 #[derive(Clone)]
-pub struct Front {
+pub struct Router {
     context: Arc<ServiceContext>,
 }
 
-impl Front {
+/// The name of [`Router`] in release 6d19d9b.
+#[doc(hidden)]
+pub type Front = Router;
+
+impl Router {
     /// A front over the handlers of `context`.
     pub fn new(context: Arc<ServiceContext>) -> Self {
         Self { context }
     }
 }
 
-impl<B> Service<http::Request<B>> for Front
+impl<B> Service<http::Request<B>> for Router
 where
     B: Body<Data = Bytes> + Send + Unpin + 'static,
 {
@@ -227,7 +231,7 @@ where
         "/etcdserverpb.Cluster/MemberPromote" => unary!(call, cluster::member_promote),
 
         "/etcdserverpb.Maintenance/Status" => {
-            unary!(call, maintenance::status, |_| Learner::Answers)
+            unary!(call, maintenance::status, |_| Learner::Serves)
         }
         "/etcdserverpb.Maintenance/Alarm" => unary!(call, maintenance::alarm),
         "/etcdserverpb.Maintenance/Defragment" => unary!(call, maintenance::defragment),

@@ -21,14 +21,14 @@ const LEADERLESS_ELECTIONS_MAX: u32 = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Learner {
     /// It does.
-    Answers,
+    Serves,
     /// It refuses.
     Refuses,
 }
 
 impl From<bool> for Learner {
-    fn from(answers: bool) -> Self {
-        if answers { Self::Answers } else { Self::Refuses }
+    fn from(serves: bool) -> Self {
+        if serves { Self::Serves } else { Self::Refuses }
     }
 }
 
@@ -81,7 +81,7 @@ pub fn guard_stream<M: Send + 'static>(
 
 /// Resolves once this node has known no leader for three election timeouts on end.
 async fn leaderless_for_long(node: Node) {
-    let patience = node.election_timeout() * LEADERLESS_ELECTIONS_MAX;
+    let timeout = node.election_timeout() * LEADERLESS_ELECTIONS_MAX;
     let mut leaders = node.leader_changes();
     loop {
         if leaders.wait_for(|&(leader, _)| leader == 0).await.is_err() {
@@ -89,7 +89,7 @@ async fn leaderless_for_long(node: Node) {
             return std::future::pending().await;
         }
         let back = leaders.wait_for(|&(leader, _)| leader != 0);
-        if tokio::time::timeout(patience, back).await.is_err() {
+        if tokio::time::timeout(timeout, back).await.is_err() {
             return;
         }
     }

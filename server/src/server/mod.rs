@@ -27,7 +27,7 @@ use tracing::{error, info, warn};
 
 use self::signals::Signals;
 use crate::config::Config;
-use crate::config::bootstrap::Founding;
+use crate::config::bootstrap::Bootstrap;
 use crate::config::tls_policy::Policy;
 use crate::config::urls;
 use crate::data_dir::{DataDir, Identity, Recorded};
@@ -38,7 +38,7 @@ use crate::logging::FATAL;
 use crate::metrics::Facts;
 use crate::net::connection::{Http2Settings, Site, Stop};
 use crate::net::listener::Listener;
-use crate::router::Front;
+use crate::router::Router;
 use crate::services::{Limits, ServiceContext, quota};
 use crate::tls::Rejections;
 use crate::version::{KELSON_VERSION, SERVER_VERSION};
@@ -123,7 +123,7 @@ impl Server {
         let connections = TaskTracker::new();
         let endpoints = Endpoints::new();
         let site = Site {
-            grpc: None::<Front>,
+            grpc: None::<Router>,
             endpoints: Some((Surface::Metrics, endpoints.clone())),
             http2: Http2Settings {
                 max_concurrent_streams: config.limits.max_concurrent_streams,
@@ -189,7 +189,7 @@ impl Server {
             .spawn(server.stop.drain.clone().run_until_cancelled_owned(watching));
         server.open(
             site,
-            Front::new(context),
+            Router::new(context),
             listeners.client,
             listeners.client_http,
             endpoints,
@@ -214,8 +214,8 @@ impl Server {
     /// Starts to serve clients.
     fn open(
         &mut self,
-        metrics_site: Site<Front>,
-        front: Front,
+        metrics_site: Site<Router>,
+        front: Router,
         client: Vec<Listener>,
         client_http: Vec<Listener>,
         endpoints: Endpoints,
@@ -338,12 +338,12 @@ fn plan(config: &Config, recorded: Option<Recorded>) -> Result<(Identity, NodeCo
             );
         }
         _ => {
-            let founding = Founding::new(&config.name, &config.cluster)?;
+            let initial = Bootstrap::new(&config.name, &config.cluster)?;
             let identity = Identity {
-                member_id: founding.member_id,
-                cluster_id: founding.cluster_id,
+                member_id: initial.member_id,
+                cluster_id: initial.cluster_id,
             };
-            (identity, founding.members)
+            (identity, initial.members)
         }
     };
     let listen_peer = config

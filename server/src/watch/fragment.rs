@@ -15,21 +15,21 @@ pub(crate) fn split(mut response: WatchResponse, limit_bytes: usize) -> VecDeque
     let events = std::mem::take(&mut response.events);
     response.fragment = true;
     let empty_bytes = response.encoded_len();
-    let mut pieces = VecDeque::new();
+    let mut fragments = VecDeque::new();
     let mut piece = response.clone();
     let mut piece_bytes = empty_bytes;
     for event in events {
         let event_bytes = embedded_len(event.len());
         if !piece.events.is_empty() && piece_bytes + event_bytes >= limit_bytes {
-            pieces.push_back(std::mem::replace(&mut piece, response.clone()));
+            fragments.push_back(std::mem::replace(&mut piece, response.clone()));
             piece_bytes = empty_bytes;
         }
         piece_bytes += event_bytes;
         piece.events.push(event);
     }
     piece.fragment = false;
-    pieces.push_back(piece);
-    pieces
+    fragments.push_back(piece);
+    fragments
 }
 
 /// Bytes of one event inside a response: tag, length, content.
@@ -70,15 +70,15 @@ mod tests {
     fn pieces_keep_header_and_order_and_only_the_last_is_unmarked() {
         let sizes = [400, 400, 400, 2000, 10, 10, 900, 90];
         let whole = response(&sizes);
-        let pieces = split(whole.clone(), 1000);
-        assert!(pieces.len() > 3);
-        let (last, others) = pieces.as_slices().0.split_last().expect("several pieces");
+        let fragments = split(whole.clone(), 1000);
+        assert!(fragments.len() > 3);
+        let (last, others) = fragments.as_slices().0.split_last().expect("several pieces");
         assert!(!last.fragment && others.iter().all(|piece| piece.fragment));
-        for piece in &pieces {
+        for piece in &fragments {
             assert!(piece.encoded_len() < 1000 || piece.events.len() == 1);
             assert_eq!((&piece.header, piece.watch_id), (&whole.header, 7));
         }
-        let joined: Vec<Bytes> = pieces.iter().flat_map(|piece| piece.events.clone()).collect();
+        let joined: Vec<Bytes> = fragments.iter().flat_map(|piece| piece.events.clone()).collect();
         assert_eq!(joined, whole.events);
     }
 

@@ -2,7 +2,7 @@
 //! be written down as a test: inputs are method calls, effects are responses pushed into outboxes and the history
 //! that [`Hub::wants_history`] asks for.
 //!
-//! This file keeps streams and watchers and answers requests; `deliver.rs` handles events of the ring, `catch_up.rs`
+//! This file keeps streams and watchers and answers requests; `deliver.rs` handles events of the ring, `unsynced.rs`
 //! those of history.
 //!
 //! What must stay true: a watcher is in the level index, in the catch-up index, or ended, and in one of these only. A
@@ -20,10 +20,10 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::index::GroupIndex;
 use super::range::{EmptyRange, WatchedRange};
-use super::send_queue::{Outbox, Queued};
+use super::send_queue::{Queued, SendQueue};
 use super::stream::{Request, StreamId};
-use super::unsynced::CatchUp;
-use super::watchers::{Filters, Place, Roster, Selected, Slot, Watcher};
+use super::unsynced::UnsyncedGroup;
+use super::watchers::{Filters, Place, Selected, Slot, Watcher, WatcherSlab};
 
 /// Cancel reason of a create with a negative `start_revision`. Source: API specification 6.2.
 const REASON_NEGATIVE_START: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -60,9 +60,9 @@ pub(crate) struct Hub {
     pub(super) next: u64,
     /// Looked up, never iterated: the order of the map is seen by nobody.
     pub(super) streams: HashMap<StreamId, StreamState>,
-    pub(super) roster: Roster,
-    pub(super) level: GroupIndex,
-    pub(super) catch_up: CatchUp,
+    pub(super) watchers: WatcherSlab,
+    pub(super) synced: GroupIndex,
+    pub(super) unsynced: UnsyncedGroup,
     /// Events pushed since the start.
     pub(super) events: u64,
     /// Scratch space: watchers of one event.
@@ -73,12 +73,12 @@ pub(crate) struct Hub {
 
 /// One open stream.
 pub(super) struct StreamState {
-    pub(super) outbox: Arc<Outbox>,
+    pub(super) send_queue: Arc<SendQueue>,
     watchers: BTreeMap<i64, Slot>,
     /// Where the search for a free id starts; never goes back.
     next_id: i64,
     /// Its watchers that are behind, those whose turn is longest ago first.
-    pub(super) behind: BTreeSet<(u64, Slot)>,
+    pub(super) unsynced: BTreeSet<(u64, Slot)>,
     /// Whether the stream waits for its turn to read history.
     pub(super) in_turn: bool,
 }
@@ -90,9 +90,9 @@ impl Hub {
             identity,
             next: revision + 1,
             streams: HashMap::new(),
-            roster: Roster::default(),
-            level: GroupIndex::new(),
-            catch_up: CatchUp::new(),
+            watchers: WatcherSlab::default(),
+            synced: GroupIndex::new(),
+            unsynced: UnsyncedGroup::new(),
             events: 0,
             matched: Vec::new(),
             selected: Vec::new(),
@@ -116,7 +116,7 @@ impl Hub {
 
     /// Number of watchers, ended ones included.
     pub(crate) fn watcher_count(&self) -> usize {
-        self.roster.len()
+        self.watchers.len()
     }
 
     /// Events pushed since the start; one event for two watchers counts twice.
@@ -125,12 +125,12 @@ impl Hub {
     }
 
     /// A client opened a stream.
-    pub(crate) fn open(&mut self, stream: StreamId, outbox: Arc<Outbox>) {
+    pub(crate) fn open(&mut self, stream: StreamId, send_queue: Arc<SendQueue>) {
         let state = StreamState {
-            outbox,
+            send_queue,
             watchers: BTreeMap::new(),
             next_id: 0,
-            behind: BTreeSet::new(),
+            unsynced: BTreeSet::new(),
             in_turn: false,
         };
         let former = self.streams.insert(stream, state);
@@ -144,7 +144,7 @@ impl Hub {
         };
         for slot in std::mem::take(&mut state.watchers).into_values() {
             self.leave_groups(slot);
-            self.roster.remove(slot);
+            self.watchers.remove(slot);
         }
         self.streams.remove(&stream);
     }
@@ -184,7 +184,7 @@ impl Hub {
         let Some(state) = self.streams.get_mut(&stream) else {
             return;
         };
-        let outbox = state.outbox.clone();
+        let send_queue = state.send_queue.clone();
         let mut reply = WatchResponse {
             header: Some(header(self.identity, current, present.term)),
             created: true,
@@ -193,21 +193,21 @@ impl Hub {
         match state.admit(create, denied) {
             Ok((id, create)) => {
                 reply.watch_id = id;
-                push(&outbox, reply, false, permit);
+                push(&send_queue, reply, false, permit);
                 self.register(stream, id, create, current);
             }
             Err(reason) => {
                 reply.watch_id = NO_WATCHER;
                 reply.canceled = true;
                 reply.cancel_reason = reason;
-                push(&outbox, reply, false, permit);
+                push(&send_queue, reply, false, permit);
             }
         }
     }
 
     fn register(&mut self, stream: StreamId, id: i64, create: Admitted, current: u64) {
         let start = create.start_revision;
-        let slot = self.roster.add(Watcher {
+        let slot = self.watchers.add(Watcher {
             stream,
             id,
             range: create.range,
@@ -227,13 +227,13 @@ impl Hub {
             reached!("watch_from_past");
         }
         match start {
-            0 => self.become_level(slot, current + 1),
+            0 => self.mark_synced(slot, current + 1),
             // M33: the revision that the client asked for is missing.
-            past if past <= current && mutant!("M33") => self.fall_behind(slot, past + 1),
-            past if past <= current => self.fall_behind(slot, past),
+            past if past <= current && mutant!("M33") => self.mark_unsynced(slot, past + 1),
+            past if past <= current => self.mark_unsynced(slot, past),
             // M34: the watcher gets what it did not ask for yet.
-            _ if mutant!("M34") => self.become_level(slot, current + 1),
-            future => self.become_level(slot, future),
+            _ if mutant!("M34") => self.mark_synced(slot, current + 1),
+            future => self.mark_synced(slot, future),
         }
     }
 
@@ -246,16 +246,16 @@ impl Hub {
         let Some(slot) = state.watchers.remove(&id) else {
             return;
         };
-        let outbox = state.outbox.clone();
+        let send_queue = state.send_queue.clone();
         self.leave_groups(slot);
-        self.roster.remove(slot);
+        self.watchers.remove(slot);
         let reply = WatchResponse {
             header: Some(header(self.identity, current, present.term)),
             watch_id: id,
             canceled: true,
             ..WatchResponse::default()
         };
-        push(&outbox, reply, false, permit);
+        push(&send_queue, reply, false, permit);
     }
 
     /// Answers a manual progress request if every watcher of the stream is level and has begun; else forgets it.
@@ -263,9 +263,9 @@ impl Hub {
         let Some(state) = self.streams.get(&stream) else {
             return;
         };
-        let complete = |slot: &Slot| self.is_complete(self.roster.at(*slot));
+        let complete = |slot: &Slot| self.is_complete(self.watchers.at(*slot));
         if !state.watchers.is_empty() && state.watchers.values().all(complete) {
-            self.push_progress(&state.outbox, NO_WATCHER, present);
+            self.push_progress(&state.send_queue, NO_WATCHER, present);
         } else {
             reached!("watch_progress_withheld");
         }
@@ -278,13 +278,13 @@ impl Hub {
             return;
         };
         for slot in state.watchers.values() {
-            let watcher = self.roster.at(*slot);
+            let watcher = self.watchers.at(*slot);
             if watcher.progress_notify && watcher.quiet && self.is_complete(watcher) {
-                self.push_progress(&state.outbox, watcher.id, present);
+                self.push_progress(&state.send_queue, watcher.id, present);
             }
         }
         for slot in state.watchers.values() {
-            self.roster.at_mut(*slot).quiet = true;
+            self.watchers.at_mut(*slot).quiet = true;
         }
     }
 
@@ -292,15 +292,15 @@ impl Hub {
     /// asked for.
     fn is_complete(&self, watcher: &Watcher) -> bool {
         match watcher.place {
-            Place::Level { floor } => floor <= self.next && watcher.start_revision < self.next,
-            Place::Behind { .. } | Place::Ended => false,
+            Place::Synced { floor } => floor <= self.next && watcher.start_revision < self.next,
+            Place::Unsynced { .. } | Place::Ended => false,
         }
     }
 
     /// A progress response goes behind the events it speaks of; into a full queue it does not go at all (etcd does
     /// the same, clients ask again).
-    fn push_progress(&self, outbox: &Outbox, watch_id: i64, present: Present) {
-        if outbox.has_room() {
+    fn push_progress(&self, send_queue: &SendQueue, watch_id: i64, present: Present) {
+        if send_queue.has_capacity() {
             let mut queued_upto = self.next - 1;
             if mutant!("M30") {
                 // Events of these revisions come behind the response that says there are none.
@@ -311,7 +311,7 @@ impl Hub {
                 watch_id,
                 ..WatchResponse::default()
             };
-            push(outbox, reply, false, None);
+            push(send_queue, reply, false, None);
         }
     }
 
@@ -322,23 +322,23 @@ impl Hub {
     }
 
     /// Puts a watcher into the level group; it wants nothing below `floor`.
-    pub(super) fn become_level(&mut self, slot: Slot, floor: u64) {
+    pub(super) fn mark_synced(&mut self, slot: Slot, floor: u64) {
         assert!(floor >= self.next, "a level watcher cannot need revision {floor}");
-        let watcher = self.roster.at_mut(slot);
-        watcher.place = Place::Level { floor };
-        self.level.insert(&watcher.range, slot);
+        let watcher = self.watchers.at_mut(slot);
+        watcher.place = Place::Synced { floor };
+        self.synced.insert(&watcher.range, slot);
     }
 
     /// Takes a watcher out of whichever group it is in.
     pub(super) fn leave_groups(&mut self, slot: Slot) {
-        let watcher = self.roster.at_mut(slot);
+        let watcher = self.watchers.at_mut(slot);
         let place = std::mem::replace(&mut watcher.place, Place::Ended);
         match place {
-            Place::Level { .. } => self.level.remove(&watcher.range, slot),
-            Place::Behind { position, turn } => {
-                self.catch_up.remove(&watcher.range, slot, position);
+            Place::Synced { .. } => self.synced.remove(&watcher.range, slot),
+            Place::Unsynced { position, turn } => {
+                self.unsynced.remove(&watcher.range, slot, position);
                 if let Some(stream) = self.streams.get_mut(&watcher.stream) {
-                    stream.behind.remove(&(turn, slot));
+                    stream.unsynced.remove(&(turn, slot));
                 }
             }
             Place::Ended => {}
@@ -353,7 +353,7 @@ impl Drop for Hub {
         let mut streams: Vec<_> = self.streams.iter().collect();
         streams.sort_unstable_by_key(|(id, _)| **id);
         for (_, stream) in streams {
-            stream.outbox.end();
+            stream.send_queue.end();
         }
     }
 }
@@ -426,7 +426,7 @@ pub(super) fn header(identity: Identity, revision: u64, term: u64) -> ResponseHe
 
 /// Queues a response.
 pub(super) fn push(
-    outbox: &Outbox,
+    send_queue: &SendQueue,
     response: WatchResponse,
     fragment: bool,
     permit: Option<OwnedSemaphorePermit>,
@@ -436,7 +436,7 @@ pub(super) fn push(
     let bytes = OVERHEAD_BYTES
         + response.cancel_reason.len()
         + response.events.iter().map(|event| event.len()).sum::<usize>();
-    outbox.push(Queued {
+    send_queue.push(Queued {
         response,
         fragment,
         bytes,

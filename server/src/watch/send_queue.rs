@@ -1,4 +1,4 @@
-//! [`Outbox`]: the bounded queue between the hub and one client stream.
+//! [`SendQueue`]: the bounded queue between the hub and one client stream.
 //!
 //! The hub pushes, the stream takes. Neither waits for the other: a hub that finds no room leaves the watcher
 //! behind and asks to be told once there is room again. Control replies (created, canceled) always fit, because each
@@ -34,11 +34,11 @@ pub(crate) struct Taken {
     /// The next response; none when the queue has ended.
     pub(crate) queued: Option<Queued>,
     /// Whether the hub asked for room and there is some now: tell it.
-    pub(crate) tell_hub: bool,
+    pub(crate) notify_hub: bool,
 }
 
 /// See the module.
-pub(crate) struct Outbox {
+pub(crate) struct SendQueue {
     responses_max: usize,
     bytes_max: usize,
     inner: Mutex<Inner>,
@@ -55,7 +55,7 @@ struct Inner {
     ended: bool,
 }
 
-impl Outbox {
+impl SendQueue {
     /// An empty queue with the bounds of a client stream.
     pub(crate) fn new() -> Self {
         Self::bounded(STREAM_RESPONSES_MAX, STREAM_BYTES_MAX)
@@ -80,11 +80,11 @@ impl Outbox {
     }
 
     /// Whether a response with events may be pushed.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         !self.is_full(&self.inner.lock())
     }
 
-    /// Adds a response. The caller has asked [`Outbox::has_room`] unless the response carries a permit.
+    /// Adds a response. The caller has asked [`SendQueue::has_capacity`] unless the response carries a permit.
     pub(crate) fn push(&self, queued: Queued) {
         let reader = {
             let mut inner = self.inner.lock();
@@ -99,7 +99,7 @@ impl Outbox {
     }
 
     /// Asks that the taker tell the hub once the queue is half empty. False if it is already.
-    pub(crate) fn wait_for_room(&self) -> bool {
+    pub(crate) fn wait_for_capacity(&self) -> bool {
         let mut inner = self.inner.lock();
         inner.hub_waits = !self.has_drained(&inner);
         inner.hub_waits
@@ -112,7 +112,7 @@ impl Outbox {
             if inner.ended {
                 return Poll::Ready(Taken {
                     queued: None,
-                    tell_hub: false,
+                    notify_hub: false,
                 });
             }
             inner.reader = Some(waker.clone());
@@ -120,11 +120,11 @@ impl Outbox {
         };
         inner.counted -= usize::from(queued.permit.is_none());
         inner.bytes -= queued.bytes;
-        let tell_hub = inner.hub_waits && self.has_drained(&inner);
-        inner.hub_waits &= !tell_hub;
+        let notify_hub = inner.hub_waits && self.has_drained(&inner);
+        inner.hub_waits &= !notify_hub;
         Poll::Ready(Taken {
             queued: Some(queued),
-            tell_hub,
+            notify_hub,
         })
     }
 

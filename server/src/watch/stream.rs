@@ -10,7 +10,7 @@ use kelson_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, mpsc};
 
 use super::fragment;
-use super::send_queue::Outbox;
+use super::send_queue::SendQueue;
 
 /// Requests of one stream whose replies the client has not taken yet. Source: etcd's control queue of a watch stream.
 pub(crate) const STREAM_REQUESTS_MAX: usize = 16;
@@ -22,7 +22,7 @@ pub(crate) type StreamId = u64;
 /// requests in it, and one each of the other messages.
 pub(crate) enum Message {
     /// A stream was opened.
-    Open(StreamId, Arc<Outbox>),
+    Open(StreamId, Arc<SendQueue>),
     /// A stream was dropped.
     Close(StreamId),
     /// The client sent something.
@@ -59,9 +59,9 @@ pub struct WatchStream {
 impl WatchStream {
     /// Opens a stream at the hub behind `hub`.
     pub(crate) fn open(id: StreamId, hub: mpsc::UnboundedSender<Message>, fragment_bytes: usize) -> Self {
-        let outbox = Arc::new(Outbox::new());
-        if hub.send(Message::Open(id, outbox.clone())).is_err() {
-            outbox.end();
+        let send_queue = Arc::new(SendQueue::new());
+        if hub.send(Message::Open(id, send_queue.clone())).is_err() {
+            send_queue.end();
         }
         Self {
             requests: WatchRequests {
@@ -72,8 +72,8 @@ impl WatchStream {
             responses: WatchResponses {
                 id,
                 hub,
-                outbox,
-                pieces: VecDeque::new(),
+                send_queue,
+                fragments: VecDeque::new(),
                 fragment_bytes,
             },
         }
@@ -149,9 +149,9 @@ impl WatchRequests {
 pub struct WatchResponses {
     id: StreamId,
     hub: mpsc::UnboundedSender<Message>,
-    outbox: Arc<Outbox>,
+    send_queue: Arc<SendQueue>,
     /// Fragments of the response taken last.
-    pieces: VecDeque<WatchResponse>,
+    fragments: VecDeque<WatchResponse>,
     fragment_bytes: usize,
 }
 
@@ -159,11 +159,11 @@ impl Stream for WatchResponses {
     type Item = WatchResponse;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<WatchResponse>> {
-        if let Some(piece) = self.pieces.pop_front() {
+        if let Some(piece) = self.fragments.pop_front() {
             return Poll::Ready(Some(piece));
         }
-        let taken = ready!(self.outbox.poll_take(context.waker()));
-        if taken.tell_hub {
+        let taken = ready!(self.send_queue.poll_take(context.waker()));
+        if taken.notify_hub {
             // A hub that is gone has no use for room.
             let _ = self.hub.send(Message::Drained(self.id));
         }
@@ -173,8 +173,8 @@ impl Stream for WatchResponses {
         if !queued.fragment {
             return Poll::Ready(Some(queued.response));
         }
-        self.pieces = fragment::split(queued.response, self.fragment_bytes);
-        Poll::Ready(self.pieces.pop_front())
+        self.fragments = fragment::split(queued.response, self.fragment_bytes);
+        Poll::Ready(self.fragments.pop_front())
     }
 }
 

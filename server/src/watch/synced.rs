@@ -19,25 +19,25 @@ impl Hub {
         past: &impl Past,
     ) -> Result<(), Fault> {
         assert_eq!(batch.revision, self.next, "the ring skipped a revision");
-        self.select_level(batch, past)?;
+        self.select_synced(batch, past)?;
         self.next += 1;
         let mut selected = std::mem::take(&mut self.selected);
         selected.sort_by_key(|one| one.watcher);
         for of_one in selected.chunk_by(|a, b| a.watcher == b.watcher) {
-            self.deliver_level(of_one, batch.revision, present);
+            self.deliver_synced(of_one, batch.revision, present);
         }
         selected.clear();
         self.selected = selected;
         Ok(())
     }
 
-    fn select_level(&mut self, batch: &EventBatch, past: &impl Past) -> Result<(), Fault> {
+    fn select_synced(&mut self, batch: &EventBatch, past: &impl Past) -> Result<(), Fault> {
         for event in &batch.events {
-            self.level.matches(&event.key, &mut self.matched);
+            self.synced.matches(&event.key, &mut self.matched);
             let mut encoder = Encoder::new(batch, event);
             for slot in &self.matched {
-                let watcher = self.roster.at(*slot);
-                let begun = matches!(watcher.place, Place::Level { floor } if floor <= batch.revision);
+                let watcher = self.watchers.at(*slot);
+                let begun = matches!(watcher.place, Place::Synced { floor } if floor <= batch.revision);
                 if begun && watcher.filters.pass(event.kind) {
                     self.selected.push(Selected {
                         watcher: *slot,
@@ -50,7 +50,7 @@ impl Hub {
         Ok(())
     }
 
-    fn deliver_level(&mut self, events: &[Selected], revision: u64, present: Present) {
+    fn deliver_synced(&mut self, events: &[Selected], revision: u64, present: Present) {
         let slot = events[0].watcher;
         let mut missed_from = revision;
         if mutant!("M32") {
@@ -66,7 +66,7 @@ impl Hub {
         if !self.push_events(slot, events, revision, present.term) {
             kelson_storage::reached!("watch_fell_behind");
             self.leave_groups(slot);
-            self.fall_behind(slot, missed_from);
+            self.mark_unsynced(slot, missed_from);
         }
     }
 
@@ -78,11 +78,11 @@ impl Hub {
         header_revision: u64,
         term: u64,
     ) -> bool {
-        let watcher = self.roster.at_mut(slot);
+        let watcher = self.watchers.at_mut(slot);
         let Some(stream) = self.streams.get(&watcher.stream) else {
             return false;
         };
-        if !stream.outbox.has_room() {
+        if !stream.send_queue.has_capacity() {
             return false;
         }
         kelson_storage::fail_point!("beforeSendWatchResponse");
@@ -95,7 +95,7 @@ impl Hub {
             events,
             ..WatchResponse::default()
         };
-        push(&stream.outbox, response, watcher.fragment, None);
+        push(&stream.send_queue, response, watcher.fragment, None);
         true
     }
 
@@ -110,21 +110,21 @@ impl Hub {
             // Whoever was level goes on behind the gap.
             return;
         }
-        for (slot, floor) in self.level_watchers() {
+        for (slot, floor) in self.synced_watchers() {
             let position = floor.max(missed_from);
             if position <= current {
                 self.leave_groups(slot);
-                self.fall_behind(slot, position);
+                self.mark_unsynced(slot, position);
             }
         }
     }
 
-    fn level_watchers(&self) -> Vec<(Slot, u64)> {
-        self.roster
+    fn synced_watchers(&self) -> Vec<(Slot, u64)> {
+        self.watchers
             .iter()
             .filter_map(|(slot, watcher)| match watcher.place {
-                Place::Level { floor } => Some((slot, floor)),
-                Place::Behind { .. } | Place::Ended => None,
+                Place::Synced { floor } => Some((slot, floor)),
+                Place::Unsynced { .. } | Place::Ended => None,
             })
             .collect()
     }

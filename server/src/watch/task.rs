@@ -21,7 +21,7 @@ use super::WatchCounts;
 use super::encode::Past;
 use super::hub::{Hub, Identity, Present};
 use super::stream::{Message, StreamId};
-use super::unsynced::{BITE_BYTES, BITE_BYTES_BESIDE_EVENTS};
+use super::unsynced::{BATCH_BYTES, BATCH_BYTES_DURING_EVENTS};
 
 /// Events handled before other tasks get the runtime.
 const SLICE_EVENTS: usize = 1024;
@@ -32,7 +32,7 @@ const SLICE_MESSAGES: usize = 256;
 /// How many times as long as reading a bite of history took no further one is read while there are events for those who
 /// are level. The more, the less a watcher that catches up slows the others down, and the later it does. The least is for
 /// events that come so fast that those who are behind would not gain on them.
-const REST_BESIDE_EVENTS: RangeInclusive<u32> = 3..=20;
+const PAUSE_FACTOR_DURING_EVENTS: RangeInclusive<u32> = 3..=20;
 
 /// Where the hub's events come from.
 pub(crate) trait Source: Past {
@@ -109,7 +109,7 @@ impl Gauges {
         self.streams.store(hub.stream_count() as u64, Ordering::Relaxed);
         self.watchers.store(hub.watcher_count() as u64, Ordering::Relaxed);
         self.slow_watchers
-            .store(hub.behind_count() as u64, Ordering::Relaxed);
+            .store(hub.unsynced_count() as u64, Ordering::Relaxed);
         self.events.store(hub.event_count(), Ordering::Relaxed);
     }
 }
@@ -120,12 +120,12 @@ pub(crate) struct HubTask<S> {
     source: S,
     applied: watch::Receiver<u64>,
     inbox: mpsc::UnboundedReceiver<Message>,
-    /// When the next bite of history may be read: see [`rest_after_bite`].
-    next_bite: Instant,
+    /// When the next bite of history may be read: see [`pause_after_batch`].
+    next_batch: Instant,
     /// When the last bite was begun, and the hub's next revision then.
-    last_bite: (Instant, u64),
+    last_batch: (Instant, u64),
     /// Whether a bite may be waiting for that.
-    bite_put_off: bool,
+    batch_deferred: bool,
     /// Read from the ring and not handled yet; at most as much as the ring holds.
     pending: VecDeque<Arc<EventBatch>>,
     progress_interval: Duration,
@@ -147,13 +147,13 @@ impl<S: Source> HubTask<S> {
         let revision = source.present().revision;
         let hub = Hub::new(identity, revision);
         Self {
-            last_bite: (Instant::now(), hub.next()),
+            last_batch: (Instant::now(), hub.next()),
             hub,
             source,
             applied,
             inbox,
-            next_bite: Instant::now(),
-            bite_put_off: false,
+            next_batch: Instant::now(),
+            batch_deferred: false,
             pending: VecDeque::new(),
             progress_interval,
             progress_due: BTreeSet::new(),
@@ -176,7 +176,7 @@ impl<S: Source> HubTask<S> {
             let due = self.progress_due.first().map(|(due, _stream)| *due);
             let due = due
                 .into_iter()
-                .chain(self.bite_put_off.then_some(self.next_bite))
+                .chain(self.batch_deferred.then_some(self.next_batch))
                 .min();
             tokio::select! {
                 biased;
@@ -244,8 +244,8 @@ impl<S: Source> HubTask<S> {
 
     fn on_message(&mut self, message: Message) {
         match message {
-            Message::Open(stream, outbox) => {
-                self.hub.open(stream, outbox);
+            Message::Open(stream, send_queue) => {
+                self.hub.open(stream, send_queue);
                 self.schedule_progress(stream);
             }
             Message::Close(stream) => self.hub.close(stream),
@@ -260,33 +260,33 @@ impl<S: Source> HubTask<S> {
     /// Reads one bite for whoever's turn it is. Returns whether to go on with the next.
     fn read_history(&mut self) -> Result<bool, Fault> {
         let began = Instant::now();
-        self.bite_put_off = began < self.next_bite;
-        if self.bite_put_off {
+        self.batch_deferred = began < self.next_batch;
+        if self.batch_deferred {
             return Ok(false);
         }
         let Some(from) = self.hub.wants_history() else {
             return Ok(false);
         };
-        let (last, last_level) = std::mem::replace(&mut self.last_bite, (began, self.hub.next()));
-        let came = self.hub.next().saturating_sub(last_level);
+        let (last, last_next) = std::mem::replace(&mut self.last_batch, (began, self.hub.next()));
+        let came = self.hub.next().saturating_sub(last_next);
         let bytes = if came > 0 {
-            BITE_BYTES_BESIDE_EVENTS
+            BATCH_BYTES_DURING_EVENTS
         } else {
-            BITE_BYTES
+            BATCH_BYTES
         };
-        let (more, read) = self.read_bite(from, bytes)?;
+        let (more, read) = self.read_batch(from, bytes)?;
         let ended = Instant::now();
-        self.next_bite = ended + rest_after_bite(ended - began, read, came, began - last);
+        self.next_batch = ended + pause_after_batch(ended - began, read, came, began - last);
         Ok(more)
     }
 
     /// Returns whether to go on with the next, and how many revisions those who are behind came closer.
-    fn read_bite(&mut self, from: u64, bytes: usize) -> Result<(bool, u64), Fault> {
+    fn read_batch(&mut self, from: u64, bytes: usize) -> Result<(bool, u64), Fault> {
         let present = self.source.present();
         match self.source.history(from, bytes) {
-            Ok(bite) => {
-                let more = self.hub.history(from, &bite, present, &self.source)?;
-                Ok((more, bite.next.saturating_sub(from)))
+            Ok(history) => {
+                let more = self.hub.history(from, &history, present, &self.source)?;
+                Ok((more, history.next.saturating_sub(from)))
             }
             Err(ReadError::Rejected(Rejected::Compacted)) => {
                 self.hub.history_compacted(self.source.compacted(), present);
@@ -330,7 +330,7 @@ impl<S: Source> HubTask<S> {
 /// How long no further bite is read after one that `took` so long and had `read` revisions, if `came` new ones have come `within` the
 /// time before it. Those who are behind get half of the task's time at most, and little of it while there are events, so that those who
 /// are level wait for no more than the bite under way.
-pub(super) fn rest_after_bite(took: Duration, read: u64, came: u64, within: Duration) -> Duration {
+pub(super) fn pause_after_batch(took: Duration, read: u64, came: u64, within: Duration) -> Duration {
     if came == 0 {
         return took;
     }
@@ -338,8 +338,8 @@ pub(super) fn rest_after_bite(took: Duration, read: u64, came: u64, within: Dura
     let [half, came] = [read / 2, came].map(|revisions| u32::try_from(revisions).unwrap_or(u32::MAX));
     let gaining = within.saturating_mul(half) / came;
     gaining.clamp(
-        took * *REST_BESIDE_EVENTS.start(),
-        took * *REST_BESIDE_EVENTS.end(),
+        took * *PAUSE_FACTOR_DURING_EVENTS.start(),
+        took * *PAUSE_FACTOR_DURING_EVENTS.end(),
     )
 }
 
@@ -348,8 +348,8 @@ impl<S> Drop for HubTask<S> {
     fn drop(&mut self) {
         self.inbox.close();
         while let Ok(message) = self.inbox.try_recv() {
-            if let Message::Open(_, outbox) = message {
-                outbox.end();
+            if let Message::Open(_, send_queue) = message {
+                send_queue.end();
             }
         }
     }

@@ -19,19 +19,19 @@ use super::stream::StreamId;
 use super::watchers::{Place, Selected, Slot};
 
 /// About how many bytes of history are read at once: the runtime is not kept from other work for longer.
-pub(crate) const BITE_BYTES: usize = 64 * 1024;
+pub(crate) const BATCH_BYTES: usize = 64 * 1024;
 
 /// The same while there are events for those who are level: they wait for no more than this.
-pub(crate) const BITE_BYTES_BESIDE_EVENTS: usize = 16 * 1024;
+pub(crate) const BATCH_BYTES_DURING_EVENTS: usize = 16 * 1024;
 
 /// Most distinct revisions in one response. Source: etcd `watchBatchMaxRevs`.
 pub(crate) const RESPONSE_REVISIONS_MAX: usize = 1000;
 
 /// Most watchers that one bite serves. Source: etcd `maxWatchersPerSync`.
-const BITE_WATCHERS_MAX: usize = 512;
+const BATCH_WATCHERS_MAX: usize = 512;
 
 /// Who is behind, and whose turn it is.
-pub(super) struct CatchUp {
+pub(super) struct UnsyncedGroup {
     index: GroupIndex,
     /// By the first revision that is still needed.
     positions: BTreeSet<(u64, Slot)>,
@@ -40,7 +40,7 @@ pub(super) struct CatchUp {
     next_turn: u64,
 }
 
-impl CatchUp {
+impl UnsyncedGroup {
     /// Nobody is behind.
     pub(super) fn new() -> Self {
         Self {
@@ -74,7 +74,7 @@ impl CatchUp {
 }
 
 /// A watcher that a bite serves.
-struct Guest {
+struct Recipient {
     slot: Slot,
     /// The first revision that it still needs.
     position: u64,
@@ -82,19 +82,19 @@ struct Guest {
 
 impl Hub {
     /// Number of watchers that are behind.
-    pub(crate) fn behind_count(&self) -> usize {
-        self.catch_up.len()
+    pub(crate) fn unsynced_count(&self) -> usize {
+        self.unsynced.len()
     }
 
     /// Puts a watcher that is in no group into the catch-up group; it needs history from `position` on.
-    pub(super) fn fall_behind(&mut self, slot: Slot, position: u64) {
-        let turn = self.catch_up.take_turn();
-        let watcher = self.roster.at_mut(slot);
-        watcher.place = Place::Behind { position, turn };
+    pub(super) fn mark_unsynced(&mut self, slot: Slot, position: u64) {
+        let turn = self.unsynced.take_turn();
+        let watcher = self.watchers.at_mut(slot);
+        watcher.place = Place::Unsynced { position, turn };
         let stream = watcher.stream;
-        self.catch_up.insert(&watcher.range, slot, position);
+        self.unsynced.insert(&watcher.range, slot, position);
         if let Some(state) = self.streams.get_mut(&stream) {
-            state.behind.insert((turn, slot));
+            state.unsynced.insert((turn, slot));
         }
         self.queue_for_turn(stream);
     }
@@ -109,25 +109,25 @@ impl Hub {
         let Some(state) = self.streams.get_mut(&stream) else {
             return;
         };
-        if state.in_turn || state.behind.is_empty() || state.outbox.wait_for_room() {
+        if state.in_turn || state.unsynced.is_empty() || state.send_queue.wait_for_capacity() {
             return;
         }
         state.in_turn = true;
-        self.catch_up.turns.push_back(stream);
+        self.unsynced.turns.push_back(stream);
     }
 
     /// The revision from which somebody wants to read history next, and it is that somebody's turn; none if nobody
     /// is behind who could be served. The answer goes to [`Hub::history`] or [`Hub::history_compacted`].
     pub(crate) fn wants_history(&mut self) -> Option<u64> {
-        while let Some(stream) = self.catch_up.turns.pop_front() {
+        while let Some(stream) = self.unsynced.turns.pop_front() {
             let Some(state) = self.streams.get_mut(&stream) else {
                 continue;
             };
             state.in_turn = false;
-            let has_room = state.outbox.has_room();
-            let first = state.behind.first().copied();
+            let has_capacity = state.send_queue.has_capacity();
+            let first = state.unsynced.first().copied();
             self.queue_for_turn(stream);
-            if let (true, Some((turn, slot))) = (has_room, first) {
+            if let (true, Some((turn, slot))) = (has_capacity, first) {
                 return Some(self.rotate(slot, turn));
             }
         }
@@ -136,15 +136,15 @@ impl Hub {
 
     /// Moves a watcher to the end of its stream's line and returns its position.
     fn rotate(&mut self, slot: Slot, former: u64) -> u64 {
-        let turn = self.catch_up.take_turn();
-        let watcher = self.roster.at_mut(slot);
-        let Place::Behind { position, .. } = watcher.place else {
+        let turn = self.unsynced.take_turn();
+        let watcher = self.watchers.at_mut(slot);
+        let Place::Unsynced { position, .. } = watcher.place else {
             unreachable!("only watchers that are behind stand in line");
         };
-        watcher.place = Place::Behind { position, turn };
+        watcher.place = Place::Unsynced { position, turn };
         if let Some(state) = self.streams.get_mut(&watcher.stream) {
-            state.behind.remove(&(former, slot));
-            state.behind.insert((turn, slot));
+            state.unsynced.remove(&(former, slot));
+            state.unsynced.insert((turn, slot));
         }
         position
     }
@@ -154,28 +154,28 @@ impl Hub {
     pub(crate) fn history(
         &mut self,
         from: u64,
-        bite: &HistoryBite,
+        history: &HistoryBite,
         present: Present,
         past: &impl Past,
     ) -> Result<bool, Fault> {
-        if bite.next <= from {
+        if history.next <= from {
             return Ok(false);
         }
         let current = self.current(present);
-        let guests = self.guests(from..bite.next);
-        self.select_behind(&guests, bite, past)?;
+        let recipients = self.recipients(from..history.next);
+        self.select_unsynced(&recipients, history, past)?;
         let mut selected = std::mem::take(&mut self.selected);
         selected.sort_by_key(|one| one.watcher);
-        let header_revision = current.max(bite.next - 1);
+        let header_revision = current.max(history.next - 1);
         let mut rest = selected.as_slice();
-        for guest in &guests {
-            let own = rest.partition_point(|one| one.watcher <= guest.slot);
+        for recipient in &recipients {
+            let own = rest.partition_point(|one| one.watcher <= recipient.slot);
             let (events, others) = rest.split_at(own);
             rest = others;
             let position = self
-                .push_history(guest.slot, events, header_revision, present.term)
-                .unwrap_or(bite.next);
-            self.move_on(guest, position, current);
+                .push_history(recipient.slot, events, header_revision, present.term)
+                .unwrap_or(history.next);
+            self.move_on(recipient, position, current);
         }
         selected.clear();
         self.selected = selected;
@@ -183,38 +183,43 @@ impl Hub {
     }
 
     /// Watchers with room for responses whose position is in `positions`, by slot.
-    fn guests(&self, positions: Range<u64>) -> Vec<Guest> {
-        let mut guests: Vec<Guest> = self
-            .catch_up
+    fn recipients(&self, positions: Range<u64>) -> Vec<Recipient> {
+        let mut recipients: Vec<Recipient> = self
+            .unsynced
             .positions
             .range((positions.start, 0)..(positions.end, 0))
-            .map(|(position, slot)| Guest {
+            .map(|(position, slot)| Recipient {
                 slot: *slot,
                 position: *position,
             })
-            .filter(|guest| self.has_room(guest.slot))
-            .take(BITE_WATCHERS_MAX)
+            .filter(|recipient| self.has_capacity(recipient.slot))
+            .take(BATCH_WATCHERS_MAX)
             .collect();
-        guests.sort_by_key(|guest| guest.slot);
-        guests
+        recipients.sort_by_key(|recipient| recipient.slot);
+        recipients
     }
 
-    fn has_room(&self, slot: Slot) -> bool {
-        let stream = self.streams.get(&self.roster.at(slot).stream);
-        stream.is_some_and(|stream| stream.outbox.has_room())
+    fn has_capacity(&self, slot: Slot) -> bool {
+        let stream = self.streams.get(&self.watchers.at(slot).stream);
+        stream.is_some_and(|stream| stream.send_queue.has_capacity())
     }
 
-    fn select_behind(&mut self, guests: &[Guest], bite: &HistoryBite, past: &impl Past) -> Result<(), Fault> {
-        for batch in &bite.batches {
+    fn select_unsynced(
+        &mut self,
+        recipients: &[Recipient],
+        history: &HistoryBite,
+        past: &impl Past,
+    ) -> Result<(), Fault> {
+        for batch in &history.batches {
             for event in &batch.events {
-                self.catch_up.index.matches(&event.key, &mut self.matched);
+                self.unsynced.index.matches(&event.key, &mut self.matched);
                 let mut encoder = Encoder::new(batch, event);
                 for slot in &self.matched {
-                    let Ok(at) = guests.binary_search_by_key(slot, |guest| guest.slot) else {
+                    let Ok(at) = recipients.binary_search_by_key(slot, |recipient| recipient.slot) else {
                         continue;
                     };
-                    let watcher = self.roster.at(*slot);
-                    if guests[at].position <= batch.revision && watcher.filters.pass(event.kind) {
+                    let watcher = self.watchers.at(*slot);
+                    if recipients[at].position <= batch.revision && watcher.filters.pass(event.kind) {
                         self.selected.push(Selected {
                             watcher: *slot,
                             revision: batch.revision,
@@ -247,27 +252,29 @@ impl Hub {
     }
 
     /// The watcher needs nothing below `position` any more. If that is the end of history, it is level.
-    fn move_on(&mut self, guest: &Guest, position: u64, current: u64) {
-        assert!(position >= guest.position, "a watcher went back in history");
+    fn move_on(&mut self, recipient: &Recipient, position: u64, current: u64) {
+        assert!(position >= recipient.position, "a watcher went back in history");
         if position > current {
-            self.leave_groups(guest.slot);
-            self.become_level(guest.slot, position);
+            self.leave_groups(recipient.slot);
+            self.mark_synced(recipient.slot, position);
             return;
         }
-        self.catch_up.positions.remove(&(guest.position, guest.slot));
-        self.catch_up.positions.insert((position, guest.slot));
-        let watcher = self.roster.at_mut(guest.slot);
-        if let Place::Behind { turn, .. } = watcher.place {
-            watcher.place = Place::Behind { position, turn };
+        self.unsynced
+            .positions
+            .remove(&(recipient.position, recipient.slot));
+        self.unsynced.positions.insert((position, recipient.slot));
+        let watcher = self.watchers.at_mut(recipient.slot);
+        if let Place::Unsynced { turn, .. } = watcher.place {
+            watcher.place = Place::Unsynced { position, turn };
         }
     }
 
     /// History could not be read because everything below `compacted` is gone: ends the watchers that need it.
     pub(crate) fn history_compacted(&mut self, compacted: u64, present: Present) {
-        for guest in self.guests(0..compacted) {
+        for recipient in self.recipients(0..compacted) {
             kelson_storage::reached!("watch_compacted");
-            self.leave_groups(guest.slot);
-            let watcher = self.roster.at(guest.slot);
+            self.leave_groups(recipient.slot);
+            let watcher = self.watchers.at(recipient.slot);
             let Some(stream) = self.streams.get(&watcher.stream) else {
                 continue;
             };
@@ -279,7 +286,7 @@ impl Hub {
                 compact_revision: i64::try_from(compacted).unwrap_or(i64::MAX),
                 ..WatchResponse::default()
             };
-            push(&stream.outbox, response, false, None);
+            push(&stream.send_queue, response, false, None);
         }
     }
 }
@@ -289,7 +296,7 @@ impl Hub {
     /// What must stay true, checked watcher by watcher.
     pub(crate) fn assert_consistent(&self) {
         let mut behind = 0;
-        for (slot, watcher) in self.roster.iter() {
+        for (slot, watcher) in self.watchers.iter() {
             let key: &[u8] = match &watcher.range {
                 WatchedRange::Key(key) => key,
                 WatchedRange::Range(keys) => &keys.start,
@@ -299,26 +306,26 @@ impl Hub {
                 index.matches(key, &mut found);
                 found.contains(&slot)
             };
-            let groups = (is_in(&self.level), is_in(&self.catch_up.index));
+            let groups = (is_in(&self.synced), is_in(&self.unsynced.index));
             let stream = &self.streams[&watcher.stream];
             match watcher.place {
-                Place::Level { floor } => {
+                Place::Synced { floor } => {
                     assert_eq!(groups, (true, false));
                     assert!(floor > 0);
                 }
-                Place::Behind { position, turn } => {
+                Place::Unsynced { position, turn } => {
                     assert_eq!(groups, (false, true));
-                    assert!(self.catch_up.positions.contains(&(position, slot)));
-                    assert!(stream.behind.contains(&(turn, slot)));
+                    assert!(self.unsynced.positions.contains(&(position, slot)));
+                    assert!(stream.unsynced.contains(&(turn, slot)));
                     behind += 1;
                 }
                 Place::Ended => assert_eq!(groups, (false, false)),
             }
         }
-        assert_eq!(behind, self.catch_up.positions.len());
-        let queued = |stream: &StreamId| self.catch_up.turns.contains(stream);
+        assert_eq!(behind, self.unsynced.positions.len());
+        let queued = |stream: &StreamId| self.unsynced.turns.contains(stream);
         assert!(self.streams.iter().all(|(id, state)| state.in_turn == queued(id)));
-        let lines: usize = self.streams.values().map(|state| state.behind.len()).sum();
+        let lines: usize = self.streams.values().map(|state| state.unsynced.len()).sum();
         assert_eq!(behind, lines);
     }
 }

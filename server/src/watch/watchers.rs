@@ -1,4 +1,4 @@
-//! [`Roster`]: all watchers of the hub, in reusable slots.
+//! [`WatcherSlab`]: all watchers of the hub, in reusable slots.
 
 use bytes::Bytes;
 use kelson_storage::applied::EventKind;
@@ -37,12 +37,12 @@ pub(crate) struct Watcher {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
     /// In the level group: it has been offered all events below the hub's next revision, and wants none below `floor`.
-    Level {
+    Synced {
         /// See above.
         floor: u64,
     },
     /// In the catch-up group: it needs history from `position` on. `turn` orders the watchers of a stream.
-    Behind {
+    Unsynced {
         /// See above.
         position: u64,
         /// See above.
@@ -83,12 +83,12 @@ pub(crate) struct Selected {
 
 /// Watchers by slot.
 #[derive(Default)]
-pub(crate) struct Roster {
+pub(crate) struct WatcherSlab {
     slots: Vec<Option<Watcher>>,
     free: Vec<Slot>,
 }
 
-impl Roster {
+impl WatcherSlab {
     /// Keeps a watcher and says where.
     pub(crate) fn add(&mut self, watcher: Watcher) -> Slot {
         if let Some(slot) = self.free.pop() {
@@ -113,7 +113,7 @@ impl Roster {
             .expect("a watcher leaves every index before it leaves the roster")
     }
 
-    /// As [`Roster::at`].
+    /// As [`WatcherSlab::at`].
     pub(crate) fn at_mut(&mut self, slot: Slot) -> &mut Watcher {
         self.slots[slot as usize]
             .as_mut()

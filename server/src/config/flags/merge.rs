@@ -8,7 +8,7 @@ use super::parse::{self, Arity, GrammarError};
 use crate::config::Ending;
 use crate::config::diagnostics::Note;
 use crate::config::feature_gates::{FeatureGates, GATES};
-use crate::config::flags::{self, Flag, Standing, Value};
+use crate::config::flags::{self, Flag, Support, Value};
 use crate::config::urls::Url;
 
 /// What every variable that concerns this program starts with.
@@ -93,7 +93,7 @@ impl Values {
         }
         values.read_environment(environment, &line.flags)?;
         values.read_file()?;
-        values.judge_standing()?;
+        values.check_support()?;
         Ok(values)
     }
 
@@ -191,7 +191,7 @@ impl Values {
     }
 
     /// Refuses what is not served, and notes what has no effect. A default that is spelt out is neither.
-    fn judge_standing(&mut self) -> Result<(), Ending> {
+    fn check_support(&mut self) -> Result<(), Ending> {
         let mut not_served = Vec::new();
         for flag in flags::all() {
             let Some(value) = self.given.get(flag.name) else {
@@ -201,9 +201,9 @@ impl Values {
                 continue;
             }
             match flag.standing {
-                Standing::Served => {}
-                Standing::NotServed => not_served.push(format!("--{}", flag.name)),
-                Standing::WithoutEffect(reason) => self.notes.push(Note::WithoutEffect {
+                Support::Served => {}
+                Support::NotServed => not_served.push(format!("--{}", flag.name)),
+                Support::WithoutEffect(reason) => self.notes.push(Note::WithoutEffect {
                     setting: format!("--{}", flag.name),
                     reason,
                 }),

@@ -42,7 +42,7 @@ pub enum Kind {
 
 /// What becomes of a flag that is given a value other than its default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum Support {
     /// It does what it does in etcd.
     Served,
     /// It changes nothing, and this is why that is harmless.
@@ -50,6 +50,10 @@ pub enum Standing {
     /// The start ends with a message: going on would not be what was asked for.
     NotServed,
 }
+
+// The name in release 6d19d9b. Not a type alias, so that variants can be imported through it.
+#[doc(hidden)]
+pub use self::Support as Standing;
 
 /// One flag.
 #[derive(Clone, Copy, Debug)]
@@ -61,7 +65,7 @@ pub struct Flag {
     /// The default, as one would write it.
     pub default: &'static str,
     /// What is done with it.
-    pub standing: Standing,
+    pub standing: Support,
     /// One sentence for `--help`; empty for flags that are only tolerated.
     pub usage: &'static str,
 }
@@ -189,7 +193,7 @@ mod tests {
 
     #[test]
     fn served_flags_explain_themselves() {
-        for flag in all().filter(|flag| flag.standing == Standing::Served) {
+        for flag in all().filter(|flag| flag.standing == Support::Served) {
             assert!(!flag.usage.is_empty(), "{}", flag.name);
         }
     }

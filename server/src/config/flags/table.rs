@@ -1,33 +1,33 @@
 //! The table itself, in the order of `--help`. Flags without a sentence are tolerated or refused, not offered.
 
 use super::Kind::{Bool, Discarded, Duration, Gates, Int, OneOf, Text, Uint, Uint32, Urls, UrlsOrNone};
-use super::Standing::{NotServed, Served, WithoutEffect};
-use super::{Flag, Kind, Standing};
+use super::Support::{NotServed, Served, WithoutEffect};
+use super::{Flag, Kind, Support};
 
 const fn flag(
     name: &'static str,
     kind: Kind,
     default: &'static str,
-    standing: Standing,
+    support: Support,
     usage: &'static str,
 ) -> Flag {
     Flag {
         name,
         kind,
         default,
-        standing,
+        standing: support,
         usage,
     }
 }
 
-const OWN_LOG: Standing =
+const OWN_LOG: Support =
     WithoutEffect("log segments are recycled, and kept as --snapshot-catchup-entries says");
-const OWN_CHECKPOINT: Standing = WithoutEffect("the state is written behind the log, on its own schedule");
-const NO_MEMBERSHIP: Standing = WithoutEffect("membership changes are not served yet");
-const NO_COMPACT_PACE: Standing = WithoutEffect("compaction deletes in small bites that delay nobody");
-const NO_GATEWAY: Standing = WithoutEffect("the JSON gateway is not served yet");
-const NO_TRACING: Standing = WithoutEffect("distributed tracing is not enabled");
-const LEGACY: Standing = WithoutEffect("the flag has done nothing since etcd 2");
+const OWN_CHECKPOINT: Support = WithoutEffect("the state is written behind the log, on its own schedule");
+const NO_MEMBERSHIP: Support = WithoutEffect("membership changes are not served yet");
+const NO_COMPACT_PACE: Support = WithoutEffect("compaction deletes in small bites that delay nobody");
+const NO_GATEWAY: Support = WithoutEffect("the JSON gateway is not served yet");
+const NO_TRACING: Support = WithoutEffect("distributed tracing is not enabled");
+const LEGACY: Support = WithoutEffect("the flag has done nothing since etcd 2");
 
 /// The groups of `--help`, and their flags.
 pub const TABLE: &[(&str, &[Flag])] = &[

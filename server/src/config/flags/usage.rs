@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use crate::config::flags::{self, Standing};
+use crate::config::flags::{self, Support};
 use crate::version::{KELSON_VERSION, SERVER_VERSION};
 
 /// What `--help` prints: the served flags. Tolerated ones are in the compatibility notes.
@@ -21,7 +21,7 @@ pub fn usage() -> String {
             }
             write!(text, "  --{} '{}'\n    {}", flag.name, flag.default, flag.usage)
                 .expect("a String takes everything");
-            if let Standing::WithoutEffect(reason) = flag.standing {
+            if let Support::WithoutEffect(reason) = flag.standing {
                 write!(text, " Without effect: {reason}.").expect("a String takes everything");
             }
             text.push('\n');

@@ -2,7 +2,7 @@
 //!
 //! To a stream that takes slices, h2 flushes after each DATA frame of 256 bytes or more. A reply has its trailers after that, so it
 //! took two writes, and as many packets and wake-ups of its client. To other streams h2 gathers frames of less than 1 KiB, but writes the
-//! header of a longer one by itself. [`Gathered`] puts that and its payload together again, without a copy of the payload.
+//! header of a longer one by itself. [`CoalescingWriter`] puts that and its payload together again, without a copy of the payload.
 //!
 //! Go's clients send a ping for each round trip in which they got data, to learn how much a connection can carry. Every other write was
 //! the answer to such a ping; now it goes out with the next reply.
@@ -26,7 +26,7 @@ const PONG_BYTES: usize = PONG_HEADER.len() + 8;
 
 /// A stream that holds a short write until the next one or a flush.
 #[derive(Debug)]
-pub struct Gathered<S> {
+pub struct CoalescingWriter<S> {
     stream: S,
     held: Vec<u8>,
     /// Ends when a lone answer to a ping has waited long enough; none before the first.
@@ -35,7 +35,7 @@ pub struct Gathered<S> {
     holds_pong: bool,
 }
 
-impl<S: AsyncWrite + Unpin> Gathered<S> {
+impl<S: AsyncWrite + Unpin> CoalescingWriter<S> {
     /// Wraps a stream.
     pub fn new(stream: S) -> Self {
         Self {
@@ -85,7 +85,7 @@ impl<S: AsyncWrite + Unpin> Gathered<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Gathered<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescingWriter<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         if self.held.is_empty() && bytes.len() <= HELD_BYTES_MAX {
             self.held.extend_from_slice(bytes);
@@ -112,7 +112,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gathered<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Gathered<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for CoalescingWriter<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -79,7 +79,7 @@ async fn answered(sent: &[u8], body_bytes: usize) -> Vec<usize> {
         writes: writes.clone(),
     };
     let builder = Builder::new(TokioExecutor::new());
-    let connection = builder.serve_connection(TokioIo::new(Gathered::new(noted)), service);
+    let connection = builder.serve_connection(TokioIo::new(CoalescingWriter::new(noted)), service);
     let ask = async {
         for bytes in [OPENING, sent] {
             writes.lock().expect("nobody panics in it").clear();
@@ -123,7 +123,7 @@ async fn the_answer_to_a_ping_goes_out_with_the_next_reply_or_soon() {
 #[tokio::test]
 async fn bytes_arrive_in_order_through_a_narrow_stream() {
     let (mut client, stream) = tokio::io::duplex(777);
-    let mut gathered = Gathered::new(stream);
+    let mut writer = CoalescingWriter::new(stream);
     let lengths = [1, 9, 16_384, 9, 5000, 20_000, 300, 16_385, 2, 3, 4];
     let sent: Vec<u8> = (0..lengths.iter().sum::<usize>())
         .map(|index| (index % 251) as u8)
@@ -133,11 +133,11 @@ async fn bytes_arrive_in_order_through_a_narrow_stream() {
         let mut rest = &all[..];
         for length in lengths {
             let (bytes, after) = rest.split_at(length);
-            gathered.write_all(bytes).await.expect("the client reads");
+            writer.write_all(bytes).await.expect("the client reads");
             rest = after;
         }
         // Whoever ends a stream has not always flushed it.
-        gathered.shutdown().await.expect("the client reads");
+        writer.shutdown().await.expect("the client reads");
     };
     let mut received = Vec::new();
     let (_, read) = tokio::join!(write, client.read_to_end(&mut received));

@@ -15,13 +15,13 @@ use prost::Message;
 use super::world::{IDENTITY, TERM};
 use crate::watch::encode::Past;
 use crate::watch::hub::{Hub, Present};
-use crate::watch::send_queue::Outbox;
+use crate::watch::send_queue::SendQueue;
 use crate::watch::stream::{Request, StreamId};
 
 /// A hub and its streams.
 pub struct FanOut {
     hub: Hub,
-    outboxes: Vec<Arc<Outbox>>,
+    send_queues: Vec<Arc<SendQueue>>,
     revision: u64,
     value: Bytes,
 }
@@ -44,12 +44,12 @@ impl FanOut {
     pub fn new(watchers: usize, keys: usize, streams: usize, value_bytes: usize) -> Self {
         let mut fan_out = Self {
             hub: Hub::new(IDENTITY, 1),
-            outboxes: (0..streams).map(|_| Arc::new(Outbox::new())).collect(),
+            send_queues: (0..streams).map(|_| Arc::new(SendQueue::new())).collect(),
             revision: 1,
             value: Bytes::from(vec![b'v'; value_bytes]),
         };
-        for (stream, outbox) in fan_out.outboxes.iter().enumerate() {
-            fan_out.hub.open(stream as StreamId, outbox.clone());
+        for (stream, send_queue) in fan_out.send_queues.iter().enumerate() {
+            fan_out.hub.open(stream as StreamId, send_queue.clone());
         }
         for watcher in 0..watchers {
             let create = WatchCreateRequest {
@@ -105,8 +105,8 @@ impl FanOut {
 
     fn take(&self) -> usize {
         let mut taken = 0;
-        for outbox in &self.outboxes {
-            while let Poll::Ready(one) = outbox.poll_take(Waker::noop()) {
+        for send_queue in &self.send_queues {
+            while let Poll::Ready(one) = send_queue.poll_take(Waker::noop()) {
                 assert!(one.queued.is_some(), "the stream has ended");
                 taken += 1;
             }

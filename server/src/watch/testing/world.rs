@@ -21,7 +21,7 @@ use prost::Message;
 
 use crate::watch::encode::Past;
 use crate::watch::hub::{Hub, Identity, Present};
-use crate::watch::send_queue::Outbox;
+use crate::watch::send_queue::SendQueue;
 use crate::watch::stream::{Request, StreamId};
 use crate::watch::task::Source;
 
@@ -43,7 +43,7 @@ pub(crate) struct Chronicle {
     inner: Mutex<Inner>,
     ring: EventRing,
     /// Revisions per bite of history.
-    bite_revisions: usize,
+    batch_revisions: usize,
 }
 
 #[derive(Default)]
@@ -55,11 +55,11 @@ struct Inner {
 }
 
 impl Chronicle {
-    pub(crate) fn new(bite_revisions: usize, ring_bytes: usize) -> Self {
+    pub(crate) fn new(batch_revisions: usize, ring_bytes: usize) -> Self {
         Self {
             inner: Mutex::new(Inner::default()),
             ring: EventRing::new(ring_bytes),
-            bite_revisions,
+            batch_revisions,
         }
     }
 
@@ -227,7 +227,7 @@ impl Source for Chronicle {
             .batches
             .iter()
             .skip_while(|batch| batch.revision < from)
-            .take(self.bite_revisions)
+            .take(self.batch_revisions)
             .cloned()
             .collect();
         let present = inner.revision();
@@ -278,7 +278,7 @@ struct Watching {
 /// One client stream.
 pub(crate) struct Client {
     pub(crate) id: StreamId,
-    outbox: Arc<Outbox>,
+    send_queue: Arc<SendQueue>,
     /// Creates without a reply.
     creating: VecDeque<WatchCreateRequest>,
     watching: BTreeMap<i64, Watching>,
@@ -322,11 +322,11 @@ impl World {
     }
 
     fn open(&mut self, id: StreamId) -> Client {
-        let outbox = Arc::new(Outbox::bounded(self.responses_max, 1 << 20));
-        self.hub.open(id, outbox.clone());
+        let send_queue = Arc::new(SendQueue::bounded(self.responses_max, 1 << 20));
+        self.hub.open(id, send_queue.clone());
         Client {
             id,
-            outbox,
+            send_queue,
             creating: VecDeque::new(),
             watching: BTreeMap::new(),
             compactions: 0,
@@ -404,8 +404,8 @@ impl World {
         };
         let present = self.store.present();
         match self.store.history(from, 0) {
-            Ok(bite) => {
-                let useful = self.hub.history(from, &bite, present, &self.store);
+            Ok(history) => {
+                let useful = self.hub.history(from, &history, present, &self.store);
                 assert!(useful.expect("the store can be read"), "bite without use");
             }
             Err(ReadError::Rejected(Rejected::Compacted)) => {
@@ -419,12 +419,12 @@ impl World {
     /// Takes one response as it is, checked.
     pub(crate) fn take(&mut self, client: usize) -> Option<WatchResponse> {
         let of = &mut self.clients[client];
-        let Poll::Ready(taken) = of.outbox.poll_take(Waker::noop()) else {
+        let Poll::Ready(taken) = of.send_queue.poll_take(Waker::noop()) else {
             return None;
         };
         let response = taken.queued?.response;
         of.check(&response, &self.store);
-        if taken.tell_hub {
+        if taken.notify_hub {
             self.hub.drained(of.id);
         }
         self.hub.assert_consistent();
@@ -455,7 +455,7 @@ impl World {
     /// Settles, then checks that every watcher has got everything: no silent gap.
     pub(crate) fn settle_and_check(&mut self) {
         self.settle();
-        assert_eq!(self.hub.behind_count(), 0, "somebody never caught up");
+        assert_eq!(self.hub.unsynced_count(), 0, "somebody never caught up");
         let current = self.store.revision();
         for client in &self.clients {
             assert!(client.creating.is_empty(), "a create was never answered");

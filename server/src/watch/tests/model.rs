@@ -62,10 +62,10 @@ proptest! {
     fn every_interleaving_keeps_the_nine_words(
         steps in prop::collection::vec(step(), 1..150),
         responses_max in 1..5usize,
-        bite_revisions in 1..6usize,
+        batch_revisions in 1..6usize,
         ring_bytes in 100..2000usize,
     ) {
-        let mut play = Play::new(Chronicle::new(bite_revisions, ring_bytes), responses_max);
+        let mut play = Play::new(Chronicle::new(batch_revisions, ring_bytes), responses_max);
         for step in steps {
             play.step(step);
         }

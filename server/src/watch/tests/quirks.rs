@@ -455,7 +455,7 @@ fn closed_stream_leaves_nothing_behind() {
     world.hub.close(0);
     let hub: &Hub = &world.hub;
     assert_eq!(
-        (hub.stream_count(), hub.watcher_count(), hub.behind_count()),
+        (hub.stream_count(), hub.watcher_count(), hub.unsynced_count()),
         (0, 0, 0)
     );
 }

@@ -145,10 +145,10 @@ fn changes(setup: &mut Setup) {
 async fn ring_overlay_and_tables_give_the_same_events() {
     let directory = tempfile::tempdir().expect("a scratch directory");
     let mut setup = Setup::open(directory.path());
-    let mut level = setup.watch(0);
-    assert!(setup.taken(&mut level)[0].created);
+    let mut synced = setup.watch(0);
+    assert!(setup.taken(&mut synced)[0].created);
     changes(&mut setup);
-    let from_ring = setup.taken(&mut level);
+    let from_ring = setup.taken(&mut synced);
     assert_eq!(from_ring.len(), 5, "one response per revision");
     let mut late = setup.watch(1);
     let from_overlay = setup.taken(&mut late);

@@ -13,7 +13,7 @@ use kelson_storage::error::Fault;
 use tokio::sync::watch;
 
 use crate::watch::stream::STREAM_REQUESTS_MAX;
-use crate::watch::task::rest_after_bite;
+use crate::watch::task::pause_after_batch;
 use crate::watch::testing::world::{Chronicle, IDENTITY};
 use crate::watch::{WatchHub, WatchOptions, WatchRequestError};
 
@@ -271,14 +271,14 @@ async fn task_ends_with_the_node_or_with_the_last_handle() {
 fn those_who_are_behind_gain_on_events_that_come_fast() {
     const READ: u64 = 50;
     const TOOK: Duration = Duration::from_micros(100);
-    for came_in_a_bite in 1..=10 {
-        let came = |time: Duration| came_in_a_bite * time.div_duration_f64(TOOK) as u64;
+    for events_per_batch in 1..=10 {
+        let came = |time: Duration| events_per_batch * time.div_duration_f64(TOOK) as u64;
         let (mut behind, mut within) = (100_000, TOOK);
         for _ in 0..20_000 {
-            within = TOOK + rest_after_bite(TOOK, READ, came(within), within);
+            within = TOOK + pause_after_batch(TOOK, READ, came(within), within);
             behind = (behind + came(within)).saturating_sub(READ);
         }
-        assert_eq!(behind, 0, "with {came_in_a_bite} events while a bite is read");
+        assert_eq!(behind, 0, "with {events_per_batch} events while a bite is read");
     }
 }
 
@@ -286,6 +286,6 @@ fn those_who_are_behind_gain_on_events_that_come_fast() {
 #[test]
 fn a_bite_across_the_gap_that_a_restore_left_has_a_rest_like_others() {
     let (took, day) = (Duration::from_micros(100), Duration::from_secs(24 * 3600));
-    assert_eq!(rest_after_bite(took, u64::MAX, 1, day), took * 20);
-    assert_eq!(rest_after_bite(took, 1, u64::MAX, day), took * 3);
+    assert_eq!(pause_after_batch(took, u64::MAX, 1, day), took * 20);
+    assert_eq!(pause_after_batch(took, 1, u64::MAX, day), took * 3);
 }
