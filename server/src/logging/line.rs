@@ -51,6 +51,8 @@ struct Line {
     message: String,
     fields: String,
     error: String,
+    /// Reused buffer for the `Debug` output of a field, before it is escaped.
+    scratch: String,
 }
 
 impl Line {
@@ -143,45 +145,18 @@ impl Visit for Line {
             write!(self.message, "{value:?}").expect("a String takes everything");
             return;
         }
-        let text = self.value_of(field);
-        text.push('"');
-        // A value whose own formatting fails is cut short there.
-        let _ = write!(Escaped(text), "{value:?}");
-        text.push('"');
+        let mut formatted = std::mem::take(&mut self.scratch);
+        formatted.clear();
+        // If the value's own formatting fails, the value is truncated there.
+        let _ = write!(formatted, "{value:?}");
+        self.record_str(field, &formatted);
+        self.scratch = formatted;
     }
 }
 
-/// A JSON string, quotes included.
+/// Appends `value` as a JSON string, quotes included.
 fn push_json(text: &mut String, value: &str) -> fmt::Result {
-    text.push('"');
-    Escaped(text).write_str(value)?;
-    text.push('"');
-    Ok(())
-}
-
-/// Escapes what JSON strings must not hold.
-struct Escaped<'a>(&'a mut String);
-
-impl Write for Escaped<'_> {
-    fn write_str(&mut self, value: &str) -> fmt::Result {
-        let mut rest = value;
-        while let Some(at) = rest.find(|c: char| c < ' ' || c == '"' || c == '\\') {
-            let (plain, special) = rest.split_at(at);
-            self.0.push_str(plain);
-            let byte = special.as_bytes()[0];
-            match byte {
-                b'"' => self.0.push_str("\\\""),
-                b'\\' => self.0.push_str("\\\\"),
-                b'\n' => self.0.push_str("\\n"),
-                b'\r' => self.0.push_str("\\r"),
-                b'\t' => self.0.push_str("\\t"),
-                _ => write!(self.0, "\\u{byte:04x}")?,
-            }
-            rest = &special[1..];
-        }
-        self.0.push_str(rest);
-        Ok(())
-    }
+    text.write_str(&serde_json::to_string(value).map_err(|_| fmt::Error)?)
 }
 
 fn level_name(metadata: &Metadata<'_>) -> &'static str {
