@@ -22,7 +22,13 @@ pub(super) fn raise() {
     unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) };
 }
 
-/// The soft limit.
+/// The soft limit as the kernel reports it; `None` if it is unlimited or cannot be read.
+pub(crate) fn soft_limit() -> Option<libc::rlim_t> {
+    let soft = read()?.rlim_cur;
+    (soft != libc::RLIM_INFINITY).then_some(soft)
+}
+
+/// The soft limit to divide: at most [`LIMIT_MAX`], and [`DEFAULT_LIMIT`] if it cannot be read.
 pub(super) fn current() -> usize {
     read().map_or(DEFAULT_LIMIT, |limit| {
         usize::try_from(limit.rlim_cur).map_or(LIMIT_MAX, |limit| limit.min(LIMIT_MAX))

@@ -13,6 +13,7 @@ mod shares;
 
 use std::sync::OnceLock;
 
+pub(crate) use self::limit::soft_limit;
 pub(crate) use self::peer_listener::{PeerConnection, PeerListener};
 pub(crate) use self::peer_slots::{PeerSlots, Slot};
 pub(crate) use self::pool::{Permit, Pool, configure};

@@ -2,6 +2,7 @@
 //! system does not say is left out.
 
 use super::Text;
+use crate::descriptors;
 
 /// Writes them.
 pub(crate) fn write(text: &mut Text) {
@@ -33,7 +34,7 @@ pub(crate) fn write(text: &mut Text) {
         text.gauge("process_open_fds", "Open file descriptors.", open);
         text.gauge("os_fd_used", "Open file descriptors.", open);
     }
-    if let Some(limit) = descriptor_limit() {
+    if let Some(limit) = descriptors::soft_limit() {
         text.gauge("process_max_fds", "Most open file descriptors.", limit);
         text.gauge("os_fd_limit", "Most open file descriptors.", limit);
     }
@@ -81,14 +82,6 @@ fn system(name: libc::c_int) -> Option<u64> {
     u64::try_from(value).ok().filter(|value| *value > 0)
 }
 
-fn descriptor_limit() -> Option<u64> {
-    let limits = std::fs::read_to_string("/proc/self/limits").ok()?;
-    let line = limits
-        .lines()
-        .find_map(|line| line.strip_prefix("Max open files"))?;
-    line.split_whitespace().next()?.parse().ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -104,6 +97,7 @@ mod tests {
         };
         assert!(value("process_resident_memory_bytes ") > 1_000_000.0);
         assert!(value("os_fd_used ") >= 3.0);
+        assert!(value("process_max_fds ") >= value("os_fd_used "));
         assert!(value("process_start_time_seconds ") > 1_600_000_000.0);
     }
 }
