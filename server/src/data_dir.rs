@@ -122,7 +122,7 @@ fn prepare(disk: &RealDisk, directory: &Path, failure: &str) -> Result<(), Strin
                 path = %directory.display(),
                 mode = format_args!("{mode:o}"),
                 recommended = format_args!("{PRIVATE_MODE:o}"),
-                "check file permission: others may read the data"
+                "check file permission: other users can read the data"
             );
         }
         let probe = directory.join(".touch");
@@ -179,8 +179,8 @@ fn refuse_etcd(database: &Path, wal: &Path) -> Result<(), String> {
     match foreign {
         None => Ok(()),
         Some(path) => Err(format!(
-            "{} belongs to etcd, whose files this server cannot read; start with an empty --data-dir, and bring the \
-             keys over through the client API",
+            "{} belongs to etcd, whose files this server cannot read; start with an empty --data-dir, and copy the \
+             keys through the client API",
             path.display()
         )),
     }
@@ -249,7 +249,7 @@ fn read_identity(path: &Path) -> Result<Option<Recorded>, String> {
     };
     let damaged = || {
         format!(
-            "{} is damaged; restore it, or remove this member and add it again with an empty data directory",
+            "{} is corrupt; see docs/operations.md for recovery",
             path.display()
         )
     };
@@ -257,7 +257,7 @@ fn read_identity(path: &Path) -> Result<Option<Recorded>, String> {
     let format = value["format"].as_u64().ok_or_else(damaged)?;
     if format > FORMAT {
         return Err(format!(
-            "{} was written by a newer release (format {format}, this one knows {FORMAT}); start that release",
+            "{} was written by a newer release (format {format}, this release supports {FORMAT}); start that release",
             path.display()
         ));
     }
@@ -283,7 +283,7 @@ fn check_whole(recorded: Option<Recorded>, member: &Path, wal: &Path) -> Result<
     let has_database = database
         .try_exists()
         .map_err(|error| unreadable(&database, &error))?;
-    let remedy = "restore it, or remove this member and add it again with an empty data directory";
+    let remedy = "see docs/operations.md for recovery";
     match recorded {
         Some(Recorded { started: true, .. }) if !has_database => Err(format!(
             "database file ({}) of the backend is missing; {remedy}",
@@ -294,7 +294,7 @@ fn check_whole(recorded: Option<Recorded>, member: &Path, wal: &Path) -> Result<
             wal.display()
         )),
         None if has_database || has_log => Err(format!(
-            "{} is missing although there is data beside it; {remedy}",
+            "{} is missing although the directory contains data; {remedy}",
             member.join("identity").display()
         )),
         _ => Ok(()),
@@ -392,7 +392,10 @@ mod tests {
         for (part, words) in [
             ("member/snap/db", "of the backend is missing"),
             ("member/wal/0000000000000001.wal", "the write-ahead log in"),
-            ("member/identity", "is missing although there is data beside it"),
+            (
+                "member/identity",
+                "is missing although the directory contains data",
+            ),
         ] {
             let scratch = lived_in();
             DataDir::claim(&config(scratch.path())).unwrap();
@@ -424,9 +427,9 @@ mod tests {
             (r#"{"format":2}"#, "newer release (format 2"),
             (
                 r#"{"format":1,"member_id":"0","cluster_id":"1","started":true}"#,
-                "is damaged",
+                "is corrupt",
             ),
-            ("", "is damaged"),
+            ("", "is corrupt"),
         ] {
             let scratch = lived_in();
             fs::write(scratch.path().join("member/identity"), text).unwrap();

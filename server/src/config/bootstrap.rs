@@ -42,7 +42,7 @@ impl Bootstrap {
         check_own(name, own, &cluster.advertise_peer_urls)?;
         if let Some(url) = by_name.values().flatten().find(|url| !url.is_tcp()) {
             return Err(format!(
-                "members do not talk over Unix sockets: --initial-cluster has {url}"
+                "peer URLs cannot be Unix sockets: --initial-cluster has {url}"
             ));
         }
         let mut members: Vec<BootstrapMember> = by_name

@@ -123,10 +123,7 @@ impl Note {
                 warn!(kind, "ignoring automatic TLS since certs are given");
             }
             Self::SuitesLeftOut { suites } => {
-                warn!(
-                    suites = suites.join(","),
-                    "cipher suites that are not spoken are left out"
-                );
+                warn!(suites = suites.join(","), "ignoring unsupported cipher suites");
             }
             Self::HostDetected { host } => info!(host = host.as_str(), "detected default host for advertise"),
         }

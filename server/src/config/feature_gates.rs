@@ -45,7 +45,7 @@ pub const GATES: &[Gate] = &[
         "CompactHashCheck",
         Stage::Alpha,
         "compact-hash-check-enabled",
-        Some("members compare their state every second, compaction or not"),
+        Some("members compare state hashes every second, regardless of compaction"),
     ),
     gate(
         "FastLeaseKeepAlive",
@@ -57,9 +57,7 @@ pub const GATES: &[Gate] = &[
         "InitialCorruptCheck",
         Stage::Alpha,
         "initial-corrupt-check",
-        Some(
-            "members compare their state from the start on, every second; checksums are verified on every read",
-        ),
+        Some("members compare state hashes every second from startup, and every read verifies checksums"),
     ),
     gate(
         "LeaseCheckpoint",
@@ -84,7 +82,7 @@ pub const GATES: &[Gate] = &[
         "StopGRPCServiceOnDefrag",
         Stage::Alpha,
         "stop-grpc-service-on-defrag",
-        Some("defragmentation interrupts nothing"),
+        Some("defragmentation does not block requests"),
     ),
     gate(
         "TxnModeWriteWithSharedBuffer",

@@ -287,7 +287,7 @@ fn tls_settings_that_cannot_be_meant_are_refused_in_etcds_words() {
         ),
         (
             "--cipher-suites TLS_RSA_WITH_RC4_128_SHA".to_owned(),
-            "none of the cipher suites TLS_RSA_WITH_RC4_128_SHA is spoken by this server",
+            "none of the cipher suites TLS_RSA_WITH_RC4_128_SHA is supported by this server",
         ),
     ] {
         assert_eq!(refused(&line), message, "{line}");

@@ -133,7 +133,7 @@ impl Security {
         ] {
             if values.bool(flag) && settings.trusted_ca_file.is_none() && !settings.self_signed {
                 return Err(format!(
-                    "--{flag} needs --{prefix}trusted-ca-file: certificates are not judged by the system's roots"
+                    "--{flag} needs --{prefix}trusted-ca-file: the system's root CAs are not used"
                 ));
             }
         }

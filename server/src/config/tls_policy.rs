@@ -89,7 +89,7 @@ impl Policy {
             }
             if wanted.is_empty() {
                 return Err(format!(
-                    "none of the cipher suites {} is spoken by this server",
+                    "none of the cipher suites {} is supported by this server",
                     left_out.join(", ")
                 ));
             }

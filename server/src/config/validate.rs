@@ -175,9 +175,7 @@ fn listen(values: &Values) -> Result<Listen, String> {
 fn require_tcp(flag: &str, urls: &[Url]) -> Result<(), String> {
     match urls.iter().find(|url| !url.is_tcp()) {
         None => Ok(()),
-        Some(url) => Err(format!(
-            "members do not talk over Unix sockets: --{flag} has {url}"
-        )),
+        Some(url) => Err(format!("peer URLs cannot be Unix sockets: --{flag} has {url}")),
     }
 }
 
@@ -353,10 +351,10 @@ fn log(values: &Values) -> Result<LogSettings, String> {
             }
             "systemd/journal" => {
                 return Err("--log-outputs=systemd/journal is not served yet; \
-                            under systemd standard error goes to the journal"
+                            under systemd, standard error goes to the journal"
                     .into());
             }
-            "" => return Err("--log-outputs has an empty name".into()),
+            "" => return Err("--log-outputs has an empty entry".into()),
             "default" | "stderr" => LogOutput::Stderr,
             "stdout" => LogOutput::Stdout,
             path => LogOutput::File(path.into()),

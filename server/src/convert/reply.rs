@@ -146,6 +146,6 @@ pub fn key_of(pair: &Bytes) -> Bytes {
 
 /// Apply answered a command with another command's answer: a bug, which must not take the member down.
 pub fn unexpected(applied: &Applied) -> ClientError {
-    tracing::error!(?applied, "apply answered with another command's answer");
-    ClientError::other(Code::Internal, "etcdserver: unexpected answer of a command")
+    tracing::error!(?applied, "apply returned the result of a different command");
+    ClientError::other(Code::Internal, "etcdserver: unexpected command result")
 }

@@ -69,7 +69,7 @@ impl Expiry {
     ) {
         assert!(
             self.term.is_none_or(|former| former < term),
-            "counting afresh within one term could renew a lease whose revoke is on its way"
+            "resetting deadlines within a term could renew a lease whose revocation is in flight"
         );
         self.step_down();
         self.term = Some(term);

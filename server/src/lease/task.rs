@@ -89,7 +89,7 @@ impl<H: Host> ExpiryTask<H> {
         let status = self.shared.host.status();
         let mut desk = self.shared.desk.lock();
         if desk.expiry.term().is_some_and(|term| term != status.term) {
-            info!(term = status.term, "leases are no longer counted here");
+            info!(term = status.term, "stopped tracking lease expiry");
             desk.expiry.step_down();
             desk.wake_all();
             // Should one of them still get into the log, its term makes apply reject it.
@@ -105,7 +105,7 @@ impl<H: Host> ExpiryTask<H> {
         info!(
             term = status.term,
             leases = leases.len(),
-            "counting leases as the new leader"
+            "tracking lease expiry as the new leader"
         );
         let extension = self.shared.host.election_timeout();
         desk.expiry

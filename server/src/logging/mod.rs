@@ -97,7 +97,7 @@ pub fn die_of_panics() {
             .or_else(|| payload.downcast_ref::<&str>().copied())
             .unwrap_or_default();
         let place = panic.location().map(ToString::to_string).unwrap_or_default();
-        tracing::error!(target: FATAL, place, panic = message, "this process must stop: a promise within it was broken");
+        tracing::error!(target: FATAL, place, panic = message, "stopping after a panic");
         flush();
         std::process::abort();
     }));

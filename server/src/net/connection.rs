@@ -230,7 +230,7 @@ async fn connection<G: Grpc>(
     };
     if let Err(error) = ended {
         // Clients go away in many ways; none is this member's concern.
-        tracing::debug!(error, "connection ended badly");
+        tracing::debug!(error, "connection closed with an error");
     }
 }
 

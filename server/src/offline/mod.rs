@@ -28,20 +28,20 @@ const WAL_DUMP_USAGE: &str = "Usage: kelson wal-dump --data-dir D [flags]
   Print the committed entries of a stopped member's log as JSON lines, oldest first.
 
   --data-dir ''     Data directory of the member.
-  --wal-dir ''      Its log, if that is not in the data directory.
+  --wal-dir ''      WAL directory, if it is outside the data directory.
   --from-index '0'  First index to print.
   --to-index ''     Last index to print.
-  --all 'false'     Also entries behind the newest one that the member knew to be committed.
+  --all 'false'     Also print entries after the last one that the member knew to be committed.
 ";
 
 const DB_HASH_USAGE: &str = "Usage: kelson db-hash --data-dir D [flags]
-  Print the hashes of a stopped member's state as one line of JSON: its database, and on top of it the committed
+  Print the hashes of a stopped member's state as one line of JSON: its database after replaying the committed
   entries of its log.
 
   --data-dir ''     Data directory of the member.
-  --wal-dir ''      Its log, if that is not in the data directory.
-  --to-index ''     Apply no entry behind this index.
-  --rev '0'         Revision that \"hash\" is about, as in HashKV; 0: the newest.
+  --wal-dir ''      WAL directory, if it is outside the data directory.
+  --to-index ''     Last log index to apply.
+  --rev '0'         Revision at which \"hash\" is computed, as in HashKV; 0: the newest.
 ";
 
 /// Why a tool printed nothing more.
@@ -175,14 +175,18 @@ impl Member {
     fn open(flags: &Flags) -> Result<Self, ToolError> {
         let member = flags.data_dir.join("member");
         let identity = data_dir::identity_in(&flags.data_dir).map_err(ToolError::Data)?;
-        let identity = identity
-            .ok_or_else(|| ToolError::Data(format!("{} is no member's data", flags.data_dir.display())))?;
+        let identity = identity.ok_or_else(|| {
+            ToolError::Data(format!(
+                "{} is not a member's data directory",
+                flags.data_dir.display()
+            ))
+        })?;
         let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk::new());
         let wal = flags.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
         let log = Log::open(disk.clone(), &wal, identity.cluster_id, identity.member_id)?;
         if let Some((path, offset, bytes)) = log.torn_tail() {
             say(&format!(
-                "{}: {bytes} bytes from offset {offset} on are a write that was never acknowledged\n",
+                "{}: {bytes} bytes at offset {offset} are an incomplete write that was never acknowledged\n",
                 path.display()
             ));
         }

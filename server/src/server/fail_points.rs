@@ -52,7 +52,7 @@ pub fn start() -> Result<(), String> {
         .map_err(|error| error.to_string())?;
     let serving = move || {
         if let Err(error) = runtime.block_on(serve(listener)) {
-            tracing::warn!(%error, "fail points cannot be reached any more");
+            tracing::warn!(%error, "the fail point endpoint has stopped");
         }
     };
     std::thread::Builder::new()

@@ -61,7 +61,7 @@ pub enum ServerError {
     #[error(transparent)]
     Fault(#[from] Fault),
     /// A task that the server lives from panicked; the log has the panic.
-    #[error("a task of the server panicked")]
+    #[error("a server task panicked")]
     TaskPanicked,
 }
 
@@ -82,7 +82,7 @@ fn failed(cause: &ServerError) -> ExitCode {
     match cause {
         // etcd's words for whatever goes wrong before a member has joined.
         ServerError::Start(_) => error!(target: FATAL, error = %cause, "discovery failed"),
-        cause => error!(target: FATAL, error = %cause, "this member cannot go on"),
+        cause => error!(target: FATAL, error = %cause, "stopping after a fatal error"),
     }
     ExitCode::FAILURE
 }
@@ -465,7 +465,7 @@ fn log_configuration(config: &Config) {
         "starting an etcd server"
     );
     if config.unsafe_no_fsync {
-        warn!("syncs are switched off (--unsafe-no-fsync): a crash of this machine loses data");
+        warn!("fsync is disabled (--unsafe-no-fsync): a crash of this machine can lose data");
     }
     info!(
         "initial-advertise-peer-urls" = urls::join(&config.cluster.advertise_peer_urls),

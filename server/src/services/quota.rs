@@ -100,7 +100,7 @@ pub async fn watch(context: Arc<ServiceContext>) {
             tracing::info!(
                 in_use_bytes,
                 quota_bytes = quota,
-                "there is room again, clearing alarm"
+                "database size is below the quota, clearing alarm"
             );
             set_alarm(&context, AlarmAction::Deactivate).await;
         }
@@ -111,7 +111,7 @@ async fn raise_alarm(context: &ServiceContext, quota_bytes: u64) {
     context.quota_used_up.store(true, Ordering::Relaxed);
     let own = (context.node.id(), AlarmKind::NoSpace);
     if !context.reader().alarms().contains(&own) {
-        tracing::warn!(quota_bytes, "database quota used up, raising alarm");
+        tracing::warn!(quota_bytes, "database quota exceeded, raising alarm");
         set_alarm(context, AlarmAction::Activate).await;
     }
 }
@@ -123,7 +123,7 @@ async fn set_alarm(context: &ServiceContext, action: AlarmAction) {
         alarm: AlarmKind::NoSpace,
     };
     if let Err(error) = context.propose(command).await {
-        tracing::warn!(%error, ?action, "alarm not changed");
+        tracing::warn!(%error, ?action, "failed to update the alarm");
     }
 }
 

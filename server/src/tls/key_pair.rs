@@ -75,14 +75,14 @@ impl ReloadedPair {
                 Ok(pair) => {
                     tracing::info!(
                         "cert-file" = %self.files.certificate.display(),
-                        "read a certificate anew"
+                        "reloaded the certificate"
                     );
                     current.pair = Arc::new(pair);
                 }
                 // In the middle of a rotation the two do not fit; the next handshake looks again.
                 Err(error) => tracing::warn!(
                     error,
-                    "cannot use the certificate that is there now; the former one stays in use"
+                    "failed to reload the certificate; the previous one stays in use"
                 ),
             }
         }

@@ -11,7 +11,7 @@ pub(super) enum Refusal {
     NotAllowed,
     #[error("transport: certificate serial {0} revoked")]
     Revoked(String),
-    #[error("cannot read the list of revoked certificates: {0}")]
+    #[error("cannot read the certificate revocation list: {0}")]
     NoList(String),
     #[error("cannot read the certificate: {0}")]
     Unreadable(String),

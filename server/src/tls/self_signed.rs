@@ -23,7 +23,7 @@ pub fn self_signed(directory: &Path, hosts: &[String], years: u64) -> Result<Key
     };
     let failed = |cause: &dyn std::fmt::Display| {
         format!(
-            "cannot make a self-signed certificate below {}: {cause}",
+            "cannot generate a self-signed certificate in {}: {cause}",
             directory.display()
         )
     };

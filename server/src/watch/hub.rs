@@ -323,7 +323,10 @@ impl Hub {
 
     /// Puts a watcher into the level group; it wants nothing below `floor`.
     pub(super) fn mark_synced(&mut self, slot: Slot, floor: u64) {
-        assert!(floor >= self.next, "a level watcher cannot need revision {floor}");
+        assert!(
+            floor >= self.next,
+            "a synced watcher cannot need revision {floor}"
+        );
         let watcher = self.watchers.at_mut(slot);
         watcher.place = Place::Synced { floor };
         self.synced.insert(&watcher.range, slot);

@@ -43,7 +43,7 @@ pub(crate) enum Request {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WatchRequestError {
     /// Too many requests of this stream are unanswered: read responses first.
-    #[error("too many unanswered watch requests on the stream")]
+    #[error("too many pending watch requests on the stream")]
     Full,
     /// The hub has stopped, because the server stops.
     #[error("watch hub stopped")]

@@ -139,7 +139,7 @@ impl Hub {
         let turn = self.unsynced.take_turn();
         let watcher = self.watchers.at_mut(slot);
         let Place::Unsynced { position, .. } = watcher.place else {
-            unreachable!("only watchers that are behind stand in line");
+            unreachable!("only unsynced watchers are scheduled");
         };
         watcher.place = Place::Unsynced { position, turn };
         if let Some(state) = self.streams.get_mut(&watcher.stream) {

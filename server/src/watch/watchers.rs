@@ -110,14 +110,14 @@ impl WatcherSlab {
     pub(crate) fn at(&self, slot: Slot) -> &Watcher {
         self.slots[slot as usize]
             .as_ref()
-            .expect("a watcher leaves every index before it leaves the roster")
+            .expect("a watcher leaves every index before it leaves the slab")
     }
 
     /// As [`WatcherSlab::at`].
     pub(crate) fn at_mut(&mut self, slot: Slot) -> &mut Watcher {
         self.slots[slot as usize]
             .as_mut()
-            .expect("a watcher leaves every index before it leaves the roster")
+            .expect("a watcher leaves every index before it leaves the slab")
     }
 
     /// All watchers, by slot.

@@ -327,7 +327,7 @@ async fn certificates_rotate_while_clients_are_served() {
         "the pair does not fit"
     );
     daemon
-        .line("cannot use the certificate that is there now; the former one stays in use")
+        .line("failed to reload the certificate; the previous one stays in use")
         .await;
     replace(&key, &good_key);
 

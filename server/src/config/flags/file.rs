@@ -105,7 +105,7 @@ fn is_nothing(value: &Yaml<'_>) -> bool {
 fn name<'y>(key: &'y Yaml<'y>) -> Result<&'y str, String> {
     match key {
         Yaml::Value(Scalar::String(name)) => Ok(name),
-        other => Err(format!("the key {other:?} is not a text")),
+        other => Err(format!("the key {other:?} is not a string")),
     }
 }
 
@@ -221,7 +221,7 @@ peer-transport-security:
             ("name: {a: b}", "name has neither"),
             ("name: [[a]]", "name has neither"),
             ("client-transport-security: yes please", "not a map"),
-            ("1: a", "not a text"),
+            ("1: a", "not a string"),
             ("name: a\n---\nname: b\n", "more than one"),
             ("name: 'a", "line"),
         ] {

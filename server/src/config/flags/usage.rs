@@ -9,8 +9,8 @@ use crate::version::{KELSON_VERSION, SERVER_VERSION};
 pub fn usage() -> String {
     let mut text = String::from(
         "Usage:\n\n  kelson [flags]\n    Start a member.\n\n  kelson --version\n    Show the version.\n\n  \
-         kelson -h | --help\n    Show this help.\n\n  kelson wal-dump | db-hash --help\n    Look at \
-         the data of a member that does not run.\n\nEvery flag can be given as a variable: ETCD_ and its name in \
+         kelson -h | --help\n    Show this help.\n\n  kelson wal-dump | db-hash --help\n    Inspect \
+         the data of a stopped member.\n\nEvery flag can be set as an environment variable: ETCD_ and its name in \
          upper case, with _ for -.\n",
     );
     for (group, flags) in flags::TABLE {
@@ -22,7 +22,7 @@ pub fn usage() -> String {
             write!(text, "  --{} '{}'\n    {}", flag.name, flag.default, flag.usage)
                 .expect("a String takes everything");
             if let Support::WithoutEffect(reason) = flag.standing {
-                write!(text, " Without effect: {reason}.").expect("a String takes everything");
+                write!(text, " No effect: {reason}.").expect("a String takes everything");
             }
             text.push('\n');
         }

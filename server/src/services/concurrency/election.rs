@@ -90,7 +90,7 @@ impl Drop for Candidate {
         let context = self.context.clone();
         self.context.tasks.spawn(async move {
             if let Err(error) = resign_as(&context, &leader).await {
-                tracing::warn!(%error, "candidate not withdrawn; its lease will end it");
+                tracing::warn!(%error, "failed to withdraw the candidate; its key remains until its lease ends");
             }
         });
     }

@@ -97,7 +97,7 @@ impl Drop for Waiting {
                 ..Default::default()
             };
             if let Err(error) = kv::delete_range(&context, delete).await {
-                tracing::warn!(%error, "place in line not given up; its lease will end it");
+                tracing::warn!(%error, "failed to delete the waiter's lock key; it remains until its lease ends");
             }
         });
     }

@@ -132,7 +132,7 @@ impl Observer {
 /// The pair that an event put; none for a deletion.
 fn put_by(event: &Bytes) -> Result<Option<KeyValue>, ClientError> {
     let event = Event::decode(event.clone()).map_err(|error| {
-        tracing::error!(%error, "an event does not decode");
+        tracing::error!(%error, "failed to decode an event");
         ClientError::other(crate::status::Code::Internal, "etcdserver: unreadable event")
     })?;
     let put = event.r#type() == EventType::Put;

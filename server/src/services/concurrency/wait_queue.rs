@@ -218,7 +218,7 @@ pub(super) fn watch_from(
 /// Decodes a pair of a reply.
 pub(super) fn pair(encoded: &Bytes) -> Result<KeyValue, ClientError> {
     KeyValue::decode(encoded.clone()).map_err(|error| {
-        tracing::error!(%error, "a pair of a reply does not decode");
+        tracing::error!(%error, "failed to decode a key-value pair of a response");
         ClientError::other(Code::Internal, "etcdserver: unreadable key-value pair")
     })
 }
