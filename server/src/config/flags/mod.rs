@@ -4,6 +4,8 @@ pub mod file;
 pub mod go_value;
 pub mod merge;
 pub mod parse;
+#[cfg(test)]
+mod reference;
 mod table;
 pub mod usage;
 
