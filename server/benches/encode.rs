@@ -1,4 +1,5 @@
-//! What it costs to make a gRPC message of pairs that have been read: the stored bytes go into the frame as they are.
+//! Measures encoding key-value pairs as a gRPC message. Their stored bytes are copied into the frame
+//! unchanged.
 
 #![allow(clippy::unwrap_used, missing_docs, reason = "a benchmark")]
 

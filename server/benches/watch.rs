@@ -1,5 +1,5 @@
-//! What an event costs in the watch hub: finding its watchers, encoding it once, and a response for each of them, taken
-//! by its client. Sockets are not part of it.
+//! Measures one event in the watch hub: matching its watchers, encoding it once, and queueing and reading a
+//! response for each watcher. Sockets are not included.
 
 #![allow(missing_docs, reason = "a benchmark")]
 

@@ -1,9 +1,10 @@
-//! The data directory before anything is opened in it: may we write there, is it ours alone, whose data is it, and who
-//! are we according to it.
+//! Checks of the data directory before the WAL and the database are opened: it must be writable, locked by
+//! this process and in Kelson's format.
 //!
-//! `member/identity` remembers the ids that the founding flags led to, so that a member with data never asks its flags
-//! who it is. It is written before the log and the database are made, and marked once they are; a marked identity
-//! without a log is a member that has forgotten its votes, and is refused.
+//! `member/identity` records the member and cluster ids derived at bootstrap, so a member with data never
+//! derives them from its flags again. The file is written before the WAL and the database are created, and is
+//! marked as started once they exist. A started identity without a WAL means that the member has lost its
+//! votes, so startup is refused.
 
 use std::fs;
 use std::io::{Read, Seek, SeekFrom};

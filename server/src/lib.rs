@@ -1,4 +1,51 @@
-//! The kelson daemon, as a library so that its parts can be tested one by one.
+//! The Kelson server: etcd's v3 API on top of a Raft node ([`kelson_raft`]) and its store
+//! ([`kelson_storage`]).
+//!
+//! The `kelson` binary is a thin wrapper around this library. Tests, the simulation and the fuzzers use the
+//! same modules without a process or sockets.
+//!
+//! # Modules
+//!
+//! Each module imports only modules in the rows below its own.
+//!
+//! | modules | role |
+//! |---|---|
+//! | [`server`], [`offline`] | the process: startup, wiring and shutdown; the `wal-dump` and `db-hash` tools |
+//! | [`net`], [`router`] | listeners and connections; dispatch of a gRPC request to its handler |
+//! | [`mod@http`] | `/health`, `/livez`, `/readyz`, `/version` and `/metrics` |
+//! | [`metrics`] | the Prometheus exposition |
+//! | [`services`], [`tls`] | the RPC handlers; TLS for clients and peers |
+//! | [`data_dir`], [`logging`] | validation and locking of the data directory; the log format and outputs |
+//! | [`config`], [`grpc`] | flags, environment and YAML file; gRPC framing |
+//! | [`convert`], [`response_budget`] | wire messages to commands and back; the bound on response memory |
+//! | [`status`] | every error that a client can receive |
+//! | [`watch`], [`lease`], [`descriptors`], [`version`] | the watch hub; lease expiry; the descriptor budget |
+//!
+//! # A put
+//!
+//! 1. `net/connection.rs` passes the HTTP/2 request to `router/mod.rs`, which decodes it with
+//!    `grpc/decode.rs` and runs the checks of `router/precheck.rs`.
+//! 2. `services/kv/put.rs` checks the quota and the request size, and `convert/request.rs` builds the
+//!    command.
+//! 3. `services/kv/write.rs` proposes it to the Raft node through `services/context.rs`, and waits until it
+//!    is committed and applied on this member.
+//! 4. `convert/reply.rs` builds the response, and `grpc/encode.rs` sends it.
+//!
+//! # A linearizable read
+//!
+//! The request reaches `services/kv/range.rs` the same way. The handler waits for the node's ReadIndex
+//! barrier, which a serializable read skips, and then reads one revision of the local store.
+//! `services/kv/reply.rs` sends a small response from memory; `services/kv/streamed.rs` reads a large one
+//! while it is sent.
+//!
+//! # Threads and errors
+//!
+//! Connections, handlers and the Raft node share one single-threaded Tokio runtime. Reads of more than 1,000
+//! keys and the encoding of large responses run on its blocking pool. `docs/internals/tasks.md` lists the
+//! long-running tasks.
+//!
+//! Rejections (deterministic) and refusals (transient) reach the client as a [`status::ClientError`]. A
+//! fault, such as an I/O error or corruption, is local to this member and ends the process.
 
 pub mod config;
 pub mod convert;

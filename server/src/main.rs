@@ -1,4 +1,5 @@
-//! The `kelson` binary: flags in, exit code out.
+//! The `kelson` binary: loads the configuration, starts logging and the runtime, and runs the server or an
+//! offline tool.
 
 use std::io::Write;
 use std::process::ExitCode;

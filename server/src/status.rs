@@ -1,8 +1,8 @@
-//! Every error a client can see: its name, its gRPC code and its exact text, in one table.
+//! Every error that a client can receive, with its name, gRPC code and exact text, in one table.
 //!
-//! Clients of etcd tell errors apart by their text, so a text never changes and is never decorated. What other
-//! crates say ([`Rejected`], [`ProposeError`], ...) is turned into a row of this table here and nowhere else. A fault is
-//! no answer, so there is no row for it: the services report it, and the client is told that the server stops.
+//! etcd clients distinguish errors by their text, so a text never changes and is never wrapped. The errors of
+//! other crates ([`Rejected`], [`ProposeError`], ...) are mapped to this table here and nowhere else. A fault
+//! has no row: the handler reports it to the server, and the client receives "server stopped".
 
 use std::borrow::Cow;
 use std::fmt;
@@ -90,7 +90,7 @@ macro_rules! client_errors {
                 }
             }
 
-            /// The name of the row, as the API specification (11.1) lists it.
+            /// The name of the variant, such as `EmptyKey`.
             pub fn name(&self) -> &'static str {
                 match self {
                     $(Self::$name => stringify!($name),)*
@@ -274,8 +274,8 @@ impl ClientError {
         Self::other(Code::Unimplemented, what)
     }
 
-    /// The error as etcd's lock and election services report it: the text alone, except for context errors
-    /// (API specification 13.2).
+    /// Returns the error as etcd's lock and election services report it: the text without its code, except
+    /// for context errors.
     #[must_use]
     pub fn without_code(self) -> Self {
         match self {

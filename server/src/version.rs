@@ -1,4 +1,5 @@
-//! The versions this server reports. Clients read them as etcd versions and switch features by them.
+//! The versions that the server reports. Clients interpret them as etcd versions and enable features
+//! accordingly.
 
 /// The etcd release whose API this server speaks, as `Status.version` and `/version` report it.
 pub const SERVER_VERSION: &str = "3.7.1";

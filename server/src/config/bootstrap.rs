@@ -1,7 +1,7 @@
-//! Who founds the cluster: `--initial-cluster` read and checked, and the ids that follow from it.
+//! Cluster bootstrap: validates `--initial-cluster` and derives the member and cluster ids from it.
 //!
-//! Only a member without data asks; a member with data knows its cluster from its disk, and its flags may have become
-//! outdated long ago.
+//! Only a member without data uses these flags. A member with data reads its membership from disk, because
+//! its flags may be out of date.
 
 use std::collections::BTreeMap;
 

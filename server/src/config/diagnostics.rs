@@ -1,4 +1,4 @@
-//! What reading the configuration has to say, kept until there is a log to say it to.
+//! Messages produced while the configuration is loaded, buffered until logging has started.
 
 use tracing::{info, warn};
 

@@ -1,4 +1,4 @@
-//! etcd's feature gates: every name it knows, and what each means here.
+//! `--feature-gates`: every gate of etcd 3.7, and how Kelson treats a non-default value.
 
 /// How far etcd has brought a feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

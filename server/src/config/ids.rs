@@ -1,5 +1,5 @@
-//! Member and cluster ids, derived as etcd derives them, so that the same flags give the same ids on every member
-//! and in every runbook.
+//! Member and cluster ids. They are derived as in etcd, so the same flags give the same ids on every member,
+//! and the ids in existing runbooks stay valid.
 
 use sha1::{Digest, Sha1};
 

@@ -1,7 +1,11 @@
-//! The configuration of one member: etcd's flags, environment and file in, checked settings out.
+//! Configuration: turns etcd's flags, environment variables and YAML file into a validated [`Config`].
 //!
-//! Nothing that was asked for is dropped in silence: a flag is served, or changes nothing harmful and is named in the
-//! log, or ends the start.
+//! [`load`] is the entry point. [`flags`] parses and merges the three sources, and `validate.rs` checks the
+//! settings against each other. [`tls`] and [`tls_policy`] hold the TLS settings; [`bootstrap`] and [`ids`]
+//! derive the initial membership. Warnings wait in [`diagnostics`] until logging has started.
+//!
+//! No flag is ignored silently: each is served, accepted without effect and logged, or refused at startup.
+//! `docs/configuration.md` is the reference for operators.
 
 pub mod bootstrap;
 pub mod diagnostics;

@@ -1,3 +1,5 @@
+//! Tests of loading a whole configuration from flags, the environment and a file.
+
 use super::*;
 
 fn words(line: &str) -> Vec<String> {

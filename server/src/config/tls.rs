@@ -1,4 +1,4 @@
-//! Settings of TLS: which files, whom to trust, and which versions are spoken.
+//! TLS settings from the flags: key pairs, trusted CAs, allowed names and protocol versions.
 
 use std::path::PathBuf;
 

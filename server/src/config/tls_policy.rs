@@ -1,4 +1,4 @@
-//! [`Policy`]: which versions of TLS and which cipher suites are spoken, by the names Go gives them.
+//! [`Policy`]: maps the configured TLS versions and Go's cipher suite names to those of rustls.
 
 use std::sync::Arc;
 
@@ -64,7 +64,7 @@ const SUITES_NOT_SPOKEN: [&str; 16] = [
     "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
 ];
 
-/// See the module.
+/// The TLS versions and cipher suites that all connections of this member may use.
 #[derive(Clone, Debug)]
 pub struct Policy {
     provider: Arc<CryptoProvider>,

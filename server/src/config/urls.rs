@@ -1,4 +1,4 @@
-//! The URLs that etcd's flags take: `http://host:port` and little else.
+//! The URLs that flags accept: `http`, `https`, `unix` and `unixs`, with etcd's error texts.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};

@@ -1,4 +1,5 @@
-//! From values to a [`Config`]: every rule that relates settings to each other, in etcd's words.
+//! Builds a [`Config`] from flag values and checks the rules that relate settings to each other. Error texts
+//! are etcd's where etcd has the same rule.
 
 use std::net::IpAddr;
 use std::path::PathBuf;

@@ -1,7 +1,8 @@
-//! No key may be put twice, or put and deleted, by one branch of a transaction (API specification 5.5).
+//! The duplicate key check: one branch of a transaction may not put a key twice, or both put and delete it.
 //!
-//! The rule is etcd's `checkIntervals`, with its two holes: a delete in a nested transaction is not held against puts
-//! of earlier siblings, and a delete "from key on" is held against nothing.
+//! The rule is etcd's `checkIntervals`, including its two gaps: a delete in a nested transaction is not
+//! checked against the puts of earlier siblings, and an open-ended delete ("from key on") is not checked at
+//! all.
 
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Bound;

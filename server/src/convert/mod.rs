@@ -1,7 +1,8 @@
-//! Between the wire's messages and Kelson's own: requests become commands, outcomes become replies.
+//! Conversion between wire messages and storage types: requests to commands (`request.rs`), and outcomes to
+//! responses (`reply.rs`).
 //!
-//! A request that converts is valid as far as that can be said without looking at the state: conversion is where the
-//! static checks of the API are made, in etcd's order.
+//! Conversion performs the API's stateless validation, in etcd's order. A request that converts can fail only
+//! checks that depend on the member's state or limits.
 
 mod duplicate_put;
 mod reply;

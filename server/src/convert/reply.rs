@@ -1,4 +1,5 @@
-//! Replies out: what commands did, as wire messages. Pairs and events pass through as the bytes they are stored as.
+//! Converts the outcomes of commands to responses. Key-value pairs and events pass through in their stored
+//! encoding.
 
 use bytes::{Buf, Bytes};
 use kelson_proto::etcdserverpb as pb;

@@ -1,4 +1,4 @@
-//! Requests in: wire messages to commands, with every check that needs no state.
+//! Converts requests to commands, with every check that needs no state.
 
 use kelson_proto::etcdserverpb as pb;
 use kelson_storage::command::{
@@ -83,8 +83,8 @@ pub fn delete_range(request: pb::DeleteRangeRequest) -> Result<DeleteRange, Clie
     })
 }
 
-/// A transaction. Refused: more than `max_ops` operations (API specification 5.3), a bad operation (5.4), a key put
-/// twice (5.5).
+/// Converts a transaction. Rejects a list of more than `max_ops` operations, an invalid
+/// operation, and a key that one branch puts twice.
 pub fn txn(request: pb::TxnRequest, max_ops: usize) -> Result<Txn, ClientError> {
     let txn = txn_within(request, max_ops)?;
     check_duplicate_puts(&txn.success)?;
@@ -148,7 +148,7 @@ fn compare_result(number: i32) -> CompareResult {
     }
 }
 
-/// An operand that is missing or belongs to another target counts as zero or empty (API specification 5.2).
+/// As in etcd, an operand that is missing or belongs to another target counts as zero or empty.
 fn compare_operand(target: i32, given: Option<pb::compare::TargetUnion>) -> CompareOperand {
     use pb::compare::{CompareTarget as Target, TargetUnion as Given};
     match (Target::try_from(target), given) {

@@ -1,4 +1,4 @@
-//! What is refused before it reaches the log, and how unknown numbers are read.
+//! Tests of the requests that are rejected before they reach the log, and of unknown enum values.
 
 use bytes::Bytes;
 use kelson_proto::etcdserverpb as pb;

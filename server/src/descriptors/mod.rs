@@ -1,9 +1,10 @@
 //! The member's budget of file descriptors.
 //!
-//! A member that cannot open a WAL segment must stop, so accepted connections may not use all of `RLIMIT_NOFILE`. The
-//! limit is split once, at startup, into a reserve for the member's own files and outgoing connections and one pool each
-//! for the client, metrics and peer listeners. Every accepted connection holds a permit of a pool from before its TLS
-//! handshake until it is closed. The limit belongs to the process, so the budget does too.
+//! A member that cannot open a WAL segment must stop, so accepted connections may not use all of
+//! `RLIMIT_NOFILE`. The limit is split once, at startup, into a reserve for the member's own files and
+//! outgoing connections and one pool each for the client, metrics and peer listeners. Every accepted
+//! connection holds a permit of a pool from before its TLS handshake until it is closed. The limit belongs to
+//! the process, so the budget does too.
 
 mod limit;
 mod peer_listener;

@@ -1,8 +1,9 @@
 //! [`PeerSlots`]: the pool of the peer listeners, which evicts instead of refusing.
 //!
-//! Refusing connections at the limit would let anything that reaches the peer port lock the real peers out. A new
-//! connection therefore takes the place of an old one. A connection is *established* once this member has responded to
-//! its hello, which is the first write to it, and *pending* until then. Pending connections are evicted first.
+//! Refusing connections at the limit would let anything that reaches the peer port lock the real peers out. A
+//! new connection therefore takes the place of an old one. A connection is *established* once this member has
+//! responded to its hello, which is the first write to it, and *pending* until then. Pending connections are
+//! evicted first.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};

@@ -1,7 +1,7 @@
-//! [`Messages`]: the gRPC messages of one request body.
+//! [`Messages`]: splits a request body into gRPC messages and decodes them.
 //!
-//! A message that fits one HTTP/2 frame is a slice of it. A longer one is copied once. No more than the limit is
-//! ever held, whatever the length prefix claims.
+//! A message within one HTTP/2 frame is a zero-copy slice of it; a longer one is copied once. No more than
+//! the receive limit is buffered, whatever the length prefix claims.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};

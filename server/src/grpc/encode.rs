@@ -1,4 +1,4 @@
-//! [`ReplyBody`]: what goes back to the client, message frames and then the status.
+//! [`ReplyBody`]: the body of a gRPC response, length-prefixed messages followed by the status trailers.
 
 use std::convert::Infallible;
 use std::fmt::Write as _;

@@ -1,5 +1,5 @@
-//! What is counted of gRPC calls, under the names that Go's gRPC middleware gave them: dashboards and alerts of etcd
-//! read these.
+//! Per-method gRPC counters. They use the names of Go's gRPC middleware, which etcd's dashboards and alerts
+//! query.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

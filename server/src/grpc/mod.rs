@@ -1,7 +1,8 @@
-//! gRPC over HTTP/2 bodies, as thin as it can be: one decode, one encode, no task and no timer per call.
+//! gRPC framing over HTTP/2 bodies: one decode and one encode per message, and no task or timer per call.
 //!
-//! Messages come in as slices of the frames that carried them ([`decode`]) and leave as one buffer
-//! ([`encode`]). Compression is not offered.
+//! [`decode`] reads requests as slices of the frames that carried them. [`encode`] writes a response as one
+//! buffer, or in chunks if it is large. [`metrics`] counts calls and messages. Compression is not supported.
+//! Dispatch to handlers is in [`crate::router`].
 
 pub mod decode;
 pub mod encode;

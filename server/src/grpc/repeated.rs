@@ -1,4 +1,5 @@
-//! [`RepeatedField`]: a repeated `bytes` field, encoded a chunk at a time so that no copy of all of it exists.
+//! [`RepeatedField`]: a repeated `bytes` field, encoded a chunk at a time so that no copy of all of it
+//! exists.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::{WireType, encode_key, encode_varint};

@@ -1,4 +1,4 @@
-//! What the health endpoints count about themselves.
+//! Counters for the results of the health endpoints.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

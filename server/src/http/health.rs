@@ -1,5 +1,5 @@
-//! `/health`, `/livez` and `/readyz`, byte for byte as kubelets and load balancers know them from etcd
-//! (operations specification 3.2 and 3.3).
+//! `/health`, `/livez` and `/readyz`. The responses match etcd's byte for byte, for kubelets and load
+//! balancers.
 
 use std::fmt::Write;
 

@@ -1,4 +1,4 @@
-//! [`Member`]: what the HTTP endpoints ask of the member they speak for.
+//! [`Member`]: the interface through which the HTTP endpoints query the member, during startup and after it.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;

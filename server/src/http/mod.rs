@@ -1,7 +1,8 @@
-//! The plain HTTP surface, and the listeners that serve it and gRPC on one port.
+//! The plain HTTP endpoints: `/health`, `/livez`, `/readyz`, `/version` and `/metrics`.
 //!
-//! [`Endpoints`] maps a path to an answer; what it needs to know about the member comes through [`member::Member`], so
-//! every body can be tested without one. [`listener`] and [`connection`] own the sockets.
+//! [`Endpoints`] maps a path to a response. It queries the member through the trait [`member::Member`], so
+//! every response can be tested without a running member. The sockets are in [`crate::net`], and the metric
+//! families in [`crate::metrics`].
 
 mod counters;
 pub mod health;
@@ -31,7 +32,7 @@ pub use crate::net::{connection, listener, stream};
 /// An answer with its whole body.
 pub type Reply = Response<Full<Bytes>>;
 
-/// Which of the endpoints a listener has (operations specification 3.1).
+/// The set of endpoints that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Surface {
     /// Client listeners: all.

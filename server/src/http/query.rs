@@ -1,4 +1,4 @@
-//! A URL's query, as Go's `url.Values` sees it: every key may come several times.
+//! URL query parsing with the semantics of Go's `url.Values`: a key may occur several times.
 
 /// Decoded pairs in their order. Pairs with broken escapes are left out, as in Go.
 #[derive(Debug, Default)]

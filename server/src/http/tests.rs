@@ -1,3 +1,5 @@
+//! Tests of the HTTP endpoints, without sockets.
+
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http_body_util::BodyExt;

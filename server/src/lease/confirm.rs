@@ -1,4 +1,5 @@
-//! Shared proof of leadership: questions that arrive while one quorum round is under way share the next.
+//! Batched leadership confirmation: requests that arrive while a quorum round is in flight share the next
+//! round.
 
 use std::time::Duration;
 

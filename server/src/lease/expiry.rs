@@ -1,8 +1,9 @@
-//! [`Expiry`]: the leader's countdown. Pure: time comes in as an argument, proposals go out as a list.
+//! [`Expiry`]: the leader's lease deadlines. It is a pure state machine: the time is an argument, and the
+//! revocations to propose are returned as a list.
 //!
-//! What must stay true: a lease whose expiry has been proposed is never renewed (its revoke may commit at any time),
-//! and is proposed again until its fate is known. Leases of a former term are forgotten: the log rejects the expiry of
-//! a leader that was replaced.
+//! Invariants: a lease whose expiry has been proposed is never renewed, because its revocation may commit at
+//! any time, and the expiry is proposed again until its outcome is known. The deadlines of an earlier term
+//! are discarded; apply rejects an expiry from a leader that has been replaced.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -17,7 +18,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// A deadline further away than this is not told from one that never comes.
 const FAR_AWAY: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
-/// See the module.
+/// The deadlines of all leases while this member leads, and the expiries that it has proposed.
 #[derive(Default)]
 pub(crate) struct Expiry {
     /// The term this member counts for; none: it counts nothing.
@@ -58,8 +59,8 @@ impl Expiry {
         self.term
     }
 
-    /// This member leads `term` and has applied an entry of it. All leases get their full TTL (API specification 7.6)
-    /// and `extension` on top, because clients lost time looking for the new leader.
+    /// Starts tracking deadlines, once this member leads `term` and has applied an entry of it. As in etcd,
+    /// every lease gets its full TTL plus `extension`, because clients lost time finding the new leader.
     pub(crate) fn become_leader(
         &mut self,
         term: u64,

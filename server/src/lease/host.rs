@@ -1,4 +1,4 @@
-//! [`Host`]: what leases need of the node around them, so that tests can bring their own.
+//! [`Host`]: the interface that leases need from the Raft node, as a trait so that tests can replace it.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! [`LeaseKeeper`]: answers questions about leases, from this member's countdown if it leads, else from the leader's.
+//! [`LeaseKeeper`]: serves keepalive and time-to-live requests, from local deadlines on the leader and by
+//! forwarding on a follower.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,12 +1,16 @@
-//! Leases: counting them out on the leader, and answering keepalives from its memory (promise P11).
+//! Lease expiry and keepalives, both handled in the leader's memory.
 //!
-//! A lease's existence and TTL are replicated; its remaining time is not. The leader counts on its monotonic clock
-//! and proposes the revoke; nobody else does. A new leader starts every lease afresh.
+//! A lease's existence and TTL are replicated; its remaining time is not. Only the leader tracks deadlines,
+//! on its monotonic clock, and proposes the revocation of an expired lease. A new leader restarts every lease
+//! at its full TTL. A lease may therefore expire late, but never early (see `docs/guarantees.md`).
 //!
 //! ```text
-//! apply ──> LeaseChange ──> task ──> Expiry <── keepalive, time to live (this member's or forwarded)
+//! apply ──> LeaseChange ──> task ──> Expiry <── keepalive, time to live (local or forwarded)
 //!                             └─ LeaseRevoke{expiry_term} ──> log
 //! ```
+//!
+//! `expiry.rs` is the state machine and `task.rs` drives it. `keeper.rs` serves requests, forwards them in
+//! the encoding of `wire.rs`, and confirms leadership through `confirm.rs`.
 
 mod confirm;
 mod expiry;
@@ -48,7 +52,7 @@ pub struct TimeToLiveAnswer {
     pub keys: Vec<Bytes>,
 }
 
-/// Why a lease question was not answered. In brackets: the error of the API specification, 11.1.
+/// Why a lease request failed. Each variant names the gRPC code and the etcd text that the client receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LeaseError {
     /// No leader until the deadline (Unavailable, "no leader").

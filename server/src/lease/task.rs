@@ -1,4 +1,5 @@
-//! [`ExpiryTask`]: feeds the countdown with what apply and elections do, and proposes what it has counted out.
+//! [`ExpiryTask`]: passes applied lease changes and leader changes to the expiry state machine, and proposes
+//! the revocation of expired leases.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -35,7 +36,7 @@ const SLICE_CHANGES: usize = 1024;
 /// One proposed expiry: the lease, the term it was counted in, and what became of it.
 type Proposed = (i64, u64, Result<Outcome, ProposeError>);
 
-/// See the module. Runs on every member; only the leader's countdown has anything in it.
+/// The task that expires leases. It runs on every member, but has deadlines to track only on the leader.
 pub(crate) struct ExpiryTask<H> {
     shared: Arc<Shared<H>>,
     changes: mpsc::UnboundedReceiver<LeaseChange>,

@@ -1,4 +1,5 @@
-//! What members ask the leader about leases, as bytes. Protobuf, so that a later version may add fields.
+//! The encoding of lease requests that are forwarded to the leader. It is protobuf, so that a later version
+//! can add fields.
 
 use bytes::Bytes;
 use prost::Message;

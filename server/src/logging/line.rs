@@ -1,4 +1,4 @@
-//! One line: an event and its time in, bytes out.
+//! Formats a tracing event and its timestamp as one log line.
 
 use std::cell::RefCell;
 use std::fmt::{self, Write};

@@ -1,9 +1,10 @@
-//! Log lines as etcd's zap writes them, because tools and people match on them: one JSON object per line, keys in the
-//! order `level`, `ts`, `caller`, `msg`, fields, `error`.
+//! Logging in the format of etcd's zap logger, on which tools and operators match: one JSON object per line,
+//! with keys in the order `level`, `ts`, `caller`, `msg`, fields, `error`.
 //!
-//! Logging never waits for I/O. A line is built on the thread that logs it and put in a bounded queue for each output,
-//! which a thread of its own writes. When an output stalls or fails, its lines are dropped and counted, and a line
-//! reports their number once it works again. Every path that ends the process must call [`flush`] first.
+//! Logging never waits for I/O. The calling thread formats the line (`line.rs`) and pushes it to a bounded
+//! queue per output (`queue.rs`), which a dedicated thread writes (`output.rs`). When an output stalls or
+//! fails, its lines are dropped and counted, and a line reports their number once it recovers. Every path
+//! that ends the process must call [`flush`] first.
 
 mod line;
 mod output;

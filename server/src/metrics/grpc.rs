@@ -1,4 +1,4 @@
-//! Metrics of gRPC calls. Every series is there from the start: alert rules divide by them.
+//! Metrics of gRPC calls. Every series exists from startup, because alert rules divide by them.
 
 use std::sync::atomic::Ordering;
 

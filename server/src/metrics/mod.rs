@@ -1,4 +1,9 @@
-//! `/metrics` in Prometheus' text format: what this member can say truthfully, under etcd's names and types.
+//! The content of `/metrics`: those of etcd's metrics that apply to Kelson, with etcd's names and types, and
+//! Kelson's own, prefixed with `kelson_`.
+//!
+//! Each subsystem owns its counters; this module only reads them at a scrape and formats them with [`Text`].
+//! This file writes the families for Raft status, the store, leases, alarms and watches, and each other file
+//! writes one more group. `docs/monitoring.md` is the guide for operators.
 
 pub(crate) mod descriptors;
 mod grpc;

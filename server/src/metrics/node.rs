@@ -1,4 +1,4 @@
-//! Metrics of the log, the database and the ways to the other members.
+//! Metrics of the WAL, the database and the peer connections.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Metrics about the process, under the names Prometheus' client libraries gave them. Read from `/proc`; what the
-//! system does not say is left out.
+//! Process metrics, under the names that Prometheus client libraries use. They come from `/proc` and
+//! `getrlimit`; a value that is unavailable is omitted.
 
 use super::Text;
 use crate::descriptors;

@@ -1,4 +1,4 @@
-//! Metrics of requests and of what the store does for them.
+//! Metrics of request durations and of the response budget.
 
 use super::Text;
 use crate::response_budget::BudgetUsage;

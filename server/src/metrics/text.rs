@@ -1,4 +1,4 @@
-//! The Prometheus text format.
+//! [`Text`]: a writer for the Prometheus text exposition format.
 
 use std::fmt::{Display, Write};
 

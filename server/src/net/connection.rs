@@ -1,8 +1,8 @@
-//! One port, two protocols: connections that open with HTTP/2's preface carry gRPC (or HTTP endpoints over HTTP/2),
-//! all others HTTP/1.1. What a request is, its content type says.
+//! Serves HTTP/2 and HTTP/1.1 on one port. A connection that opens with the HTTP/2 preface carries gRPC or
+//! plain HTTP requests, distinguished by their content type; any other connection is HTTP/1.1.
 //!
-//! Stopping has two steps. *Drain*: no new connection, GOAWAY on every HTTP/2 connection, calls that would never end
-//! are ended, all others may finish. *Cut*: what is left is dropped.
+//! Shutdown has two phases. *Drain* stops accepting, sends GOAWAY on every HTTP/2 connection and ends the
+//! calls that would never finish, while the others may complete. *Cut* drops the remaining connections.
 
 use std::convert::Infallible;
 use std::pin::{Pin, pin};

@@ -1,5 +1,5 @@
-//! Listening sockets: bound early, so that a port in use ends the start at once, and accepted from late, when there is
-//! something to serve. TCP or Unix, in the clear or under TLS.
+//! TCP and Unix listeners, with or without TLS. They are bound early, so that a port in use fails startup
+//! immediately, and accept only once the member can serve.
 
 use std::fs;
 use std::io;

@@ -1,4 +1,4 @@
-//! [`Stream`]: one accepted connection, whatever it runs over.
+//! [`Stream`]: an accepted connection over TCP or a Unix socket, with or without TLS.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

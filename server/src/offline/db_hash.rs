@@ -1,4 +1,4 @@
-//! The state of a member that does not run, as hashes and counts.
+//! `kelson db-hash`: prints hashes and counts of a stopped member's state.
 
 use std::io::Write;
 

@@ -1,8 +1,8 @@
-//! `kelson wal-dump` and `kelson db-hash`: what a member that does not run has in its log and in its state.
+//! The offline tools `kelson wal-dump` and `kelson db-hash`, which inspect a stopped member's log and state.
 //!
-//! They are subcommands of the server, so that the tool in a container is always the one of the version that wrote the
-//! data. Both read through a [`ReadOnlyDisk`]: they run the very recovery that a start would run, refuse what it would
-//! refuse, and leave every byte as it was. A member that runs holds its locks, and is refused.
+//! They are subcommands of the server, so the tools in a container always match the version that wrote the
+//! data. Both read through a [`ReadOnlyDisk`]: they run the same recovery as startup, refuse the same data,
+//! and modify nothing. They refuse a running member, which holds its file locks.
 
 mod db_hash;
 mod raft_request;

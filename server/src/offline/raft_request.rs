@@ -1,6 +1,8 @@
-//! Commands in the form in which etcd keeps them in its log, so that tools that read etcd's entries read ours.
+//! Formats commands as etcd's `InternalRaftRequest`, so that tools that read etcd's log entries can read
+//! Kelson's.
 //!
-//! Source: etcd 3.7 `raft_internal.proto`. What a command id says is not etcd's `header.ID` and is printed beside it.
+//! Source: etcd 3.7 `raft_internal.proto`. A command id differs in meaning from etcd's `header.ID`, so it is
+//! printed separately.
 
 use kelson_proto::etcdserverpb as pb;
 use kelson_storage::command::{

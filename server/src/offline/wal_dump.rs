@@ -1,4 +1,5 @@
-//! The log as JSON lines, one per entry. What a line says is the same on every member that has the entry.
+//! `kelson wal-dump`: prints the log as JSON, one line per entry. The line is identical on every member that
+//! has the entry.
 
 use std::io::Write;
 

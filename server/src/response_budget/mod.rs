@@ -1,4 +1,4 @@
-//! [`ResponseBudget`]: the member-wide bound on the memory of responses that clients have not read yet.
+//! `ResponseBudget`: the member-wide bound on the memory of responses that clients have not read yet.
 //!
 //! The limit is divided into three pools, so that one kind of use cannot starve another:
 //!
@@ -30,7 +30,8 @@ pub const RESPONSE_MEMORY_BYTES_DEFAULT: u64 = 1024 * 1024 * 1024;
 /// The smallest `--response-memory-bytes`: enough for two streamed responses with records of the default maximum size.
 pub const RESPONSE_MEMORY_BYTES_MIN: u64 = 16 * 1024 * 1024;
 
-/// Reads that may run beside the runtime at once; the others wait. Each one may use a share of the budget's scratch pool.
+/// Maximum number of reads that run concurrently off the runtime; the others wait. Each may use an equal
+/// share of the scratch pool.
 pub(crate) const LONG_READS_MAX: usize = 4;
 
 /// Responses of up to this many bytes are not counted: they are about the size of their HTTP/2 stream's own state.

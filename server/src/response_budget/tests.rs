@@ -1,3 +1,5 @@
+//! Tests of the response budget.
+
 use std::pin::pin;
 
 use futures::{FutureExt, poll};

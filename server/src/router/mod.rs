@@ -1,7 +1,8 @@
-//! [`Router`]: from an HTTP/2 request to its handler and back.
+//! [`Router`]: dispatches a gRPC request to its handler in [`crate::services`] and encodes the result.
 //!
-//! Put, Range and Txn, which are most of all calls, are looked for first and held inline; the rest share one boxed
-//! future. A client that resets its stream drops the future of the call and all work in it.
+//! Every call passes the checks of `precheck.rs` first. Put, Range and Txn, the most frequent calls, are
+//! matched first and their futures are stored inline; the others share one boxed future. When a client resets
+//! its stream, the call's future is dropped, which cancels its work.
 
 mod precheck;
 
@@ -29,7 +30,7 @@ use crate::services::kv::Reply;
 use crate::services::{ServiceContext, auth, cluster, health, kv, lease, maintenance, watch};
 use crate::status::ClientError;
 
-/// A service for one connection or for all; clones share everything.
+/// The gRPC service of a member, for any number of connections. Clones share all state.
 #[derive(Clone)]
 pub struct Router {
     context: Arc<ServiceContext>,
@@ -40,7 +41,7 @@ pub struct Router {
 pub type Front = Router;
 
 impl Router {
-    /// A front over the handlers of `context`.
+    /// Creates a router whose handlers use `context`.
     pub fn new(context: Arc<ServiceContext>) -> Self {
         Self { context }
     }
@@ -116,7 +117,7 @@ where
     }
 }
 
-/// Unary: reads the request, asks at the gate, calls the handler, encodes the reply.
+/// Unary: decodes the request, runs the prechecks, calls the handler and encodes the response.
 macro_rules! unary {
     ($call:ident, $handler:path) => {
         unary!($call, $handler, |_| Learner::Refuses)

@@ -1,6 +1,6 @@
-//! The checks that come before every handler, in etcd's order: capability, learner, client version, leader.
+//! The checks that precede every handler, in etcd's order: capability, learner, client version, leader.
 //!
-//! etcd's capability check cannot fail on a cluster that speaks API v3 only, so there is nothing to do for it here.
+//! etcd's capability check cannot fail on a cluster that serves only API v3, so it has no code here.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -17,12 +17,12 @@ use crate::status::ClientError;
 /// How many election timeouts without a leader end a stream that needs one. Source: etcd `maxNoLeaderCnt`.
 const LEADERLESS_ELECTIONS_MAX: u32 = 3;
 
-/// Whether a learner answers a call.
+/// Whether a learner serves a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Learner {
-    /// It does.
+    /// A learner serves the call.
     Serves,
-    /// It refuses.
+    /// A learner refuses the call.
     Refuses,
 }
 

@@ -1,5 +1,5 @@
-//! Compaction without being asked (`--auto-compaction-mode`, `--auto-compaction-retention`): the leader compacts, all
-//! others only take note of revisions, so that whoever leads next knows what is old.
+//! Automatic compaction (`--auto-compaction-mode`, `--auto-compaction-retention`). Only the leader compacts,
+//! but every member samples revisions, so that a new leader knows which history is old enough.
 
 use std::collections::VecDeque;
 use std::time::Duration;

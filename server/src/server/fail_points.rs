@@ -1,14 +1,16 @@
-//! Fail points over HTTP, as gofail offers them, in builds with debug assertions: `GOFAIL_HTTP=127.0.0.1:22381` says
-//! where. On a thread and a runtime of its own, so that it answers while a fail point keeps the server's threads.
+//! gofail's HTTP interface to fail points, in builds with debug assertions. `GOFAIL_HTTP=127.0.0.1:22381`
+//! sets the address. It has its own thread and runtime, so it responds while a fail point blocks the server's
+//! threads.
 //!
-//! | request | answer |
+//! | request | response |
 //! |---|---|
-//! | `GET /` | `name=terms` for each point, one a line |
-//! | `GET /name`, `GET /name/count` | its terms; how often it was met since it was armed |
-//! | `PUT /name`, body `terms` | 204; 400 if they cannot be read |
+//! | `GET /` | `name=terms` for each fail point, one per line |
+//! | `GET /name`, `GET /name/count` | its terms; the number of hits since it was enabled |
+//! | `PUT /name`, body `terms` | 204; 400 if the terms do not parse |
 //! | `DELETE /name` | 204 |
 //!
-//! An unknown name is a 404. [`kelson_storage::fail_point`](mod@kelson_storage::fail_point) lists the names and the terms.
+//! An unknown name returns 404. [`kelson_storage::fail_point`](mod@kelson_storage::fail_point) lists the
+//! names and the terms.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;

@@ -1,4 +1,5 @@
-//! The sockets of a member, bound and not served, and the TLS they speak.
+//! Binds the client and metrics listeners, and builds the TLS configuration for them and for the peer
+//! transport.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use crate::net::listener::{Listener, TlsSite};
 use crate::tls::peers::PeerTransport;
 use crate::tls::{Acceptor, Endpoint, Rejections, self_signed};
 
-/// See the module.
+/// The member's client and metrics listeners, bound but not yet accepting.
 pub(super) struct Listeners {
     pub(super) client: Vec<Listener>,
     pub(super) client_http: Vec<Listener>,

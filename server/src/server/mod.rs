@@ -1,8 +1,12 @@
-//! The server: everything a member runs is built, wired, owned and ended here.
+//! The server process: builds, connects, owns and stops every part of a member.
 //!
-//! Order of a start: ports, data directory, node, watch hub and lease keeper, publication, client listeners. The
-//! metrics listener serves from the first moment; client listeners accept connections at once and serve them once the
-//! member is in the cluster's list. Order of an end: client calls, node, log.
+//! Startup binds the ports (`listeners.rs`), claims the data directory, starts the Raft node, the watch hub
+//! and the lease keeper, and publishes the member's name and client URLs (`publish.rs`). The metrics
+//! listeners serve before the node starts. Client connections wait in the listen backlog until publication
+//! has been applied; then [`systemd`] is notified and `auto_compaction.rs` starts.
+//!
+//! A graceful shutdown, triggered by [`signals`], transfers leadership, drains client calls, and then stops
+//! the node and its log. A fault ends the process with exit code 1.
 
 mod auto_compaction;
 #[cfg(debug_assertions)]

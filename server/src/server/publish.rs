@@ -1,4 +1,5 @@
-//! What a member proposes on its own behalf once it runs.
+//! The proposals that a member makes for itself after startup: its name and client URLs, and the cluster
+//! version.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The two signals that end a server in order. All others keep their default.
+//! SIGTERM and SIGINT, which start a graceful shutdown. No other signal has a handler.
 
 use std::io;
 

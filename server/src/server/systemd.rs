@@ -1,4 +1,4 @@
-//! Telling systemd that the member is ready: one datagram to the socket that `NOTIFY_SOCKET` names.
+//! The systemd readiness notification: one datagram to the socket named by `NOTIFY_SOCKET`.
 
 use std::ffi::OsStr;
 use std::io;

@@ -1,12 +1,12 @@
-//! Auth: not offered yet, and says so. AuthStatus and Authenticate answer as an etcd does that has it switched off,
-//! because clients ask them at start.
+//! The Auth service, which is not implemented. AuthStatus and Authenticate respond like an etcd with
+//! authentication disabled, because clients call them at startup. The other methods return Unimplemented.
 
 use kelson_proto::etcdserverpb as pb;
 
 use super::ServiceContext;
 use crate::status::ClientError;
 
-/// The auth revision of a cluster whose users and roles were never changed. Source: API specification 10.3.
+/// The auth revision that etcd reports for a cluster whose users and roles have never changed.
 const FIRST_AUTH_REVISION: u64 = 1;
 
 /// The methods of the service that are not offered.

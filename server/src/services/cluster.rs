@@ -1,4 +1,4 @@
-//! Cluster: MemberList. Membership changes are not offered yet.
+//! The Cluster service: MemberList. Membership changes are not implemented.
 
 use kelson_proto::etcdserverpb as pb;
 

@@ -1,4 +1,4 @@
-//! [`ServiceContext`]: everything a handler may use.
+//! [`ServiceContext`]: the state that all handlers share, and their path to the Raft node.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

@@ -1,4 +1,5 @@
-//! grpc.health.v1: the server as a whole (the empty name) serves from its start; nothing else is registered.
+//! The `grpc.health.v1` service. The server as a whole (the empty service name) always reports SERVING; no
+//! other name is registered.
 
 use std::sync::Arc;
 

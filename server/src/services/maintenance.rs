@@ -1,4 +1,5 @@
-//! Maintenance: Status, Alarm, Hash, HashKV, MoveLeader, Defragment. Snapshot and Downgrade are not offered.
+//! The Maintenance service: Status, Alarm, Hash, HashKV, MoveLeader and Defragment. Snapshot and Downgrade
+//! are not implemented.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! How long requests take, by what they are: what etcd 3.7 charts beside its calls.
+//! Request duration histograms by request type, which etcd 3.7 exports in addition to its gRPC metrics.
 
 use std::time::Duration;
 
@@ -90,7 +90,7 @@ impl ByFate {
     }
 }
 
-/// See the module.
+/// The duration histograms of this member's requests.
 #[derive(Debug)]
 pub struct RequestMeters {
     /// From the request's arrival at the store to its answer; in the order of [`RequestKind::ALL`].

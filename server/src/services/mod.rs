@@ -1,7 +1,8 @@
-//! The gRPC services: one file per service, plain async functions from request message to reply message.
+//! The RPC handlers: one module per gRPC service, of plain async functions from request to response message.
 //!
-//! Handlers know nothing of HTTP or gRPC. [`front`] finds the handler of a path, [`gate`] holds the checks that come
-//! before every handler, [`grpc`] reads and writes the messages.
+//! Handlers take a [`ServiceContext`] and need no connection, so the simulation calls them directly.
+//! [`crate::router`] selects the handler for a path, and [`crate::grpc`] does the framing. [`quota`] enforces
+//! the backend quota, and [`metrics`] records request durations.
 
 pub mod auth;
 pub mod cluster;

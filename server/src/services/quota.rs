@@ -1,9 +1,9 @@
-//! The backend quota, as the member that receives a request checks it: before the arguments are looked at, and before
-//! anything is replicated (API specification 8.8). What is over it raises the NOSPACE alarm, which apply obeys.
+//! The backend quota. As in etcd, the member that receives a request checks the quota before it validates the
+//! arguments or replicates anything. Exceeding it raises the NOSPACE alarm, which apply enforces.
 //!
-//! What counts is what the rows in the database take, live ones and history: pages that deleted rows left behind are
-//! written again before the file grows, so that nobody has to defragment to get below the quota. And once there is room
-//! again, the member takes back the alarm that its quota raised; etcd leaves that to the operator.
+//! The quota counts the bytes in use by rows, both live and historical. Freed pages are reused before the
+//! file grows, so no defragmentation is needed to get below the quota. Once there is space again, the member
+//! clears the alarm that it raised; etcd leaves that to the operator.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,7 +1,7 @@
-//! Watch: a client's stream wired to the watch hub, which does everything else.
+//! The Watch service: connects a client's stream to the [watch hub](crate::watch), which does the rest.
 //!
-//! There is no task per stream: the reply body, when it is polled, takes requests in and responses out. A client that
-//! reads no responses is not read from either.
+//! There is no task per stream: polling the response body forwards requests and yields responses. If a client
+//! stops reading responses, its requests are not read either.
 
 use std::pin::Pin;
 use std::sync::Arc;

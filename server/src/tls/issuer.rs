@@ -1,7 +1,7 @@
 //! The checks on CA certificates that webpki leaves to its caller.
 //!
-//! webpki reduces a trusted certificate to its subject, key and name constraints, and ignores the key usage of
-//! intermediates. Go checks the rest, so etcd's operators rely on it. Source: `Certificate.isValid`,
+//! webpki reduces a trusted certificate to its subject, key and name constraints, and ignores the key usage
+//! of intermediates. Go checks the rest, so etcd's operators rely on it. Source: `Certificate.isValid`,
 //! `Certificate.CheckSignatureFrom` and `checkChainForKeyUsage` in Go's `crypto/x509`.
 
 use rustls_pki_types::UnixTime;

@@ -1,4 +1,4 @@
-//! [`ReloadedPair`]: a certificate and its key, read again when their files have changed.
+//! [`ReloadedPair`]: a certificate and its key, reloaded when their files change.
 
 use std::fs;
 use std::io;
@@ -17,7 +17,8 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::config::tls::KeyPairFiles;
 
-/// See the module.
+/// A certificate and its key that are reloaded when their files change. A failed reload keeps the previous
+/// pair.
 #[derive(Debug)]
 pub(super) struct ReloadedPair {
     files: KeyPairFiles,

@@ -1,8 +1,11 @@
-//! TLS of listeners and of connections between members.
+//! TLS for client listeners ([`Acceptor`]) and for connections between members ([`peers`]).
 //!
-//! Key pairs are read again whenever their files have changed, so that certificates rotate under load; a pair that
-//! does not fit together, as in the middle of a rotation, leaves the former one in use. The CA bundle is read once, the
-//! list of revoked certificates when it has changed. Every handshake verifies the whole chain at the current time.
+//! Key pairs are reloaded when their files change, so certificates can be rotated under load. If the
+//! certificate and the key do not match, as in the middle of a rotation, the previous pair stays in use. The
+//! CA bundle is read once; the certificate revocation list is reloaded when it changes.
+//!
+//! Every handshake verifies the whole chain at the current time. `trust.rs` decides, with the additional
+//! checks of `issuer.rs` and `revocation.rs`; `san.rs` matches a certificate to the remote address.
 
 mod issuer;
 mod key_pair;

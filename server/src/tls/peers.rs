@@ -1,4 +1,4 @@
-//! [`PeerTransport`]: how members reach each other, in the clear or under TLS, as each URL says.
+//! [`PeerTransport`]: connections between members, plaintext or TLS according to each URL's scheme.
 
 use std::collections::HashSet;
 use std::io;
@@ -21,7 +21,7 @@ use crate::config::tls::TlsSettings;
 use crate::config::tls_policy::Policy;
 use crate::descriptors::{PeerConnection, PeerListener, Slot};
 
-/// See the module.
+/// The Raft node's transport: dials and accepts peer connections, with TLS for `https` URLs.
 pub struct PeerTransport {
     connector: TlsConnector,
     site: Option<Arc<PeerSite>>,

@@ -1,4 +1,4 @@
-//! [`Rejections`]: connections that were turned away, told and counted.
+//! [`Rejections`]: logs and counts rejected TLS connections.
 
 use std::io;
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! Whether a certificate belongs to the address a connection comes from: the check of etcd's peer listeners.
+//! Checks a certificate's subject alternative names against the remote address, as etcd's peer listeners do.
 
 use std::net::IpAddr;
 

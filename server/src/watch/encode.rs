@@ -1,4 +1,5 @@
-//! Encodes `mvccpb.Event`, each variant of an event at most once, around the stored bytes of its pairs.
+//! Encodes `mvccpb.Event` around the stored bytes of its key-value pairs, at most once with and once without
+//! `prev_kv`.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kelson_storage::applied::{Event, EventBatch, EventKind};
@@ -8,20 +9,20 @@ use kelson_storage::revision::Revision;
 
 use super::fragment::embedded_len;
 
-/// The whole field `type = DELETE` of `mvccpb.Event`; PUT is the default and therefore not written.
+/// The encoded field `type = DELETE` of `mvccpb.Event`. PUT is the default and is not written.
 const TYPE_DELETE: [u8; 2] = [0x08, 1];
 /// Tag of the field `kv`: number 2, length-delimited.
 const KV_TAG: u8 = 0x12;
 /// Tag of the field `prev_kv`: number 3, length-delimited.
 const PREV_KV_TAG: u8 = 0x1a;
 
-/// Where records of earlier revisions are read.
+/// Reads the records of earlier revisions, for `prev_kv`.
 pub(crate) trait Past {
-    /// The encoded `mvccpb.KeyValue` of one record; none if compaction has removed it.
+    /// Returns the encoded `mvccpb.KeyValue` at `revision`; `None` if it has been compacted.
     fn record(&self, revision: Revision) -> Result<Option<Bytes>, Fault>;
 }
 
-/// One event, encoded on demand.
+/// Encodes one event on demand and caches the result for further watchers.
 pub(crate) struct Encoder<'a> {
     batch: &'a EventBatch,
     event: &'a Event,
@@ -30,7 +31,7 @@ pub(crate) struct Encoder<'a> {
 }
 
 impl<'a> Encoder<'a> {
-    /// Nothing is encoded yet. `batch` holds `event`.
+    /// Creates an encoder for `event`, which must belong to `batch`.
     pub(crate) fn new(batch: &'a EventBatch, event: &'a Event) -> Self {
         Self {
             batch,
@@ -40,7 +41,7 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// The event's bytes, with the pair as it was before if `prev_kv` and there is one.
+    /// Returns the encoded event, with the previous key-value pair if `prev_kv` is set and there is one.
     pub(crate) fn bytes(&mut self, prev_kv: bool, past: &impl Past) -> Result<Bytes, Fault> {
         if prev_kv {
             return self.bytes_with_previous(past);

@@ -1,12 +1,12 @@
-//! Splits a response that is too large for one message (API specification 6.8).
+//! Splits a large response into fragments, for watchers created with `fragment` set.
 
 use std::collections::VecDeque;
 
 use kelson_proto::etcdserverpb::WatchResponse;
 use prost::Message;
 
-/// Splits `response` into pieces smaller than `limit_bytes` each, except where a single event is larger. All pieces
-/// but the last are marked as fragments. A response below the limit, or with fewer than two events, stays whole.
+/// Splits `response` into fragments smaller than `limit_bytes`, except where a single event is larger. All
+/// but the last have `fragment` set. A response below the limit, or with fewer than two events, is not split.
 pub(crate) fn split(mut response: WatchResponse, limit_bytes: usize) -> VecDeque<WatchResponse> {
     if response.events.len() < 2 || response.encoded_len() < limit_bytes {
         return VecDeque::from([response]);
@@ -32,7 +32,7 @@ pub(crate) fn split(mut response: WatchResponse, limit_bytes: usize) -> VecDeque
     fragments
 }
 
-/// Bytes of one event inside a response: tag, length, content.
+/// Returns the size within a response of an event of `bytes` bytes: tag, length and content.
 pub(crate) fn embedded_len(bytes: usize) -> usize {
     const TAG_BYTES: usize = 1;
     TAG_BYTES + prost::length_delimiter_len(bytes) + bytes

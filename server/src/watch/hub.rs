@@ -1,12 +1,12 @@
-//! [`Hub`]: the state machine behind all watch streams. No tasks, sockets or clocks in here, so any interleaving can
-//! be written down as a test: inputs are method calls, effects are responses pushed into outboxes and the history
-//! that [`Hub::wants_history`] asks for.
+//! [`Hub`]: the state machine behind all watch streams. It uses no tasks, sockets or clocks, so a test can
+//! drive any interleaving. Its inputs are method calls. Its outputs are the responses that it pushes to send
+//! queues and the history reads that [`Hub::wants_history`] requests.
 //!
-//! This file keeps streams and watchers and answers requests; `deliver.rs` handles events of the ring, `unsynced.rs`
-//! those of history.
+//! This file manages streams and watchers and handles requests. `synced.rs` delivers events from the ring,
+//! and `unsynced.rs` events from history.
 //!
-//! What must stay true: a watcher is in the level index, in the catch-up index, or ended, and in one of these only. A
-//! level watcher has been offered every event of its range from its start to `next - 1`.
+//! Invariants: a watcher is in exactly one state: in the synced index, in the unsynced index, or ended. For a
+//! synced watcher, every matching event from its start revision to `next - 1` has been queued.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -25,17 +25,17 @@ use super::stream::{Request, StreamId};
 use super::unsynced::UnsyncedGroup;
 use super::watchers::{Filters, Place, Selected, Slot, Watcher, WatcherSlab};
 
-/// Cancel reason of a create with a negative `start_revision`. Source: API specification 6.2.
+/// Cancel reason for a create request with a negative `start_revision`. Source: etcd `rpctypes.ErrCompacted`.
 const REASON_NEGATIVE_START: &str = "etcdserver: mvcc: required revision has been compacted";
-/// Cancel reason of a create whose range holds no key. Source: API specification 6.2.
+/// Cancel reason for a create request whose range contains no key. Source: etcd `mvcc.ErrEmptyWatcherRange`.
 const REASON_EMPTY_RANGE: &str = "mvcc: watcher range is empty";
-/// Cancel reason of a create whose id is taken. Source: API specification 6.2.
+/// Cancel reason for a create request whose id is in use. Source: etcd `mvcc.ErrWatcherDuplicateID`.
 const REASON_DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 
-/// The `watch_id` of replies that are about no watcher, or about all of them.
+/// The `watch_id` of responses that concern no watcher, or all watchers of the stream.
 const NO_WATCHER: i64 = -1;
 
-/// What response headers say about this member.
+/// The ids that identify this member in response headers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Identity {
     /// Cluster id.
@@ -44,7 +44,7 @@ pub(crate) struct Identity {
     pub(crate) member_id: u64,
 }
 
-/// What the store says about itself while an input is handled.
+/// The store's revision and term at the time an input is handled.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Present {
     /// The store's main revision. It may be ahead of the ring's.
@@ -53,21 +53,21 @@ pub(crate) struct Present {
     pub(crate) term: u64,
 }
 
-/// See the module.
+/// The state of all watch streams and their watchers. It performs no I/O of its own and reads no clock.
 pub(crate) struct Hub {
     pub(super) identity: Identity,
-    /// The revision that the level group gets next; everything below has been pushed.
+    /// The next revision to deliver to synced watchers. All earlier ones have been queued.
     pub(super) next: u64,
-    /// Looked up, never iterated: the order of the map is seen by nobody.
+    /// The open streams. The map's order never affects the order of responses.
     pub(super) streams: HashMap<StreamId, StreamState>,
     pub(super) watchers: WatcherSlab,
     pub(super) synced: GroupIndex,
     pub(super) unsynced: UnsyncedGroup,
-    /// Events pushed since the start.
+    /// Events queued since startup.
     pub(super) events: u64,
-    /// Scratch space: watchers of one event.
+    /// Reused buffer: the watchers that match one event.
     pub(super) matched: Vec<Slot>,
-    /// Scratch space: events of one batch or bite, by watcher.
+    /// Reused buffer: the events of one revision or history batch, sorted by watcher.
     pub(super) selected: Vec<Selected>,
 }
 
@@ -75,16 +75,16 @@ pub(crate) struct Hub {
 pub(super) struct StreamState {
     pub(super) send_queue: Arc<SendQueue>,
     watchers: BTreeMap<i64, Slot>,
-    /// Where the search for a free id starts; never goes back.
+    /// The first candidate for an automatically assigned watch id. It never decreases.
     next_id: i64,
-    /// Its watchers that are behind, those whose turn is longest ago first.
+    /// The stream's unsynced watchers, least recently served first.
     pub(super) unsynced: BTreeSet<(u64, Slot)>,
-    /// Whether the stream waits for its turn to read history.
+    /// Whether the stream is in the round-robin queue for history reads.
     pub(super) in_turn: bool,
 }
 
 impl Hub {
-    /// A hub without streams, level with a store at `revision`.
+    /// Creates a hub without streams, synced with a store at `revision`.
     pub(crate) fn new(identity: Identity, revision: u64) -> Self {
         Self {
             identity,
@@ -119,12 +119,12 @@ impl Hub {
         self.watchers.len()
     }
 
-    /// Events pushed since the start; one event for two watchers counts twice.
+    /// Events queued since startup. An event that matches two watchers counts twice.
     pub(crate) fn event_count(&self) -> u64 {
         self.events
     }
 
-    /// A client opened a stream.
+    /// Registers a new stream.
     pub(crate) fn open(&mut self, stream: StreamId, send_queue: Arc<SendQueue>) {
         let state = StreamState {
             send_queue,
@@ -137,7 +137,7 @@ impl Hub {
         assert!(former.is_none(), "stream id {stream} used twice");
     }
 
-    /// A client is gone.
+    /// Removes a stream and all its watchers.
     pub(crate) fn close(&mut self, stream: StreamId) {
         let Some(state) = self.streams.get_mut(&stream) else {
             return;
@@ -149,7 +149,7 @@ impl Hub {
         self.streams.remove(&stream);
     }
 
-    /// A client sent a request. `permit` is held until the reply is taken.
+    /// Handles a client request. `permit` is held until the client has read the response.
     pub(crate) fn request(
         &mut self,
         stream: StreamId,
@@ -258,7 +258,8 @@ impl Hub {
         push(&send_queue, reply, false, permit);
     }
 
-    /// Answers a manual progress request if every watcher of the stream is level and has begun; else forgets it.
+    /// Responds to a progress request if the stream has watchers and all are synced and past their start
+    /// revision. Otherwise the request is dropped.
     fn progress(&mut self, stream: StreamId, present: Present) {
         let Some(state) = self.streams.get(&stream) else {
             return;
@@ -271,8 +272,8 @@ impl Hub {
         }
     }
 
-    /// The stream's progress interval has passed: tells each watcher that asked for it, that is level, and that got no
-    /// events in the meantime.
+    /// Sends the periodic progress notification to each watcher of `stream` that requested it, is synced, and
+    /// has received no event since the previous tick.
     pub(crate) fn progress_tick(&mut self, stream: StreamId, present: Present) {
         let Some(state) = self.streams.get(&stream) else {
             return;
@@ -288,8 +289,8 @@ impl Hub {
         }
     }
 
-    /// Whether the watcher has been pushed every event up to `next - 1`, and `next - 1` is a revision that it has
-    /// asked for.
+    /// Whether every event up to `next - 1` has been queued for the watcher, and `next - 1` is not before its
+    /// start revision.
     fn is_complete(&self, watcher: &Watcher) -> bool {
         match watcher.place {
             Place::Synced { floor } => floor <= self.next && watcher.start_revision < self.next,
@@ -297,8 +298,8 @@ impl Hub {
         }
     }
 
-    /// A progress response goes behind the events it speaks of; into a full queue it does not go at all (etcd does
-    /// the same, clients ask again).
+    /// Queues a progress notification after the events that it covers. If the queue is full it is dropped, as
+    /// in etcd; clients repeat the request.
     fn push_progress(&self, send_queue: &SendQueue, watch_id: i64, present: Present) {
         if send_queue.has_capacity() {
             let mut queued_upto = self.next - 1;
@@ -315,13 +316,13 @@ impl Hub {
         }
     }
 
-    /// The newest revision there is. The store publishes its revision and fills the ring one after the other, so
-    /// either may be ahead.
+    /// Returns the newest known revision. The store publishes its revision and fills the ring in separate
+    /// steps, so either may be ahead.
     pub(super) fn current(&self, present: Present) -> u64 {
         present.revision.max(self.next - 1)
     }
 
-    /// Puts a watcher into the level group; it wants nothing below `floor`.
+    /// Adds a watcher to the synced group. It receives no events below revision `floor`.
     pub(super) fn mark_synced(&mut self, slot: Slot, floor: u64) {
         assert!(
             floor >= self.next,
@@ -332,7 +333,7 @@ impl Hub {
         self.synced.insert(&watcher.range, slot);
     }
 
-    /// Takes a watcher out of whichever group it is in.
+    /// Removes a watcher from its group and marks it as ended.
     pub(super) fn leave_groups(&mut self, slot: Slot) {
         let watcher = self.watchers.at_mut(slot);
         let place = std::mem::replace(&mut watcher.place, Place::Ended);
@@ -350,7 +351,7 @@ impl Hub {
 }
 
 impl Drop for Hub {
-    /// Streams must not wait for responses that nobody will push.
+    /// Ends all streams, so that none waits for a response forever.
     fn drop(&mut self) {
         // In order: a simulated run must not hang on how a map is hashed.
         let mut streams: Vec<_> = self.streams.iter().collect();
@@ -372,7 +373,7 @@ struct Admitted {
 }
 
 impl StreamState {
-    /// Checks a create request in etcd's order and gives it an id, or says why not.
+    /// Validates a create request in etcd's order and assigns its id. The error is the cancel reason.
     fn admit(
         &mut self,
         create: WatchCreateRequest,
@@ -401,8 +402,8 @@ impl StreamState {
         Ok((id, admitted))
     }
 
-    /// The id asked for, or for 0 the next free one. etcd accepts -1 too, but replies to that watcher could not be
-    /// told from replies to all of them, so here it counts as taken.
+    /// Returns the requested id, or the next free one if it is 0. etcd also accepts -1, but responses to that
+    /// watcher would be indistinguishable from responses to all watchers, so it is rejected as a duplicate.
     fn assign_id(&mut self, asked: i64) -> Result<i64, String> {
         if asked == 0 {
             while self.watchers.contains_key(&self.next_id) {
@@ -434,7 +435,7 @@ pub(super) fn push(
     fragment: bool,
     permit: Option<OwnedSemaphorePermit>,
 ) {
-    /// Header, ids and bookkeeping of a response.
+    /// Estimated size of a response's header, ids and bookkeeping, in bytes.
     const OVERHEAD_BYTES: usize = 64;
     let bytes = OVERHEAD_BYTES
         + response.cancel_reason.len()

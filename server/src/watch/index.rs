@@ -1,4 +1,4 @@
-//! [`GroupIndex`]: which watchers of a group an event concerns.
+//! [`GroupIndex`]: finds the watchers of one group, synced or unsynced, that match a key.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -6,15 +6,15 @@ use super::interval_tree::IntervalTree;
 use super::range::WatchedRange;
 use super::watchers::Slot;
 
-/// Watchers by what they watch. An event costs its matches, not the number of watchers.
+/// Watchers indexed by key and by range. A lookup costs time for its matches, not for all watchers.
 pub(crate) struct GroupIndex {
-    /// Looked up, never iterated: the order of the map is seen by nobody.
+    /// Single-key watchers. The map is never iterated, so its order has no effect.
     keys: HashMap<Box<[u8]>, BTreeSet<Slot>>,
     ranges: IntervalTree,
 }
 
 impl GroupIndex {
-    /// A group of no watchers.
+    /// Creates an empty index.
     pub(crate) fn new() -> Self {
         Self {
             keys: HashMap::new(),
@@ -47,7 +47,7 @@ impl GroupIndex {
         }
     }
 
-    /// Replaces the contents of `found` by the watchers that `key` concerns, each once.
+    /// Replaces the contents of `found` with the watchers that match `key`, each once.
     pub(crate) fn matches(&self, key: &[u8], found: &mut Vec<Slot>) {
         found.clear();
         if let Some(watchers) = self.keys.get(key) {

@@ -1,7 +1,8 @@
-//! [`IntervalTree`]: which ranges hold a key, at the cost of the answer and not of the number of ranges.
+//! [`IntervalTree`]: finds the ranges that contain a key without scanning all ranges.
 //!
-//! A treap ordered by (start, end) in which every node knows the subtree's largest end. Priorities come from a fixed
-//! pseudo-random sequence, so the shape depends on neither keys nor chance; expected depth is logarithmic.
+//! It is a treap ordered by (start, end) in which every node records the largest end in its subtree.
+//! Priorities come from a fixed pseudo-random sequence, so the shape is deterministic and the expected depth
+//! is logarithmic for any keys.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -13,7 +14,7 @@ use super::watchers::Slot;
 /// Index of a node in the arena.
 type Link = Option<u32>;
 
-/// Watchers by range of keys.
+/// Watchers indexed by key range.
 pub(crate) struct IntervalTree {
     nodes: Vec<Node>,
     free: Vec<u32>,
@@ -23,7 +24,7 @@ pub(crate) struct IntervalTree {
 
 struct Node {
     start: Bytes,
-    /// None: no end.
+    /// The exclusive end; `None`: unbounded.
     end: Option<Bytes>,
     /// The node of this subtree whose end is largest.
     furthest: u32,
@@ -34,7 +35,7 @@ struct Node {
 }
 
 impl IntervalTree {
-    /// A tree of no ranges.
+    /// Creates an empty tree.
     pub(crate) fn new() -> Self {
         Self {
             nodes: Vec::new(),
@@ -163,7 +164,7 @@ impl IntervalTree {
         Some(top)
     }
 
-    /// Works out the subtree's largest end anew from the node and its children.
+    /// Recomputes the subtree's largest end from the node and its children.
     fn refresh(&mut self, at: u32) {
         let node = self.node(at);
         let mut furthest = at;
@@ -239,7 +240,7 @@ fn is_before_end(key: &[u8], end: Option<&Bytes>) -> bool {
     end.is_none_or(|end| key < end.as_ref())
 }
 
-/// No end is the largest end.
+/// Compares two range ends; an unbounded end is the largest.
 fn compare_ends(a: Option<&Bytes>, b: Option<&Bytes>) -> Ordering {
     match (a, b) {
         (Some(a), Some(b)) => a.cmp(b),

@@ -1,13 +1,19 @@
-//! Watches: every event of a range of keys, in order, once, from a given revision on (promise P9).
+//! Watches: deliver every event in a key range from a given revision on, in order and exactly once. The watch
+//! guarantees are in `docs/guarantees.md`.
 //!
 //! ```text
-//! apply ──> event ring ──> task ──> Hub (level group) ──┐
-//!                 history ─ bites ─> Hub (catch-up) ────┴─> Outbox of each stream ──> gRPC
+//! apply ──> event ring ──> task ──> Hub (synced) ────┐
+//!           history ─────> task ──> Hub (unsynced) ──┴─> SendQueue of each stream ──> gRPC
 //! ```
 //!
-//! A watcher is *level* when it has been offered everything that the hub has read from the ring, and *behind*
-//! otherwise. A watcher that is behind, because it starts in the past, because its client is slow, or because the
-//! store was replaced by a snapshot, re-reads history until it has caught up. Apply waits for nobody.
+//! As in etcd, a watcher is *synced* when every event that the hub has read from the ring has been queued for
+//! it, and *unsynced* otherwise. A watcher becomes unsynced when it starts in the past, when its client reads
+//! too slowly, or when the hub misses part of the ring, as after a snapshot is installed. It then reads
+//! history until it has caught up. Apply never waits for a watcher.
+//!
+//! `hub.rs`, `synced.rs` and `unsynced.rs` are the state machine, which `task.rs` drives. `stream.rs` is a
+//! client's handle. `index.rs` finds the watchers of a key, and `encode.rs` encodes an event once for all of
+//! them.
 
 mod encode;
 mod fragment;
@@ -39,24 +45,25 @@ use self::stream::Message;
 pub use self::stream::{WatchRequestError, WatchRequests, WatchResponses, WatchStream};
 use self::task::{Gauges, HubTask, Source, StoreSource};
 
-/// Time between progress responses of a quiet watcher that asked for them. Source: etcd
-/// `--watch-progress-notify-interval`; every round is up to a tenth longer, so that streams do not answer at once.
+/// Default interval between progress notifications to an idle watcher that requested them. Each period is up
+/// to 10% longer, so that streams are not all notified together. Source: etcd
+/// `--watch-progress-notify-interval`.
 pub const PROGRESS_INTERVAL_DEFAULT: Duration = Duration::from_secs(10 * 60);
 
-/// Bytes that a client message may have beyond the largest request. Source: etcd's gRPC overhead.
+/// Bytes by which a gRPC message may exceed the request size limit. Source: etcd `grpcOverheadBytes`.
 const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
 
-/// What the hub must know at start.
+/// The settings of a watch hub.
 #[derive(Clone, Debug)]
 pub struct WatchOptions {
-    /// See [`PROGRESS_INTERVAL_DEFAULT`].
+    /// Interval between progress notifications; etcd's default is [`PROGRESS_INTERVAL_DEFAULT`].
     pub progress_interval: Duration,
-    /// Size in bytes from which on a response is split for clients that asked for fragments.
+    /// Size in bytes at or above which a response is split, for watchers that requested fragments.
     pub fragment_bytes: usize,
 }
 
 impl WatchOptions {
-    /// The options that etcd derives from its `--max-request-bytes`.
+    /// Creates options with the fragment size that etcd derives from `--max-request-bytes`.
     pub fn new(progress_interval: Duration, max_request_bytes: usize) -> Self {
         Self {
             progress_interval,
@@ -65,7 +72,7 @@ impl WatchOptions {
     }
 }
 
-/// Handle of the watch hub. Cheap to clone.
+/// A handle to the watch hub. Cheap to clone.
 #[derive(Clone)]
 pub struct WatchHub {
     messages: mpsc::UnboundedSender<Message>,
@@ -74,23 +81,24 @@ pub struct WatchHub {
     gauges: Arc<Gauges>,
 }
 
-/// How much the hub has to do right now.
+/// The watch hub's metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WatchCounts {
     /// Open streams.
     pub streams: u64,
-    /// Watchers, including those that a compaction ended and their client has not cancelled.
+    /// Watchers, including those that were ended by a compaction and that the client has not cancelled.
     pub watchers: u64,
-    /// Watchers that are behind and re-read history.
+    /// Unsynced watchers, which are reading history.
     pub slow_watchers: u64,
-    /// Events queued for watchers since the start; one event for two watchers counts twice.
+    /// Events queued since startup. An event that matches two watchers counts twice.
     pub events: u64,
 }
 
 impl WatchHub {
-    /// A hub over `node`'s store, and the task that runs it. The task ends with an error when the store cannot be
-    /// read: the process must stop then. It ends well when all handles and streams are gone; dropping it ends all
-    /// streams.
+    /// Creates a hub over `node`'s store, and returns its handle and the future that runs it.
+    ///
+    /// The future returns an error if the store cannot be read, and the process must then stop. It returns
+    /// `Ok` once the node has stopped, or all handles and streams are dropped. Dropping it ends all streams.
     pub fn start(node: Node, options: WatchOptions) -> (Self, impl Future<Output = Result<(), Fault>>) {
         let identity = Identity {
             cluster_id: node.cluster_id(),
@@ -100,7 +108,7 @@ impl WatchHub {
         Self::over(source, identity, node.applied_revisions(), options)
     }
 
-    /// A hub over any source of events; tests bring their own.
+    /// Creates a hub over any event source, so that tests can supply their own.
     fn over<S: Source>(
         source: S,
         identity: Identity,
@@ -126,7 +134,7 @@ impl WatchHub {
         (hub, task.run())
     }
 
-    /// See [`WatchCounts`].
+    /// Returns the hub's metrics as of its last slice of work.
     pub fn counts(&self) -> WatchCounts {
         self.gauges.read()
     }

@@ -1,34 +1,35 @@
-//! [`WatchedRange`]: the keys a watcher watches.
+//! [`WatchedRange`]: the key or key range of a watcher.
 
 use bytes::Bytes;
 
-/// A range of keys, as a watcher gave it. Each watcher has one, so it is two words.
+/// The keys that a watcher watches. Every watcher has one, so it is kept to two machine words.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum WatchedRange {
     /// One key.
     Key(Box<[u8]>),
-    /// Any number of them.
+    /// A range of keys.
     Range(Box<Interval>),
 }
 
-/// The keys between two.
+/// A half-open range of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Interval {
-    /// Inclusive.
+    /// The first key, inclusive.
     pub(crate) start: Bytes,
-    /// Exclusive; none: all keys from `start` on.
+    /// The end key, exclusive; `None`: all keys from `start` on.
     pub(crate) end: Option<Bytes>,
 }
 
-/// The range would hold no key.
+/// The error for a range that contains no key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EmptyRange;
 
 impl WatchedRange {
-    /// Reads a create request's `key` and `range_end` (API specification 3.1, 6.2): an empty key stands for one zero
-    /// byte, a `range_end` of one zero byte for "from key on".
+    /// Interprets a create request's `key` and `range_end` as etcd does: an empty key means one zero byte,
+    /// and a `range_end` of one zero byte means "from key on".
     ///
-    /// They are copied: a slice would keep the whole buffer that the request came in for as long as the watcher lives.
+    /// The bytes are copied, because a slice would keep the request's whole buffer alive as long as the
+    /// watcher.
     pub(crate) fn from_request(key: &[u8], range_end: &[u8]) -> Result<Self, EmptyRange> {
         const ZERO: &[u8] = &[0];
         let key = if key.is_empty() { ZERO } else { key };

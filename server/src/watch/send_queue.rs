@@ -1,8 +1,8 @@
-//! [`SendQueue`]: the bounded queue between the hub and one client stream.
+//! [`SendQueue`]: the bounded response queue between the hub and one client stream.
 //!
-//! The hub pushes, the stream takes. Neither waits for the other: a hub that finds no room leaves the watcher
-//! behind and asks to be told once there is room again. Control replies (created, canceled) always fit, because each
-//! carries the permit of the request that it answers, and a stream has only so many permits.
+//! The hub pushes and the stream pops; neither waits for the other. If the queue is full, the hub marks the
+//! watcher unsynced and requests a notification for when it has drained. Control responses (created,
+//! canceled) always fit: each holds the permit of its request, and a stream has a fixed number of permits.
 
 use std::collections::VecDeque;
 use std::task::{Poll, Waker};
@@ -11,33 +11,34 @@ use kelson_proto::etcdserverpb::WatchResponse;
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// Most responses with events that wait for one stream. Source: etcd's event channel of a watch stream.
+/// Maximum number of queued event and progress responses per stream. Source: the capacity of etcd's watch
+/// stream channel.
 pub(crate) const STREAM_RESPONSES_MAX: usize = 128;
 
-/// Bytes of waiting responses from which on a stream counts as full. A single response may exceed it by its own size.
+/// Queued bytes at which a stream counts as full. The last response pushed may exceed it by its own size.
 pub(crate) const STREAM_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// One response on its way to the client.
+/// A queued response.
 pub(crate) struct Queued {
-    /// What to send.
+    /// The message to send.
     pub(crate) response: WatchResponse,
     /// Whether the client wants large responses in fragments.
     pub(crate) fragment: bool,
     /// Approximate size, in bytes.
     pub(crate) bytes: usize,
-    /// The request that this answers; its place becomes free when the response is taken.
+    /// The permit of the request that this responds to, released when the response is dequeued.
     pub(crate) permit: Option<OwnedSemaphorePermit>,
 }
 
-/// A response taken from the queue, or why there is none.
+/// The result of dequeuing.
 pub(crate) struct Taken {
-    /// The next response; none when the queue has ended.
+    /// The next response; `None` if the queue has ended.
     pub(crate) queued: Option<Queued>,
-    /// Whether the hub asked for room and there is some now: tell it.
+    /// Whether the hub is waiting for capacity and must be notified that the queue has drained.
     pub(crate) notify_hub: bool,
 }
 
-/// See the module.
+/// A stream's response queue, bounded in count and in bytes. The hub pushes and the stream pops.
 pub(crate) struct SendQueue {
     responses_max: usize,
     bytes_max: usize,
@@ -56,12 +57,12 @@ struct Inner {
 }
 
 impl SendQueue {
-    /// An empty queue with the bounds of a client stream.
+    /// Creates an empty queue with the limits of a client stream.
     pub(crate) fn new() -> Self {
         Self::bounded(STREAM_RESPONSES_MAX, STREAM_BYTES_MAX)
     }
 
-    /// An empty queue.
+    /// Creates an empty queue with the given limits.
     pub(crate) fn bounded(responses_max: usize, bytes_max: usize) -> Self {
         Self {
             responses_max,
@@ -74,7 +75,8 @@ impl SendQueue {
         inner.counted >= self.responses_max || inner.bytes >= self.bytes_max
     }
 
-    /// Half empty: the hub is not woken for every single response that a slow client takes.
+    /// Whether the queue is at most half full. The hysteresis avoids waking the hub for every response that a
+    /// slow client reads.
     fn has_drained(&self, inner: &Inner) -> bool {
         inner.counted <= self.responses_max / 2 && inner.bytes <= self.bytes_max / 2
     }
@@ -84,7 +86,8 @@ impl SendQueue {
         !self.is_full(&self.inner.lock())
     }
 
-    /// Adds a response. The caller has asked [`SendQueue::has_capacity`] unless the response carries a permit.
+    /// Appends a response. Unless it carries a permit, the caller must have checked
+    /// [`SendQueue::has_capacity`].
     pub(crate) fn push(&self, queued: Queued) {
         let reader = {
             let mut inner = self.inner.lock();
@@ -98,14 +101,15 @@ impl SendQueue {
         }
     }
 
-    /// Asks that the taker tell the hub once the queue is half empty. False if it is already.
+    /// Requests a notification for the hub once the queue is at most half full. Returns false if it already
+    /// is.
     pub(crate) fn wait_for_capacity(&self) -> bool {
         let mut inner = self.inner.lock();
         inner.hub_waits = !self.has_drained(&inner);
         inner.hub_waits
     }
 
-    /// Takes the next response, or arranges for `waker` to be called when there is one.
+    /// Dequeues the next response, or registers `waker` to be woken when there is one.
     pub(crate) fn poll_take(&self, waker: &Waker) -> Poll<Taken> {
         let mut inner = self.inner.lock();
         let Some(queued) = inner.queue.pop_front() else {
@@ -128,7 +132,7 @@ impl SendQueue {
         })
     }
 
-    /// Nothing will be pushed any more; the stream ends after what is queued.
+    /// Closes the queue. The stream ends after the responses already queued.
     pub(crate) fn end(&self) {
         let reader = {
             let mut inner = self.inner.lock();

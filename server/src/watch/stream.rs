@@ -1,4 +1,4 @@
-//! One client stream as the gRPC service sees it: [`WatchRequests`] in, [`WatchResponses`] out.
+//! A client's watch stream as the gRPC service uses it: [`WatchRequests`] in, [`WatchResponses`] out.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -12,40 +12,41 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, mpsc};
 use super::fragment;
 use super::send_queue::SendQueue;
 
-/// Requests of one stream whose replies the client has not taken yet. Source: etcd's control queue of a watch stream.
+/// Maximum number of requests per stream whose responses the client has not read. Source: the capacity of the
+/// control channel of etcd's watch stream.
 pub(crate) const STREAM_REQUESTS_MAX: usize = 16;
 
-/// Names a stream inside one hub; never used twice.
+/// Identifies a stream within one hub. Never reused.
 pub(crate) type StreamId = u64;
 
-/// What streams tell the hub. The queue has no bound of its own: a stream has at most [`STREAM_REQUESTS_MAX`]
-/// requests in it, and one each of the other messages.
+/// A message from a stream to the hub. The channel is unbounded, but a stream has at most
+/// [`STREAM_REQUESTS_MAX`] requests in it, and one of each other message.
 pub(crate) enum Message {
     /// A stream was opened.
     Open(StreamId, Arc<SendQueue>),
     /// A stream was dropped.
     Close(StreamId),
-    /// The client sent something.
+    /// The client sent a request.
     Request(StreamId, Request, OwnedSemaphorePermit),
-    /// A queue that was full has room again.
+    /// The stream's send queue has drained to half of its capacity.
     Drained(StreamId),
 }
 
 /// One client request.
 pub(crate) enum Request {
-    /// As the client sent it.
+    /// A request as the client sent it.
     Client(WatchRequest),
-    /// A create that the service does not allow, and the cancel reason to give.
+    /// A create request that the service denies, and the cancel reason to return.
     Denied(WatchCreateRequest, String),
 }
 
-/// Why a request was not taken.
+/// Why a watch request was not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WatchRequestError {
-    /// Too many requests of this stream are unanswered: read responses first.
+    /// The stream has too many pending requests; the caller must read responses first.
     #[error("too many pending watch requests on the stream")]
     Full,
-    /// The hub has stopped, because the server stops.
+    /// The hub has stopped, because the server is shutting down.
     #[error("watch hub stopped")]
     Stopped,
 }
@@ -57,7 +58,7 @@ pub struct WatchStream {
 }
 
 impl WatchStream {
-    /// Opens a stream at the hub behind `hub`.
+    /// Creates a stream and registers it through the channel `hub`.
     pub(crate) fn open(id: StreamId, hub: mpsc::UnboundedSender<Message>, fragment_bytes: usize) -> Self {
         let send_queue = Arc::new(SendQueue::new());
         if hub.send(Message::Open(id, send_queue.clone())).is_err() {
@@ -79,25 +80,25 @@ impl WatchStream {
         }
     }
 
-    /// See [`WatchRequests::try_request`].
+    /// Sends `request` to the hub without waiting, like [`WatchRequests::try_request`].
     pub fn request(&self, request: WatchRequest) -> Result<(), WatchRequestError> {
         self.requests.try_request(request)
     }
 
-    /// The responses alone; the stream takes no further requests. This is what a client's half-close means: its
-    /// watchers go on.
+    /// Half-closes the stream and returns its responses. It accepts no further requests, and its watchers
+    /// continue.
     pub fn into_responses(self) -> WatchResponses {
         self.responses
     }
 
-    /// Both halves, for a task that reads and one that writes. Dropping the requests is a half-close, dropping the
-    /// responses ends the stream.
+    /// Splits the stream for use by separate tasks. Dropping the requests half-closes the stream; dropping
+    /// the responses ends it.
     pub fn split(self) -> (WatchRequests, WatchResponses) {
         (self.requests, self.responses)
     }
 }
 
-/// The client's half of a stream. All replies come through [`WatchResponses`], in the order of the requests.
+/// The request half of a stream. Responses arrive through [`WatchResponses`], in request order.
 #[derive(Clone)]
 pub struct WatchRequests {
     id: StreamId,
@@ -106,12 +107,13 @@ pub struct WatchRequests {
 }
 
 impl WatchRequests {
-    /// Hands `request` to the hub, waiting while 16 earlier ones are unanswered.
+    /// Sends `request` to the hub, waiting while 16 earlier requests are pending.
     pub async fn request(&self, request: WatchRequest) -> Result<(), WatchRequestError> {
         self.send(Request::Client(request)).await
     }
 
-    /// Hands `request` to the hub; never waits.
+    /// Sends `request` to the hub without waiting. Returns [`WatchRequestError::Full`] if 16 requests are
+    /// pending.
     pub fn try_request(&self, request: WatchRequest) -> Result<(), WatchRequestError> {
         let place = match self.places.clone().try_acquire_owned() {
             Ok(place) => place,
@@ -121,9 +123,11 @@ impl WatchRequests {
         self.send_with(Request::Client(request), place)
     }
 
-    /// Answers a create that the caller may not make: the reply is `created` and `canceled` with `reason` (API
-    /// specification 6.2 lists the texts). It goes through the hub so that creates are answered in order; a negative
-    /// `start_revision` is found before the missing permission, as in etcd.
+    /// Denies a create request: the response has `created` and `canceled` set, and `reason` as its cancel
+    /// reason.
+    ///
+    /// The denial passes through the hub so that creates get their responses in order. As in etcd, a negative
+    /// `start_revision` is reported in preference to `reason`.
     pub async fn deny_create(
         &self,
         request: WatchCreateRequest,
@@ -144,13 +148,13 @@ impl WatchRequests {
     }
 }
 
-/// The server's half of a stream: responses ready to be encoded, headers filled, fragments split. Ends when the hub
-/// stops (the service answers Unavailable); dropping it closes the stream.
+/// The response half of a stream. It yields responses ready to encode, with headers set and fragments split.
+/// It ends when the hub stops, and the service then returns Unavailable. Dropping it closes the stream.
 pub struct WatchResponses {
     id: StreamId,
     hub: mpsc::UnboundedSender<Message>,
     send_queue: Arc<SendQueue>,
-    /// Fragments of the response taken last.
+    /// The remaining fragments of the last response dequeued.
     fragments: VecDeque<WatchResponse>,
     fragment_bytes: usize,
 }

@@ -1,4 +1,4 @@
-//! The level group: events of the ring, one response per revision and watcher.
+//! Delivery to synced watchers: events from the ring, in one response per revision and watcher.
 
 use bytes::Bytes;
 use kelson_proto::etcdserverpb::WatchResponse;
@@ -11,7 +11,8 @@ use super::hub::{Hub, Present, header, push};
 use super::watchers::{Place, Selected, Slot};
 
 impl Hub {
-    /// The next revision of the ring. Watchers whose queue is full fall behind; nothing is dropped.
+    /// Delivers the next revision from the ring. A watcher whose queue is full becomes unsynced and reads the
+    /// revision from history later, so no event is lost.
     pub(crate) fn applied(
         &mut self,
         batch: &EventBatch,
@@ -70,7 +71,7 @@ impl Hub {
         }
     }
 
-    /// Pushes one response with all `events`, unless the queue is full.
+    /// Queues one response with all of `events`. Returns false if the queue is full or the stream is closed.
     pub(super) fn push_events(
         &mut self,
         slot: Slot,
@@ -99,15 +100,15 @@ impl Hub {
         true
     }
 
-    /// The ring does not reach back to `next`: it was outrun, or cleared because a snapshot replaced the store. All
-    /// level watchers that have missed something go back to history.
+    /// Handles a ring that no longer holds revision `next`, because the hub lagged or a snapshot replaced the
+    /// store. Every synced watcher that has missed a revision becomes unsynced.
     pub(crate) fn ring_lost(&mut self, present: Present) {
         kelson_storage::reached!("watch_ring_lost");
         let missed_from = self.next;
         let current = self.current(present);
         self.next = current + 1;
         if mutant!("M35") {
-            // Whoever was level goes on behind the gap.
+            // Synced watchers skip the gap.
             return;
         }
         for (slot, floor) in self.synced_watchers() {

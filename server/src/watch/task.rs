@@ -1,5 +1,6 @@
-//! [`HubTask`]: the one task that owns the hub. It wakes when apply has moved on, when a stream has something to say,
-//! or when progress is due, and does its work in slices so that it never keeps the runtime for long.
+//! [`HubTask`]: the task that owns the hub. It wakes when apply advances, when a stream sends a message, or
+//! when a progress notification or a history batch is due. It works in bounded slices so that it never blocks
+//! the runtime for long.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -23,36 +24,39 @@ use super::hub::{Hub, Identity, Present};
 use super::stream::{Message, StreamId};
 use super::unsynced::{BATCH_BYTES, BATCH_BYTES_DURING_EVENTS};
 
-/// Events handled before other tasks get the runtime.
+/// Number of events after which the task yields to the runtime. A revision is never split.
 const SLICE_EVENTS: usize = 1024;
 
-/// Requests handled before other tasks get the runtime.
+/// Maximum number of stream messages handled before the task yields to the runtime.
 const SLICE_MESSAGES: usize = 256;
 
-/// How many times as long as reading a bite of history took no further one is read while there are events for those who
-/// are level. The more, the less a watcher that catches up slows the others down, and the later it does. The least is for
-/// events that come so fast that those who are behind would not gain on them.
+/// Pause after a history batch while new events are arriving, as a multiple of the time that the batch took.
+///
+/// 20 limits catch-up to about 5% of the task's time; a higher factor delays synced watchers less and makes
+/// catch-up slower. The factor drops as low as 3 when events arrive so fast that unsynced watchers would
+/// otherwise never catch up.
 const PAUSE_FACTOR_DURING_EVENTS: RangeInclusive<u32> = 3..=20;
 
-/// Where the hub's events come from.
+/// The source of the hub's events: the store, or a model of it in tests.
 pub(crate) trait Source: Past {
-    /// See [`Present`].
+    /// Returns the store's current revision and term.
     fn present(&self) -> Present;
-    /// The newest revisions from `from` on; `present` is the store's revision as read before.
+    /// Reads the event ring from revision `from` on. `present` is the store's revision, read before this
+    /// call.
     fn ring(&self, from: u64, present: u64) -> RingRead;
-    /// About `bytes` of history from `from` on.
+    /// Reads about `bytes` of history from revision `from` on.
     fn history(&self, from: u64, bytes: usize) -> Result<HistoryBite, ReadError>;
-    /// Revisions below this one cannot be read; 0 if all can.
+    /// Returns the compaction revision, below which history cannot be read; 0 if there is none.
     fn compacted(&self) -> u64;
 }
 
-/// The store of this member.
+/// The [`Source`] backed by this member's store.
 pub(crate) struct StoreSource {
     reader: StoreReader,
 }
 
 impl StoreSource {
-    /// Reads from `reader`.
+    /// Creates a source that reads from `reader`.
     pub(crate) fn new(reader: StoreReader) -> Self {
         Self { reader }
     }
@@ -85,7 +89,7 @@ impl Source for StoreSource {
     }
 }
 
-/// [`WatchCounts`], shared with those who ask for them.
+/// [`WatchCounts`] as atomics, written by the task and read through the hub's handles.
 #[derive(Default)]
 pub(crate) struct Gauges {
     streams: AtomicU64,
@@ -95,7 +99,7 @@ pub(crate) struct Gauges {
 }
 
 impl Gauges {
-    /// The values as of the hub's last piece of work.
+    /// Returns the values as of the task's last slice of work.
     pub(crate) fn read(&self) -> WatchCounts {
         WatchCounts {
             streams: self.streams.load(Ordering::Relaxed),
@@ -114,19 +118,19 @@ impl Gauges {
     }
 }
 
-/// See the module.
+/// The task that owns the [`Hub`] and feeds it events, history, stream messages and progress ticks.
 pub(crate) struct HubTask<S> {
     hub: Hub,
     source: S,
     applied: watch::Receiver<u64>,
     inbox: mpsc::UnboundedReceiver<Message>,
-    /// When the next bite of history may be read: see [`pause_after_batch`].
+    /// The earliest time for the next history batch: see [`pause_after_batch`].
     next_batch: Instant,
-    /// When the last bite was begun, and the hub's next revision then.
+    /// When the last history batch began, and the hub's next revision at that time.
     last_batch: (Instant, u64),
-    /// Whether a bite may be waiting for that.
+    /// Whether a history read may be waiting for `next_batch`.
     batch_deferred: bool,
-    /// Read from the ring and not handled yet; at most as much as the ring holds.
+    /// Revisions read from the ring but not yet delivered; bounded by the ring's capacity.
     pending: VecDeque<Arc<EventBatch>>,
     progress_interval: Duration,
     /// When each stream's next progress round is due; streams that are gone are skipped.
@@ -135,7 +139,7 @@ pub(crate) struct HubTask<S> {
 }
 
 impl<S: Source> HubTask<S> {
-    /// A task that starts level with `source`.
+    /// Creates a task whose hub is synced with `source`.
     pub(crate) fn new(
         source: S,
         identity: Identity,
@@ -192,7 +196,7 @@ impl<S: Source> HubTask<S> {
         }
     }
 
-    /// One slice of everything there is to do. Returns whether there is more.
+    /// Does one bounded slice of each kind of work. Returns whether work remains.
     fn work(&mut self) -> Result<bool, Fault> {
         self.take_ring();
         self.deliver_pending()?;
@@ -257,7 +261,7 @@ impl<S: Source> HubTask<S> {
         }
     }
 
-    /// Reads one bite for whoever's turn it is. Returns whether to go on with the next.
+    /// Reads one history batch for the next unsynced watcher, if one is due. Returns whether to continue.
     fn read_history(&mut self) -> Result<bool, Fault> {
         let began = Instant::now();
         self.batch_deferred = began < self.next_batch;
@@ -280,7 +284,8 @@ impl<S: Source> HubTask<S> {
         Ok(more)
     }
 
-    /// Returns whether to go on with the next, and how many revisions those who are behind came closer.
+    /// Reads and delivers one batch. Returns whether to continue, and the number of revisions that it
+    /// covered.
     fn read_batch(&mut self, from: u64, bytes: usize) -> Result<(bool, u64), Fault> {
         let present = self.source.present();
         match self.source.history(from, bytes) {
@@ -315,7 +320,8 @@ impl<S: Source> HubTask<S> {
         }
     }
 
-    /// Every round is up to a tenth longer than the interval, so that streams opened together spread out.
+    /// Schedules a stream's next progress tick, with up to 10% of jitter so that streams opened together
+    /// spread out.
     fn schedule_progress(&mut self, stream: StreamId) {
         const SPREAD: u64 = 1024;
         let spread = (stream.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) % SPREAD;
@@ -327,9 +333,11 @@ impl<S: Source> HubTask<S> {
     }
 }
 
-/// How long no further bite is read after one that `took` so long and had `read` revisions, if `came` new ones have come `within` the
-/// time before it. Those who are behind get half of the task's time at most, and little of it while there are events, so that those who
-/// are level wait for no more than the bite under way.
+/// Returns the pause after a history batch that `took` that long and covered `read` revisions, given that
+/// `came` new revisions arrived `within` the time since the previous batch began.
+///
+/// Unsynced watchers get at most 50% of the task's time, and much less while events are arriving, so that
+/// synced watchers wait for at most the batch in progress.
 pub(super) fn pause_after_batch(took: Duration, read: u64, came: u64, within: Duration) -> Duration {
     if came == 0 {
         return took;
@@ -344,7 +352,7 @@ pub(super) fn pause_after_batch(took: Duration, read: u64, came: u64, within: Du
 }
 
 impl<S> Drop for HubTask<S> {
-    /// Ends the streams that the hub has not heard of yet; the hub ends the others.
+    /// Ends the streams whose `Open` message is still in the inbox; the hub ends the others.
     fn drop(&mut self) {
         self.inbox.close();
         while let Ok(message) = self.inbox.try_recv() {

@@ -1,8 +1,8 @@
-//! The catch-up group: watchers that re-read history, in bounded bites and fair turns, until they meet the ring.
+//! Delivery to unsynced watchers, which read history in bounded batches until they reach the ring.
 //!
-//! Streams take turns, and the watchers of a stream take turns. One bite serves every watcher whose position lies in
-//! it, so ten thousand watchers that resume together read history once, not ten thousand times. A stream whose queue
-//! is full loses its turn until its client has taken half of the queue.
+//! Scheduling is round-robin among streams, and among the watchers of a stream. One batch serves up to 512
+//! watchers whose positions fall within it, so watchers that resume together share their history reads. A
+//! stream whose queue is full is skipped until its client has drained half of the queue.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -18,30 +18,31 @@ use super::range::WatchedRange;
 use super::stream::StreamId;
 use super::watchers::{Place, Selected, Slot};
 
-/// About how many bytes of history are read at once: the runtime is not kept from other work for longer.
+/// Approximate bytes of history read in one batch. It bounds how long a read blocks the runtime.
 pub(crate) const BATCH_BYTES: usize = 64 * 1024;
 
-/// The same while there are events for those who are level: they wait for no more than this.
+/// Approximate bytes of history read in one batch while new events are arriving. Synced watchers wait for at
+/// most one batch, so it is smaller than [`BATCH_BYTES`].
 pub(crate) const BATCH_BYTES_DURING_EVENTS: usize = 16 * 1024;
 
-/// Most distinct revisions in one response. Source: etcd `watchBatchMaxRevs`.
+/// Maximum number of distinct revisions in one response. Source: etcd `watchBatchMaxRevs`.
 pub(crate) const RESPONSE_REVISIONS_MAX: usize = 1000;
 
-/// Most watchers that one bite serves. Source: etcd `maxWatchersPerSync`.
+/// Maximum number of watchers served by one history batch. Source: etcd `maxWatchersPerSync`.
 const BATCH_WATCHERS_MAX: usize = 512;
 
-/// Who is behind, and whose turn it is.
+/// The unsynced watchers, and the round-robin order in which their streams read history.
 pub(super) struct UnsyncedGroup {
     index: GroupIndex,
-    /// By the first revision that is still needed.
+    /// The watchers, ordered by the first revision that each still needs.
     positions: BTreeSet<(u64, Slot)>,
-    /// Streams that have watchers behind and room for responses; closed ones are skipped when their turn comes.
+    /// Streams with unsynced watchers and free queue capacity. Closed streams are skipped when dequeued.
     turns: VecDeque<StreamId>,
     next_turn: u64,
 }
 
 impl UnsyncedGroup {
-    /// Nobody is behind.
+    /// Creates an empty group.
     pub(super) fn new() -> Self {
         Self {
             index: GroupIndex::new(),
@@ -51,7 +52,7 @@ impl UnsyncedGroup {
         }
     }
 
-    /// Number of watchers that are behind.
+    /// Number of watchers in the group.
     pub(super) fn len(&self) -> usize {
         self.positions.len()
     }
@@ -61,7 +62,7 @@ impl UnsyncedGroup {
         self.positions.insert((position, slot));
     }
 
-    /// Forgets a watcher that stood at `position`.
+    /// Removes a watcher whose next needed revision is `position`.
     pub(super) fn remove(&mut self, range: &WatchedRange, slot: Slot, position: u64) {
         self.index.remove(range, slot);
         self.positions.remove(&(position, slot));
@@ -73,7 +74,7 @@ impl UnsyncedGroup {
     }
 }
 
-/// A watcher that a bite serves.
+/// A watcher served by the current history batch.
 struct Recipient {
     slot: Slot,
     /// The first revision that it still needs.
@@ -81,12 +82,13 @@ struct Recipient {
 }
 
 impl Hub {
-    /// Number of watchers that are behind.
+    /// Number of unsynced watchers.
     pub(crate) fn unsynced_count(&self) -> usize {
         self.unsynced.len()
     }
 
-    /// Puts a watcher that is in no group into the catch-up group; it needs history from `position` on.
+    /// Adds a watcher that is in no group to the unsynced group. It needs history from revision `position`
+    /// on.
     pub(super) fn mark_unsynced(&mut self, slot: Slot, position: u64) {
         let turn = self.unsynced.take_turn();
         let watcher = self.watchers.at_mut(slot);
@@ -99,12 +101,13 @@ impl Hub {
         self.queue_for_turn(stream);
     }
 
-    /// A queue that was full has room again.
+    /// Resumes history reads for a stream whose full queue has drained.
     pub(crate) fn drained(&mut self, stream: StreamId) {
         self.queue_for_turn(stream);
     }
 
-    /// Puts a stream in line if it has watchers behind; if its queue is full, asks to be told when it has drained.
+    /// Schedules a stream for a history read if it has unsynced watchers. If its queue is more than half
+    /// full, requests a drain notification instead.
     fn queue_for_turn(&mut self, stream: StreamId) {
         let Some(state) = self.streams.get_mut(&stream) else {
             return;
@@ -116,8 +119,9 @@ impl Hub {
         self.unsynced.turns.push_back(stream);
     }
 
-    /// The revision from which somebody wants to read history next, and it is that somebody's turn; none if nobody
-    /// is behind who could be served. The answer goes to [`Hub::history`] or [`Hub::history_compacted`].
+    /// Selects the next unsynced watcher in round-robin order and returns the revision from which it needs
+    /// history; `None` if no watcher can be served. Pass the result of the read to [`Hub::history`] or
+    /// [`Hub::history_compacted`].
     pub(crate) fn wants_history(&mut self) -> Option<u64> {
         while let Some(stream) = self.unsynced.turns.pop_front() {
             let Some(state) = self.streams.get_mut(&stream) else {
@@ -134,7 +138,7 @@ impl Hub {
         None
     }
 
-    /// Moves a watcher to the end of its stream's line and returns its position.
+    /// Moves a watcher to the back of its stream's round-robin order and returns its position.
     fn rotate(&mut self, slot: Slot, former: u64) -> u64 {
         let turn = self.unsynced.take_turn();
         let watcher = self.watchers.at_mut(slot);
@@ -149,8 +153,9 @@ impl Hub {
         position
     }
 
-    /// A bite of history from `from` on has been read. Returns whether it was of use: a store that fills its ring
-    /// before it publishes the revision has, for a moment, no history at the hub's newest revision.
+    /// Delivers a batch of history that starts at revision `from`, and returns whether it made progress. The
+    /// store fills the ring before it publishes the revision, so history may briefly lack the hub's newest
+    /// revision.
     pub(crate) fn history(
         &mut self,
         from: u64,
@@ -182,7 +187,7 @@ impl Hub {
         Ok(true)
     }
 
-    /// Watchers with room for responses whose position is in `positions`, by slot.
+    /// Returns the watchers with a position in `positions` and free queue capacity, sorted by slot.
     fn recipients(&self, positions: Range<u64>) -> Vec<Recipient> {
         let mut recipients: Vec<Recipient> = self
             .unsynced
@@ -232,7 +237,7 @@ impl Hub {
         Ok(())
     }
 
-    /// Pushes a watcher's events of one bite. Returns the first revision that found no room.
+    /// Queues a watcher's events from one batch. Returns the first revision that did not fit, if any.
     fn push_history(
         &mut self,
         slot: Slot,
@@ -251,7 +256,7 @@ impl Hub {
         None
     }
 
-    /// The watcher needs nothing below `position` any more. If that is the end of history, it is level.
+    /// Advances a watcher to `position`, and marks it as synced if that is past the `current` revision.
     fn move_on(&mut self, recipient: &Recipient, position: u64, current: u64) {
         assert!(position >= recipient.position, "a watcher went back in history");
         if position > current {
@@ -269,7 +274,8 @@ impl Hub {
         }
     }
 
-    /// History could not be read because everything below `compacted` is gone: ends the watchers that need it.
+    /// Cancels the watchers that need revisions below `compacted`, after a history read failed for that
+    /// reason.
     pub(crate) fn history_compacted(&mut self, compacted: u64, present: Present) {
         for recipient in self.recipients(0..compacted) {
             kelson_storage::reached!("watch_compacted");
@@ -279,7 +285,7 @@ impl Hub {
                 continue;
             };
             let response = WatchResponse {
-                // API specification 6.6: the revision is 0, only `compact_revision` has a meaning.
+                // As in etcd, the header's revision is 0; only `compact_revision` is meaningful.
                 header: Some(header(self.identity, 0, present.term)),
                 watch_id: watcher.id,
                 canceled: true,
@@ -293,7 +299,7 @@ impl Hub {
 
 #[cfg(any(test, feature = "testing"))]
 impl Hub {
-    /// What must stay true, checked watcher by watcher.
+    /// Asserts that each watcher is in exactly the indexes and queues that its state requires.
     pub(crate) fn assert_consistent(&self) {
         let mut behind = 0;
         for (slot, watcher) in self.watchers.iter() {
@@ -330,7 +336,7 @@ impl Hub {
     }
 }
 
-/// How many of `events` go into one response: at most [`RESPONSE_REVISIONS_MAX`] revisions, all of them whole.
+/// Returns how many of `events` go into one response: at most [`RESPONSE_REVISIONS_MAX`] complete revisions.
 fn end_of_response(events: &[Selected]) -> usize {
     events
         .chunk_by(|a, b| a.revision == b.revision)

@@ -1,4 +1,4 @@
-//! [`WatcherSlab`]: all watchers of the hub, in reusable slots.
+//! [`Watcher`], and the [`WatcherSlab`] that stores all watchers of the hub in reusable slots.
 
 use bytes::Bytes;
 use kelson_storage::applied::EventKind;
@@ -6,58 +6,58 @@ use kelson_storage::applied::EventKind;
 use super::range::WatchedRange;
 use super::stream::StreamId;
 
-/// Where a watcher is kept; used again after the watcher is gone.
+/// A watcher's index in the [`WatcherSlab`]. It is reused after the watcher is removed.
 pub(crate) type Slot = u32;
 
 /// One watcher.
 pub(crate) struct Watcher {
-    /// The stream it belongs to.
+    /// The stream that the watcher belongs to.
     pub(crate) stream: StreamId,
-    /// Its id on that stream.
+    /// The watch id, unique within the stream.
     pub(crate) id: i64,
-    /// What it watches.
+    /// The watched keys.
     pub(crate) range: WatchedRange,
-    /// As asked for; 0: from now on.
+    /// The requested start revision; 0: the revision after the current one.
     pub(crate) start_revision: u64,
-    /// Which events it does not want.
+    /// The kinds of event to omit.
     pub(crate) filters: Filters,
-    /// Whether it wants pairs as they were before.
+    /// Whether events include the previous key-value pair.
     pub(crate) prev_kv: bool,
     /// Whether large responses are split.
     pub(crate) fragment: bool,
-    /// Whether it wants to hear that nothing happened.
+    /// Whether the watcher receives periodic progress notifications while idle.
     pub(crate) progress_notify: bool,
-    /// Whether it got no events since the last progress tick.
+    /// Whether the watcher has received no event since the last progress tick.
     pub(crate) quiet: bool,
-    /// Where it stands.
+    /// The watcher's delivery state.
     pub(crate) place: Place,
 }
 
-/// Where a watcher stands.
+/// The delivery state of a watcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
-    /// In the level group: it has been offered all events below the hub's next revision, and wants none below `floor`.
+    /// All matching events below the hub's next revision have been queued.
     Synced {
-        /// See above.
+        /// The lowest revision that the watcher may receive.
         floor: u64,
     },
-    /// In the catch-up group: it needs history from `position` on. `turn` orders the watchers of a stream.
+    /// The watcher is reading history.
     Unsynced {
-        /// See above.
+        /// The first revision that the watcher still needs.
         position: u64,
-        /// See above.
+        /// The watcher's rank in its stream's round-robin order; the lowest is served first.
         turn: u64,
     },
     /// Ended by a compaction; keeps its id until the client cancels it.
     Ended,
 }
 
-/// Which events a watcher does not want.
+/// The kinds of event that a watcher omits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Filters {
-    /// Source: etcd `NOPUT`.
+    /// Omit puts: the filter `NOPUT`.
     pub(crate) no_put: bool,
-    /// Source: etcd `NODELETE`.
+    /// Omit deletes: the filter `NODELETE`.
     pub(crate) no_delete: bool,
 }
 
@@ -71,9 +71,9 @@ impl Filters {
     }
 }
 
-/// Events for one watcher, still in one list with other watchers' events.
+/// An event matched to a watcher, before the matches are grouped into responses.
 pub(crate) struct Selected {
-    /// For whom.
+    /// The recipient.
     pub(crate) watcher: Slot,
     /// Main revision.
     pub(crate) revision: u64,
@@ -81,7 +81,7 @@ pub(crate) struct Selected {
     pub(crate) event: Bytes,
 }
 
-/// Watchers by slot.
+/// All watchers of the hub, indexed by [`Slot`].
 #[derive(Default)]
 pub(crate) struct WatcherSlab {
     slots: Vec<Option<Watcher>>,
@@ -89,7 +89,7 @@ pub(crate) struct WatcherSlab {
 }
 
 impl WatcherSlab {
-    /// Keeps a watcher and says where.
+    /// Stores a watcher and returns its slot.
     pub(crate) fn add(&mut self, watcher: Watcher) -> Slot {
         if let Some(slot) = self.free.pop() {
             self.slots[slot as usize] = Some(watcher);
@@ -99,21 +99,21 @@ impl WatcherSlab {
         Slot::try_from(self.slots.len() - 1).expect("memory ends before four billion watchers")
     }
 
-    /// Takes a watcher out.
+    /// Removes and returns the watcher in `slot`, if any.
     pub(crate) fn remove(&mut self, slot: Slot) -> Option<Watcher> {
         let watcher = self.slots.get_mut(slot as usize)?.take()?;
         self.free.push(slot);
         Some(watcher)
     }
 
-    /// The watcher in a slot that an index or a stream names.
+    /// Returns the watcher in `slot`. Panics if it is vacant, which a slot in an index or a stream never is.
     pub(crate) fn at(&self, slot: Slot) -> &Watcher {
         self.slots[slot as usize]
             .as_ref()
             .expect("a watcher leaves every index before it leaves the slab")
     }
 
-    /// As [`WatcherSlab::at`].
+    /// Returns the watcher in `slot` for modification. Panics if the slot is vacant.
     pub(crate) fn at_mut(&mut self, slot: Slot) -> &mut Watcher {
         self.slots[slot as usize]
             .as_mut()

@@ -1,4 +1,4 @@
-//! `/metrics`, as dashboards and alert rules of etcd read it (operations specification 4).
+//! `/metrics`, as dashboards and alert rules of etcd read it.
 
 use std::collections::BTreeMap;
 

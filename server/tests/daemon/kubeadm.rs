@@ -1,5 +1,5 @@
 //! The command lines that kubeadm writes for etcd's static pod, verbatim but for addresses, ports and directories, and
-//! the probes that its manifest asks (operations specification 1.6).
+//! the probes that its manifest configures.
 
 use std::path::Path;
 

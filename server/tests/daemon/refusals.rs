@@ -1,5 +1,5 @@
-//! Starts that must fail: the exit code is 1, and the last line says why. These are rows 43 and 44 of the table of bad
-//! input; the others are in `tests/api/bad_input`.
+//! Starts that must fail: the exit code is 1, and the last line says why. Bad input to a running member is
+//! tested in `tests/api/bad_input`.
 
 use std::fs;
 use std::path::Path;

@@ -1,14 +1,15 @@
-//! `--config-file`: etcd's YAML, as texts for the flags that it stands for.
+//! `--config-file`: translates etcd's YAML format into flag values.
 //!
-//! Two differences to etcd, both so that nothing is dropped in silence: what the command line and the environment say goes
-//! before the file instead of being ignored beside one, and keys that mean nothing are named. Durations may be written
-//! as on the command line; a plain number is etcd's nanoseconds.
+//! There are two differences from etcd, so that no setting is dropped silently. Flags and environment
+//! variables override the file, where etcd ignores them if a file is given, and unknown keys are logged.
+//! Durations may be written as on the command line; a plain number is in nanoseconds, as in etcd.
 
 use saphyr::{LoadableYamlNode, Scalar, Yaml};
 
 use crate::config::flags::{self, Kind};
 
-/// Sections of etcd's file and the flags that their keys stand for. Source: operations specification 1.3.
+/// The sections of etcd's file, and the flag that each of their keys sets. Source: `securityConfig` in etcd's
+/// `server/embed/config.go`.
 const SECTIONS: [(&str, &[(&str, &str)]); 2] = [
     (
         "client-transport-security",

@@ -1,4 +1,5 @@
-//! Values as Go's `flag` and `strconv` packages read them, with their error texts: operators' scripts rely on both.
+//! Parsers for booleans, integers and durations with Go's syntax and error texts, on which operators' scripts
+//! rely.
 
 use std::fmt;
 

@@ -1,4 +1,5 @@
-//! Flags, environment and file brought together: which settings were given, under their present names, with typed values.
+//! Merges the command line, the environment and the YAML file into typed values under the flags' current
+//! names.
 
 use std::collections::BTreeMap;
 

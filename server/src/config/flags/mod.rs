@@ -1,4 +1,8 @@
-//! Every flag etcd 3.7 knows, as data: its type, its default, and what this server does with it.
+//! Every flag of etcd 3.7 and Kelson's own, as data: its type, its default and its level of [`Support`].
+//!
+//! `table.rs` is the only list of flags. [`parse`] splits the command line, [`go_value`] parses values,
+//! [`mod@file`] reads the YAML file, and [`merge`] combines the sources. `--help` ([`usage`]) and the
+//! flag reference in `docs/configuration.md` are generated from the table.
 
 pub mod file;
 pub mod go_value;
@@ -42,14 +46,14 @@ pub enum Kind {
     Discarded,
 }
 
-/// What becomes of a flag that is given a value other than its default.
+/// What happens when a flag has a value other than its default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Support {
-    /// It does what it does in etcd.
+    /// The flag takes effect.
     Served,
-    /// It changes nothing, and this is why that is harmless.
+    /// The flag is accepted without effect; the text explains why that is harmless, and is logged.
     WithoutEffect(&'static str),
-    /// The start ends with a message: going on would not be what was asked for.
+    /// Startup fails, because ignoring the flag would be unsafe.
     NotServed,
 }
 
@@ -66,9 +70,9 @@ pub struct Flag {
     pub kind: Kind,
     /// The default, as one would write it.
     pub default: &'static str,
-    /// What is done with it.
+    /// How the flag is supported.
     pub standing: Support,
-    /// One sentence for `--help`; empty for flags that are only tolerated.
+    /// The description in `--help`; empty for flags that are not listed there.
     pub usage: &'static str,
 }
 

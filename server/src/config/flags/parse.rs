@@ -1,4 +1,4 @@
-//! The grammar of Go's `flag` package: what a command line says, before anybody asks what it means.
+//! Splits a command line into flag names and values, with the grammar of Go's `flag` package.
 
 /// One flag as it was given.
 #[derive(Clone, Debug, PartialEq, Eq)]

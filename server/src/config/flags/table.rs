@@ -1,4 +1,6 @@
-//! The table itself, in the order of `--help`. Flags without a sentence are tolerated or refused, not offered.
+//! The flag table, in the order of `--help`. A flag without a usage text is left out of `--help`.
+//!
+//! After a change, regenerate `docs/configuration.md` as `reference.rs` describes.
 
 use super::Kind::{Bool, Discarded, Duration, Gates, Int, OneOf, Text, Uint, Uint32, Urls, UrlsOrNone};
 use super::Support::{NotServed, Served, WithoutEffect};

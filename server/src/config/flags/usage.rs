@@ -1,4 +1,4 @@
-//! The text of `--help`, and the version block of `--version`.
+//! The output of `--help` and `--version`.
 
 use std::fmt::Write;
 

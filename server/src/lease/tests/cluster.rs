@@ -1,4 +1,4 @@
-//! Make-believe members that share one log and one store, each with its own idea of who leads.
+//! Fake members that share one log and one store, each with its own view of who the leader is.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

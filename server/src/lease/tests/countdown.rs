@@ -1,4 +1,4 @@
-//! The countdown against a plain list of deadlines.
+//! Compares the expiry state machine with a plain list of deadlines.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

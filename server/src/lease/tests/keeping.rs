@@ -1,4 +1,4 @@
-//! What clients are told, case by case.
+//! The responses to keepalive and time-to-live requests, case by case.
 
 use std::time::Duration;
 

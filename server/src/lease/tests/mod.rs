@@ -1,4 +1,5 @@
-//! Tests of the countdown alone, and of keeper and task in a cluster of make-believe members on a paused clock.
+//! Tests of the expiry state machine alone, and of the keeper and the task in a fake cluster on a paused
+//! clock.
 
 mod cluster;
 mod countdown;

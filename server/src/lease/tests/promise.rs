@@ -1,4 +1,4 @@
-//! Promise P11 under random elections: leases never end early and always end.
+//! The lease guarantee under random elections: a lease never expires early, and always expires eventually.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,6 +1,7 @@
-//! Walks a header block (RFC 7541), however its bytes arrive, and takes the URL scheme out of its authority.
+//! Incremental scan of an HPACK header block (RFC 7541) that overwrites the `://` in its `:authority` value.
 //!
-//! The walk follows representations and lengths alone: it decodes no string and keeps no table.
+//! The scan follows only representations and lengths: it decodes no string and keeps no header table. The
+//! block may arrive split at any byte.
 
 use std::ops::ControlFlow;
 

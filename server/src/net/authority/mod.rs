@@ -1,14 +1,14 @@
-//! Lets in clients that put a URL where HTTP/2 wants `host:port`.
+//! A workaround for clients that send a URL as `:authority`, where HTTP/2 requires `host:port`.
 //!
-//! Go clients of etcd 3.4 that are given endpoints as URLs send `:authority: http://host:port` on the connections of
-//! their maintenance calls (`etcdctl endpoint status --cluster`, `defrag`, `snapshot save`). Go servers do not look at
-//! it; our HTTP/2 library resets the stream as malformed. Nobody here reads the authority, so the `://` is overwritten
-//! with three letters that are legal there, in place, in the bytes just read.
+//! etcd 3.4 Go clients whose endpoints are URLs send `:authority: http://host:port` on the connections of
+//! their maintenance calls (`etcdctl endpoint status --cluster`, `defrag`, `snapshot save`). Go servers
+//! ignore the value, but h2 resets the stream as malformed. Kelson never reads the authority, so it
+//! overwrites the `://` with three legal letters, in place in the read buffer.
 //!
-//! A header block keeps its length, and so does the decoded value: the sizes of frames and of the header table stay
-//! what the client thinks they are. Most requests refer to the first one's entry in that table. It is evicted by and by
-//! (every call's `grpc-timeout` is an entry), and then sent anew: a connection that had a URL is watched for life. All
-//! others are left alone from their first authority on.
+//! The header block and the decoded value keep their lengths, so frame sizes and the size of the HPACK table
+//! stay as the client computed them. Most requests refer to the table entry of the first one. That entry is
+//! eventually evicted (each call's `grpc-timeout` adds an entry) and sent again, so a connection that has
+//! sent a URL is scanned until it closes. Other connections are not scanned after their first authority.
 
 mod block;
 #[cfg(test)]

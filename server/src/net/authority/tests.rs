@@ -1,3 +1,5 @@
+//! Tests of the `:authority` workaround.
+
 use std::convert::Infallible;
 use std::time::Duration;
 

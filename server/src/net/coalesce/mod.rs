@@ -1,11 +1,12 @@
-//! A reply in one write to its socket.
+//! Write coalescing for HTTP/2 connections: one `write` per response.
 //!
-//! To a stream that takes slices, h2 flushes after each DATA frame of 256 bytes or more. A reply has its trailers after that, so it
-//! took two writes, and as many packets and wake-ups of its client. To other streams h2 gathers frames of less than 1 KiB, but writes the
-//! header of a longer one by itself. [`CoalescingWriter`] puts that and its payload together again, without a copy of the payload.
+//! On a socket with vectored I/O, h2 flushes after every DATA frame of 256 bytes or more, so the trailers
+//! cost a second system call, packet and client wakeup. Without vectored I/O it buffers frames under 1 KiB,
+//! but writes a larger frame's header separately. [`CoalescingWriter`] rejoins that header and its payload
+//! without copying the payload. Both thresholds are internal to h2: check them when upgrading it.
 //!
-//! Go's clients send a ping for each round trip in which they got data, to learn how much a connection can carry. Every other write was
-//! the answer to such a ping; now it goes out with the next reply.
+//! It also delays PING acks so that they share a write with the next response. Go clients ping once per round
+//! trip to estimate the bandwidth-delay product, so the acks would otherwise be half of all writes.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

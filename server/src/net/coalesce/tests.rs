@@ -1,3 +1,5 @@
+//! Tests of write coalescing.
+
 use std::convert::Infallible;
 use std::future::ready;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,5 @@
-//! v3electionpb: Campaign, Proclaim, Leader, Observe, Resign. The leader is the oldest key below `<name>/`.
+//! The Election service (`v3electionpb`): Campaign, Proclaim, Leader, Observe and Resign. The leader is the
+//! oldest key under `<name>/`.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! v3lockpb: Lock and Unlock. A lock is a key that exists for as long as it is held.
+//! The Lock service (`v3lockpb`): Lock and Unlock. A lock is a key that exists for as long as the lock is
+//! held.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! The Lock and Election services.
+//! The [`lock`] and [`election`] services. Both queue their callers as keys under a prefix (`wait_queue.rs`),
+//! and have no replicated state other than those keys.
 
 pub mod election;
 pub mod lock;

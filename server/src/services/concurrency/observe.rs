@@ -1,4 +1,4 @@
-//! Observe: the leader's value, each change of it, then the next leader.
+//! Election's Observe RPC: streams the leader's value, each change to it, and then the next leader's.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

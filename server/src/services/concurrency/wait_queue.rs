@@ -1,8 +1,8 @@
-//! Waiting in line below a key prefix: what locks and elections share (API specification 13.2).
+//! A FIFO queue of keys under a prefix, shared by locks and elections. Source: etcd `client/v3/concurrency`.
 //!
-//! Who wants a turn puts a key of its own below the prefix, attached to its lease. The oldest key has the turn; every
-//! other one waits for the key just before its own to be deleted. Everything is built on the KV, Watch and Lease
-//! handlers, so it sees the same limits and answers as a client that did it by hand.
+//! Each waiter puts its own key under the prefix, attached to its lease. The oldest key is the owner; every
+//! other waiter watches for the deletion of the key just before its own. The queue uses the KV, Watch and
+//! Lease handlers, so it sees the same limits and responses as a client that runs the recipe itself.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::StreamExt;

@@ -1,4 +1,4 @@
-//! Compact.
+//! Compact: proposes a compaction and, with `physical`, waits until this member has deleted the rows.
 
 use std::time::Duration;
 

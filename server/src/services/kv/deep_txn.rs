@@ -1,7 +1,7 @@
-//! Transactions nested deeper than the protobuf decoder follows.
+//! Chooses the error for a transaction nested more deeply than the protobuf decoder allows.
 //!
-//! Up to the depth that Go's decoder takes they are well-formed, only with too many operations; beyond it they are
-//! malformed. Either way nothing here recurses, so no input can exhaust the stack.
+//! Up to the depth that Go's decoder accepts, the request is well-formed and has too many operations; beyond
+//! that it is malformed. This code does not recurse, so no input can overflow the stack.
 
 use bytes::{Buf, Bytes};
 use prost::encoding::{WireType, decode_key, decode_varint};

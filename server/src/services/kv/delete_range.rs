@@ -1,4 +1,4 @@
-//! DeleteRange.
+//! DeleteRange: validates the request and passes the command to `write.rs`.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! The wire layout of a streamed response: encoded bytes, and the places between them where records go.
 //!
-//! Protobuf puts the length before each message, at every level of nesting. The lengths come from measuring the
-//! ranges, so the layout is complete before any record is loaded.
+//! Protobuf puts the length before each message, at every level of nesting. The lengths come from measuring
+//! the ranges, so the layout is complete before any record is loaded.
 
 use std::iter::Peekable;
 

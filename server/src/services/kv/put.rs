@@ -1,4 +1,4 @@
-//! Put.
+//! Put: checks the quota, validates the request and passes the command to `write.rs`.
 
 use std::sync::Arc;
 

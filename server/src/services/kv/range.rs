@@ -1,4 +1,7 @@
-//! Range.
+//! Range: reads keys at one revision of the local store.
+//!
+//! A linearizable read first waits for the node's ReadIndex barrier; a serializable read does not. A read of
+//! many keys runs off the runtime, and a large response is streamed.
 
 use std::sync::Arc;
 
@@ -160,7 +163,7 @@ pub(super) fn is_big(view: &ReadView, range: &Range) -> bool {
     keys_in(view, range) > INLINE_KEYS_MAX
 }
 
-/// Whether a scan in key order can stop at the limit (API specification 3.4).
+/// Whether a scan can stop at the limit: only if the result is in key order and no revision filter applies.
 fn limits_the_scan(range: &Range) -> bool {
     range_stream::is_in_key_order(range) && !range_stream::has_filters(range)
 }

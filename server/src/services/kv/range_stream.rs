@@ -1,8 +1,8 @@
-//! RangeStream: the answer of a range read in chunks, all of one revision (API specification 3.7).
+//! RangeStream: a range read returned in chunks, all at one revision.
 //!
-//! Merged, the chunks are the answer of Range: header, count and `more` come with the last one, which also carries the
-//! last keys. The view of the first chunk serves all of them, so later writes are invisible; a compaction beyond its
-//! revision ends the stream, as it would end a read.
+//! Merged, the chunks equal the response to Range. The last chunk carries the header, the count and `more`,
+//! along with the last keys. All chunks are read from the view of the first, so later writes are invisible. A
+//! compaction past that revision ends the stream, as it would fail a read.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Transactions that only read: they are answered from one view and never enter the log (API specification 2.5, 5.7).
+//! Detects read-only transactions. As in etcd, they are served from one view of the store and never enter the
+//! log.
 
 use kelson_proto::etcdserverpb as pb;
 use kelson_storage::command::{Compare, Range, Txn, TxnOp};

@@ -1,7 +1,8 @@
 //! Unary responses that are read while they are sent: one gRPC message whose length is measured first.
 //!
-//! However long the message and however slow its client, the member holds one window of records and the chunks in
-//! flight. That memory is reserved before the first byte is sent, so a response that has begun never waits for it.
+//! However long the message and however slow its client, the member holds one window of records and the
+//! chunks in flight. That memory is reserved before the first byte is sent, so a response that has begun
+//! never waits for it.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Txn.
+//! Txn: serves a read-only transaction from the local store, and passes any other to `write.rs`.
 
 use std::sync::Arc;
 

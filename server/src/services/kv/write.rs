@@ -1,8 +1,9 @@
-//! Responses to Put, DeleteRange and transactions that go through the log.
+//! Proposes Put, DeleteRange and transactions that write, and produces their responses.
 //!
-//! Apply reads only small results and leaves the rest as pinned queries, which are read here. The budget can refuse
-//! a write only before it is proposed. Once it is applied, its response waits for memory as long as the client does,
-//! and a failure to produce it is reported as Unknown, never with a code that means "not written".
+//! Apply reads only small results and leaves the rest as pinned queries, which are read here. The budget can
+//! refuse a write only before it is proposed. Once it is applied, its response waits for memory as long as
+//! the client does, and a failure to produce it is reported as Unknown, never with a code that means "not
+//! written".
 
 use std::sync::Arc;
 

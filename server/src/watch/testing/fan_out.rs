@@ -1,4 +1,4 @@
-//! A hub with many watchers and clients that take what they get at once: what one event costs, without sockets.
+//! A hub with many watchers whose clients read immediately, to measure the cost of one event without sockets.
 
 use std::sync::Arc;
 use std::task::{Poll, Waker};

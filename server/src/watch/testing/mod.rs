@@ -1,4 +1,4 @@
-//! A hub without tasks, sockets and clocks, in a world that checks what comes out of it.
+//! A test harness that drives a hub without tasks, sockets or clocks and checks its responses.
 #![cfg_attr(not(test), allow(dead_code, reason = "the hub's own tests use the rest"))]
 #![allow(clippy::unwrap_used, clippy::panic, reason = "it is a test")]
 
@@ -9,8 +9,8 @@ pub(crate) mod world;
 use self::steps::{CLIENTS, KEYS, Play, RANGES, Start, Step, Write};
 use self::world::Chronicle;
 
-/// Plays what `choose` chooses, and panics when one of P9's nine words is broken. `choose(n)` is a number below `n`; none
-/// ends the play.
+/// Runs the steps that `choose` selects, and panics if a watch guarantee (`docs/guarantees.md`) is violated.
+/// `choose(n)` returns a number below `n`, or `None` to end the run.
 pub fn play(mut choose: impl FnMut(usize) -> Option<usize>) {
     let mut number = |end: usize| choose(end).unwrap_or(0);
     let store = Chronicle::new(1 + number(5), 100 + 16 * number(120));

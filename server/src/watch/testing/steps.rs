@@ -1,4 +1,4 @@
-//! Everything that can happen to a hub, as data: a property test and the fuzzer choose from the same.
+//! Every input to a hub, as data. The property test and the fuzzer draw from the same steps.
 
 use bytes::Bytes;
 use kelson_proto::etcdserverpb::WatchCreateRequest;

@@ -1,5 +1,7 @@
-//! The world around a hub: a store that remembers everything, clients that read when told to, and the check of the
-//! nine words of P9 on each response that a client takes.
+//! The model around a hub: a store that keeps all history, clients that read on command, and a checker.
+//!
+//! Each response that a client reads is checked: events arrive in order, once and without gaps, a revision is
+//! never split across responses, and a progress notification never precedes an event that it covers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -42,7 +44,7 @@ pub(crate) enum Change {
 pub(crate) struct Chronicle {
     inner: Mutex<Inner>,
     ring: EventRing,
-    /// Revisions per bite of history.
+    /// Revisions per history batch.
     batch_revisions: usize,
 }
 
@@ -397,7 +399,7 @@ impl World {
         }
     }
 
-    /// The hub reads one bite of history; false if nobody wants one.
+    /// Lets the hub read one history batch; false if no watcher needs one.
     pub(crate) fn read_history(&mut self) -> bool {
         let Some(from) = self.hub.wants_history() else {
             return false;

@@ -1,4 +1,5 @@
-//! All interleavings of a few inputs, up to a length at which the order of any two of them matters somewhere.
+//! Exhaustive interleavings of a few inputs, long enough that the order of any two of them matters in some
+//! case.
 
 use bytes::Bytes;
 use kelson_proto::etcdserverpb::WatchCreateRequest;

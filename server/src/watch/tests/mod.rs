@@ -1,4 +1,4 @@
-//! Tests of the hub and its task against a plain store that remembers everything.
+//! Tests of the hub and its task, mostly against a model store that keeps all history.
 
 mod interleavings;
 mod model;

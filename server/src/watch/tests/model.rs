@@ -1,4 +1,4 @@
-//! Random interleavings of everything that can happen to a hub; the world checks each response.
+//! Random interleavings of all inputs to a hub, with each response checked against the model.
 
 use proptest::prelude::*;
 

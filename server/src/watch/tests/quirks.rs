@@ -1,4 +1,4 @@
-//! One test for each quirk of API specification 6 and 14.
+//! One test for each edge case of etcd's Watch API that Kelson reproduces.
 
 use bytes::Bytes;
 use kelson_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};

@@ -1,6 +1,6 @@
-//! The hub over the real store: what the ring gives and what history gives are the same bytes.
+//! The hub over the real store: events from the ring and from history are byte for byte the same.
 //!
-//! On a paused clock: there a bite takes no time, so that the next one need not wait for as long.
+//! The clock is paused, so a history batch takes no time and no pause follows it.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The task and the streams around the hub, on a paused clock.
+//! Tests of the hub's task and streams, on a paused clock.
 
 use std::sync::Arc;
 use std::time::Duration;
