@@ -13,39 +13,25 @@
 //!
 //! Every figure is printed with the settings that made it. Errors are counted and shown, never dropped.
 
-mod arguments;
 mod calibration;
-mod checkpoints;
-mod compare;
-mod connection;
-mod everything;
-mod expiry;
-mod fanout;
-mod goals;
-mod growth;
-mod kubernetes;
-mod load;
-mod plot;
-mod process;
-mod profiled;
-mod ratio;
-mod report;
-mod scenes;
-mod soak;
-mod summary;
-mod sweep;
-mod timer;
-mod tool;
-mod transactions;
+mod cli;
+mod client;
+mod cluster;
+mod stats;
+mod suite;
+mod workload;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use arguments::{Arguments, HELP};
-use growth::Growing;
-use load::{Length, Load, Work};
+use cli::{Arguments, HELP};
+use client::connection;
+use stats::latency;
+use suite::growth::{self, Growing};
+use suite::{compare, everything, kubernetes, pgo, soak, sweep};
 use tokio::time::Instant;
+use workload::kv::{self, Length, Load, Work};
 
 /// The generator shares the cores with the servers that it measures; the C library's allocator takes a fifth of its time.
 #[global_allocator]
@@ -88,7 +74,7 @@ async fn run() -> anyhow::Result<()> {
         "build" => {
             let directory = PathBuf::from(arguments.text("dir", "target/profiled"));
             arguments.finish()?;
-            let server = profiled::build(&directory).await?;
+            let server = pgo::build(&directory).await?;
             println!("{}", server.display());
             Ok(())
         }
@@ -244,14 +230,14 @@ async fn put_load_on(mut arguments: Arguments) -> anyhow::Result<()> {
     anyhow::ensure!(load.keys > 0, "--keys must be 1 at least");
     let channels = connection::connect(&endpoints, connections).await?;
     println!("{load}");
-    let summary = load::run(&channels, &load).await?;
+    let summary = kv::run(&channels, &load).await?;
     println!("{summary}");
     let slowest = summary.slowest(3).into_iter();
     let slowest: Vec<String> = slowest
         .map(|(due, took)| format!("{took:.0?} after {due:.1?}"))
         .collect();
     println!("the slowest requests took {}", slowest.join(", "));
-    if let Some(p99) = summary::median(summary.quantile_by_second(0.99)) {
+    if let Some(p99) = latency::median(summary.quantile_by_second(0.99)) {
         println!("the middle second had a p99 of {p99:.3?}");
     }
     Ok(())

@@ -1,6 +1,8 @@
 //! Server processes of the benchmark's own: members on free ports of this machine, in fresh directories, and what they
 //! use of it.
 
+pub mod checkpoints;
+
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -15,7 +17,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
-use crate::connection::{self, Channel};
+use crate::client::connection::{self, Channel};
 
 /// How long a server may take to serve.
 const START_TIMEOUT: Duration = Duration::from_secs(120);

@@ -14,9 +14,9 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::connection;
-use crate::process::{Cluster, disk_written};
-use crate::scenes;
+use crate::client::connection;
+use crate::cluster::{Cluster, disk_written};
+use crate::workload::list;
 
 use api::{Api, Kind};
 use watching::Watchers;
@@ -249,7 +249,7 @@ async fn compact(api: &Arc<Api>, plan: &Plan, start: Instant) -> anyhow::Result<
     while due < start + plan.time {
         tokio::time::sleep_until(due).await;
         let now = api.revision().await?;
-        scenes::compact(api.channel(), last).await?;
+        list::compact(api.channel(), last).await?;
         (last, done, due) = (now, done + 1, due + plan.compaction);
     }
     Ok(done)

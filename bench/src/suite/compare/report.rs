@@ -6,9 +6,9 @@ use std::path::Path;
 use serde::Serialize;
 
 use crate::calibration::{Calibration, DiskTail};
-use crate::goals;
-use crate::growth::Growth;
-use crate::ratio::middle;
+use crate::stats::ratio::middle;
+use crate::suite::compare::goals;
+use crate::suite::growth::Growth;
 
 /// One run of one load. Times in microseconds.
 #[derive(Clone, Debug, Serialize)]

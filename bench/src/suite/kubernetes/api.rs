@@ -14,10 +14,10 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::Plan;
-use crate::connection::Channel;
-use crate::scenes;
-use crate::summary::Summary;
-use crate::transactions::{self, Write};
+use crate::client::connection::Channel;
+use crate::stats::latency::Summary;
+use crate::workload::list;
+use crate::workload::txn::{self, Write};
 
 /// Prefixes of what there is much of.
 pub const RESOURCES: [&str; 4] = [
@@ -156,7 +156,7 @@ impl Api {
                     }
                     if number < pods {
                         let create = Write::Put(api.value(POD_BYTES, due), 0);
-                        api.send(transactions::if_unchanged(&staying_pod(number), 0, create))
+                        api.send(txn::if_unchanged(&staying_pod(number), 0, create))
                             .await?;
                     }
                 }
@@ -197,7 +197,7 @@ impl Api {
         let create = Write::Put(self.value(POD_BYTES, due), 0);
         let request = TxnRequest {
             failure: Vec::new(),
-            ..transactions::if_unchanged(&living_pod(number), 0, create)
+            ..txn::if_unchanged(&living_pod(number), 0, create)
         };
         let reply = self.send(request).await?;
         let revision = reply.header.as_ref().map_or(0, |header| header.revision);
@@ -225,9 +225,7 @@ impl Api {
         let lease = self.lease_of_events().await?;
         let key = Bytes::from(format!("/registry/events/default/pod-{number:08}.{event}"));
         let create = Write::Put(self.value(EVENT_BYTES, due), lease);
-        self.send(transactions::if_unchanged(&key, 0, create))
-            .await
-            .map(drop)
+        self.send(txn::if_unchanged(&key, 0, create)).await.map(drop)
     }
 
     /// A pod is read that the cache must not answer.
@@ -255,12 +253,12 @@ impl Api {
 
     /// The present revision.
     pub async fn revision(&self) -> anyhow::Result<i64> {
-        scenes::revision(self.channel()).await
+        list::revision(self.channel()).await
     }
 
     /// Reads all of a resource in pages; returns how many objects there are.
     pub async fn list(&self, resource: &str) -> anyhow::Result<u64> {
-        scenes::paged(&mut self.kv(), &range_of(resource)).await
+        list::paged(&mut self.kv(), &range_of(resource)).await
     }
 
     /// A value that tells when its write was due: microseconds after the start, in its first eight bytes.
@@ -298,8 +296,8 @@ impl Api {
     async fn write(&self, key: &Bytes, cached: &AtomicI64, write: impl Fn() -> Write) -> Result<(), Status> {
         let mut known = cached.load(Ordering::Relaxed);
         loop {
-            let reply = self.send(transactions::if_unchanged(key, known, write())).await?;
-            let (held, revision) = transactions::outcome(&reply)?;
+            let reply = self.send(txn::if_unchanged(key, known, write())).await?;
+            let (held, revision) = txn::outcome(&reply)?;
             cached.store(revision, Ordering::Relaxed);
             if held {
                 return Ok(());

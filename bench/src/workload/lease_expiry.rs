@@ -18,8 +18,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::connection::Channel;
-use crate::summary::Summary;
+use crate::client::connection::Channel;
+use crate::stats::latency::Summary;
 
 /// Grants under way at once.
 const CLIENTS: u64 = 64;

@@ -15,9 +15,9 @@ use prost::Message;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::connection::{self, Channel};
-use crate::process::Cluster;
-use crate::summary::Summary;
+use crate::client::connection::{self, Channel};
+use crate::cluster::Cluster;
+use crate::stats::latency::Summary;
 
 /// Objects of a page, as kube-apiserver's caches read them.
 const PAGE: i64 = 10_000;

@@ -13,12 +13,12 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 pub use self::curves::{Curve, Growth, Point};
-use crate::connection::{self, Channel};
-use crate::load::{self, Length, Load, Series, Work};
-use crate::process::Server;
-use crate::ratio::{Ratio, median};
-use crate::scenes::{self, Way};
-use crate::summary::Summary;
+use crate::client::connection::{self, Channel};
+use crate::cluster::Server;
+use crate::stats::latency::Summary;
+use crate::stats::ratio::{Ratio, median};
+use crate::workload::kv::{self, Length, Load, Series, Work};
+use crate::workload::list::{self, Way};
 
 /// Sizes that servers grow to, by default.
 pub const SIZES: [u64; 4] = [10_000, 100_000, 1_000_000, 5_000_000];
@@ -38,7 +38,7 @@ const FIGURE_TIME_MAX: Duration = Duration::from_secs(3);
 const PAST: u64 = 100_000;
 
 /// Puts come at this rate for so long, so that their p99 and CPU can be held against each other whatever else a server has to
-/// do. At twice the rate a host that limits its machines may begin to stop them (`calibration/stops.rs`): p99 was 0.7 or 14 ms then,
+/// do. At twice the rate a host that limits its machines may begin to stop them (`calibration/host_stalls.rs`): p99 was 0.7 or 14 ms then,
 /// of the same member.
 const PUTS_PER_SECOND: f64 = 1000.0;
 const PUTS_TIME: Duration = Duration::from_secs(2);
@@ -92,7 +92,7 @@ impl First {
             Growing::Keys => {
                 // As [`look`] does to the one that grows: puts are quicker once some have gone through a log.
                 let channels = connection::connect(&[server.endpoint()], PUT_CONNECTIONS).await?;
-                load::rewrite(&channels, size.min(PAST), value_bytes, PAST).await?;
+                kv::rewrite(&channels, size.min(PAST), value_bytes, PAST).await?;
                 size
             }
             Growing::Revisions { keys } => keys,
@@ -182,12 +182,12 @@ async fn grow(server: &Server, growing: Growing, size: u64, value_bytes: usize) 
     let channels = connection::connect(&[server.endpoint()], PUT_CONNECTIONS).await?;
     match growing {
         Growing::Keys => {
-            load::fill(&channels, size, value_bytes).await?;
+            kv::fill(&channels, size, value_bytes).await?;
         }
         Growing::Revisions { keys } => {
-            let now = scenes::revision(&channels[0]).await?;
+            let now = list::revision(&channels[0]).await?;
             let missing = size.saturating_sub(now.unsigned_abs());
-            load::rewrite(&channels, keys, value_bytes, missing).await?;
+            kv::rewrite(&channels, keys, value_bytes, missing).await?;
         }
     }
     Ok(begun.elapsed())
@@ -205,13 +205,13 @@ async fn look(
     let channel = &channels[0];
     let (keys, then) = match plan.growing {
         Growing::Keys => {
-            let then = scenes::revision(channel).await?;
-            load::rewrite(&channels, size.min(PAST), value_bytes, PAST).await?;
+            let then = list::revision(channel).await?;
+            kv::rewrite(&channels, size.min(PAST), value_bytes, PAST).await?;
             (size, then)
         }
         // The first keys are there from the start.
         Growing::Revisions { keys } => {
-            let now = scenes::revision(channel).await?;
+            let now = list::revision(channel).await?;
             (keys, (now - PAST.cast_signed()).max(2))
         }
     };
@@ -235,7 +235,7 @@ async fn look(
     );
     let (paged_us_each, pairs_wanted) = match role {
         Role::Judged => {
-            let lists = scenes::list(channel, Way::Paged, LISTS, FIGURE_TIME_MAX).await?;
+            let lists = list::list(channel, Way::Paged, LISTS, FIGURE_TIME_MAX).await?;
             (Some(micros(lists.quantile(0.5)) / keys as f64), plan.pairs)
         }
         // etcd counts all remaining keys for each page: half a minute for a million, and it grows with their square.

@@ -6,8 +6,8 @@ use std::path::Path;
 use serde::Serialize;
 
 use super::{FIGURE_TIME_MAX, Growing, PAST, PUTS_PER_SECOND, PUTS_TIME, READS};
-use crate::plot::{Axis, Line, Plot, Scale};
-use crate::ratio::Ratio;
+use crate::stats::plot::{Axis, Line, Plot, Scale};
+use crate::stats::ratio::Ratio;
 
 /// Servers that have grown in the same way.
 #[derive(Clone, Debug, Serialize)]

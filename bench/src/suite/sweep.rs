@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::connection;
-use crate::load::{self, Length, Load, Work};
-use crate::plot::{Axis, Line, Plot, Scale};
-use crate::process::Cluster;
+use crate::client::connection;
+use crate::cluster::Cluster;
+use crate::stats::plot::{Axis, Line, Plot, Scale};
+use crate::workload::kv::{self, Length, Load, Work};
 
 /// Puts asked for per second, by default.
 pub const RATES: [u64; 9] = [1000, 2000, 4000, 6000, 8000, 10_000, 12_000, 16_000, 20_000];
@@ -52,7 +52,7 @@ pub async fn compare(
                 length: Length::Time(Duration::from_secs(seconds)),
             };
             let before = cluster.usage()?;
-            let summary = load::run(&channels, &load).await?;
+            let summary = kv::run(&channels, &load).await?;
             let cpu = cluster.usage()?.cpu.saturating_sub(before.cpu);
             #[expect(clippy::cast_precision_loss, reason = "microseconds of one run")]
             let each = cpu.as_micros() as f64 / summary.count().max(1) as f64;

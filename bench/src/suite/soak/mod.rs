@@ -10,14 +10,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::calibration;
-use crate::checkpoints::{self, Span};
-use crate::connection::{self, Channel};
-use crate::load::{self, Length, Load, Series, Work};
-use crate::plot::{Axis, Line, Plot, Scale, Times};
-use crate::process::{Cluster, MachineTime, own_cpu};
-use crate::ratio::median;
-use crate::scenes;
-use crate::summary::{PART, Summary};
+use crate::client::connection::{self, Channel};
+use crate::cluster::checkpoints::{self, Span};
+use crate::cluster::{Cluster, MachineTime, own_cpu};
+use crate::stats::latency::{PART, Summary};
+use crate::stats::plot::{Axis, Line, Plot, Scale, Times};
+use crate::stats::ratio::median;
+use crate::workload::kv::{self, Length, Load, Series, Work};
+use crate::workload::list;
 
 const MEMBERS: usize = 3;
 const CONNECTIONS: usize = 10;
@@ -136,7 +136,7 @@ impl Members {
         let mut endpoints = cluster.endpoints();
         endpoints.rotate_left(cluster.leader().await?);
         let channels = connection::connect(&endpoints, CONNECTIONS).await?;
-        load::fill(&channels, KEYS, 256).await?;
+        kv::fill(&channels, KEYS, 256).await?;
         // So that the first compaction finds as many dead rows as all that follow: with a third of them a server can do more than
         // it will be able to.
         let length = Length::Time(COMPACTION_INTERVAL.mul_f64(share));
@@ -154,7 +154,7 @@ impl Members {
         // Beside the load: a pause that only compaction sees would not be in the picture.
         let compact = async {
             match compacts {
-                true => scenes::compact_everything(&self.channels[0]).await,
+                true => list::compact_everything(&self.channels[0]).await,
                 false => Ok(()),
             }
         };

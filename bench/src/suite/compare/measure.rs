@@ -10,17 +10,17 @@ use tokio::time::Instant;
 use super::rows::{Filled, Measured, Row};
 use super::{BESIDE_CONNECTIONS, Plan};
 use crate::calibration::{self, DiskTail};
-use crate::connection::{self, Channel};
-use crate::expiry;
-use crate::fanout::{self, Fanout, Laggard, Watching};
-use crate::goals::{COMPACTION_OVER_CALM_MAX, LAGGARD_OVER_CALM_MAX};
-use crate::load::{self, Length, Load, Nodes, Work};
-use crate::process::{Cluster, MachineTime, Usage, disk_written, own_cpu};
-use crate::ratio;
-use crate::report::Figures;
-use crate::scenes;
-use crate::summary::{Summary, median};
-use crate::tool;
+use crate::client::connection::{self, Channel};
+use crate::cluster::{Cluster, MachineTime, Usage, disk_written, own_cpu};
+use crate::stats::latency::{Summary, median};
+use crate::stats::ratio;
+use crate::suite::compare::goals::{COMPACTION_OVER_CALM_MAX, LAGGARD_OVER_CALM_MAX};
+use crate::suite::compare::report::Figures;
+use crate::workload::etcd_tool;
+use crate::workload::kv::{self, Length, Load, Nodes, Work};
+use crate::workload::lease_expiry;
+use crate::workload::list;
+use crate::workload::watch::{self, Fanout, Laggard, Watching};
 
 /// How often a row of lists reads everything.
 const LISTS: u32 = 3;
@@ -90,13 +90,13 @@ pub async fn measure(
     if let Some((keys, value_bytes)) = row.filled.filter(|_| row.filled != filled) {
         match &row.work {
             // It counts revisions.
-            Measured::Fanout { .. } => load::rewrite(&channels, keys, value_bytes, keys).await?,
-            _ => load::fill(&channels, keys, value_bytes).await?,
+            Measured::Fanout { .. } => kv::rewrite(&channels, keys, value_bytes, keys).await?,
+            _ => kv::fill(&channels, keys, value_bytes).await?,
         };
     }
     if let Measured::LeaderKilled(times) = &row.work {
         // What members used ends with them.
-        let gaps = scenes::kill_leaders(cluster, *times).await?;
+        let gaps = list::kill_leaders(cluster, *times).await?;
         return Ok(figures(&gaps.into(), Used::default()));
     }
     let prepared = prepare(row, rate, plan, &channels, filled).await?;
@@ -157,7 +157,7 @@ async fn run_beside_syncs(
         ..load.clone()
     };
     let (summary, tail) = tokio::join!(
-        load::run(channels, &load),
+        kv::run(channels, &load),
         calibration::disk_tail(&plan.directory, time)
     );
     Ok((summary?, tail?))
@@ -193,7 +193,7 @@ async fn beside_compaction_of(
     let theirs = connection::connect(&others.endpoints(), BESIDE_CONNECTIONS).await?;
     write_history(&theirs, load, HISTORY_WRITES).await?;
     let mut calm = calm_p99s(channels, load, rate, plan).await?;
-    let compact = scenes::compact_everything(&theirs[0]);
+    let compact = list::compact_everything(&theirs[0]);
     let beside = run_beside_syncs(channels, load, rate, SPACE_IS_BACK, plan);
     let (beside, compacted) = tokio::join!(beside, compact);
     let (beside, _) = beside?;
@@ -212,7 +212,7 @@ async fn beside_others_laggard(
 ) -> anyhow::Result<Outcome> {
     let theirs = connection::connect(&laggard.endpoints, BESIDE_CONNECTIONS).await?;
     if let Some((keys, value_bytes)) = history {
-        load::rewrite(&theirs, keys, value_bytes, keys).await?;
+        kv::rewrite(&theirs, keys, value_bytes, keys).await?;
         tokio::time::sleep(IDLE_SETTLES).await;
     }
     beside_a_laggard(channels, fanout, laggard).await
@@ -221,7 +221,7 @@ async fn beside_others_laggard(
 /// Writes each of a load's keys so many times.
 async fn write_history(channels: &[Channel], load: &Load, times: usize) -> anyhow::Result<()> {
     for _ in 0..times {
-        load::fill(channels, load.keys, load.value_bytes).await?;
+        kv::fill(channels, load.keys, load.value_bytes).await?;
     }
     // What was filled is still written behind.
     tokio::time::sleep(IDLE_SETTLES).await;
@@ -248,12 +248,12 @@ async fn prepare(
     match &row.work {
         Measured::Load { load, .. } => {
             let nodes = match load.work {
-                Work::NodeLeases => load::make_nodes(channels, load).await?,
+                Work::NodeLeases => kv::make_nodes(channels, load).await?,
                 _ => Nodes::default(),
             };
             let mut warm_up = load.clone();
             warm_up.length = Length::Time(Duration::from_secs(1));
-            load::run_knowing(channels, &warm_up, nodes.clone()).await?;
+            kv::run_knowing(channels, &warm_up, nodes.clone()).await?;
             return Ok(Prepared {
                 nodes,
                 calm_p99s: Vec::new(),
@@ -291,20 +291,20 @@ async fn perform(
                 match beside {
                     Some(beside) => {
                         let endpoints = cluster.endpoints();
-                        load::run_beside(&endpoints, BESIDE_CONNECTIONS, beside)
+                        kv::run_beside(&endpoints, BESIDE_CONNECTIONS, beside)
                             .await
                             .map(drop)
                     }
                     None => Ok(()),
                 }
             };
-            let (summary, beside) = tokio::join!(load::run_knowing(channels, &load, nodes), beside);
+            let (summary, beside) = tokio::join!(kv::run_knowing(channels, &load, nodes), beside);
             beside?;
             summary?.into()
         }
         Measured::Tool { words, clients } => {
             let tool = plan.tool.as_deref().context("the tool's rows need the tool")?;
-            let said = tool::run(tool, &cluster.endpoints(), row.connections, *clients, words).await?;
+            let said = etcd_tool::run(tool, &cluster.endpoints(), row.connections, *clients, words).await?;
             Outcome {
                 rate: said.rate,
                 count: said.count,
@@ -314,8 +314,8 @@ async fn perform(
             }
         }
         Measured::Expiry(settings) => {
-            let granted = expiry::grant(channels, settings).await?;
-            expiry::run(&channels[0], granted).await?.into()
+            let granted = lease_expiry::grant(channels, settings).await?;
+            lease_expiry::run(&channels[0], granted).await?.into()
         }
         Measured::IdleWatchers(settings) => {
             let begun = Instant::now();
@@ -345,7 +345,7 @@ async fn perform(
             };
             beside_a_laggard(channels, fanout, &laggard).await?
         }
-        Measured::List(way) => scenes::list(&channels[0], *way, LISTS, LISTS_TIME_MAX)
+        Measured::List(way) => list::list(&channels[0], *way, LISTS, LISTS_TIME_MAX)
             .await?
             .into(),
         Measured::Idle(time) => {
@@ -360,7 +360,7 @@ async fn perform(
         }
         Measured::Compaction { load, .. } => {
             let compacted_at = Instant::now();
-            let compact = scenes::compact_everything(&channels[0]);
+            let compact = list::compact_everything(&channels[0]);
             // However long the compaction takes, it is over then.
             let beside = run_beside_syncs(channels, load, rate, SPACE_IS_BACK, plan);
             let (beside, compacted) = tokio::join!(beside, compact);
@@ -402,7 +402,7 @@ async fn beside_a_laggard(
         let calm = watch(channels, fanout).await?;
         let (end, ended) = oneshot::channel();
         let laggard = laggard.clone();
-        let laggard = load::beside(async move || fanout::keep_catching_up(&laggard, ended).await);
+        let laggard = kv::beside(async move || watch::keep_catching_up(&laggard, ended).await);
         let watched = async {
             let watched = watch(channels, fanout).await;
             drop(end);

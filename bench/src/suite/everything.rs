@@ -8,9 +8,9 @@ use std::time::Duration;
 use anyhow::Context;
 use tokio::time::Instant;
 
-use crate::compare;
-use crate::growth::{self, Growing};
-use crate::sweep;
+use crate::suite::compare;
+use crate::suite::growth::{self, Growing};
+use crate::suite::sweep;
 
 /// Time for each rate of latency against load.
 const SWEEP_SECONDS: u64 = 5;

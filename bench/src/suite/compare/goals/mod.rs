@@ -5,7 +5,7 @@ pub mod growth;
 use std::fmt;
 
 use crate::calibration::Calibration;
-use crate::report::{Figures, RowReport};
+use crate::suite::compare::report::{Figures, RowReport};
 
 /// How many times the calm p99 that beside a compaction may be.
 pub const COMPACTION_OVER_CALM_MAX: f64 = 1.3;
@@ -236,7 +236,7 @@ pub fn table(rows: &[RowReport], calibration: &Calibration) -> String {
 mod tests {
     use super::*;
     use crate::calibration::DiskTail;
-    use crate::report::tests::figures;
+    use crate::suite::compare::report::tests::figures;
 
     #[test]
     fn goals_are_judged_by_medians_of_ratios_and_by_the_worst_run() {

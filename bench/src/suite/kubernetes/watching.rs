@@ -16,8 +16,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::api::{Api, RESOURCES, range_of};
-use crate::connection::Channel;
-use crate::summary::Summary;
+use crate::client::connection::Channel;
+use crate::stats::latency::Summary;
 
 /// Resources of which nothing is heard: the other built-in ones, and those of two hundred custom definitions.
 const QUIET_RESOURCES: usize = 266;

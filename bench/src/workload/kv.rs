@@ -21,10 +21,10 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::connection::{Channel, connect};
-use crate::summary::Summary;
-use crate::timer::Timer;
-use crate::transactions;
+use crate::client::connection::{Channel, connect};
+use crate::client::timer::Timer;
+use crate::stats::latency::Summary;
+use crate::workload::txn;
 
 /// Puts of one transaction while filling; etcd allows 128 operations.
 const TXN_PUTS_MAX: u64 = 100;
@@ -451,11 +451,11 @@ impl Shared {
             ..RangeRequest::default()
         };
         let found = client.range(read).await?.into_inner();
-        let mut revision = transactions::revision_of(&found.kvs)?;
+        let mut revision = txn::revision_of(&found.kvs)?;
         loop {
-            let request = transactions::put_if_unchanged(&key, revision, self.value.clone());
+            let request = txn::put_if_unchanged(&key, revision, self.value.clone());
             let reply = client.txn(request).await?.into_inner();
-            match transactions::outcome(&reply)? {
+            match txn::outcome(&reply)? {
                 (true, _) => return Ok(()),
                 (false, newer) => revision = newer,
             }
@@ -468,9 +468,9 @@ impl Shared {
         let cached = &self.nodes[node as usize];
         loop {
             let expected = cached.load(Ordering::Relaxed);
-            let request = transactions::put_if_unchanged(&key, expected, self.value.clone());
+            let request = txn::put_if_unchanged(&key, expected, self.value.clone());
             let reply = client.txn(request).await?.into_inner();
-            let (held, revision) = transactions::outcome(&reply)?;
+            let (held, revision) = txn::outcome(&reply)?;
             cached.store(revision, Ordering::Relaxed);
             if held {
                 return Ok(());

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use super::{MEMBERS, Plan};
-use crate::expiry::Expiry;
-use crate::fanout::Fanout;
-use crate::goals;
-use crate::load::{Length, Load, Work};
-use crate::process::Cluster;
-use crate::scenes::Way;
+use crate::cluster::Cluster;
+use crate::suite::compare::goals;
+use crate::workload::kv::{Length, Load, Work};
+use crate::workload::lease_expiry::Expiry;
+use crate::workload::list::Way;
+use crate::workload::watch::Fanout;
 
 /// How often the leader is killed in each pair.
 const LEADER_KILLS: u32 = 3;

@@ -1,7 +1,9 @@
 //! Two servers side by side: the same loads, on clusters of three members with equal flags in fresh directories, load by load in
 //! turns, so that both meet the same machine. What counts is the median of the ratios of the pairs.
 
+mod goals;
 mod measure;
+mod report;
 mod rows;
 
 use std::path::{Path, PathBuf};
@@ -12,8 +14,8 @@ use tokio::time::Instant;
 use self::measure::measure;
 use self::rows::{Filled, Measured, Row, describe, is_named, rows};
 use crate::calibration::{BesideRow, Calibration, ToolRow};
-use crate::process::Cluster;
-use crate::report::{Report, RowReport};
+use crate::cluster::Cluster;
+use crate::suite::compare::report::{Report, RowReport};
 
 /// Members of each cluster.
 const MEMBERS: usize = 3;

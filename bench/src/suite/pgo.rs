@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-use crate::connection;
-use crate::everything::on_path;
-use crate::fanout::{Fanout, Watching};
-use crate::load::{self, Length, Load, Work};
-use crate::process::Cluster;
-use crate::scenes::{self, Way};
+use crate::client::connection;
+use crate::cluster::Cluster;
+use crate::suite::everything::on_path;
+use crate::workload::kv::{self, Length, Load, Work};
+use crate::workload::list::{self, Way};
+use crate::workload::watch::{Fanout, Watching};
 
 /// How long members do each kind of work. Longer: nothing is learned that is not known after some thousands of requests.
 const TIME: Duration = Duration::from_secs(5);
@@ -79,14 +79,14 @@ async fn work(server: &Path, directory: &Path) -> anyhow::Result<()> {
         };
         println!("  {load}");
         let channels = connection::connect(&cluster.endpoints(), connections).await?;
-        load::run(&channels, &load).await?;
+        kv::run(&channels, &load).await?;
     }
     let channels = connection::connect(&cluster.endpoints(), 3).await?;
     for way in [Way::Unary, Way::Streamed, Way::Paged] {
         println!("  lists of all keys {way}");
-        scenes::list(&channels[0], way, LISTS, TIME).await?;
+        list::list(&channels[0], way, LISTS, TIME).await?;
     }
-    scenes::compact_everything(&channels[0]).await?;
+    list::compact_everything(&channels[0]).await?;
     let watched = Fanout {
         watchers: 1000,
         streams: 10,

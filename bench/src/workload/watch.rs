@@ -20,10 +20,10 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use crate::connection::{self, Channel};
-use crate::load;
-use crate::scenes;
-use crate::summary::Summary;
+use crate::client::connection::{self, Channel};
+use crate::stats::latency::Summary;
+use crate::workload::kv;
+use crate::workload::list;
 
 /// Creates under way on a stream.
 const CREATES_AHEAD: usize = 64;
@@ -99,7 +99,7 @@ impl Watching {
         for stream in 0..settings.streams {
             let channel = channels[stream as usize % channels.len()].clone();
             let numbers = (0..settings.watchers).filter(|number| number % settings.streams == stream);
-            let keys = numbers.map(|number| load::key(number % settings.keys)).collect();
+            let keys = numbers.map(|number| kv::key(number % settings.keys)).collect();
             let (requests, replies) = open_stream(channel, keys).await?;
             watching.requests.push(requests);
             watching.streams.spawn(receive(watching.shared.clone(), replies));
@@ -210,7 +210,7 @@ async fn write(
         let mut value = vec![b'v'; settings.value_bytes.max(8)];
         value[..8].copy_from_slice(&micros_since(shared.started).to_be_bytes());
         let request = PutRequest {
-            key: load::key(number % settings.keys).into(),
+            key: kv::key(number % settings.keys).into(),
             value: Bytes::from(value),
             ..PutRequest::default()
         };
@@ -257,7 +257,7 @@ async fn catch_up(
     begun: Instant,
     told: &Cell<u32>,
 ) -> anyhow::Result<()> {
-    let now = scenes::revision(channel).await?;
+    let now = list::revision(channel).await?;
     let create = WatchCreateRequest {
         key: "bench/".into(),
         range_end: "bench0".into(),

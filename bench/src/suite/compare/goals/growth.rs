@@ -1,7 +1,7 @@
 //! The goals that are about how a server changes as it fills up.
 
 use super::Wanted;
-use crate::growth::{Growing, Growth, Point, SIZES};
+use crate::suite::growth::{Growing, Growth, Point, SIZES};
 
 /// One goal: a ratio that must not be greater than `most`.
 struct Goal {
@@ -115,8 +115,8 @@ fn flat(growth: &Growth, figure: &str, over_first: Figure) -> Goal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::growth::Curve;
-    use crate::ratio::Ratio;
+    use crate::stats::ratio::Ratio;
+    use crate::suite::growth::Curve;
 
     /// Of each point its size, and what its figures are.
     fn curve(points: &[(u64, f64)]) -> Curve {

@@ -3,8 +3,8 @@
 //! already; how long one request takes to a server that does nothing, and how many a second the generators get out of it; and
 //! how long reads take from three such servers that ask each other.
 
-mod stops;
-mod values;
+mod host_stalls;
+mod large_values;
 
 use std::convert::Infallible;
 use std::fmt;
@@ -33,11 +33,11 @@ use tokio::process::{Child, Command};
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 
-use self::stops::Stops;
-use crate::connection;
-use crate::load::{self, Length, Load, Work};
-use crate::summary::Summary;
-use crate::tool;
+use self::host_stalls::Stops;
+use crate::client::connection;
+use crate::stats::latency::Summary;
+use crate::workload::etcd_tool;
+use crate::workload::kv::{self, Length, Load, Work};
 
 /// Bytes of each write that is synced: what a small batch of entries takes.
 const WRITE_BYTES: usize = 4096;
@@ -172,8 +172,8 @@ impl Calibration {
         let alone = syncs(directory, 1, TIME, Duration::ZERO).await?;
         let shared = syncs(directory, WRITERS, TIME, Duration::ZERO).await?;
         let beside = beside_checkpoints(directory).await?;
-        let stops = stops::stops(directory.join("calibration-stops")).await?;
-        let large_values = values::values_per_second(directory, LARGE_VALUE_BYTES).await?;
+        let stops = host_stalls::stops(directory.join("calibration-stops")).await?;
+        let large_values = large_values::values_per_second(directory, LARGE_VALUE_BYTES).await?;
         let nothing = Nothing::start().await?;
         let (lone, ceiling) = nothing.loaded().await?;
         let mut tool_ceilings = Vec::new();
@@ -183,7 +183,7 @@ impl Calibration {
         let micros = |summary: &Summary, share| summary.quantile(share).as_micros() as u64;
         drop(nothing);
         let three = Nothing::three().await?;
-        let asked = load::run(
+        let asked = kv::run(
             &three.channels[..1],
             &lone_load(Work::Get { serializable: false }),
         )
@@ -442,8 +442,8 @@ impl Nothing {
             ..lone.clone()
         };
         Ok((
-            load::run(&self.channels[..1], &lone).await?,
-            load::run(&self.channels, &load).await?,
+            kv::run(&self.channels[..1], &lone).await?,
+            kv::run(&self.channels, &load).await?,
         ))
     }
 
@@ -452,8 +452,8 @@ impl Nothing {
         let endpoints = &self.endpoints;
         let channels = connection::connect(endpoints, row.connections).await?;
         let (summary, beside) = tokio::join!(
-            load::run(&channels, row.load),
-            load::run_beside(endpoints, row.beside_connections, row.beside)
+            kv::run(&channels, row.load),
+            kv::run_beside(endpoints, row.beside_connections, row.beside)
         );
         beside?;
         summary
@@ -462,7 +462,7 @@ impl Nothing {
     /// Requests a second.
     async fn loaded_by_tool(&self, row: &ToolRow<'_>) -> anyhow::Result<f64> {
         let endpoints = &self.endpoints;
-        let said = tool::run(row.tool, endpoints, row.connections, row.clients, row.words).await?;
+        let said = etcd_tool::run(row.tool, endpoints, row.connections, row.clients, row.words).await?;
         anyhow::ensure!(
             said.errors == 0,
             "{}: {} requests to a server that does nothing failed",

@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use super::{COMPACTION_INTERVAL, Figure, Members, Plan, Puts, SETTLED_AFTER, SLICE, mean, p99_ms, paced};
-use crate::load::{Length, Load};
-use crate::ratio::{Ratio, median};
+use crate::stats::ratio::{Ratio, median};
+use crate::workload::kv::{Length, Load};
 
 /// How long one cluster has the machine for itself. Shorter than an election timeout, for the other one is paused meanwhile.
 const TURN: Duration = Duration::from_millis(500);

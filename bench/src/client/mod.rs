@@ -1,0 +1,4 @@
+//! The client side of the load generator.
+
+pub mod connection;
+pub mod timer;

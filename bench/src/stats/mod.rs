@@ -1,0 +1,5 @@
+//! Latency histograms, paired ratios and SVG plots.
+
+pub mod latency;
+pub mod plot;
+pub mod ratio;
