@@ -17,6 +17,7 @@ mod calibration;
 mod cli;
 mod client;
 mod cluster;
+mod null_server;
 mod stats;
 mod suite;
 mod workload;
@@ -27,6 +28,7 @@ use std::time::Duration;
 
 use cli::{Arguments, HELP};
 use client::connection;
+use cluster::binary;
 use stats::latency;
 use suite::growth::{self, Growing};
 use suite::{compare, everything, kubernetes, pgo, soak, sweep};
@@ -81,14 +83,14 @@ async fn run() -> anyhow::Result<()> {
         "everything" => {
             let minutes = arguments.number("minutes", 50)?;
             let [a, b, tool] = ["a", "b", "tool"].map(|name| arguments.all(name).pop());
-            let a = a.map_or_else(everything::built_beside, Ok)?;
+            let a = a.map_or_else(binary::built_beside, Ok)?;
             let b = match b {
                 Some(b) => b,
-                None => everything::on_path("etcd")?.to_string_lossy().into_owned(),
+                None => binary::on_path("etcd")?.to_string_lossy().into_owned(),
             };
             let tool = tool
                 .map(PathBuf::from)
-                .or_else(|| everything::on_path("benchmark").ok());
+                .or_else(|| binary::on_path("benchmark").ok());
             if tool.is_none() {
                 println!("etcd's `benchmark` is not on PATH: its rows are left out");
             }
@@ -175,7 +177,7 @@ async fn run() -> anyhow::Result<()> {
         // For the calibration of a comparison.
         "nothing" => {
             let asked = arguments.number("asked", 0)?;
-            calibration::serve_nothing(arguments.number("port", 0)?, (asked != 0).then_some(asked)).await
+            null_server::serve_nothing(arguments.number("port", 0)?, (asked != 0).then_some(asked)).await
         }
         other => anyhow::bail!("unknown command {other:?}; {HELP}"),
     }

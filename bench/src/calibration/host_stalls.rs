@@ -14,7 +14,8 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::{TIME, rest, sync_for};
+use super::disk::sync_for;
+use super::{TIME, rest};
 
 /// How long each core has nothing to do, at once; with the system's timer slack some 0.15 ms.
 const REST: Duration = Duration::from_micros(100);

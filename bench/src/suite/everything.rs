@@ -1,11 +1,8 @@
 //! One command for all that there is to say of a server beside another: the comparison, latency against load, and what
 //! grows with keys and with history.
 
-use std::ffi::OsStr;
-use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Context;
 use tokio::time::Instant;
 
 use crate::suite::compare;
@@ -44,25 +41,4 @@ pub async fn measure(plan: &compare::Plan, time: Duration) -> anyhow::Result<()>
     println!("\n{}", report.goals());
     println!("report.md and report.json are in {}", directory.display());
     report.all_measured()
-}
-
-/// The server that was built beside this program.
-pub fn built_beside() -> anyhow::Result<String> {
-    let program = std::env::current_exe()?;
-    let server = program.with_file_name("kelson");
-    anyhow::ensure!(
-        server.is_file(),
-        "{} is not there: build it, or name a server with --a",
-        server.display()
-    );
-    Ok(server.to_string_lossy().into_owned())
-}
-
-/// The first file of that name in the directories of `PATH`.
-pub fn on_path(name: impl AsRef<OsStr>) -> anyhow::Result<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path)
-        .map(|directory| directory.join(name.as_ref()))
-        .find(|candidate| candidate.is_file())
-        .with_context(|| format!("no {} on PATH", name.as_ref().display()))
 }

@@ -11,8 +11,9 @@ use std::time::Duration;
 use anyhow::Context;
 
 use crate::client::connection;
+use crate::client::rpc;
 use crate::cluster::Cluster;
-use crate::suite::everything::on_path;
+use crate::cluster::binary::on_path;
 use crate::workload::kv::{self, Length, Load, Work};
 use crate::workload::list::{self, Way};
 use crate::workload::watch::{Fanout, Watching};
@@ -86,7 +87,7 @@ async fn work(server: &Path, directory: &Path) -> anyhow::Result<()> {
         println!("  lists of all keys {way}");
         list::list(&channels[0], way, LISTS, TIME).await?;
     }
-    list::compact_everything(&channels[0]).await?;
+    rpc::compact_everything(&channels[0]).await?;
     let watched = Fanout {
         watchers: 1000,
         streams: 10,

@@ -570,7 +570,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::calibration::empty_reply;
+    use crate::null_server::empty_reply;
 
     /// Answers the puts of one connection, and returns their keys when it has ended.
     async fn keys_put_at(listener: TcpListener) -> anyhow::Result<BTreeSet<Bytes>> {

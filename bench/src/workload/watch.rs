@@ -21,9 +21,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use crate::client::connection::{self, Channel};
+use crate::client::rpc;
 use crate::stats::latency::Summary;
 use crate::workload::kv;
-use crate::workload::list;
 
 /// Creates under way on a stream.
 const CREATES_AHEAD: usize = 64;
@@ -257,7 +257,7 @@ async fn catch_up(
     begun: Instant,
     told: &Cell<u32>,
 ) -> anyhow::Result<()> {
-    let now = list::revision(channel).await?;
+    let now = rpc::revision(channel).await?;
     let create = WatchCreateRequest {
         key: "bench/".into(),
         range_end: "bench0".into(),

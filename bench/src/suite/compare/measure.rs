@@ -7,16 +7,19 @@ use anyhow::Context;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::goals::{COMPACTION_OVER_CALM_MAX, LAGGARD_OVER_CALM_MAX};
+use super::results::Figures;
 use super::rows::{Filled, Measured, Row};
 use super::{BESIDE_CONNECTIONS, Plan};
-use crate::calibration::{self, DiskTail};
+use crate::calibration::disk::{DiskTail, disk_tail};
 use crate::client::connection::{self, Channel};
-use crate::cluster::{Cluster, MachineTime, Usage, disk_written, own_cpu};
+use crate::client::rpc;
+use crate::cluster::Cluster;
+use crate::cluster::usage::{MachineTime, Usage, disk_written, own_cpu};
 use crate::stats::latency::{Summary, median};
 use crate::stats::ratio;
-use crate::suite::compare::goals::{COMPACTION_OVER_CALM_MAX, LAGGARD_OVER_CALM_MAX};
-use crate::suite::compare::report::Figures;
 use crate::workload::etcd_tool;
+use crate::workload::failover;
 use crate::workload::kv::{self, Length, Load, Nodes, Work};
 use crate::workload::lease_expiry;
 use crate::workload::list;
@@ -96,7 +99,7 @@ pub async fn measure(
     }
     if let Measured::LeaderKilled(times) = &row.work {
         // What members used ends with them.
-        let gaps = list::kill_leaders(cluster, *times).await?;
+        let gaps = failover::kill_leaders(cluster, *times).await?;
         return Ok(figures(&gaps.into(), Used::default()));
     }
     let prepared = prepare(row, rate, plan, &channels, filled).await?;
@@ -111,7 +114,7 @@ pub async fn measure(
         let mut calm = prepared.calm_p99s;
         calm.extend(calm_p99s(&channels, load, rate, plan).await?);
         outcome.p99_over_calm = over_calm(std::mem::take(&mut outcome.p99_by_second), calm);
-        outcome.disk_at_rest = Some(calibration::disk_tail(&plan.directory, SPACE_IS_BACK).await?);
+        outcome.disk_at_rest = Some(disk_tail(&plan.directory, SPACE_IS_BACK).await?);
         if wants_bound(outcome.p99_over_calm, COMPACTION_OVER_CALM_MAX) {
             let others = cluster.another(&plan.directory).await?;
             outcome.p99_over_calm_beside_others =
@@ -156,10 +159,7 @@ async fn run_beside_syncs(
         length: Length::Time(time),
         ..load.clone()
     };
-    let (summary, tail) = tokio::join!(
-        kv::run(channels, &load),
-        calibration::disk_tail(&plan.directory, time)
-    );
+    let (summary, tail) = tokio::join!(kv::run(channels, &load), disk_tail(&plan.directory, time));
     Ok((summary?, tail?))
 }
 
@@ -193,7 +193,7 @@ async fn beside_compaction_of(
     let theirs = connection::connect(&others.endpoints(), BESIDE_CONNECTIONS).await?;
     write_history(&theirs, load, HISTORY_WRITES).await?;
     let mut calm = calm_p99s(channels, load, rate, plan).await?;
-    let compact = list::compact_everything(&theirs[0]);
+    let compact = rpc::compact_everything(&theirs[0]);
     let beside = run_beside_syncs(channels, load, rate, SPACE_IS_BACK, plan);
     let (beside, compacted) = tokio::join!(beside, compact);
     let (beside, _) = beside?;
@@ -360,7 +360,7 @@ async fn perform(
         }
         Measured::Compaction { load, .. } => {
             let compacted_at = Instant::now();
-            let compact = list::compact_everything(&channels[0]);
+            let compact = rpc::compact_everything(&channels[0]);
             // However long the compaction takes, it is over then.
             let beside = run_beside_syncs(channels, load, rate, SPACE_IS_BACK, plan);
             let (beside, compacted) = tokio::join!(beside, compact);

@@ -4,6 +4,7 @@
 mod goals;
 mod measure;
 mod report;
+mod results;
 mod rows;
 
 use std::path::{Path, PathBuf};
@@ -12,10 +13,11 @@ use anyhow::Context;
 use tokio::time::Instant;
 
 use self::measure::measure;
+use self::results::{Report, RowReport};
 use self::rows::{Filled, Measured, Row, describe, is_named, rows};
-use crate::calibration::{BesideRow, Calibration, ToolRow};
+use crate::calibration::Calibration;
+use crate::calibration::null_cluster::{BesideRow, ToolRow};
 use crate::cluster::Cluster;
-use crate::suite::compare::report::{Report, RowReport};
 
 /// Members of each cluster.
 const MEMBERS: usize = 3;

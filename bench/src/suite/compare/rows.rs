@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use super::{MEMBERS, Plan};
+use super::{MEMBERS, Plan, goals};
 use crate::cluster::Cluster;
-use crate::suite::compare::goals;
 use crate::workload::kv::{Length, Load, Work};
 use crate::workload::lease_expiry::Expiry;
 use crate::workload::list::Way;

@@ -14,7 +14,8 @@ use tokio::time::Instant;
 
 pub use self::curves::{Curve, Growth, Point};
 use crate::client::connection::{self, Channel};
-use crate::cluster::Server;
+use crate::client::rpc;
+use crate::cluster::server::Server;
 use crate::stats::latency::Summary;
 use crate::stats::ratio::{Ratio, median};
 use crate::workload::kv::{self, Length, Load, Series, Work};
@@ -185,7 +186,7 @@ async fn grow(server: &Server, growing: Growing, size: u64, value_bytes: usize) 
             kv::fill(&channels, size, value_bytes).await?;
         }
         Growing::Revisions { keys } => {
-            let now = list::revision(&channels[0]).await?;
+            let now = rpc::revision(&channels[0]).await?;
             let missing = size.saturating_sub(now.unsigned_abs());
             kv::rewrite(&channels, keys, value_bytes, missing).await?;
         }
@@ -205,13 +206,13 @@ async fn look(
     let channel = &channels[0];
     let (keys, then) = match plan.growing {
         Growing::Keys => {
-            let then = list::revision(channel).await?;
+            let then = rpc::revision(channel).await?;
             kv::rewrite(&channels, size.min(PAST), value_bytes, PAST).await?;
             (size, then)
         }
         // The first keys are there from the start.
         Growing::Revisions { keys } => {
-            let now = list::revision(channel).await?;
+            let now = rpc::revision(channel).await?;
             (keys, (now - PAST.cast_signed()).max(2))
         }
     };

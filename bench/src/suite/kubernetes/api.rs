@@ -15,6 +15,7 @@ use tonic::Status;
 
 use super::Plan;
 use crate::client::connection::Channel;
+use crate::client::rpc;
 use crate::stats::latency::Summary;
 use crate::workload::list;
 use crate::workload::txn::{self, Write};
@@ -253,7 +254,7 @@ impl Api {
 
     /// The present revision.
     pub async fn revision(&self) -> anyhow::Result<i64> {
-        list::revision(self.channel()).await
+        rpc::revision(self.channel()).await
     }
 
     /// Reads all of a resource in pages; returns how many objects there are.

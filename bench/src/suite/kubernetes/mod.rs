@@ -15,8 +15,9 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::client::connection;
-use crate::cluster::{Cluster, disk_written};
-use crate::workload::list;
+use crate::client::rpc;
+use crate::cluster::Cluster;
+use crate::cluster::usage::disk_written;
 
 use api::{Api, Kind};
 use watching::Watchers;
@@ -249,7 +250,7 @@ async fn compact(api: &Arc<Api>, plan: &Plan, start: Instant) -> anyhow::Result<
     while due < start + plan.time {
         tokio::time::sleep_until(due).await;
         let now = api.revision().await?;
-        list::compact(api.channel(), last).await?;
+        rpc::compact(api.channel(), last).await?;
         (last, done, due) = (now, done + 1, due + plan.compaction);
     }
     Ok(done)

@@ -9,15 +9,16 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::calibration;
+use crate::calibration::disk;
 use crate::client::connection::{self, Channel};
+use crate::client::rpc;
+use crate::cluster::Cluster;
 use crate::cluster::checkpoints::{self, Span};
-use crate::cluster::{Cluster, MachineTime, own_cpu};
+use crate::cluster::usage::{MachineTime, own_cpu};
 use crate::stats::latency::{PART, Summary};
 use crate::stats::plot::{Axis, Line, Plot, Scale, Times};
 use crate::stats::ratio::median;
 use crate::workload::kv::{self, Length, Load, Series, Work};
-use crate::workload::list;
 
 const MEMBERS: usize = 3;
 const CONNECTIONS: usize = 10;
@@ -154,7 +155,7 @@ impl Members {
         // Beside the load: a pause that only compaction sees would not be in the picture.
         let compact = async {
             match compacts {
-                true => list::compact_everything(&self.channels[0]).await,
+                true => rpc::compact_everything(&self.channels[0]).await,
                 false => Ok(()),
             }
         };
@@ -243,7 +244,7 @@ async fn soak(
         let (puts, checkpoints, syncs) = tokio::join!(
             members.put(&paced, is_due),
             look,
-            calibration::syncs(directory, 1, SLICE, SYNC_PAUSE)
+            disk::syncs(directory, 1, SLICE, SYNC_PAUSE)
         );
         let slice = Slice {
             since,

@@ -4,8 +4,8 @@ pub mod growth;
 
 use std::fmt;
 
+use super::results::{Figures, RowReport};
 use crate::calibration::Calibration;
-use crate::suite::compare::report::{Figures, RowReport};
 
 /// How many times the calm p99 that beside a compaction may be.
 pub const COMPACTION_OVER_CALM_MAX: f64 = 1.3;
@@ -235,8 +235,8 @@ pub fn table(rows: &[RowReport], calibration: &Calibration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::calibration::DiskTail;
-    use crate::suite::compare::report::tests::figures;
+    use crate::calibration::disk::DiskTail;
+    use crate::suite::compare::results::tests::figures;
 
     #[test]
     fn goals_are_judged_by_medians_of_ratios_and_by_the_worst_run() {
