@@ -83,7 +83,7 @@ async fn run() -> anyhow::Result<()> {
         "everything" => {
             let minutes = arguments.number("minutes", 50)?;
             let [a, b, tool] = ["a", "b", "tool"].map(|name| arguments.all(name).pop());
-            let a = a.map_or_else(binary::built_beside, Ok)?;
+            let a = a.map_or_else(binary::sibling_server, Ok)?;
             let b = match b {
                 Some(b) => b,
                 None => binary::on_path("etcd")?.to_string_lossy().into_owned(),
@@ -177,7 +177,7 @@ async fn run() -> anyhow::Result<()> {
         // For the calibration of a comparison.
         "nothing" => {
             let asked = arguments.number("asked", 0)?;
-            null_server::serve_nothing(arguments.number("port", 0)?, (asked != 0).then_some(asked)).await
+            null_server::serve(arguments.number("port", 0)?, (asked != 0).then_some(asked)).await
         }
         other => anyhow::bail!("unknown command {other:?}; {HELP}"),
     }

@@ -19,7 +19,7 @@ use tonic::transport::{Channel, Endpoint};
 
 /// A server that answers every call with an empty message, until it is killed. Reads only once the one at port `asked` has answered
 /// something else, if there is one.
-pub async fn serve_nothing(port: u16, asked: Option<u16>) -> anyhow::Result<()> {
+pub async fn serve(port: u16, asked: Option<u16>) -> anyhow::Result<()> {
     let listener = TcpListener::bind(("127.0.0.1", port)).await?;
     let asked = asked
         .map(|port| Endpoint::from_shared(format!("http://127.0.0.1:{port}")))
@@ -31,7 +31,7 @@ pub async fn serve_nothing(port: u16, asked: Option<u16>) -> anyhow::Result<()> 
         stream.set_nodelay(true)?;
         let asked = asked.clone();
         connections.spawn(async move {
-            let answer = service_fn(move |request| answer_nothing(request, asked.clone()));
+            let answer = service_fn(move |request| respond(request, asked.clone()));
             // The client's business if it breaks off.
             let _ = Builder::new(TokioExecutor::new())
                 .serve_connection(TokioIo::new(stream), answer)
@@ -40,7 +40,7 @@ pub async fn serve_nothing(port: u16, asked: Option<u16>) -> anyhow::Result<()> 
     }
 }
 
-async fn answer_nothing(
+async fn respond(
     request: Request<Incoming>,
     asked: Option<KvClient<Channel>>,
 ) -> Result<Response<BoxBody<Bytes, Infallible>>, Infallible> {

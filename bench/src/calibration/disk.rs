@@ -12,7 +12,7 @@ use anyhow::Context;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::{WRITERS, rest};
+use super::{WRITERS, sleep};
 use crate::stats::latency::Summary;
 
 /// Bytes of each write that is synced: what a small batch of entries takes.
@@ -70,7 +70,7 @@ pub(super) fn sync_for(path: &Path, time: Duration, pause: Duration) -> anyhow::
         file.write_all(&block)?;
         file.sync_data()?;
         summary.took(begun.elapsed());
-        rest(pause);
+        sleep(pause);
     }
     Ok(summary)
 }
@@ -100,7 +100,7 @@ pub async fn disk_tail(directory: &Path, time: Duration) -> anyhow::Result<DiskT
             if due >= time {
                 break;
             }
-            rest(due.saturating_sub(started.elapsed()));
+            sleep(due.saturating_sub(started.elapsed()));
             file.write_all_at(
                 &[9; WRITE_BYTES],
                 u64::from(number) % TAIL_BLOCKS * WRITE_BYTES as u64,
@@ -187,7 +187,7 @@ fn checkpoints(file: &File, stop: &AtomicBool) -> anyhow::Result<()> {
             file.write_all_at(&block, scattered(number))?;
         }
         file.sync_data()?;
-        rest(CHECKPOINT_EVERY.saturating_sub(begun.elapsed()));
+        sleep(CHECKPOINT_EVERY.saturating_sub(begun.elapsed()));
     }
     Ok(())
 }

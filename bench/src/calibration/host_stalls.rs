@@ -15,28 +15,28 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::disk::sync_for;
-use super::{TIME, rest};
+use super::{TIME, sleep};
 
 /// How long each core has nothing to do, at once; with the system's timer slack some 0.15 ms.
-const REST: Duration = Duration::from_micros(100);
+const SLEEP: Duration = Duration::from_micros(100);
 /// Who wakes up later than that has not just waited for another thread: there is none that keeps a core.
 const LATE: Duration = Duration::from_millis(2);
 
 /// How long nothing ran while all cores rested shortly, again and again, and a file was synced.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-pub struct Stops {
+pub struct HostStalls {
     /// Share of the time.
     pub percent: f64,
     /// The longest time at once, in microseconds.
     pub longest_us: u64,
 }
 
-impl fmt::Display for Stops {
+impl fmt::Display for HostStalls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
             "with rests of {} us on all cores beside syncs nothing ran for {:.0} % of the time, {} us at once",
-            REST.as_micros(),
+            SLEEP.as_micros(),
             self.percent,
             self.longest_us
         )
@@ -44,33 +44,33 @@ impl fmt::Display for Stops {
 }
 
 /// Measures, with a file at `path`.
-pub async fn stops(path: PathBuf) -> anyhow::Result<Stops> {
+pub async fn measure(path: PathBuf) -> anyhow::Result<HostStalls> {
     tokio::task::spawn_blocking(move || {
         let cores = sched_getaffinity(None)?;
         let is_over = &AtomicBool::new(false);
-        let stops = std::thread::scope(|scope| {
-            let resting: Vec<_> = (0..CpuSet::MAX_CPU)
+        let stalls = std::thread::scope(|scope| {
+            let sleepers: Vec<_> = (0..CpuSet::MAX_CPU)
                 .filter(|core| cores.is_set(*core))
-                .map(|core| scope.spawn(move || stops_of(core, is_over)))
+                .map(|core| scope.spawn(move || stalls_on(core, is_over)))
                 .collect();
             let synced = sync_for(&path, TIME, Duration::ZERO);
             is_over.store(true, Ordering::Relaxed);
-            let stops = resting
+            let stalls = sleepers
                 .into_iter()
                 .map(|core| core.join().expect("a calibration does not panic"));
-            let stops = stops.collect::<anyhow::Result<Vec<_>>>();
-            synced.and(stops)
+            let stalls = stalls.collect::<anyhow::Result<Vec<_>>>();
+            synced.and(stalls)
         })?;
         std::fs::remove_file(&path)?;
         // A core that others were busy on can be late alone.
-        let least = stops.into_iter().min_by(|a, b| a.percent.total_cmp(&b.percent));
+        let least = stalls.into_iter().min_by(|a, b| a.percent.total_cmp(&b.percent));
         Ok(least.unwrap_or_default())
     })
     .await?
 }
 
 /// Rests on one core until it `is_over`, and adds up how late it woke.
-fn stops_of(core: usize, is_over: &AtomicBool) -> anyhow::Result<Stops> {
+fn stalls_on(core: usize, is_over: &AtomicBool) -> anyhow::Result<HostStalls> {
     let mut only = CpuSet::new();
     only.set(core);
     sched_setaffinity(None, &only)?;
@@ -78,14 +78,14 @@ fn stops_of(core: usize, is_over: &AtomicBool) -> anyhow::Result<Stops> {
     let started = Instant::now();
     while !is_over.load(Ordering::Relaxed) {
         let begun = Instant::now();
-        rest(REST);
-        let late = begun.elapsed().saturating_sub(REST);
+        sleep(SLEEP);
+        let late = begun.elapsed().saturating_sub(SLEEP);
         if late >= LATE {
             stopped += late;
             longest = longest.max(late);
         }
     }
-    Ok(Stops {
+    Ok(HostStalls {
         percent: 100.0 * stopped.div_duration_f64(started.elapsed()),
         longest_us: longest.as_micros() as u64,
     })

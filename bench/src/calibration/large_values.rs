@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use tokio::time::Instant;
 
-use super::{WRITERS, rest};
+use super::{WRITERS, sleep};
 
 /// Who waits for an answer, and puts the next value once he has it.
 const CLIENTS: u64 = 64;
@@ -48,7 +48,7 @@ pub async fn values_per_second(directory: &Path, value_bytes: u64) -> anyhow::Re
                 writers.push(scope.spawn(move || members.log(number, log, value)));
                 writers.push(scope.spawn(move || members.store(number, database, value)));
             }
-            rest(TIME);
+            sleep(TIME);
             members.change(|progress| progress.is_over = true);
             for writer in writers {
                 writer.join().expect("a calibration does not panic")?;

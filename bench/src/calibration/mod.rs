@@ -15,8 +15,8 @@ use std::time::Duration;
 use serde::Serialize;
 
 use self::disk::{WRITE_BYTES, beside_checkpoints, syncs};
-use self::host_stalls::Stops;
-use self::null_cluster::{BesideRow, Nothing, ToolRow, lone_load};
+use self::host_stalls::HostStalls;
+use self::null_cluster::{BesideRow, NullCluster, ToolRow, lone_load};
 use crate::stats::latency::Summary;
 use crate::workload::kv::{self, Work};
 
@@ -46,7 +46,7 @@ pub struct Calibration {
     /// Of a thousand, 999.
     pub busy_sync_p999: u64,
     /// How long the machine stands still, whatever runs on it.
-    pub stops: Stops,
+    pub stops: HostStalls,
     /// Values of 16 KiB that three members can write in a second, each into a log and a database.
     pub large_values: f64,
     /// A scattered block of a file that the system has in memory, until it is in a buffer.
@@ -112,17 +112,17 @@ impl Calibration {
         let alone = syncs(directory, 1, TIME, Duration::ZERO).await?;
         let shared = syncs(directory, WRITERS, TIME, Duration::ZERO).await?;
         let beside = beside_checkpoints(directory).await?;
-        let stops = host_stalls::stops(directory.join("calibration-stops")).await?;
+        let stops = host_stalls::measure(directory.join("calibration-stops")).await?;
         let large_values = large_values::values_per_second(directory, LARGE_VALUE_BYTES).await?;
-        let nothing = Nothing::start().await?;
-        let (lone, ceiling) = nothing.loaded().await?;
+        let null_server = NullCluster::start().await?;
+        let (lone, ceiling) = null_server.loaded().await?;
         let mut tool_ceilings = Vec::new();
         for row in tool_rows {
-            tool_ceilings.push((row.name, nothing.loaded_by_tool(row).await?));
+            tool_ceilings.push((row.name, null_server.loaded_by_tool(row).await?));
         }
         let micros = |summary: &Summary, share| summary.quantile(share).as_micros() as u64;
-        drop(nothing);
-        let three = Nothing::three().await?;
+        drop(null_server);
+        let three = NullCluster::three().await?;
         let asked = kv::run(
             &three.channels[..1],
             &lone_load(Work::Get { serializable: false }),
@@ -154,6 +154,6 @@ impl Calibration {
 }
 
 #[expect(clippy::disallowed_methods, reason = "on a thread of its own, at a rate")]
-fn rest(time: Duration) {
+fn sleep(time: Duration) {
     std::thread::sleep(time);
 }

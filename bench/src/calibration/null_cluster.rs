@@ -50,18 +50,18 @@ pub(super) fn lone_load(work: Work) -> Load {
 }
 
 /// Servers that do nothing, each in a process of its own, as servers are.
-pub(super) struct Nothing {
+pub(super) struct NullCluster {
     endpoints: Vec<String>,
     pub(super) channels: Vec<connection::Channel>,
     /// Killed when it goes.
     _servers: Vec<Child>,
 }
 
-impl Nothing {
+impl NullCluster {
     /// One that answers at once.
     pub(super) async fn start() -> anyhow::Result<Self> {
         let port = free_ports(1)?[0];
-        Self::reach(vec![port], vec![spawn_nothing(port, None)?]).await
+        Self::reach(vec![port], vec![spawn_null_server(port, None)?]).await
     }
 
     /// Three that answer a read only when they have asked another one. What a member of a cluster asks for is whether there
@@ -70,7 +70,7 @@ impl Nothing {
         let ports = free_ports(WRITERS)?;
         let (leader, follower) = (ports[0], ports[1]);
         let asked = |port| Some(if port == leader { follower } else { leader });
-        let servers = ports.iter().map(|port| spawn_nothing(*port, asked(*port)));
+        let servers = ports.iter().map(|port| spawn_null_server(*port, asked(*port)));
         let servers = servers.collect::<anyhow::Result<_>>()?;
         Self::reach(ports, servers).await
     }
@@ -120,18 +120,18 @@ impl Nothing {
     /// Requests a second.
     pub(super) async fn loaded_by_tool(&self, row: &ToolRow<'_>) -> anyhow::Result<f64> {
         let endpoints = &self.endpoints;
-        let said = etcd_tool::run(row.tool, endpoints, row.connections, row.clients, row.words).await?;
+        let report = etcd_tool::run(row.tool, endpoints, row.connections, row.clients, row.words).await?;
         anyhow::ensure!(
-            said.errors == 0,
+            report.errors == 0,
             "{}: {} requests to a server that does nothing failed",
             row.name,
-            said.errors
+            report.errors
         );
-        Ok(said.rate)
+        Ok(report.rate)
     }
 }
 
-fn spawn_nothing(port: u16, asked: Option<u16>) -> anyhow::Result<Child> {
+fn spawn_null_server(port: u16, asked: Option<u16>) -> anyhow::Result<Child> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["nothing", "--port", &port.to_string()]);
     if let Some(asked) = asked {

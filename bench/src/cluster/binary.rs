@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::Context;
 
 /// The server that was built beside this program.
-pub fn built_beside() -> anyhow::Result<String> {
+pub fn sibling_server() -> anyhow::Result<String> {
     let program = std::env::current_exe()?;
     let server = program.with_file_name("kelson");
     anyhow::ensure!(

@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 /// Between two looks at the metrics of all members: a checkpoint ends at most so long before it is seen.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Kelson's checkpoints; etcd makes one with each commit.
 const FAMILIES: [&str; 2] = [
     "kelson_disk_checkpoint_duration_seconds",
@@ -20,31 +20,31 @@ pub type Span = (f64, f64);
 
 /// What a member has told of its checkpoints.
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Told {
+struct Totals {
     count: f64,
     seconds: f64,
 }
 
 /// The checkpoints of each member for this time.
-pub async fn look(endpoints: &[String], time: Duration) -> anyhow::Result<Vec<Vec<Span>>> {
+pub async fn poll(endpoints: &[String], time: Duration) -> anyhow::Result<Vec<Vec<Span>>> {
     let begun = Instant::now();
     let mut spans = vec![Vec::new(); endpoints.len()];
     let mut last = vec![None; endpoints.len()];
     while begun.elapsed() < time {
         for (endpoint, (last, spans)) in endpoints.iter().zip(last.iter_mut().zip(&mut spans)) {
-            let told = told(&metrics(endpoint).await?)
+            let totals = totals(&metrics(endpoint).await?)
                 .with_context(|| format!("{endpoint} does not say how long checkpoints take"))?;
-            let former = last.replace(told).unwrap_or(told);
-            spans.extend(span(former, told, begun.elapsed().as_secs_f64()));
+            let former = last.replace(totals).unwrap_or(totals);
+            spans.extend(span(former, totals, begun.elapsed().as_secs_f64()));
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(spans)
 }
 
 /// Those that ended between two looks, the second of which is `now`, as one that was as long as all of them.
-fn span(former: Told, told: Told, now: f64) -> Option<Span> {
-    (told.count > former.count).then(|| ((now - (told.seconds - former.seconds)).max(0.0), now))
+fn span(former: Totals, totals: Totals, now: f64) -> Option<Span> {
+    (totals.count > former.count).then(|| ((now - (totals.seconds - former.seconds)).max(0.0), now))
 }
 
 async fn metrics(endpoint: &str) -> anyhow::Result<String> {
@@ -55,13 +55,13 @@ async fn metrics(endpoint: &str) -> anyhow::Result<String> {
     Ok(reply)
 }
 
-fn told(metrics: &str) -> Option<Told> {
+fn totals(metrics: &str) -> Option<Totals> {
     let value = |series: &str| {
         let mut lines = metrics.lines();
         lines.find_map(|line| line.strip_prefix(series)?.trim().parse().ok())
     };
     FAMILIES.into_iter().find_map(|family| {
-        Some(Told {
+        Some(Totals {
             count: value(&format!("{family}_count "))?,
             seconds: value(&format!("{family}_sum "))?,
         })
@@ -78,19 +78,19 @@ mod tests {
                     etcd_disk_backend_commit_duration_seconds_bucket{le=\"0.001\"} 7\n\
                     etcd_disk_backend_commit_duration_seconds_sum 1.5\n\
                     etcd_disk_backend_commit_duration_seconds_count 9\n";
-        let told_of = |count, seconds| Some(Told { count, seconds });
-        assert_eq!(told(etcd), told_of(9.0, 1.5));
+        let totals_of = |count, seconds| Some(Totals { count, seconds });
+        assert_eq!(totals(etcd), totals_of(9.0, 1.5));
         let kelson = "kelson_disk_checkpoint_duration_seconds_sum 0.25\n\
                       kelson_disk_checkpoint_duration_seconds_count 2\n";
-        assert_eq!(told(&[etcd, kelson].concat()), told_of(2.0, 0.25));
-        assert_eq!(told("etcd_server_has_leader 1\n"), None);
+        assert_eq!(totals(&[etcd, kelson].concat()), totals_of(2.0, 0.25));
+        assert_eq!(totals("etcd_server_has_leader 1\n"), None);
     }
 
     #[test]
     fn a_checkpoint_ends_when_it_is_seen() {
-        let told = |count, seconds| Told { count, seconds };
-        assert_eq!(span(told(3.0, 1.0), told(3.0, 1.0), 5.0), None);
-        assert_eq!(span(told(3.0, 1.0), told(4.0, 1.5), 5.0), Some((4.5, 5.0)));
-        assert_eq!(span(told(3.0, 1.0), told(4.0, 2.0), 0.5), Some((0.0, 0.5)));
+        let totals = |count, seconds| Totals { count, seconds };
+        assert_eq!(span(totals(3.0, 1.0), totals(3.0, 1.0), 5.0), None);
+        assert_eq!(span(totals(3.0, 1.0), totals(4.0, 1.5), 5.0), Some((4.5, 5.0)));
+        assert_eq!(span(totals(3.0, 1.0), totals(4.0, 2.0), 0.5), Some((0.0, 0.5)));
     }
 }

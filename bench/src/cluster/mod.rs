@@ -17,11 +17,11 @@ use self::usage::{Usage, bytes_below, disk_written};
 
 /// Members rest that use no more than a tenth of one core for so long, and hardly write: what they leave for when nobody asks begins
 /// after a second.
-const REST: Duration = Duration::from_millis(1200);
-const REST_CPU_MAX: Duration = Duration::from_millis(120);
-const REST_WRITTEN_MAX: u64 = 4 << 20;
+const IDLE_WINDOW: Duration = Duration::from_millis(1200);
+const IDLE_CPU_MAX: Duration = Duration::from_millis(120);
+const IDLE_WRITTEN_BYTES_MAX: u64 = 4 << 20;
 /// Some work never ends, and is part of what a server costs its neighbours.
-const REST_TIMEOUT: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A cluster of members with equal flags, in one directory, killed when dropped.
 pub struct Cluster {
@@ -104,18 +104,18 @@ impl Cluster {
     }
 
     /// Waits until the members have done what their last load left to do.
-    pub async fn rest(&self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + REST_TIMEOUT;
+    pub async fn wait_until_idle(&self) -> anyhow::Result<()> {
+        let deadline = Instant::now() + IDLE_TIMEOUT;
         let used = || anyhow::Ok((self.usage()?.cpu, disk_written(self.directory.path())?));
         let mut before = used()?;
         while Instant::now() < deadline {
-            tokio::time::sleep(REST).await;
+            tokio::time::sleep(IDLE_WINDOW).await;
             let now = used()?;
             let written = now
                 .1
                 .zip(before.1)
                 .map_or(0, |(now, before)| now.saturating_sub(before));
-            if now.0.saturating_sub(before.0) <= REST_CPU_MAX && written <= REST_WRITTEN_MAX {
+            if now.0.saturating_sub(before.0) <= IDLE_CPU_MAX && written <= IDLE_WRITTEN_BYTES_MAX {
                 break;
             }
             before = now;
@@ -124,7 +124,7 @@ impl Cluster {
     }
 
     /// From here on peaks of memory are counted anew.
-    pub fn forget_peaks(&self) -> anyhow::Result<()> {
+    pub fn reset_peak_memory(&self) -> anyhow::Result<()> {
         const PEAK: &str = "5";
         for member in &self.members {
             let pid = member.child.id().context("the member has ended")?;

@@ -16,7 +16,7 @@ pub struct Usage {
     pub cpu: Duration,
     /// Memory that it has resident, in bytes.
     pub resident_bytes: u64,
-    /// The most that it ever had, or since [`super::Cluster::forget_peaks`].
+    /// The most that it ever had, or since [`super::Cluster::reset_peak_memory`].
     pub peak_resident_bytes: u64,
 }
 

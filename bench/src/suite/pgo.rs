@@ -15,7 +15,7 @@ use crate::client::rpc;
 use crate::cluster::Cluster;
 use crate::cluster::binary::on_path;
 use crate::workload::kv::{self, Length, Load, Work};
-use crate::workload::list::{self, Way};
+use crate::workload::list::{self, ListMode};
 use crate::workload::watch::{Fanout, Watching};
 
 /// How long members do each kind of work. Longer: nothing is learned that is not known after some thousands of requests.
@@ -83,9 +83,9 @@ async fn work(server: &Path, directory: &Path) -> anyhow::Result<()> {
         kv::run(&channels, &load).await?;
     }
     let channels = connection::connect(&cluster.endpoints(), 3).await?;
-    for way in [Way::Unary, Way::Streamed, Way::Paged] {
-        println!("  lists of all keys {way}");
-        list::list(&channels[0], way, LISTS, TIME).await?;
+    for mode in [ListMode::Unary, ListMode::Streamed, ListMode::Paged] {
+        println!("  lists of all keys {mode}");
+        list::list(&channels[0], mode, LISTS, TIME).await?;
     }
     rpc::compact_everything(&channels[0]).await?;
     let watched = Fanout {
@@ -113,8 +113,8 @@ struct Rustc {
 impl Rustc {
     fn ask() -> anyhow::Result<Self> {
         let program = std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
-        let said = run(Command::new(&program).arg("-vV"))?;
-        let field = |name: &str| said.lines().find_map(|line| line.strip_prefix(name));
+        let output = run(Command::new(&program).arg("-vV"))?;
+        let field = |name: &str| output.lines().find_map(|line| line.strip_prefix(name));
         Ok(Self {
             host: field("host: ").context("rustc names no host")?.to_owned(),
             llvm: field("LLVM version: ")
@@ -136,8 +136,8 @@ impl Rustc {
             on_path(NAME).ok(),
         ];
         let reads = |tool: &PathBuf| {
-            let said = run(Command::new(tool).arg("--version")).unwrap_or_default();
-            let version = said.split_once("LLVM version ");
+            let output = run(Command::new(tool).arg("--version")).unwrap_or_default();
+            let version = output.split_once("LLVM version ");
             version.and_then(|(_, version)| major(version)) >= Some(self.llvm)
         };
         let found = candidates.into_iter().flatten().find(reads);

@@ -8,7 +8,7 @@ use tokio::process::Command;
 
 /// What the tool said.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Said {
+pub struct ToolReport {
     /// Requests per second.
     pub rate: f64,
     /// Requests answered.
@@ -26,7 +26,7 @@ pub async fn run(
     connections: usize,
     clients: usize,
     work: &[String],
-) -> anyhow::Result<Said> {
+) -> anyhow::Result<ToolReport> {
     let output = Command::new(tool)
         .args(["--endpoints", &endpoints.join(",")])
         .args([
@@ -46,10 +46,10 @@ pub async fn run(
         tool.display(),
         String::from_utf8_lossy(&output.stderr)
     );
-    said(&text).with_context(|| format!("{} said:\n{text}", tool.display()))
+    parse_report(&text).with_context(|| format!("{} said:\n{text}", tool.display()))
 }
 
-fn said(text: &str) -> anyhow::Result<Said> {
+fn parse_report(text: &str) -> anyhow::Result<ToolReport> {
     let value = |label: &str| -> anyhow::Result<f64> {
         let line = text.lines().find_map(|line| line.trim().strip_prefix(label));
         let line = line.with_context(|| format!("no line {label:?}"))?;
@@ -77,7 +77,7 @@ fn said(text: &str) -> anyhow::Result<Said> {
         reason = "a count, told as a rate and a time"
     )]
     let count = (rate * value("Total:")?).round() as u64;
-    Ok(Said {
+    Ok(ToolReport {
         rate,
         count,
         quantiles: [seconds("50% in")?, seconds("99% in")?, seconds("99.9% in")?],
@@ -94,13 +94,13 @@ mod tests {
         let text = "\nSummary:\n  Total:\t2.0000 secs.\n  Slowest:\t0.1 secs.\n  Requests/sec:\t1500.5\n\n\
                     Latency distribution:\n  10% in 0.0010 secs.\n  50% in 0.0020 secs.\n  99% in 0.0300 secs.\n  \
                     99.9% in 0.0400 secs.\n\nError distribution:\n  [3]\trpc error\n  [4]\tanother\n";
-        let expected = Said {
+        let expected = ToolReport {
             rate: 1500.5,
             count: 3001,
             quantiles: [2, 30, 40].map(Duration::from_millis),
             errors: 7,
         };
-        assert_eq!(said(text).unwrap(), expected);
-        assert!(said("Requests/sec: many").is_err());
+        assert_eq!(parse_report(text).unwrap(), expected);
+        assert!(parse_report("Requests/sec: many").is_err());
     }
 }

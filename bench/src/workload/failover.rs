@@ -18,7 +18,7 @@ const WRITERS: usize = 8;
 /// Pause of a writer after an error.
 const ERROR_PAUSE: Duration = Duration::from_millis(2);
 /// How long writes go on before the leader is killed, and after the first that was acknowledged again.
-const CALM: Duration = Duration::from_millis(500);
+const STEADY_TIME: Duration = Duration::from_millis(500);
 /// Longest wait for a write to be acknowledged again.
 const GAP_MAX: Duration = Duration::from_secs(60);
 
@@ -44,13 +44,13 @@ pub async fn kill_leaders(cluster: &mut Cluster, times: u32) -> anyhow::Result<S
         {
             writers.spawn(write(channel, format!("gap/{number}"), acknowledged.clone()));
         }
-        tokio::time::sleep(CALM).await;
+        tokio::time::sleep(STEADY_TIME).await;
         let killed = Instant::now();
         cluster.kill(leader).await?;
         while acknowledged
             .lock()
             .last()
-            .is_none_or(|at: &Instant| *at < killed + CALM)
+            .is_none_or(|at: &Instant| *at < killed + STEADY_TIME)
         {
             anyhow::ensure!(
                 killed.elapsed() < GAP_MAX,
@@ -59,7 +59,7 @@ pub async fn kill_leaders(cluster: &mut Cluster, times: u32) -> anyhow::Result<S
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         // A write may still be acknowledged in the moment of the kill; the gap is what follows.
-        tokio::time::sleep(CALM).await;
+        tokio::time::sleep(STEADY_TIME).await;
         writers.shutdown().await;
         summary.took(longest_gap(&mut acknowledged.lock()));
         cluster.restart(leader).await?;

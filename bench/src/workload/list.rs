@@ -19,7 +19,7 @@ const PAGE: i64 = 10_000;
 
 /// How everything is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum ListMode {
     /// One reply.
     Unary,
     /// RangeStream.
@@ -28,7 +28,7 @@ pub enum Way {
     Paged,
 }
 
-impl fmt::Display for Way {
+impl fmt::Display for ListMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Unary => "in one reply",
@@ -39,7 +39,12 @@ impl fmt::Display for Way {
 }
 
 /// Reads every key of the benchmark `times` times, but none begins after `time_max`; latencies are of whole lists.
-pub async fn list(channel: &Channel, way: Way, times: u32, time_max: Duration) -> anyhow::Result<Summary> {
+pub async fn list(
+    channel: &Channel,
+    mode: ListMode,
+    times: u32,
+    time_max: Duration,
+) -> anyhow::Result<Summary> {
     let mut client = KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
     let count = RangeRequest {
         count_only: true,
@@ -51,12 +56,12 @@ pub async fn list(channel: &Channel, way: Way, times: u32, time_max: Duration) -
     let begun = Instant::now();
     for _ in 0..times {
         let sent = Instant::now();
-        let found = match way {
-            Way::Unary => client.range(everything()).await?.into_inner().kvs.len() as u64,
-            Way::Streamed => streamed(&mut client).await?,
-            Way::Paged => paged(&mut client, &everything()).await?,
+        let found = match mode {
+            ListMode::Unary => client.range(everything()).await?.into_inner().kvs.len() as u64,
+            ListMode::Streamed => streamed(&mut client).await?,
+            ListMode::Paged => paged(&mut client, &everything()).await?,
         };
-        anyhow::ensure!(found == keys, "{found} keys {way} where {keys} are");
+        anyhow::ensure!(found == keys, "{found} keys {mode} where {keys} are");
         summary.took(sent.elapsed());
         if begun.elapsed() > time_max {
             break;

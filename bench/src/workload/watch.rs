@@ -237,14 +237,14 @@ pub struct Laggard {
 /// many events a second they were told.
 pub async fn keep_catching_up(laggard: &Laggard, ended: oneshot::Receiver<()>) -> anyhow::Result<f64> {
     let channel = connection::connect(&laggard.endpoints, 1).await?.remove(0);
-    let (begun, told) = (Instant::now(), Cell::new(0));
+    let (begun, received) = (Instant::now(), Cell::new(0));
     let again_and_again = async {
         loop {
-            catch_up(&channel, laggard, begun, &told).await?;
+            catch_up(&channel, laggard, begun, &received).await?;
         }
     };
     tokio::select! {
-        _ = ended => Ok(f64::from(told.get()) / begun.elapsed().as_secs_f64()),
+        _ = ended => Ok(f64::from(received.get()) / begun.elapsed().as_secs_f64()),
         failed = again_and_again => failed,
     }
 }
@@ -255,7 +255,7 @@ async fn catch_up(
     channel: &Channel,
     laggard: &Laggard,
     begun: Instant,
-    told: &Cell<u32>,
+    received: &Cell<u32>,
 ) -> anyhow::Result<()> {
     let now = rpc::revision(channel).await?;
     let create = WatchCreateRequest {
@@ -274,7 +274,7 @@ async fn catch_up(
     loop {
         let reply = replies.message().await?.context("the stream has ended")?;
         anyhow::ensure!(!reply.canceled, "canceled: {}", reply.cancel_reason);
-        told.set(told.get() + u32::try_from(reply.events.len())?);
+        received.set(received.get() + u32::try_from(reply.events.len())?);
         if let Some(last) = reply.events.last() {
             let pair = Event::decode(last.clone())?
                 .kv
@@ -284,7 +284,7 @@ async fn catch_up(
             }
         }
         if let Some(rate) = laggard.rate_max.filter(|rate| *rate > 0.0) {
-            tokio::time::sleep_until(begun + Duration::from_secs_f64(f64::from(told.get()) / rate)).await;
+            tokio::time::sleep_until(begun + Duration::from_secs_f64(f64::from(received.get()) / rate)).await;
         }
     }
 }

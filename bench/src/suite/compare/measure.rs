@@ -103,7 +103,7 @@ pub async fn measure(
         return Ok(figures(&gaps.into(), Used::default()));
     }
     let prepared = prepare(row, rate, plan, &channels, filled).await?;
-    cluster.forget_peaks()?;
+    cluster.reset_peak_memory()?;
     let before = Used::so_far(cluster, &plan.directory)?;
     let mut outcome = perform(cluster, row, rate, plan, &channels, prepared.nodes).await?;
     let after = Used::so_far(cluster, &plan.directory)?;
@@ -304,12 +304,12 @@ async fn perform(
         }
         Measured::Tool { words, clients } => {
             let tool = plan.tool.as_deref().context("the tool's rows need the tool")?;
-            let said = etcd_tool::run(tool, &cluster.endpoints(), row.connections, *clients, words).await?;
+            let report = etcd_tool::run(tool, &cluster.endpoints(), row.connections, *clients, words).await?;
             Outcome {
-                rate: said.rate,
-                count: said.count,
-                quantiles: said.quantiles,
-                errors: said.errors,
+                rate: report.rate,
+                count: report.count,
+                quantiles: report.quantiles,
+                errors: report.errors,
                 ..Outcome::default()
             }
         }
@@ -345,7 +345,7 @@ async fn perform(
             };
             beside_a_laggard(channels, fanout, &laggard).await?
         }
-        Measured::List(way) => list::list(&channels[0], *way, LISTS, LISTS_TIME_MAX)
+        Measured::List(mode) => list::list(&channels[0], *mode, LISTS, LISTS_TIME_MAX)
             .await?
             .into(),
         Measured::Idle(time) => {

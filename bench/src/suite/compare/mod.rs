@@ -120,7 +120,7 @@ async fn measure_pair(plan: &Plan, rows: &[Row], pair: usize, report: &mut Repor
             if side != latest
                 && let Some(other) = &running[latest]
             {
-                other.cluster.rest().await?;
+                other.cluster.wait_until_idle().await?;
             }
             latest = side;
             let here = match &mut running[side] {
@@ -193,13 +193,13 @@ fn beside_rows<'a>(rows: &'a [Row]) -> Vec<BesideRow<'a>> {
 
 /// The binary's name and what it says its version is.
 fn name_of(binary: &str) -> anyhow::Result<String> {
-    let said = std::process::Command::new(binary)
+    let output = std::process::Command::new(binary)
         .arg("--version")
         .output()
         .with_context(|| format!("{binary} --version"))?;
     let name = Path::new(binary).file_name().unwrap_or_default().display();
-    let said = String::from_utf8_lossy(&said.stdout);
-    let version: Vec<&str> = said.lines().take(2).collect();
+    let output = String::from_utf8_lossy(&output.stdout);
+    let version: Vec<&str> = output.lines().take(2).collect();
     Ok(format!("{name}, {}", version.join(", ")))
 }
 

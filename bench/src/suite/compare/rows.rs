@@ -6,7 +6,7 @@ use super::{MEMBERS, Plan, goals};
 use crate::cluster::Cluster;
 use crate::workload::kv::{Length, Load, Work};
 use crate::workload::lease_expiry::Expiry;
-use crate::workload::list::Way;
+use crate::workload::list::ListMode;
 use crate::workload::watch::Fanout;
 
 /// How often the leader is killed in each pair.
@@ -110,7 +110,7 @@ pub enum Measured {
     /// Leases that end at once.
     Expiry(Expiry),
     /// Reading everything.
-    List(Way),
+    List(ListMode),
     /// Killing the leader so often.
     LeaderKilled(u32),
     /// Nothing at all; CPU is that of a second.
@@ -260,13 +260,17 @@ pub fn rows(plan: &Plan) -> Vec<Row> {
         row("P15 node leases of 5 k", nodes(5_000), 30),
         row("P15 node leases of 50 k", nodes(50_000), 30),
         row("P15 node leases of 100 k", nodes(100_000), 30),
-        scene("P9 list in one reply", Measured::List(Way::Unary), everything),
         scene(
-            "P9 list by RangeStream",
-            Measured::List(Way::Streamed),
+            "P9 list in one reply",
+            Measured::List(ListMode::Unary),
             everything,
         ),
-        scene("P9 list in pages", Measured::List(Way::Paged), everything),
+        scene(
+            "P9 list by RangeStream",
+            Measured::List(ListMode::Streamed),
+            everything,
+        ),
+        scene("P9 list in pages", Measured::List(ListMode::Paged), everything),
     ];
     if plan.tool.is_some() {
         let tool = |name, clients, connections, words: &str, filled| Row {
@@ -355,8 +359,8 @@ pub fn describe(row: &Row) -> String {
             fanout.watchers, fanout.keys, fanout.streams
         ),
         Measured::Expiry(expiry) => expiry.to_string(),
-        Measured::List(way) => format!(
-            "all of {} keys {way}, again and again",
+        Measured::List(mode) => format!(
+            "all of {} keys {mode}, again and again",
             row.filled.unwrap_or_default().0
         ),
         Measured::LeaderKilled(times) => format!(

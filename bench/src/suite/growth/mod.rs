@@ -19,7 +19,7 @@ use crate::cluster::server::Server;
 use crate::stats::latency::Summary;
 use crate::stats::ratio::{Ratio, median};
 use crate::workload::kv::{self, Length, Load, Series, Work};
-use crate::workload::list::{self, Way};
+use crate::workload::list::{self, ListMode};
 
 /// Sizes that servers grow to, by default.
 pub const SIZES: [u64; 4] = [10_000, 100_000, 1_000_000, 5_000_000];
@@ -91,7 +91,7 @@ impl First {
         grow(&server, growing, size, value_bytes).await?;
         let keys = match growing {
             Growing::Keys => {
-                // As [`look`] does to the one that grows: puts are quicker once some have gone through a log.
+                // As [`measure_point`] does to the one that grows: puts are quicker once some have gone through a log.
                 let channels = connection::connect(&[server.endpoint()], PUT_CONNECTIONS).await?;
                 kv::rewrite(&channels, size.min(PAST), value_bytes, PAST).await?;
                 size
@@ -170,7 +170,7 @@ async fn follow(binary: &str, role: Role, plan: &Plan<'_>) -> anyhow::Result<Cur
         }
         let filled = grow(&server, plan.growing, size, plan.value_bytes).await?;
         println!("{name}: {size} {unit} after {filled:.0?} more");
-        let point = look(&mut server, role, &first, plan, size).await?;
+        let point = measure_point(&mut server, role, &first, plan, size).await?;
         seconds_each = (filled.as_secs_f64() + point.after_kill_s + point.after_stop_s) / size as f64;
         curve.points.push(point);
     }
@@ -194,7 +194,7 @@ async fn grow(server: &Server, growing: Growing, size: u64, value_bytes: usize) 
     Ok(begun.elapsed())
 }
 
-async fn look(
+async fn measure_point(
     server: &mut Server,
     role: Role,
     first: &First,
@@ -236,7 +236,7 @@ async fn look(
     );
     let (paged_us_each, pairs_wanted) = match role {
         Role::Judged => {
-            let lists = list::list(channel, Way::Paged, LISTS, FIGURE_TIME_MAX).await?;
+            let lists = list::list(channel, ListMode::Paged, LISTS, FIGURE_TIME_MAX).await?;
             (Some(micros(lists.quantile(0.5)) / keys as f64), plan.pairs)
         }
         // etcd counts all remaining keys for each page: half a minute for a million, and it grows with their square.

@@ -153,7 +153,7 @@ impl Api {
                     }
                     if number < nodes {
                         api.renew_lease(number, due).await?;
-                        api.tell_status(number, due).await?;
+                        api.update_status(number, due).await?;
                     }
                     if number < pods {
                         let create = Write::Put(api.value(POD_BYTES, due), 0);
@@ -182,7 +182,7 @@ impl Api {
     }
 
     /// A node says how it is.
-    pub async fn tell_status(&self, number: u64, due: Instant) -> Result<(), Status> {
+    pub async fn update_status(&self, number: u64, due: Instant) -> Result<(), Status> {
         let node = number % self.nodes.len() as u64;
         let key = format!("/registry/minions/node-{node:06}");
         self.update(

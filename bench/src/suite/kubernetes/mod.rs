@@ -72,7 +72,7 @@ struct Stream {
 #[derive(Clone, Copy)]
 enum Act {
     RenewLease,
-    TellStatus,
+    UpdateStatus,
     CreatePod,
     UpdatePod,
     DeletePod,
@@ -125,7 +125,7 @@ async fn live(name: &str, binary: &str, plan: &Plan) -> anyhow::Result<()> {
         begun.elapsed()
     );
     let watchers = Watchers::open(&channels, &api).await?;
-    cluster.forget_peaks()?;
+    cluster.reset_peak_memory()?;
     let (cpu, disk) = (cluster.usage()?.cpu, disk_written(&plan.directory)?);
     let start = api.start();
     let mut work = JoinSet::new();
@@ -134,7 +134,7 @@ async fn live(name: &str, binary: &str, plan: &Plan) -> anyhow::Result<()> {
     }
     let lists = restart_of_an_apiserver(&api, start + plan.time / 2);
     let compactions = compact(&api, plan, start);
-    let progress = tell_progress(name, &api, start, plan.time);
+    let progress = print_progress(name, &api, start, plan.time);
     let (lists, compactions, ()) = tokio::join!(lists, compactions, progress);
     let (lists, compactions) = (lists?, compactions?);
     while let Some(done) = work.join_next().await {
@@ -186,7 +186,7 @@ fn streams(plan: &Plan) -> Vec<Stream> {
     let (nodes, pods) = (plan.nodes as f64, plan.pods_per_second);
     let mut streams = vec![
         stream(Kind::Lease, nodes / RENEWAL_PERIOD, 0.0, Act::RenewLease),
-        stream(Kind::Node, nodes / STATUS_PERIOD, 0.0, Act::TellStatus),
+        stream(Kind::Node, nodes / STATUS_PERIOD, 0.0, Act::UpdateStatus),
         stream(Kind::Pod, pods, 0.0, Act::CreatePod),
         stream(Kind::Pod, pods, POD_ENDS, Act::UpdatePod),
         stream(Kind::Pod, pods, POD_IS_GONE, Act::DeletePod),
@@ -215,7 +215,7 @@ fn keep_up(work: &mut JoinSet<()>, stream: &Arc<Stream>, api: &Arc<Api>, start: 
                 tokio::time::sleep_until(due).await;
                 let answered = match stream.act {
                     Act::RenewLease => api.renew_lease(number, due).await,
-                    Act::TellStatus => api.tell_status(number, due).await,
+                    Act::UpdateStatus => api.update_status(number, due).await,
                     Act::CreatePod => api.create_pod(number, due).await,
                     Act::UpdatePod => api.update_pod(number, due).await,
                     Act::DeletePod => api.delete_pod(number).await,
@@ -256,7 +256,7 @@ async fn compact(api: &Arc<Api>, plan: &Plan, start: Instant) -> anyhow::Result<
     Ok(done)
 }
 
-async fn tell_progress(name: &str, api: &Arc<Api>, start: Instant, time: Duration) {
+async fn print_progress(name: &str, api: &Arc<Api>, start: Instant, time: Duration) {
     const EVERY: Duration = Duration::from_secs(30);
     while start.elapsed() + EVERY < time {
         tokio::time::sleep(EVERY).await;

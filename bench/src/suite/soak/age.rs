@@ -24,7 +24,7 @@ const CONTROL_LOAD: f64 = 1.1;
 type Turns = [Vec<Puts>; 2];
 
 /// Starts new members of `binary`, and tells how `old` ones do beside them at `rate`.
-pub(super) async fn tell(
+pub(super) async fn compare(
     name: &str,
     binary: &str,
     old: &Members,
@@ -57,7 +57,7 @@ pub(super) async fn tell(
         "\n{name}: old members and new ones, {} turns of {TURN:?} each; medians, and that of the ratios with its 95 % confidence interval:",
         turns[0].len()
     );
-    tell_turns(name, &turns);
+    print_turns(name, &turns);
     let control = interval_in_turns(clusters, [rate * CONTROL_LOAD, rate]).await?;
     println!(
         "{name}: control, {INTERVAL_TURNS} turns with {CONTROL_LOAD} times the load on the old members: p99 {}",
@@ -89,7 +89,7 @@ async fn interval_in_turns(clusters: [&Members; 2], rates: [f64; 2]) -> anyhow::
     Ok(turns)
 }
 
-fn tell_turns(name: &str, turns: &Turns) {
+fn print_turns(name: &str, turns: &Turns) {
     #[expect(clippy::cast_precision_loss, reason = "bytes of one machine")]
     let figures: [Figure<Puts>; 4] = [
         ("p50, ms", |puts| puts.summary.quantile(0.5).as_secs_f64() * 1e3),
@@ -100,7 +100,7 @@ fn tell_turns(name: &str, turns: &Turns) {
         ("files, MiB", |puts| puts.file_bytes as f64 / 1_048_576.0),
     ];
     for (what, figure) in figures {
-        tell_pairs(
+        print_pairs(
             name,
             what,
             &turns.each_ref().map(|side| side.iter().map(figure).collect()),
@@ -110,7 +110,7 @@ fn tell_turns(name: &str, turns: &Turns) {
     let slices = turns
         .each_ref()
         .map(|side| side.chunks(SLICE_TURNS).map(p99_ms).collect());
-    tell_pairs(name, "p99 of ten seconds, ms", &slices);
+    print_pairs(name, "p99 of ten seconds, ms", &slices);
     // Not medians: a turn has only some dozens of the system's ticks.
     let [old, new] = turns.each_ref().map(|side| mean(side, |puts| puts.members_cpu));
     println!(
@@ -123,7 +123,7 @@ fn tell_turns(name: &str, turns: &Turns) {
     println!("{name}: errors: {old} and {new}");
 }
 
-fn tell_pairs(name: &str, what: &str, [old, new]: &[Vec<f64>; 2]) {
+fn print_pairs(name: &str, what: &str, [old, new]: &[Vec<f64>; 2]) {
     let ratio = Ratio::of(old.iter().zip(new).map(|(old, new)| old / new));
     let [old, new] = [old, new].map(|side| median(side.iter().copied()));
     println!("{name}: {what}: {old:.1} and {new:.1}, {ratio}");

@@ -105,12 +105,12 @@ pub async fn run(plan: &Plan) -> anyhow::Result<()> {
             None => share_of_highest(&name, &members, share).await?,
         };
         let slices = soak(&name, &members, plan.time, rate, directory).await?;
-        tell_drift(&name, &slices);
+        print_drift(&name, &slices);
         all.push((name.clone(), slices));
         // Half an hour is not lost if what follows fails.
         draw(&all, directory)?;
         if plan.paired_minutes > 0 {
-            age::tell(&name, binary, &members, rate, plan).await?;
+            age::compare(&name, binary, &members, rate, plan).await?;
         }
     }
     Ok(())
@@ -234,16 +234,16 @@ async fn soak(
         }
         // The last minute's, so that the others are as they are when nobody looks.
         let is_close_up = is_due && time.saturating_sub(since) < COMPACTION_INTERVAL + SLICE;
-        let look = async {
+        let poll = async {
             match is_close_up {
-                true => checkpoints::look(&members.cluster.endpoints(), SLICE).await,
+                true => checkpoints::poll(&members.cluster.endpoints(), SLICE).await,
                 false => Ok(Vec::new()),
             }
         };
         let machine = MachineTime::so_far()?;
         let (puts, checkpoints, syncs) = tokio::join!(
             members.put(&paced, is_due),
-            look,
+            poll,
             disk::syncs(directory, 1, SLICE, SYNC_PAUSE)
         );
         let slice = Slice {
@@ -312,7 +312,7 @@ type Figure<Seen> = (&'static str, fn(&Seen) -> f64);
 
 /// How much the last minutes differ from those after warming up: medians over the times from one compaction to the next, as
 /// puts beside one take longer than others.
-fn tell_drift(name: &str, slices: &[Slice]) {
+fn print_drift(name: &str, slices: &[Slice]) {
     let Some(last) = slices.last() else { return };
     let ended = last.since + SLICE;
     if ended < SETTLED_AFTER + 2 * HELD {
@@ -358,12 +358,12 @@ fn tell_drift(name: &str, slices: &[Slice]) {
         let percent = (last / first - 1.0) * 100.0;
         println!("{name}: {what}: {percent:+.1} % from minute 5 to the end");
     }
-    tell_stops(name, slices);
+    print_stalls(name, slices);
 }
 
 /// In how many slices puts took long, and in how many of those the disk had stood still: somebody who only syncs a small file of his
 /// own waited, too.
-fn tell_stops(name: &str, slices: &[Slice]) {
+fn print_stalls(name: &str, slices: &[Slice]) {
     let settled = slices.iter().filter(|slice| slice.since >= SETTLED_AFTER);
     let (mut all, mut stopped, mut with_disk) = (0, 0, 0);
     for slice in settled {
