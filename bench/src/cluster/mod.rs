@@ -8,7 +8,7 @@ pub mod usage;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::Context;
+use procfs::process::ClearRefs;
 use rustix::process::Signal;
 use tokio::time::Instant;
 
@@ -125,10 +125,8 @@ impl Cluster {
 
     /// From here on peaks of memory are counted anew.
     pub fn reset_peak_memory(&self) -> anyhow::Result<()> {
-        const PEAK: &str = "5";
         for member in &self.members {
-            let pid = member.child.id().context("the member has ended")?;
-            std::fs::write(format!("/proc/{pid}/clear_refs"), PEAK)?;
+            member.process()?.clear_refs(ClearRefs::PeakRSS)?;
         }
         Ok(())
     }

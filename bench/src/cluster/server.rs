@@ -10,11 +10,12 @@ use kelson_ports::free_ports;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use kelson_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use kelson_proto::etcdserverpb::{RangeRequest, StatusRequest, StatusResponse};
+use procfs::process::Process;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
-use super::usage::{BLOCK_BYTES, OWN_TICKS, Usage, cpu_of};
+use super::usage::{BLOCK_BYTES, Usage, cpu_of};
 use crate::client::connection::{self, Channel};
 
 /// How long a server may take to serve.
@@ -95,30 +96,26 @@ impl Server {
 
     /// Resident memory, in bytes.
     pub fn resident_bytes(&self) -> anyhow::Result<u64> {
-        self.memory("VmRSS:")
+        Ok(self.usage()?.resident_bytes)
     }
 
-    /// What it has used so far. Linux only.
+    /// Returns the CPU time and memory that the process has used so far.
     pub fn usage(&self) -> anyhow::Result<Usage> {
+        let process = self.process()?;
+        let status = process.status()?;
+        // A zombie process still has a status file, but without the memory fields.
+        let bytes = |kib: Option<u64>| kib.map(|kib| kib * 1024).with_context(|| self.has_ended());
         Ok(Usage {
-            cpu: cpu_of(&self.proc("stat")?, OWN_TICKS)?,
-            resident_bytes: self.memory("VmRSS:")?,
-            peak_resident_bytes: self.memory("VmHWM:")?,
+            cpu: cpu_of(&process)?,
+            resident_bytes: bytes(status.vmrss)?,
+            peak_resident_bytes: bytes(status.vmhwm)?,
         })
     }
 
-    fn memory(&self, field: &str) -> anyhow::Result<u64> {
-        let status = self.proc("status")?;
-        let line = status.lines().find(|line| line.starts_with(field));
-        // A process that nobody has waited for has a status still, but no memory.
-        let line = line.with_context(|| self.has_ended())?;
-        let kib: u64 = line.split_whitespace().nth(1).context("no number")?.parse()?;
-        Ok(kib * 1024)
-    }
-
-    fn proc(&self, file: &str) -> anyhow::Result<String> {
+    /// Opens the process's directory in `/proc`.
+    pub(super) fn process(&self) -> anyhow::Result<Process> {
         let pid = self.child.id().with_context(|| self.has_ended())?;
-        Ok(std::fs::read_to_string(format!("/proc/{pid}/{file}"))?)
+        Ok(Process::new(pid.cast_signed())?)
     }
 
     fn has_ended(&self) -> String {

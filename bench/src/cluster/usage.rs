@@ -5,6 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
+use procfs::process::Process;
+use procfs::{CpuTime, CurrentSI, KernelStats};
 
 /// What files are counted in.
 pub(super) const BLOCK_BYTES: u64 = 512;
@@ -20,20 +22,21 @@ pub struct Usage {
     pub peak_resident_bytes: u64,
 }
 
-/// Linux counts a hundred ticks a second towards programs, on every machine.
-const MILLIS_PER_TICK: u64 = 10;
+/// Returns the user and system CPU time of `process` so far.
+pub(super) fn cpu_of(process: &Process) -> anyhow::Result<Duration> {
+    let stat = process.stat()?;
+    Ok(duration_of(stat.utime + stat.stime))
+}
 
-/// The 14th to 17th fields of stat are ticks in a program and in the system for it, and those of its children that have
-/// ended.
-pub(super) const OWN_TICKS: usize = 2;
-const OWN_AND_CHILDRENS_TICKS: usize = 4;
-
-/// Processor time so far of this process and of the tools that it ran to their end.
+/// Returns the CPU time so far of this process and of the child processes that it has waited for.
 pub fn own_cpu() -> anyhow::Result<Duration> {
-    cpu_of(
-        &std::fs::read_to_string("/proc/self/stat")?,
-        OWN_AND_CHILDRENS_TICKS,
-    )
+    let stat = Process::myself()?.stat()?;
+    let children = u64::try_from(stat.cutime + stat.cstime)?;
+    Ok(duration_of(stat.utime + stat.stime + children))
+}
+
+fn duration_of(ticks: u64) -> Duration {
+    Duration::from_millis(ticks * 1000 / procfs::ticks_per_second())
 }
 
 /// Processor time of the whole machine so far, in ticks.
@@ -46,20 +49,20 @@ pub struct MachineTime {
 impl MachineTime {
     /// Linux only.
     pub fn so_far() -> anyhow::Result<Self> {
-        Self::of(&std::fs::read_to_string("/proc/stat")?)
+        Ok(Self::of(&KernelStats::current()?.total))
     }
 
-    fn of(stat: &str) -> anyhow::Result<Self> {
-        // User, nice, system, idle, waiting, interrupts, soft interrupts, stolen; guests' time is in the first two, too.
-        const FIELDS: usize = 8;
-        let line = stat.strip_prefix("cpu ").context("no processor time")?;
-        let fields = line.lines().next().unwrap_or_default().split_whitespace();
-        let ticks = fields.take(FIELDS).map(str::parse);
-        let ticks = ticks.collect::<Result<Vec<u64>, _>>()?;
-        Ok(Self {
-            all: ticks.iter().sum(),
-            stolen: ticks.get(FIELDS - 1).copied().unwrap_or(0),
-        })
+    fn of(time: &CpuTime) -> Self {
+        // Guest time is left out because `user` and `nice` include it.
+        let optional = [time.iowait, time.irq, time.softirq, time.steal];
+        Self {
+            all: time.user
+                + time.nice
+                + time.system
+                + time.idle
+                + optional.into_iter().flatten().sum::<u64>(),
+            stolen: time.steal.unwrap_or(0),
+        }
     }
 
     /// Of a hundred parts of the machine's time since `before`, those that its host gave to others while there was work here.
@@ -100,29 +103,36 @@ pub(super) fn bytes_below(directory: &Path) -> anyhow::Result<u64> {
     Ok(sum)
 }
 
-pub(super) fn cpu_of(stat: &str, fields: usize) -> anyhow::Result<Duration> {
-    let wanted = fields;
-    // The second field is the program's name in parentheses.
-    let (_, fields) = stat.rsplit_once(')').context("no name in stat")?;
-    let mut millis = 0;
-    for ticks in fields.split_whitespace().skip(11).take(wanted) {
-        millis += ticks.parse::<u64>()? * MILLIS_PER_TICK;
-    }
-    Ok(Duration::from_millis(millis))
-}
-
 #[cfg(test)]
 mod tests {
+    use procfs::FromReadSI;
+
     use super::*;
 
     #[test]
     fn what_a_host_takes_is_a_part_of_all_time() {
+        let parse = |stat: &str| KernelStats::from_read(stat.as_bytes(), procfs::current_system_info());
         let at = |idle, stolen| {
-            let stat = format!("cpu  10 0 5 {idle} 3 0 1 {stolen} 9 0\ncpu0 5 0 2 30 1 0 0 4 0 0\n");
-            MachineTime::of(&stat).expect("it is what Linux writes")
+            let stat = format!(
+                "cpu  10 0 5 {idle} 3 0 1 {stolen} 9 0\ncpu0 5 0 2 30 1 0 0 4 0 0\nctxt 1\nbtime 2\nprocesses 3\n"
+            );
+            MachineTime::of(&parse(&stat).expect("it is what Linux writes").total)
         };
         assert_eq!(at(175, 25).percent_stolen_since(at(100, 0)), 25.0);
         assert_eq!(at(100, 7).percent_stolen_since(at(100, 7)), 0.0);
-        MachineTime::of("intr 5").unwrap_err();
+        parse("intr 5").unwrap_err();
+    }
+
+    #[test]
+    fn this_process_and_this_machine_can_be_read() -> anyhow::Result<()> {
+        let without_children = cpu_of(&Process::myself()?)?;
+        assert!(own_cpu()? >= without_children);
+        let machine = MachineTime::so_far()?;
+        assert!(machine.all >= machine.stolen);
+        assert_eq!(
+            duration_of(3 * procfs::ticks_per_second()),
+            Duration::from_secs(3)
+        );
+        Ok(())
     }
 }
