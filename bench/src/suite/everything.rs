@@ -26,14 +26,14 @@ pub async fn measure(plan: &compare::Plan, time: Duration) -> anyhow::Result<()>
     // Goals are about B's keys and none about its history: that comes last, and gets what time is left.
     for (growing, others_end) in [(Growing::Keys, None), (history, Some(end))] {
         let growth = growth::Plan {
-            servers: &servers,
+            servers: servers.to_vec(),
             growing,
-            sizes: &growth::SIZES,
+            sizes: growth::SIZES.to_vec(),
             value_bytes: growth::VALUE_BYTES,
             pairs: growth::PAIRS,
             others_pairs: B_GROWTH_PAIRS,
             others_end,
-            directory,
+            directory: directory.clone(),
         };
         report.growth.push(growth::compare(&growth).await?);
         report.save(directory)?;

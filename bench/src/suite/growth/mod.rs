@@ -3,7 +3,7 @@
 
 mod curves;
 
-use std::path::Path;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -103,12 +103,12 @@ impl First {
 }
 
 /// Which servers grow, and how far.
-pub struct Plan<'a> {
+pub struct Plan {
     /// Paths of their binaries.
-    pub servers: &'a [String],
+    pub servers: Vec<String>,
     pub growing: Growing,
     /// From the least on.
-    pub sizes: &'a [u64],
+    pub sizes: Vec<u64>,
     pub value_bytes: usize,
     /// How often the first server's puts are measured at each size, in turns with a member that stays at the first one.
     pub pairs: usize,
@@ -117,15 +117,15 @@ pub struct Plan<'a> {
     /// The first server, which is judged, gets all sizes; the others begin none that they would not be done with by then.
     pub others_end: Option<Instant>,
     /// For the plots.
-    pub directory: &'a Path,
+    pub directory: PathBuf,
 }
 
 /// Fills each server to each size, prints one table and draws it.
-pub async fn compare(plan: &Plan<'_>) -> anyhow::Result<Growth> {
+pub async fn compare(plan: &Plan) -> anyhow::Result<Growth> {
     anyhow::ensure!(!plan.servers.is_empty(), "--server is missing");
     anyhow::ensure!(plan.pairs > 0, "--pairs must be 1 at least");
     anyhow::ensure!(!plan.sizes.contains(&0), "--sizes must be 1 at least");
-    std::fs::create_dir_all(plan.directory)?;
+    std::fs::create_dir_all(&plan.directory)?;
     let mut growth = Growth {
         growing: plan.growing,
         value_bytes: plan.value_bytes,
@@ -136,7 +136,7 @@ pub async fn compare(plan: &Plan<'_>) -> anyhow::Result<Growth> {
         growth.curves.push(follow(binary, role, plan).await?);
     }
     println!("\n{growth}");
-    growth.draw(plan.directory)?;
+    growth.draw(&plan.directory)?;
     println!("the plots are in {}", plan.directory.display());
     Ok(growth)
 }
@@ -151,7 +151,7 @@ enum Role {
 }
 
 /// One server, from size to size.
-async fn follow(binary: &str, role: Role, plan: &Plan<'_>) -> anyhow::Result<Curve> {
+async fn follow(binary: &str, role: Role, plan: &Plan) -> anyhow::Result<Curve> {
     let (name, unit) = (binary.rsplit('/').next().unwrap_or(binary), plan.growing.unit());
     let mut server = Server::start_one(binary).await?;
     let mut curve = Curve {
@@ -159,10 +159,10 @@ async fn follow(binary: &str, role: Role, plan: &Plan<'_>) -> anyhow::Result<Cur
         empty_bytes: server.resident_bytes()?,
         points: Vec::new(),
     };
-    let first = First::start(binary, plan.growing, plan.sizes, plan.value_bytes).await?;
+    let first = First::start(binary, plan.growing, &plan.sizes, plan.value_bytes).await?;
     // Of what takes longer with each key or revision.
     let mut seconds_each = 0.0;
-    for &size in plan.sizes {
+    for &size in &plan.sizes {
         let expected = Duration::from_secs_f64(seconds_each * size as f64);
         if role == Role::Other && plan.others_end.is_some_and(|end| Instant::now() + expected > end) {
             println!("{name}: no time for {size} {unit}, which take {expected:.0?} or so");
@@ -198,7 +198,7 @@ async fn measure_point(
     server: &mut Server,
     role: Role,
     first: &First,
-    plan: &Plan<'_>,
+    plan: &Plan,
     size: u64,
 ) -> anyhow::Result<Point> {
     let value_bytes = plan.value_bytes;

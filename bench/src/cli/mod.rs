@@ -1,0 +1,503 @@
+//! The command line: subcommands, flags and their defaults.
+//!
+//! Every flag takes one value, which may begin with a hyphen. If a flag is repeated, only its last value is
+//! parsed and used; the exception is `--server`, which collects all of them.
+
+use std::ffi::OsString;
+use std::fmt::Display;
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::time::Duration;
+
+use anyhow::Context;
+use clap::{Arg, ArgAction, ArgMatches, Command};
+use tokio::time::Instant;
+
+use crate::cluster::binary;
+use crate::suite::growth::{self, Growing};
+use crate::suite::{compare, kubernetes, soak, sweep};
+use crate::workload::kv::{Length, Load, Work};
+
+/// A subcommand with its settings.
+pub enum Subcommand {
+    Build {
+        directory: PathBuf,
+    },
+    Everything {
+        plan: compare::Plan,
+        time: Duration,
+    },
+    Load {
+        endpoints: Vec<String>,
+        connections: usize,
+        load: Load,
+    },
+    Compare(compare::Plan),
+    Growth(growth::Plan),
+    Sweep {
+        servers: Vec<String>,
+        rates: Vec<u64>,
+        seconds: u64,
+        directory: PathBuf,
+    },
+    Kubernetes(kubernetes::Plan),
+    Soak(soak::Plan),
+    NullServer {
+        port: u16,
+        asked: Option<u16>,
+    },
+}
+
+/// Parses a command line whose first word is the program's name.
+///
+/// # Errors
+/// A [`clap::Error`] for a usage error or a request for help. Any other error is an invalid value, or a
+/// default binary of `everything` that cannot be found.
+pub fn parse(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> anyhow::Result<Subcommand> {
+    let matches = command().try_get_matches_from(words)?;
+    let (name, flags) = matches.subcommand().expect("clap requires a subcommand");
+    let flags = Flags(flags);
+    Ok(match name {
+        "build" => Subcommand::Build {
+            directory: flags.value("dir")?,
+        },
+        "everything" => Subcommand::Everything {
+            time: flags.minutes()?,
+            plan: everything_plan(flags)?,
+        },
+        "load" => load(flags)?,
+        "compare" => Subcommand::Compare(compare_plan(flags, flags.value("a")?, flags.value("b")?)?),
+        "growth" => Subcommand::Growth(growth_plan(flags)?),
+        "sweep" => Subcommand::Sweep {
+            servers: flags.servers(),
+            rates: flags.list("rates")?,
+            seconds: flags.value("seconds")?,
+            directory: flags.value("dir")?,
+        },
+        "k8s" => Subcommand::Kubernetes(kubernetes_plan(flags)?),
+        "soak" => Subcommand::Soak(soak_plan(flags)?),
+        "nothing" => Subcommand::NullServer {
+            port: flags.value("port")?,
+            asked: Some(flags.value("asked")?).filter(|port| *port != 0),
+        },
+        other => unreachable!("clap accepted the undeclared subcommand {other:?}"),
+    })
+}
+
+fn command() -> Command {
+    let null_server = Command::new("nothing")
+        .about("Run the null server that the calibration measures")
+        .hide(true)
+        .args([
+            flag("port", "PORT", "Port to listen on, at 127.0.0.1").default_value("0"),
+            flag(
+                "asked",
+                "PORT",
+                "Null server to call before each Range response; 0 for none",
+            )
+            .default_value("0"),
+        ]);
+    Command::new("kelson-bench")
+        .about("Load generator and benchmark suite for servers of the etcd v3 API")
+        .after_help("Use `kelson-bench help COMMAND` for the flags of a command.")
+        .subcommand_required(true)
+        .args_override_self(true)
+        .subcommands([
+            build_command(),
+            everything_command(),
+            load_command(),
+            compare_command(),
+            growth_command(),
+            sweep_command(),
+            kubernetes_command(),
+            soak_command(),
+            null_server,
+        ])
+}
+
+fn build_command() -> Command {
+    Command::new("build")
+        .about("Build the server with profile-guided optimization (PGO); needs llvm-profdata")
+        .arg(flag("dir", "PATH", "Directory for the builds and the profile").default_value("target/profiled"))
+}
+
+fn everything_command() -> Command {
+    Command::new("everything")
+        .about("Run compare, sweep and growth for two servers, and check the performance goals")
+        .args([
+            flag(
+                "a",
+                "BINARY",
+                "Server under test [default: kelson in this program's directory]",
+            ),
+            flag("b", "BINARY", "Baseline server [default: etcd on PATH]"),
+            flag(
+                "tool",
+                "BINARY",
+                "etcd's benchmark tool [default: benchmark on PATH, if present]",
+            ),
+            flag(
+                "minutes",
+                "N",
+                "Time budget; limits only how far the baseline's history grows",
+            )
+            .default_value("50"),
+        ])
+        .args(compare_flags())
+}
+
+fn everything_plan(flags: Flags<'_>) -> anyhow::Result<compare::Plan> {
+    let a = flags.optional("a")?.map_or_else(binary::sibling_server, Ok)?;
+    let b = match flags.optional("b")? {
+        Some(b) => b,
+        None => binary::on_path("etcd")?.to_string_lossy().into_owned(),
+    };
+    let plan = compare_plan(flags, a, b)?;
+    Ok(compare::Plan {
+        tool: plan.tool.or_else(|| binary::on_path("benchmark").ok()),
+        goals_only: true,
+        ..plan
+    })
+}
+
+fn load_command() -> Command {
+    Command::new("load")
+        .about("Run one workload against running endpoints")
+        .args([
+            flag("endpoints", "HOST:PORT,...", "Client addresses, without TLS").required(true),
+            flag(
+                "work",
+                "WORK",
+                "One of put, get, get-serializable, txn, stm, keepalive, node-leases, mixed",
+            )
+            .default_value("put"),
+            flag("seconds", "N", "Duration of the run").default_value("10"),
+            flag(
+                "rate",
+                "N",
+                "Requests per second over all clients; 0 for a closed loop",
+            )
+            .default_value("0"),
+            flag(
+                "clients",
+                "N",
+                "Concurrent clients, each with one request in flight",
+            )
+            .default_value("64"),
+            flag(
+                "connections",
+                "N",
+                "Connections in total [default: one per endpoint]",
+            ),
+            flag("keys", "N", "Size of the key space").default_value("1000000"),
+            flag("value-bytes", "N", "Size of each value").default_value("256"),
+            flag("txn-puts", "N", "Puts per transaction, for --work txn").default_value("10"),
+        ])
+}
+
+fn load(flags: Flags<'_>) -> anyhow::Result<Subcommand> {
+    let endpoints: Vec<String> = flags.list("endpoints")?;
+    let puts = flags.value("txn-puts")?;
+    let work = match flags.text("work")? {
+        "put" => Work::Put,
+        "get" => Work::Get { serializable: false },
+        "get-serializable" => Work::Get { serializable: true },
+        "txn" => Work::Txn { puts },
+        "stm" => Work::Stm,
+        "keepalive" => Work::KeepAlive,
+        "node-leases" => Work::NodeLeases,
+        "mixed" => Work::Mixed,
+        other => anyhow::bail!("unknown --work {other:?}; see `kelson-bench help load`"),
+    };
+    let load = Load {
+        work,
+        clients: flags.value("clients")?,
+        keys: flags.value("keys")?,
+        value_bytes: flags.value("value-bytes")?,
+        rate: flags.rate()?,
+        length: Length::Time(flags.seconds("seconds")?),
+    };
+    anyhow::ensure!(load.keys > 0, "--keys must be at least 1");
+    Ok(Subcommand::Load {
+        connections: flags.optional("connections")?.unwrap_or(endpoints.len()),
+        endpoints,
+        load,
+    })
+}
+
+fn compare_command() -> Command {
+    Command::new("compare")
+        .about("Compare two servers on three-member clusters; writes report.md and report.json")
+        .args([
+            flag("a", "BINARY", "Server under test").required(true),
+            flag("b", "BINARY", "Baseline server").required(true),
+            flag(
+                "tool",
+                "BINARY",
+                "etcd's benchmark tool; without it, its rows are skipped",
+            ),
+        ])
+        .args(compare_flags())
+}
+
+/// Returns the flags that `compare` and `everything` share.
+fn compare_flags() -> [Arg; 6] {
+    [
+        flag("pairs", "N", "Runs of each row on each server").default_value("5"),
+        flag(
+            "heavy-pairs",
+            "N",
+            "Limit on --pairs for rows that take a minute or more",
+        )
+        .default_value("1"),
+        flag("seconds", "N", "Duration of each timed load").default_value("3"),
+        flag(
+            "scale",
+            "FACTOR",
+            "Scales the million keys of the list, compaction and laggard rows",
+        )
+        .default_value("1.0"),
+        flag(
+            "rows",
+            "ROW,...",
+            "Rows to run, by id or leading words, such as P1,P5 [default: all]",
+        ),
+        directory_flag(),
+    ]
+}
+
+fn compare_plan(flags: Flags<'_>, a: String, b: String) -> anyhow::Result<compare::Plan> {
+    let rows = flags.text("rows").unwrap_or_default().split(',');
+    Ok(compare::Plan {
+        a,
+        b,
+        pairs: flags.value("pairs")?,
+        heavy_pairs: flags.value("heavy-pairs")?,
+        seconds: flags.value("seconds")?,
+        scale: flags.value("scale")?,
+        tool: flags.optional("tool")?,
+        goals_only: false,
+        rows: rows.filter(|row| !row.is_empty()).map(str::to_owned).collect(),
+        directory: flags.value("dir")?,
+    })
+}
+
+fn growth_command() -> Command {
+    Command::new("growth")
+        .about("Measure latency, memory and restart time of a single member as its data grows")
+        .args([
+            server_flag(),
+            flag("of", "keys|revisions", "What grows").default_value("keys"),
+            flag("keys", "N", "Keys that are rewritten, for --of revisions")
+                .default_value(default_of(&[growth::HISTORY_KEYS])),
+            flag(
+                "sizes",
+                "N,...",
+                "Numbers of keys or revisions to measure at, ascending",
+            )
+            .default_value(default_of(&growth::SIZES)),
+            flag("value-bytes", "N", "Size of each value").default_value(default_of(&[growth::VALUE_BYTES])),
+            flag(
+                "pairs",
+                "N",
+                "Put runs per size, each paired with one at the first size",
+            )
+            .default_value(default_of(&[growth::PAIRS])),
+            flag(
+                "minutes",
+                "N",
+                "Time budget; every server but the first skips sizes that exceed it",
+            )
+            .default_value("60"),
+            flag("dir", "PATH", "Directory for the plots").default_value(DIRECTORY),
+        ])
+}
+
+fn growth_plan(flags: Flags<'_>) -> anyhow::Result<growth::Plan> {
+    let (keys, pairs) = (flags.value("keys")?, flags.value("pairs")?);
+    Ok(growth::Plan {
+        servers: flags.servers(),
+        growing: match flags.text("of")? {
+            "keys" => Growing::Keys,
+            "revisions" => Growing::Revisions { keys },
+            other => anyhow::bail!("--of must be keys or revisions, not {other:?}"),
+        },
+        sizes: flags.list("sizes")?,
+        value_bytes: flags.value("value-bytes")?,
+        pairs,
+        others_pairs: pairs,
+        others_end: Some(Instant::now() + flags.minutes()?),
+        directory: flags.value("dir")?,
+    })
+}
+
+fn sweep_command() -> Command {
+    Command::new("sweep")
+        .about("Measure put latency at a series of fixed rates; writes latency.svg")
+        .args([
+            server_flag(),
+            flag("rates", "N,...", "Puts per second, ascending").default_value(default_of(&sweep::RATES)),
+            flag("seconds", "N", "Duration of each rate").default_value("10"),
+            directory_flag(),
+        ])
+}
+
+fn kubernetes_command() -> Command {
+    Command::new("k8s")
+        .about("Simulate the requests of kube-apiserver for a large Kubernetes cluster")
+        .args([
+            server_flag(),
+            flag("nodes", "N", "Nodes in the simulated cluster").default_value("5000"),
+            flag("pods", "N", "Pods that exist for the whole run").default_value("150000"),
+            flag("pods-per-second", "N", "Creation rate of short-lived pods").default_value("100"),
+            flag("event-ttl", "SECONDS", "Time to live of Kubernetes events").default_value("120"),
+            flag("compaction-seconds", "N", "Interval between compactions").default_value("300"),
+            flag("minutes", "N", "Duration of the run, per server").default_value("10"),
+            directory_flag(),
+        ])
+}
+
+fn kubernetes_plan(flags: Flags<'_>) -> anyhow::Result<kubernetes::Plan> {
+    let plan = kubernetes::Plan {
+        servers: flags.servers(),
+        nodes: flags.value("nodes")?,
+        pods: flags.value("pods")?,
+        pods_per_second: flags.value("pods-per-second")?,
+        time: flags.minutes()?,
+        event_ttl: flags.seconds("event-ttl")?,
+        compaction: flags.seconds("compaction-seconds")?,
+        directory: flags.value("dir")?,
+    };
+    anyhow::ensure!(
+        plan.nodes > 0 && plan.pods_per_second > 0.0,
+        "--nodes and --pods-per-second must be greater than 0"
+    );
+    Ok(plan)
+}
+
+fn soak_command() -> Command {
+    Command::new("soak")
+        .about("Sustain puts and compactions, and report drift in latency, memory and file size")
+        .args([
+            server_flag(),
+            flag("minutes", "N", "Duration of the sustained load, per server").default_value("30"),
+            flag(
+                "share",
+                "FRACTION",
+                "Load as a fraction of the highest sustainable rate",
+            )
+            .default_value("0.8"),
+            flag("rate", "N", "Puts per second; 0 derives the rate from --share").default_value("0"),
+            flag(
+                "paired-minutes",
+                "N",
+                "Load per cluster in the final aged-to-fresh comparison; 0 skips it",
+            )
+            .default_value("8"),
+            directory_flag(),
+        ])
+}
+
+fn soak_plan(flags: Flags<'_>) -> anyhow::Result<soak::Plan> {
+    Ok(soak::Plan {
+        servers: flags.servers(),
+        time: flags.minutes()?,
+        share: flags.value("share")?,
+        rate: flags.rate()?,
+        paired_minutes: flags.value("paired-minutes")?,
+        directory: flags.value("dir")?,
+    })
+}
+
+/// Default of `--dir` for every subcommand that measures.
+const DIRECTORY: &str = "target/bench";
+
+fn flag(name: &'static str, value_name: &'static str, help: &'static str) -> Arg {
+    Arg::new(name)
+        .long(name)
+        .value_name(value_name)
+        .help(help)
+        .action(ArgAction::Set)
+        .allow_hyphen_values(true)
+}
+
+fn server_flag() -> Arg {
+    flag(
+        "server",
+        "BINARY",
+        "Server to measure; repeat the flag for several",
+    )
+    .action(ArgAction::Append)
+    .required(true)
+}
+
+fn directory_flag() -> Arg {
+    flag(
+        "dir",
+        "PATH",
+        "Directory for the members' data and any output files",
+    )
+    .default_value(DIRECTORY)
+}
+
+/// Formats constants as a comma-separated default value. The string is leaked because clap, without its
+/// `string` feature, takes only static ones.
+fn default_of(values: &[impl Display]) -> &'static str {
+    let values: Vec<String> = values.iter().map(ToString::to_string).collect();
+    values.join(",").leak()
+}
+
+/// The flags of one subcommand. Values are parsed into the type of the field that receives them.
+#[derive(Clone, Copy)]
+struct Flags<'a>(&'a ArgMatches);
+
+impl<'a> Flags<'a> {
+    fn text(self, name: &str) -> anyhow::Result<&'a str> {
+        let text = self.0.get_one::<String>(name).map(String::as_str);
+        text.with_context(|| format!("--{name} is missing"))
+    }
+
+    fn value<T: FromStr<Err: Display>>(self, name: &str) -> anyhow::Result<T> {
+        parse_value(name, self.text(name)?)
+    }
+
+    fn optional<T: FromStr<Err: Display>>(self, name: &str) -> anyhow::Result<Option<T>> {
+        self.0.contains_id(name).then(|| self.value(name)).transpose()
+    }
+
+    /// Parses a comma-separated list.
+    fn list<T: FromStr<Err: Display>>(self, name: &str) -> anyhow::Result<Vec<T>> {
+        let items = self.text(name)?.split(',');
+        items.map(|item| parse_value(name, item)).collect()
+    }
+
+    fn servers(self) -> Vec<String> {
+        self.0
+            .get_many::<String>("server")
+            .into_iter()
+            .flatten()
+            .cloned()
+            .collect()
+    }
+
+    fn seconds(self, name: &str) -> anyhow::Result<Duration> {
+        self.value(name).map(Duration::from_secs)
+    }
+
+    fn minutes(self) -> anyhow::Result<Duration> {
+        Ok(Duration::from_secs(60 * self.value::<u64>("minutes")?))
+    }
+
+    /// Returns `--rate`, or `None` if it is not positive.
+    fn rate(self) -> anyhow::Result<Option<f64>> {
+        Ok(Some(self.value::<f64>("rate")?).filter(|rate| *rate > 0.0))
+    }
+}
+
+fn parse_value<T: FromStr<Err: Display>>(name: &str, text: &str) -> anyhow::Result<T> {
+    text.parse()
+        .map_err(|error| anyhow::anyhow!("invalid value {text:?} for --{name}: {error}"))
+}
+
+#[cfg(test)]
+mod tests;
