@@ -1,17 +1,23 @@
-//! `kelson-bench`: measures any etcd endpoint, compares two servers, and shows how servers change as they fill up.
+//! `kelson-bench`: a load generator and benchmark suite for any server of the etcd v3 API.
 //!
-//! ```text
-//! kelson-bench build                          [--dir PATH]
-//! kelson-bench everything                     [--a BINARY] [--b BINARY] [--minutes N] [flags of compare]
-//! kelson-bench load    --endpoints H:P[,H:P]  [--work W] [--seconds N] [--rate N] [--clients N] [--connections N] ...
-//! kelson-bench compare --a BINARY --b BINARY  [--pairs N] [--seconds N] [--rows P1,P5] [--dir PATH]
-//! kelson-bench growth  --server BINARY [--server BINARY]  [--of keys|revisions] [--sizes N,N,N] [--pairs N] [--minutes N]
-//! kelson-bench sweep   --server BINARY [--server BINARY]  [--rates N,N,N] [--seconds N]
-//! kelson-bench k8s     --server BINARY [--server BINARY]  [--nodes N] [--pods-per-second N] [--minutes N]
-//! kelson-bench soak    --server BINARY [--server BINARY]  [--minutes N] [--share 0.8 | --rate N] [--paired-minutes N]
-//! ```
+//! `load` runs one workload against existing endpoints. The other measuring subcommands start the servers
+//! themselves, to compare two of them or to show how one changes with load, data size and time. Every result
+//! is printed with the settings that produced it, and errors are counted and reported, never dropped.
+//! `kelson-bench help` lists the subcommands; `docs/benchmarking.md` describes the method and the row ids
+//! (`P1`, `P2`, ...).
 //!
-//! Every figure is printed with the settings that made it. Errors are counted and shown, never dropped.
+//! Each module depends only on modules above it in this table:
+//!
+//! | module | job |
+//! |---|---|
+//! | [`stats`] | latency histograms, paired ratios, plots |
+//! | [`client`] | the HTTP/2 connection, the pacing timer, shared RPCs |
+//! | [`null_server`] | a server that does no work, as a reference |
+//! | [`cluster`] | server processes and their resource usage |
+//! | [`workload`] | key-value, watch, lease, list and failover workloads |
+//! | [`calibration`] | the limits of the machine itself |
+//! | [`suite`] | the subcommands that combine workloads into reports |
+//! | [`cli`] | subcommands, flags and defaults |
 
 mod calibration;
 mod cli;

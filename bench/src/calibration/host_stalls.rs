@@ -1,9 +1,10 @@
-//! How long the host of a virtual machine stops it, whatever runs on it.
+//! Measures how long the host of a virtual machine stops it, regardless of which server runs on it.
 //!
-//! A host may limit how much of its cores a machine takes, the threads that serve its disk among that. And it may count the
-//! time for which a core has nothing to do: KVM waits for up to 200 us whether the core wakes up again, before it gives it to others.
-//! Who rests for less, again and again on all cores, and writes to the disk meanwhile, has gone past such a limit before a tenth of a
-//! second is over, and everything stands still until the next one begins. Members of a cluster do just that.
+//! A host may cap a virtual machine's CPU time, including that of the threads that serve its disk. Idle time
+//! can count against the cap: KVM polls an idle core for up to 200 us before it gives the core to others
+//! (halt polling). A guest that repeatedly sleeps for less than that on all cores while it writes to disk
+//! exceeds the cap within a 100 ms period, and is then stopped until the next period begins. Cluster members
+//! have exactly this pattern.
 
 use std::fmt;
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
-//! What a disk takes of large values from three members that do nothing but write them: into a log before they answer, and into a
-//! database behind it.
+//! Disk throughput for large values, from three simulated members that do nothing but write each value twice:
+//! to a log before acknowledging it, and to a database in the background.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;

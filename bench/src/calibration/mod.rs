@@ -1,7 +1,11 @@
-//! What this machine can do at all, without which no ratio means anything: how long its disk takes to sync, alone, for
-//! three writers, and beside three checkpoints; how long its host stops it; what reading a page costs that is in memory
-//! already; how long one request takes to a server that does nothing, and how many a second the generators get out of it; and
-//! how long reads take from three such servers that ask each other.
+//! Measures the limits of the machine, which the results of a comparison must be read against.
+//!
+//! * [`disk`]: fdatasync latency with one writer, with three, and during three simulated checkpoints; the
+//!   cost of a read from the page cache.
+//! * [`host_stalls`]: how long the hypervisor stops the whole machine.
+//! * [`large_values`]: the disk's throughput for large values.
+//! * [`null_cluster`]: latency and peak throughput of the load generators against a null server, and read
+//!   latency from three null servers that call each other before they respond.
 
 pub mod disk;
 mod host_stalls;
@@ -28,7 +32,7 @@ const WRITERS: usize = 3;
 /// Bytes of the values that are called large.
 const LARGE_VALUE_BYTES: u64 = 16 * 1024;
 
-/// See the module. Times in microseconds.
+/// The measured limits of the machine. Times are in microseconds.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Calibration {
     /// Half of the syncs of one writer took no longer.

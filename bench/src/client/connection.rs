@@ -1,8 +1,8 @@
-//! [`Channel`]: a connection that calls travel on, at a price far below that of the servers that are measured.
+//! [`Channel`]: an HTTP/2 connection for gRPC clients that uses far less CPU than the servers under test.
 //!
-//! tonic's own has a queue, two more tasks and some wrappers for each request. And h2 flushes after each DATA frame of some hundred bytes,
-//! so that a request cost a write, a packet and a wake-up of the server. Go's client lets other requests join before it writes;
-//! so does this one.
+//! tonic's channel adds a queue, two more tasks and several wrappers per request. In addition, h2 flushes
+//! after every DATA frame of a few hundred bytes, so each request would cost a write, a packet and a wake-up
+//! of the server. Like Go's gRPC client, this channel coalesces concurrent requests into one write.
 
 use std::future::{Future, poll_fn};
 use std::io;

@@ -1,4 +1,5 @@
-//! The client side of the load generator.
+//! The client side of the load generator: a low-overhead gRPC connection, a high-resolution timer for
+//! fixed-rate loads, and RPCs that several workloads share.
 
 pub mod connection;
 pub mod rpc;

@@ -1,5 +1,8 @@
-//! A timer for requests that are due at a rate. tokio's own timers know only whole milliseconds and round up, which is more
-//! than a put takes: latencies counted from when a request was due would be the generator's, not the server's.
+//! A timerfd-based timer that paces fixed-rate loads.
+//!
+//! tokio's timers round up to whole milliseconds, which is longer than a put takes. Latency is measured from
+//! a request's scheduled time, so with those timers it would reflect the load generator rather than the
+//! server.
 
 use std::io;
 use std::os::fd::OwnedFd;

@@ -1,4 +1,5 @@
-//! When members write what they have to their databases and wait for the disk, by their own metrics.
+//! Finds the intervals in which members write and sync their databases, by polling `/metrics` for Kelson's
+//! checkpoint or etcd's backend commit durations.
 
 use std::time::Duration;
 

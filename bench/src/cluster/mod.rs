@@ -1,4 +1,7 @@
-//! Server processes started by the benchmark: local members on free ports, in fresh data directories.
+//! Servers started by the benchmark: local members on free ports, with fresh data directories.
+//!
+//! [`Cluster`] manages a group of [`Server`] processes with identical flags and aggregates their resource
+//! usage. Dropping either kills the processes.
 
 pub mod binary;
 pub mod checkpoints;

@@ -1,4 +1,4 @@
-//! Latencies of many requests, summed up.
+//! The latency histogram, error count and throughput of one run of a workload.
 
 use std::fmt;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Latency histograms, paired ratios and SVG plots.
+//! Statistics and their presentation: latency histograms, paired ratios and SVG plots.
 
 pub mod latency;
 pub mod plot;

@@ -1,4 +1,4 @@
-//! Line plots as SVG, small enough to be written by hand: two servers, a line each.
+//! Line plots as SVG, with one line per server. They are simple enough to need no plotting library.
 
 use std::fmt::{self, Write};
 

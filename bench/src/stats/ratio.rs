@@ -1,5 +1,7 @@
-//! How one server's figure compares with another's, from pairs of measurements in turns: what the machine does meanwhile meets
-//! both.
+//! The ratio between two servers' results, as the median over pairs of measurements with a 95% confidence
+//! interval.
+//!
+//! The two measurements of a pair are taken back to back, so a change in the machine's speed affects both.
 
 use std::fmt;
 

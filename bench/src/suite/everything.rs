@@ -1,5 +1,5 @@
-//! One command for all that there is to say of a server beside another: the comparison, latency against load, and what
-//! grows with keys and with history.
+//! `kelson-bench everything`: runs the comparison, the latency sweep, and the growth suite for both keys and
+//! revisions, and checks the goals.
 
 use std::time::Duration;
 

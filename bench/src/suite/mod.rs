@@ -1,4 +1,5 @@
-//! The benchmark suites, one module per subcommand.
+//! The benchmark suites: one module for each subcommand that starts its own servers. `k8s` is [`kubernetes`],
+//! and `build` is [`pgo`].
 
 pub mod compare;
 pub mod everything;

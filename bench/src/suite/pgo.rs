@@ -1,8 +1,9 @@
-//! `kelson-bench build`: builds the server anew for what it was seen to do. The compiler learns which ways through the code
-//! are taken, and how often, from members that ran under load; it then takes a fifth of the CPU off a put.
+//! `kelson-bench build`: builds the server with profile-guided optimization (PGO), which reduces the CPU time
+//! of a put by 20%.
 //!
-//! That is no part of `cargo build --release`, because it takes two builds and a tool of LLVM's, `llvm-profdata`, that Rust has
-//! in a component of its own.
+//! It builds an instrumented server, runs three members of it under load, and rebuilds with the resulting
+//! profile. This is not part of `cargo build --release` because it takes two builds and needs
+//! `llvm-profdata`, which Rust ships in the separate `llvm-tools` component.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! Latency against load: puts at one fixed rate after the other, for each server in turn.
+//! `kelson-bench sweep`: put latency as a function of load. Each server runs a series of fixed rates, until
+//! it completes less than 90% of the requested rate.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! etcd's own `benchmark` tool, where it is at hand: what others measure with.
+//! Runs etcd's `benchmark` tool and parses its output, to give results that are comparable with those
+//! measured elsewhere.
 
 use std::path::Path;
 use std::time::Duration;

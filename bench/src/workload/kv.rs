@@ -1,4 +1,8 @@
-//! Load on a key-value endpoint: so many clients, each with one request under way, in a closed loop or at a fixed rate.
+//! Key-value and lease keepalive load from concurrent clients, each with one request in flight.
+//!
+//! In a closed loop, a client sends its next request as soon as it has a response. At a fixed rate, latency
+//! is measured from each request's scheduled time, so a stall is not hidden by the requests that it delayed
+//! (coordinated omission).
 
 use std::cell::Cell;
 use std::fmt;

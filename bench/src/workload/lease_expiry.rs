@@ -1,4 +1,5 @@
-//! Very many leases that end at the same time.
+//! Mass lease expiry: many leases that expire in the same second. Latency is the time from a lease's expiry
+//! to the delete event for its key.
 
 use std::collections::HashMap;
 use std::fmt;

@@ -1,4 +1,5 @@
-//! The workloads that the suites run against a server.
+//! The workloads that the suites run. Each uses only the etcd v3 API or process signals, so it runs unchanged
+//! against Kelson and etcd.
 
 pub mod etcd_tool;
 pub mod failover;

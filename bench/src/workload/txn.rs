@@ -1,4 +1,5 @@
-//! Writes that hold only if nobody wrote before: what transactional memory and kube-apiserver send.
+//! Compare-and-swap transactions on a key's `mod_revision`, as sent by etcd's software transactional memory
+//! (STM) client and by kube-apiserver.
 
 use bytes::Bytes;
 use kelson_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};

@@ -1,4 +1,5 @@
-//! Watchers of many keys, and the time from a put's send to its event's arrival.
+//! Watch fan-out: many watchers on many keys, optionally with an unsynced watcher that catches up on history.
+//! Latency is the time from sending a put to receiving its event.
 
 use std::cell::Cell;
 use std::fmt;

@@ -1,4 +1,5 @@
-//! The measuring of one row on a running cluster.
+//! Measures one row on a running cluster: preloads its data, runs the workload, and records latency,
+//! throughput and resource usage.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,5 +1,11 @@
-//! Two servers side by side: the same loads, on clusters of three members with equal flags in fresh directories, load by load in
-//! turns, so that both meet the same machine. What counts is the median of the ratios of the pairs.
+//! `kelson-bench compare`: runs the same workloads on two servers, A (under test) and B (the baseline).
+//!
+//! Each server runs as a three-member cluster with identical flags and fresh data directories. The two
+//! alternate row by row, so both see the same machine conditions. The result for a row is the median of the
+//! A/B ratios of its pairs of runs.
+//!
+//! [`mod@rows`] defines the workloads, [`mod@measure`] runs one of them, [`results`] holds the measurements,
+//! [`goals`] checks them against the targets, and [`report`] renders them.
 
 mod goals;
 mod measure;

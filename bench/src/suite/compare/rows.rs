@@ -1,4 +1,5 @@
-//! The lines of the table: what is measured, with which loads.
+//! The rows of a comparison: each one's name, workload, connections and preloaded data. `--rows` selects rows
+//! by the leading words of their names, such as the id `P1`.
 
 use std::time::Duration;
 
@@ -390,7 +391,7 @@ fn at_half(of: Option<&str>) -> String {
 mod tests {
     use super::*;
 
-    /// `--rows P1` took P10, P13, P15 and P16 along, which take half an hour.
+    /// `--rows P1` must not select the rows P10, P13, P15 and P16, which take half an hour.
     #[test]
     fn a_group_of_rows_is_named_by_whole_words() {
         assert!(is_named("P1 put", "P1"));

@@ -1,4 +1,4 @@
-//! What servers were at each size: as figures, as a table and as plots.
+//! The results of the growth suite for each server and size, and their rendering as a table and as plots.
 
 use std::fmt;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! What a server costs as it fills up, with keys or with history: point reads over a large range, counts, puts, memory,
-//! restart.
+//! `kelson-bench growth`: how a single member scales with its number of keys or revisions. At each size it
+//! measures `limit=1` reads and counts over the whole key range, puts, memory and restart time.
 
 mod curves;
 

@@ -1,4 +1,5 @@
-//! [`Api`]: requests as kube-apiserver sends them, with what its cache knows.
+//! [`Api`]: sends requests in the form that kube-apiserver uses, and tracks the revisions that its cache
+//! would hold.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};

@@ -1,7 +1,9 @@
-//! What kube-apiserver sends for a cluster of so many nodes, without kube-apiserver: renewals of node leases, node status, the
-//! lives of pods, events with a lease, reads that reach the store, watches of every resource, compaction every few minutes,
-//! and once the lists of an apiserver that starts again. All of it comes at the rate that the cluster's size dictates, and
-//! latencies count from when a request was due.
+//! `kelson-bench k8s`: simulates the requests that kube-apiserver sends for a cluster of a given size.
+//!
+//! The load consists of node lease renewals, node status updates, pod lifecycles, events attached to leases,
+//! reads that bypass the watch cache, a watch on every resource, periodic compaction, and, once, the lists of
+//! a restarting apiserver. Requests are sent at the rates that the cluster's size implies, and latency is
+//! measured from each request's scheduled time.
 
 mod api;
 mod watching;

@@ -1,4 +1,4 @@
-//! [`Watchers`]: one watch for each resource, as the caches of an apiserver hold them.
+//! [`Watchers`]: one watch per resource, like those that feed kube-apiserver's watch caches.
 
 use std::sync::Arc;
 use std::time::Duration;

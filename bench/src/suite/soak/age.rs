@@ -1,8 +1,8 @@
-//! What half an hour has done to members, apart from what the machine did in it: they and new ones have the same load in short
-//! turns, so that both meet the same machine.
+//! Separates the aging of members during a soak from changes in the machine. The aged cluster and a fresh one
+//! run the same load in alternating 500 ms rounds, so both see the same machine conditions.
 //!
-//! Whose turn it is not is paused. Otherwise it would compact in the other's time, and a compaction that has become dearer would
-//! slow down both alike.
+//! The idle cluster is paused with SIGSTOP. Otherwise it would compact during the other's round, and a
+//! compaction that has become more expensive would slow both clusters equally.
 
 use std::time::Duration;
 

@@ -1,5 +1,8 @@
-//! Puts at a fixed share of what a server can do, for so long that what grows, leaks or stalls is seen: latency, memory and
-//! files, slice by slice. Then [`age`] holds the members against new ones.
+//! `kelson-bench soak`: sustains puts at a fixed fraction of a server's peak throughput for long enough to
+//! expose growth, leaks and stalls.
+//!
+//! Latency, memory and file size are reported for each 10 s slice. Afterwards, [`age`] compares the aged
+//! members with fresh ones.
 
 mod age;
 
@@ -22,8 +25,9 @@ use crate::workload::kv::{self, Length, Load, Series, Work};
 
 const MEMBERS: usize = 3;
 const CONNECTIONS: usize = 10;
-/// As many as P1 has. Puts that are due go out only as long as some client waits for none: with 256 of them at 26,000/s a put may
-/// take 10 ms, and once a compaction makes it more, members are sent less than is due, and puts are late by seconds.
+/// Concurrent clients, as in the `P1 put` row of `compare`. A scheduled put is sent only if a client is free.
+/// With 256 clients at 26,000 puts/s, a put may take at most 10 ms; once a compaction makes it take longer,
+/// the members receive less than the scheduled rate and puts fall seconds behind.
 const CLIENTS: usize = 1000;
 const KEYS: u64 = 1_000_000;
 /// Latencies are summed up over so long.

@@ -1,4 +1,4 @@
-//! The goals that are about how a server changes as it fills up.
+//! The performance goals for how a server scales with its number of keys and revisions.
 
 use super::Wanted;
 use crate::suite::growth::{Growing, Growth, Point, SIZES};

@@ -1,4 +1,5 @@
-//! What Kelson wants to be beside etcd, and what a comparison says of it.
+//! Kelson's performance goals, most of them relative to etcd, and the table that shows which of them a
+//! comparison meets.
 
 pub mod growth;
 
