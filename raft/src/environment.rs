@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kelson_storage::disk::Disk;
+use kelson_storage::disk::os::RealDisk;
 use kelson_storage::limits::WAL_SEGMENT_BYTES;
-use kelson_storage::real_disk::RealDisk;
 use kelson_storage::revision::LogPosition;
 
 use crate::config::NodeConfig;

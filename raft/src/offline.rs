@@ -1,12 +1,12 @@
 //! Offline access to the log of a stopped member: lists its entries and replays its state.
 //!
-//! Nothing here needs a runtime. On a [`kelson_storage::read_only_disk::ReadOnlyDisk`], no file is modified.
+//! Nothing here needs a runtime. On a [`kelson_storage::disk::read_only::ReadOnlyDisk`], no file is modified.
 
 use std::path::Path;
 use std::sync::Arc;
 
-use kelson_storage::codec;
 use kelson_storage::command::Proposal;
+use kelson_storage::command::codec;
 use kelson_storage::disk::Disk;
 use kelson_storage::error::Fault;
 use kelson_storage::limits::{CacheBudget, UNWRITTEN_BYTES_MAX, WAL_SEGMENT_BYTES};

@@ -7,9 +7,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kelson_storage::applied::Outcome;
 use kelson_storage::command::CommandId;
 use kelson_storage::store::ResponseReads;
+use kelson_storage::store::outcome::Outcome;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -161,7 +161,7 @@ impl PendingProposals {
     /// Marks every pending command as unsent, because the leader has changed or the connection to it broke.
     pub(crate) fn resend_all(&mut self) {
         if !self.slots.is_empty() {
-            kelson_storage::reached!("commands_sent_again");
+            kelson_storage::cover!("commands_sent_again");
         }
         self.unsent = self.low;
     }
@@ -199,7 +199,7 @@ impl PendingProposals {
                 break;
             }
             if let Some(answer) = slot.answer.take() {
-                kelson_storage::reached!("outcome_unknown");
+                kelson_storage::cover!("outcome_unknown");
                 self.bytes -= slot.bytes.len();
                 slot.bytes = Bytes::new();
                 let _ = answer.send(Err(why(slot.since)));
@@ -238,7 +238,7 @@ mod tests {
         Outcome {
             revision,
             term: 1,
-            result: Ok(kelson_storage::applied::Applied::Done),
+            result: Ok(kelson_storage::store::outcome::Applied::Done),
         }
     }
 

@@ -47,7 +47,7 @@ pub(crate) const KIND_BATCH: u8 = 1;
 pub(crate) const KIND_MEMBERSHIP: u8 = 2;
 
 /// The commands of one entry: the kind byte, followed by proposals in the encoding of
-/// `kelson_storage::codec`. The log, the wire and apply share these bytes without copying.
+/// `kelson_storage::command::codec`. The log, the wire and apply share these bytes without copying.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Batch {
     bytes: Bytes,

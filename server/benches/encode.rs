@@ -8,7 +8,7 @@ use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_m
 use kelson_proto::{etcdserverpb as pb, mvccpb};
 use kelson_server::convert::range_reply;
 use kelson_server::grpc::encode::encode;
-use kelson_storage::applied::RangeResult;
+use kelson_storage::mvcc::range::RangeResult;
 use prost::Message;
 
 const VALUE_BYTES: usize = 1024;

@@ -12,8 +12,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kelson_storage::disk::os::RealDisk;
 use kelson_storage::disk::{Disk, DiskFile};
-use kelson_storage::real_disk::RealDisk;
 use serde_json::{Value, json};
 
 use crate::config::Config;

@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use kelson_raft::node::{AskLeaderError, ProposeError, ReadIndexError, TransferError};
+use kelson_raft::error::{LeaderCallError, ProposeError, ReadIndexError, TransferError};
 use kelson_storage::error::Rejected;
 use kelson_storage::mutant;
 
@@ -354,12 +354,12 @@ impl From<ReadIndexError> for ClientError {
     }
 }
 
-impl From<AskLeaderError> for ClientError {
-    fn from(error: AskLeaderError) -> Self {
+impl From<LeaderCallError> for ClientError {
+    fn from(error: LeaderCallError) -> Self {
         match error {
-            AskLeaderError::NoLeader => Self::NoLeader,
-            AskLeaderError::Refused(text) => Self::from_text(&text),
-            AskLeaderError::Stopped => Self::Stopped,
+            LeaderCallError::NoLeader => Self::NoLeader,
+            LeaderCallError::Refused(text) => Self::from_text(&text),
+            LeaderCallError::Stopped => Self::Stopped,
         }
     }
 }

@@ -273,7 +273,7 @@ impl AmnesiaGuard {
     /// Refuses all further connections and has [`Self::run`] stop this member, because `witness` has shown
     /// that it lost state. Returns the reason.
     pub(crate) fn stop(&self, witness: u64) -> String {
-        kelson_storage::reached!("lost_state_detected");
+        kelson_storage::cover!("lost_state_detected");
         let finding = if (self.parts.progress)() == NO_PROGRESS {
             "this data directory was empty"
         } else {

@@ -74,9 +74,9 @@ impl Campaign {
             let due = timer.due(&situation);
             if due.is_some_and(|due| due <= now) {
                 if timer.has_evidence(&situation) {
-                    kelson_storage::reached!("campaign_on_evidence");
+                    kelson_storage::cover!("campaign_on_evidence");
                 } else if !situation.alone {
-                    kelson_storage::reached!("campaign_on_silence");
+                    kelson_storage::cover!("campaign_on_silence");
                 }
                 timer.stood(&situation, now);
                 if let Some(followed) = vote_state.followed(id) {

@@ -379,7 +379,7 @@ impl Forwarder {
             self.context.metrics.read_indexes_failed.add(failed as u64);
             let slow = reads.count_slow_rounds(now);
             if slow > 0 {
-                kelson_storage::reached!("read_round_late");
+                kelson_storage::cover!("read_round_late");
                 self.context.metrics.slow_read_indexes.add(slow);
             }
         }

@@ -11,8 +11,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kelson_storage::cover;
 use kelson_storage::mutant;
-use kelson_storage::reached;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -93,12 +93,12 @@ impl ReadQueue {
                 if index <= applied || mutant!("M19") {
                     finish(reads, &Ok(()));
                 } else if let Some(index) = index {
-                    reached!("read_waited_for_apply");
+                    cover!("read_waited_for_apply");
                     self.applying.entry(index).or_default().extend(reads);
                 }
             }
             None => {
-                reached!("read_round_not_confirmed");
+                cover!("read_round_not_confirmed");
                 self.requeue(reads);
             }
         }

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kelson_storage::reached;
+use kelson_storage::cover;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
@@ -112,7 +112,7 @@ impl LeaderReads {
             .vote_state
             .confirmed_read_index(self.id, &[peer], vote, &(self.membership)());
         if index.is_some() {
-            reached!("read_confirmed_by_word");
+            cover!("read_confirmed_by_word");
         }
         index
     }
@@ -155,7 +155,7 @@ impl LeaderReads {
             else {
                 return;
             };
-            reached!("read_confirmed_by_votes");
+            cover!("read_confirmed_by_votes");
             // The reads may have been cancelled.
             let _ = round.remove().confirmed.send(Some(index));
         }
@@ -172,7 +172,7 @@ impl LeaderReads {
             votes.mark_unchanged();
             let deadline = self.expire(Instant::now());
             if deadline.is_some() && self.vote_state.vote_for(self.id).is_none() {
-                reached!("read_round_refused");
+                cover!("read_round_refused");
                 tokio::time::sleep(REFUSED_PAUSE).await;
                 self.rounds.lock().open.clear();
                 continue;

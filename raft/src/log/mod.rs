@@ -271,7 +271,7 @@ impl LogStorage {
             }
             cache.end_in_file()
         };
-        kelson_storage::reached!("replication_from_file");
+        kelson_storage::cover!("replication_from_file");
         let records = self
             .shared
             .reader

@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use futures::FutureExt;
-use kelson_storage::real_disk::RealDisk;
+use kelson_storage::disk::os::RealDisk;
 use kelson_storage::wal::{Wal, WalOptions};
 use openraft::EntryPayload;
 use openraft::type_config::TypeConfigExt;

@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
-use kelson_storage::applied::Outcome;
-use kelson_storage::codec::{Kinds, kinds};
+use kelson_storage::command::codec::{Kinds, kinds};
 use kelson_storage::command::{CommandId, CommandKind};
 use kelson_storage::error::Rejected;
+use kelson_storage::store::outcome::Outcome;
 
 use super::Histogram;
 
@@ -95,9 +95,9 @@ impl<'a> Tally<'a> {
 
 #[cfg(test)]
 mod tests {
-    use kelson_storage::applied::Applied;
-    use kelson_storage::codec::encode_batch;
+    use kelson_storage::command::codec::encode_batch;
     use kelson_storage::command::{Command, Proposal, Put};
+    use kelson_storage::store::outcome::Applied;
 
     use super::*;
 

@@ -49,7 +49,7 @@ fn evaluate(own: Held, others: &[(u64, Held)], quorum: usize) -> Verdict {
     let mut differing: Vec<u64> = holders.into_values().flatten().collect();
     differing.sort_unstable();
     if !differing.is_empty() {
-        kelson_storage::reached!("member_differs");
+        kelson_storage::cover!("member_differs");
     }
     if differing.is_empty() || alike >= quorum {
         Verdict::Sound(differing)

@@ -16,11 +16,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kelson_storage::applied::Outcome;
-use kelson_storage::codec;
+use kelson_storage::command::codec;
 use kelson_storage::command::{Command, Proposal};
 use kelson_storage::error::Fault;
 use kelson_storage::revision::LogPosition;
+use kelson_storage::store::outcome::Outcome;
 use kelson_storage::store::{ResponseReads, StoreReader};
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;

@@ -82,7 +82,7 @@ pub(crate) async fn purge_log(
         }
         let Some(upto) = upto else { continue };
         purged = Some(upto);
-        kelson_storage::reached!("log_purged");
+        kelson_storage::cover!("log_purged");
         tracing::info!(
             applied_index = at.index,
             purge_index = upto,

@@ -103,7 +103,7 @@ impl PeerService {
         writer.put_hello(&answer, own_report);
         writer.flush_within(self.context.reply_timeout).await?;
         if let Some(refusal) = refusal {
-            kelson_storage::reached!("peer_refused");
+            kelson_storage::cover!("peer_refused");
             tracing::warn!(from = format!("{:x}", hello.from), refusal, "refused a peer");
             return Ok(());
         }

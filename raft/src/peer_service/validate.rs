@@ -8,7 +8,7 @@ use std::io;
 
 use bytes::Bytes;
 use kelson_proto::peer;
-use kelson_storage::codec::decode_batch;
+use kelson_storage::command::codec::decode_batch;
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 
@@ -116,7 +116,7 @@ pub(crate) fn vote_request(frame: Frame, own: u64) -> io::Result<VoteRequest<Typ
 
 #[cfg(test)]
 mod tests {
-    use kelson_storage::codec::encode_batch;
+    use kelson_storage::command::codec::encode_batch;
     use kelson_storage::command::{Command, CommandId, Proposal};
     use prost::Message;
 

@@ -62,7 +62,7 @@ impl PeerClient {
                 self.target, reply.error
             )));
         }
-        kelson_storage::reached!("snapshot_sent");
+        kelson_storage::cover!("snapshot_sent");
         self.channel = Some(channel);
         vote_of(reply.vote.as_ref())
     }

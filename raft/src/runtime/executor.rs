@@ -9,8 +9,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kelson_storage::background;
 use kelson_storage::error::Fault;
+use kelson_storage::sys::throttle;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
@@ -178,12 +178,12 @@ impl Signal {
 
 fn run_thread(mut worker: impl Worker) {
     let is_background = worker.is_background();
-    if is_background && let Err(error) = background::give_way() {
+    if is_background && let Err(error) = throttle::set_long_slice() {
         tracing::debug!(%error, "cannot change the scheduling of a background thread");
     }
     loop {
         if is_background {
-            background::begin_turn();
+            throttle::enable();
         }
         match worker.step() {
             Next::Again => {}

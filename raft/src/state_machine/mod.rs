@@ -15,14 +15,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use kelson_storage::applied::Outcome;
 use kelson_storage::command::CommandId;
+use kelson_storage::cover;
 use kelson_storage::disk::Disk;
 use kelson_storage::error::Fault;
 use kelson_storage::fail_point;
 use kelson_storage::limits::{CacheBudget, UNWRITTEN_BYTES_MAX};
-use kelson_storage::reached;
 use kelson_storage::revision::LogPosition;
+use kelson_storage::store::outcome::Outcome;
 use kelson_storage::store::{ApplySink, MemberRecord, ResponseReads, Store};
 use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -272,7 +272,7 @@ impl StateMachine {
     /// Records that the database does not hold yet cannot leave memory: past the budget apply waits for it.
     async fn wait_for_the_database(&mut self) -> Result<(), io::Error> {
         while self.store().reader().unwritten_bytes() > UNWRITTEN_BYTES_MAX {
-            reached!("apply_waited_for_database");
+            cover!("apply_waited_for_database");
             let stopped = || io::Error::other("the storage thread has stopped");
             self.storage.checkpoint().await.ok_or_else(stopped)?;
         }

@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kelson_storage::cover;
 use kelson_storage::fail_point;
-use kelson_storage::reached;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::snapshot;
 use kelson_storage::snapshot::ImageWriter;
@@ -178,7 +178,7 @@ impl StateMachine {
             // Before anything is applied on top: until the log knows, only the announcement explains the database.
             self.log.begin_after(upto).await?;
         }
-        reached!("snapshot_installed");
+        cover!("snapshot_installed");
         tracing::info!(applied = ?store.applied(), "installed a snapshot from the leader");
         self.feeds.hashes.clear();
         if let Some(at) = store.applied() {

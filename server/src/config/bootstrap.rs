@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use kelson_raft::node::BootstrapMember;
+use kelson_raft::config::BootstrapMember;
 
 use super::urls::{self, Url};
 use super::{ClusterSettings, ids};

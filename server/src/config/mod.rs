@@ -23,7 +23,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kelson_storage::real_disk::RealDisk;
+use kelson_storage::disk::os::RealDisk;
 
 use self::diagnostics::Note;
 use self::feature_gates::FeatureGates;

@@ -3,9 +3,10 @@
 
 use bytes::{Buf, Bytes};
 use kelson_proto::etcdserverpb as pb;
-use kelson_storage::applied::{Applied, Deleted, RangeResult, TxnApplied, TxnOpApplied};
 use kelson_storage::command::AlarmKind;
+use kelson_storage::mvcc::range::RangeResult;
 use kelson_storage::store::MemberRecord;
+use kelson_storage::store::outcome::{Applied, Deleted, TxnApplied, TxnOpApplied};
 
 use crate::status::{ClientError, Code};
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use http::HeaderMap;
-use kelson_raft::meters::{Counter, Histogram};
+use kelson_raft::metrics::{Counter, Histogram};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kelson_raft::node::{AskLeaderError, LeaderService, LeaseChange, Node, NodeStatus, ProposeError};
-use kelson_storage::applied::Outcome;
+use kelson_raft::error::{LeaderCallError, ProposeError};
+use kelson_raft::node::{LeaderService, LeaseChange, Node, NodeStatus};
 use kelson_storage::command::Command;
 use kelson_storage::revision::LogPosition;
+use kelson_storage::store::outcome::Outcome;
 use tokio::sync::{mpsc, watch};
 
 /// See the methods of the same names of [`Node`] and its reader.
@@ -19,7 +20,7 @@ pub(crate) trait Host: Clone + Send + Sync + 'static {
     fn lease_keys(&self, id: i64) -> Option<Vec<Bytes>>;
     fn propose(&self, command: Command) -> impl Future<Output = Result<Outcome, ProposeError>> + Send;
     fn confirm_leadership(&self) -> impl Future<Output = Option<u64>> + Send;
-    fn ask_leader(&self, request: Bytes) -> impl Future<Output = Result<Bytes, AskLeaderError>> + Send;
+    fn ask_leader(&self, request: Bytes) -> impl Future<Output = Result<Bytes, LeaderCallError>> + Send;
     fn serve_leader(&self, service: Arc<dyn LeaderService>);
     fn lease_changes(&self) -> mpsc::UnboundedReceiver<LeaseChange>;
     fn leader_changes(&self) -> watch::Receiver<(u64, u64)>;
@@ -57,7 +58,7 @@ impl Host for Node {
         Node::confirm_leadership(self).await
     }
 
-    async fn ask_leader(&self, request: Bytes) -> Result<Bytes, AskLeaderError> {
+    async fn ask_leader(&self, request: Bytes) -> Result<Bytes, LeaderCallError> {
         Node::ask_leader(self, request).await
     }
 

@@ -9,7 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use kelson_raft::node::{AskLeaderError, LeaderService, Node};
+use kelson_raft::error::LeaderCallError;
+use kelson_raft::node::{LeaderService, Node};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
@@ -205,9 +206,9 @@ impl<H: Host> Shared<H> {
         let asked = self.host.ask_leader(question.encode_to_vec().into()).await;
         match asked {
             Ok(bytes) => Reply::decode_result(bytes),
-            Err(AskLeaderError::NoLeader) => Err(LeaseError::NoLeader),
-            Err(AskLeaderError::Refused(_)) => Err(LeaseError::NotPrimary),
-            Err(AskLeaderError::Stopped) => Err(LeaseError::Stopped),
+            Err(LeaderCallError::NoLeader) => Err(LeaseError::NoLeader),
+            Err(LeaderCallError::Refused(_)) => Err(LeaseError::NotPrimary),
+            Err(LeaderCallError::Stopped) => Err(LeaseError::Stopped),
         }
     }
 

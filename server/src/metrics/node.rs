@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use kelson_raft::meters::{Counter, Gauge, Histogram, Meters, PeerMeters};
+use kelson_raft::metrics::{Counter, Gauge, Histogram, Metrics, PeerMetrics};
 use kelson_raft::node::Node;
 
 use super::Text;
 
 /// Where a family with one series per member has its values.
 enum Measure {
-    Counter(fn(&PeerMeters) -> &Counter),
+    Counter(fn(&PeerMetrics) -> &Counter),
     /// How often something was measured.
-    Times(fn(&PeerMeters) -> &Histogram),
-    Gauge(fn(&PeerMeters) -> &Gauge),
-    Histogram(fn(&PeerMeters) -> &Histogram),
+    Times(fn(&PeerMetrics) -> &Histogram),
+    Gauge(fn(&PeerMetrics) -> &Gauge),
+    Histogram(fn(&PeerMetrics) -> &Histogram),
 }
 
 /// Name, label, help and values of the families with one series per member.
@@ -100,7 +100,7 @@ const PER_PEER: [(&str, &str, &str, Measure); 13] = [
 
 /// Writes them.
 pub(super) fn write(text: &mut Text, node: &Node) {
-    let meters = node.meters();
+    let meters = node.metrics();
     text.gauge(
         "etcd_server_proposals_pending",
         "Commands of this member's clients without an outcome yet.",
@@ -163,7 +163,7 @@ pub(super) fn write(text: &mut Text, node: &Node) {
 }
 
 /// As in etcd, a series is there from its first command on.
-fn apply(text: &mut Text, meters: &Meters) {
+fn apply(text: &mut Text, meters: &Metrics) {
     let name = "etcd_server_apply_duration_seconds";
     text.family(
         name,
@@ -179,7 +179,7 @@ fn apply(text: &mut Text, meters: &Meters) {
     }
 }
 
-fn snapshots(text: &mut Text, meters: &Meters) {
+fn snapshots(text: &mut Text, meters: &Metrics) {
     text.histogram(
         "etcd_snap_db_save_total_duration_seconds",
         "Databases from other members, from their first byte until they were durable.",
@@ -207,7 +207,7 @@ fn snapshots(text: &mut Text, meters: &Meters) {
 fn peers(text: &mut Text, node: &Node) {
     let own = format!("{:x}", node.id());
     let peers: Vec<_> = node
-        .peer_meters()
+        .peer_metrics()
         .into_iter()
         .map(|(id, meters)| (format!("{id:x}"), meters))
         .collect();
@@ -239,14 +239,14 @@ fn peers(text: &mut Text, node: &Node) {
     );
 }
 
-fn reachable<P: AsRef<PeerMeters>>(text: &mut Text, own: &str, peers: &[(String, P)]) {
-    let active = |peer: &PeerMeters| u64::from(peer.links.get() > 0);
+fn reachable<P: AsRef<PeerMetrics>>(text: &mut Text, own: &str, peers: &[(String, P)]) {
+    let active = |peer: &PeerMetrics| u64::from(peer.links.get() > 0);
     let families = [
         (
             "etcd_network_known_peers",
             "gauge",
             "Members this one knows.",
-            (|_| 1) as fn(&PeerMeters) -> u64,
+            (|_| 1) as fn(&PeerMetrics) -> u64,
         ),
         (
             "etcd_network_active_peers",

@@ -2,7 +2,7 @@
 
 use std::fmt::{Display, Write};
 
-use kelson_raft::meters::Histogram;
+use kelson_raft::metrics::Histogram;
 
 /// Metrics being written, family by family.
 #[derive(Default)]

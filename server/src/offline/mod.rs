@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 use kelson_raft::offline::Log;
 use kelson_storage::disk::Disk;
+use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::error::Fault;
-use kelson_storage::read_only_disk::ReadOnlyDisk;
 
 use crate::config::flags::parse::{self, Arity, GrammarError};
 use crate::data_dir::{self, Identity};

@@ -22,7 +22,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use kelson_storage::fail_point::{self, POINTS, Refused};
+use kelson_storage::instrument::failpoint::{self, POINTS, Refused};
 use tokio::net::TcpListener;
 
 /// Names the address to listen at.
@@ -37,8 +37,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// # Errors
 /// The environment cannot be read, or the address not be bound.
 pub fn start() -> Result<(), String> {
-    fail_point::print_with(|name| tracing::warn!("failpoint print: {name}"));
-    fail_point::arm_from_environment().map_err(|refused| refused.to_string())?;
+    failpoint::print_with(|name| tracing::warn!("failpoint print: {name}"));
+    failpoint::arm_from_environment().map_err(|refused| refused.to_string())?;
     let Ok(address) = std::env::var(ADDRESS) else {
         return Ok(());
     };
@@ -105,8 +105,8 @@ fn act(method: &Method, name: &str, terms: &str) -> Result<Response<Full<Bytes>>
     Ok(match *method {
         Method::GET if name.is_empty() => reply(StatusCode::OK, list()?),
         Method::GET => match name.strip_suffix("/count") {
-            Some(name) => reply(StatusCode::OK, fail_point::hits(name)?.to_string()),
-            None => match fail_point::armed(name)? {
+            Some(name) => reply(StatusCode::OK, failpoint::hits(name)?.to_string()),
+            None => match failpoint::armed(name)? {
                 Some(terms) => reply(StatusCode::OK, format!("{terms}\n")),
                 None => reply(
                     StatusCode::NOT_FOUND,
@@ -115,11 +115,11 @@ fn act(method: &Method, name: &str, terms: &str) -> Result<Response<Full<Bytes>>
             },
         },
         Method::PUT | Method::POST => {
-            fail_point::arm(name, terms)?;
+            failpoint::arm(name, terms)?;
             done()
         }
         Method::DELETE => {
-            fail_point::disarm(name)?;
+            failpoint::disarm(name)?;
             done()
         }
         _ => reply(StatusCode::METHOD_NOT_ALLOWED, String::new()),
@@ -130,7 +130,7 @@ fn list() -> Result<String, Refused> {
     POINTS
         .iter()
         .map(|(name, _)| {
-            let terms = fail_point::armed(name)?.unwrap_or_default();
+            let terms = failpoint::armed(name)?.unwrap_or_default();
             Ok(format!("{name}={terms}\n"))
         })
         .collect()

@@ -21,8 +21,9 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kelson_raft::config::NodeConfig;
 use kelson_raft::environment::Environment;
-use kelson_raft::node::{Node, NodeConfig};
+use kelson_raft::node::Node;
 use kelson_storage::error::Fault;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;

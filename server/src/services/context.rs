@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use kelson_proto::etcdserverpb::ResponseHeader;
 use kelson_raft::node::Node;
-use kelson_storage::applied::{Applied, Outcome};
 use kelson_storage::command::Command;
 use kelson_storage::error::Fault;
+use kelson_storage::store::outcome::{Applied, Outcome};
 use kelson_storage::store::{ReadError, ResponseReads, StoreReader};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;

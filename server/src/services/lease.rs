@@ -5,9 +5,9 @@ use std::sync::Arc;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use kelson_proto::etcdserverpb as pb;
-use kelson_storage::applied::Applied;
 use kelson_storage::command::Command;
 use kelson_storage::limits::LEASE_TTL_SECONDS_MAX;
+use kelson_storage::store::outcome::Applied;
 
 use super::{ServiceContext, quota};
 use crate::convert;

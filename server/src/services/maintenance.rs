@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use kelson_proto::etcdserverpb as pb;
 use kelson_raft::node::NodeStatus;
-use kelson_storage::applied::Applied;
 use kelson_storage::command::{AlarmAction, AlarmKind, Command};
+use kelson_storage::store::outcome::Applied;
 use tokio::time::Instant;
 
 use super::ServiceContext;

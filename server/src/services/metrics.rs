@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kelson_raft::meters::Histogram;
+use kelson_raft::metrics::Histogram;
 use kelson_storage::command::Command;
 
 use crate::response_budget::ResponseBudget;

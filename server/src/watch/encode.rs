@@ -2,10 +2,10 @@
 //! `prev_kv`.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use kelson_storage::applied::{Event, EventBatch, EventKind};
 use kelson_storage::error::Fault;
 use kelson_storage::mutant;
 use kelson_storage::revision::Revision;
+use kelson_storage::store::outcome::{Event, EventBatch, EventKind};
 
 use super::fragment::embedded_len;
 

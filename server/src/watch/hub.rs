@@ -14,8 +14,8 @@ use std::sync::Arc;
 use kelson_proto::etcdserverpb::watch_create_request::FilterType;
 use kelson_proto::etcdserverpb::watch_request::RequestUnion;
 use kelson_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
+use kelson_storage::cover;
 use kelson_storage::mutant;
-use kelson_storage::reached;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::index::GroupIndex;
@@ -222,9 +222,9 @@ impl Hub {
         let state = self.streams.get_mut(&stream).expect("just looked up");
         state.watchers.insert(id, slot);
         if start > current {
-            reached!("watch_from_future");
+            cover!("watch_from_future");
         } else if start > 0 {
-            reached!("watch_from_past");
+            cover!("watch_from_past");
         }
         match start {
             0 => self.mark_synced(slot, current + 1),
@@ -268,7 +268,7 @@ impl Hub {
         if !state.watchers.is_empty() && state.watchers.values().all(complete) {
             self.push_progress(&state.send_queue, NO_WATCHER, present);
         } else {
-            reached!("watch_progress_withheld");
+            cover!("watch_progress_withheld");
         }
     }
 

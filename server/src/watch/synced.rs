@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use kelson_proto::etcdserverpb::WatchResponse;
-use kelson_storage::applied::EventBatch;
 use kelson_storage::error::Fault;
 use kelson_storage::mutant;
+use kelson_storage::store::outcome::EventBatch;
 
 use super::encode::{Encoder, Past};
 use super::hub::{Hub, Present, header, push};
@@ -65,7 +65,7 @@ impl Hub {
             events = &events[1..];
         }
         if !self.push_events(slot, events, revision, present.term) {
-            kelson_storage::reached!("watch_fell_behind");
+            kelson_storage::cover!("watch_fell_behind");
             self.leave_groups(slot);
             self.mark_unsynced(slot, missed_from);
         }
@@ -103,7 +103,7 @@ impl Hub {
     /// Handles a ring that no longer holds revision `next`, because the hub lagged or a snapshot replaced the
     /// store. Every synced watcher that has missed a revision becomes unsynced.
     pub(crate) fn ring_lost(&mut self, present: Present) {
-        kelson_storage::reached!("watch_ring_lost");
+        kelson_storage::cover!("watch_ring_lost");
         let missed_from = self.next;
         let current = self.current(present);
         self.next = current + 1;

@@ -9,11 +9,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kelson_storage::applied::EventBatch;
 use kelson_storage::error::{Fault, Rejected};
-use kelson_storage::event_ring::RingRead;
 use kelson_storage::revision::Revision;
-use kelson_storage::store::{HistoryBite, ReadError, StoreReader};
+use kelson_storage::store::event_ring::RingRead;
+use kelson_storage::store::outcome::EventBatch;
+use kelson_storage::store::{HistoryBatch, ReadError, StoreReader};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tracing::{debug, error};
@@ -45,7 +45,7 @@ pub(crate) trait Source: Past {
     /// call.
     fn ring(&self, from: u64, present: u64) -> RingRead;
     /// Reads about `bytes` of history from revision `from` on.
-    fn history(&self, from: u64, bytes: usize) -> Result<HistoryBite, ReadError>;
+    fn history(&self, from: u64, bytes: usize) -> Result<HistoryBatch, ReadError>;
     /// Returns the compaction revision, below which history cannot be read; 0 if there is none.
     fn compacted(&self) -> u64;
 }
@@ -80,7 +80,7 @@ impl Source for StoreSource {
         self.reader.event_ring().read_from(from, present)
     }
 
-    fn history(&self, from: u64, bytes: usize) -> Result<HistoryBite, ReadError> {
+    fn history(&self, from: u64, bytes: usize) -> Result<HistoryBatch, ReadError> {
         self.reader.history(from, bytes)
     }
 

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use kelson_proto::etcdserverpb::WatchResponse;
 use kelson_storage::error::Fault;
-use kelson_storage::store::HistoryBite;
+use kelson_storage::store::HistoryBatch;
 
 use super::encode::{Encoder, Past};
 use super::hub::{Hub, Present, header, push};
@@ -159,7 +159,7 @@ impl Hub {
     pub(crate) fn history(
         &mut self,
         from: u64,
-        history: &HistoryBite,
+        history: &HistoryBatch,
         present: Present,
         past: &impl Past,
     ) -> Result<bool, Fault> {
@@ -212,7 +212,7 @@ impl Hub {
     fn select_unsynced(
         &mut self,
         recipients: &[Recipient],
-        history: &HistoryBite,
+        history: &HistoryBatch,
         past: &impl Past,
     ) -> Result<(), Fault> {
         for batch in &history.batches {
@@ -278,7 +278,7 @@ impl Hub {
     /// reason.
     pub(crate) fn history_compacted(&mut self, compacted: u64, present: Present) {
         for recipient in self.recipients(0..compacted) {
-            kelson_storage::reached!("watch_compacted");
+            kelson_storage::cover!("watch_compacted");
             self.leave_groups(recipient.slot);
             let watcher = self.watchers.at(recipient.slot);
             let Some(stream) = self.streams.get(&watcher.stream) else {

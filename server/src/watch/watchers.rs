@@ -1,7 +1,7 @@
 //! [`Watcher`], and the [`WatcherSlab`] that stores all watchers of the hub in reusable slots.
 
 use bytes::Bytes;
-use kelson_storage::applied::EventKind;
+use kelson_storage::store::outcome::EventKind;
 
 use super::range::WatchedRange;
 use super::stream::StreamId;

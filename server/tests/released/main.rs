@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kelson_proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
-use kelson_storage::real_disk::RealDisk;
+use kelson_storage::disk::os::RealDisk;
 use kelson_storage::snapshot::{self, ImageReader};
 use kelson_storage::tables::Tables;
 
@@ -74,7 +74,7 @@ fn assert_same(found: &str, expected: &str) {
 
 /// The revision of the last durable checkpoint in `data_dir`.
 fn checkpoint_revision(data_dir: &Path) -> u64 {
-    let disk = Arc::new(kelson_storage::read_only_disk::ReadOnlyDisk::default());
+    let disk = Arc::new(kelson_storage::disk::read_only::ReadOnlyDisk::default());
     let tables = Tables::open(disk, &fixtures::database(data_dir), 0).expect("the database opens");
     tables.meta().expect("it has a state record").revision
 }

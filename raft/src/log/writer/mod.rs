@@ -7,10 +7,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kelson_storage::cover;
 use kelson_storage::error::Fault;
 use kelson_storage::fail_point;
 use kelson_storage::limits::WAL_GROUP_BYTES_MAX;
-use kelson_storage::reached;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::wal::{FlushStep, Wal};
 use openraft::storage::IOFlushed;
@@ -76,7 +76,7 @@ impl Writer {
         for item in self.items.drain(..) {
             self.outcome.write(&mut self.wal, item, &mut stop)?;
             if self.wal.buffered_bytes() > WAL_GROUP_BYTES_MAX {
-                reached!("wal_group_split");
+                cover!("wal_group_split");
                 self.outcome.finish(&mut self.wal, &self.shared, &self.metrics)?;
             }
         }
@@ -231,7 +231,7 @@ impl GroupOutcome {
                 cache.flushed = cache.flushed.max(Some(index));
                 cache.trim();
             } else {
-                reached!("wal_truncation_overtook_flush");
+                cover!("wal_truncation_overtook_flush");
             }
         }
         if let Some(callback) = self.appended.take() {

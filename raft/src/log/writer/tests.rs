@@ -1,6 +1,6 @@
 use bytes::Bytes;
 use futures::FutureExt;
-use kelson_storage::codec::encode_batch;
+use kelson_storage::command::codec::encode_batch;
 use kelson_storage::command::{Command, CommandId, Proposal, Put};
 use kelson_storage::reached;
 use openraft::EntryPayload;

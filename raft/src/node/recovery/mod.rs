@@ -97,7 +97,7 @@ pub(super) fn open(environment: Environment, config: &NodeConfig) -> Result<Open
         tracing::warn!(path = %path.display(), offset, bytes, "cut a torn tail that was never acknowledged");
     }
     if recovered.last > store.applied() {
-        kelson_storage::reached!("start_replays_entries");
+        kelson_storage::cover!("start_replays_entries");
     }
     let is_new = recovered.last.is_none() && recovered.vote.is_none() && store.applied().is_none();
     Ok(Opened {

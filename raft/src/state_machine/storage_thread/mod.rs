@@ -13,10 +13,10 @@ mod reclaim;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kelson_storage::background;
 use kelson_storage::error::Fault;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::store::{Checkpointer, IndexFileAge};
+use kelson_storage::sys::throttle;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
@@ -269,14 +269,14 @@ impl Writer {
         let is_write_heavy = self.unsynced_bytes > THROTTLED_BYTES_MAX;
         let is_quiet = is_quiet(self.unsynced_bytes, self.last_durable.elapsed());
         if is_write_heavy || self.is_write_heavy || stop || reclaims || !checkpoints.is_empty() {
-            background::hurry();
+            throttle::disable();
         }
         let began = Instant::now();
         let step = {
             let mut checkpointer = self.shared.checkpointer.lock();
             // Most batches commit nothing, and new rows accumulate meanwhile as usual.
             let gathers = !durable && self.pending && self.last_write.elapsed() < STEP_PAUSE;
-            if gathers && checkpointer.bite_without_commit()? {
+            if gathers && checkpointer.step_without_commit()? {
                 // A compaction has about as many scan batches as delete batches. They get half the pause.
                 self.batch_pause = self.pause_of_compaction().map_or(SCAN_PAUSE, |pause| pause / 2);
                 return Ok(());

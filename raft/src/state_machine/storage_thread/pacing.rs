@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use kelson_storage::limits::COMPACTION_ROWS_PER_BITE;
+use kelson_storage::limits::COMPACTION_ROWS_PER_BATCH;
 use kelson_storage::store::IndexFileAge;
 use tokio::time::Instant;
 
@@ -172,7 +172,7 @@ pub(super) fn is_quiet(row_bytes: u64, time: Duration) -> bool {
 pub(super) fn compaction_pause(contents: IndexFileAge) -> Duration {
     // Those that stay for a while, because the compaction is not of the present, only make it shorter.
     let dead = contents.rows.saturating_sub(contents.keys);
-    let batches = u32::try_from(dead / COMPACTION_ROWS_PER_BITE as u64).unwrap_or(u32::MAX);
+    let batches = u32::try_from(dead / COMPACTION_ROWS_PER_BATCH as u64).unwrap_or(u32::MAX);
     (COMPACTION_PAUSES / batches.max(1)).clamp(BATCH_PAUSE, BATCH_PAUSE_MAX)
 }
 

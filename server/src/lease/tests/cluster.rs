@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kelson_raft::node::{AskLeaderError, LeaderService, LeaseChange, NodeStatus, ProposeError};
-use kelson_storage::applied::{Applied, Outcome};
+use kelson_raft::error::{LeaderCallError, ProposeError};
+use kelson_raft::node::{LeaderService, LeaseChange, NodeStatus};
 use kelson_storage::command::Command;
 use kelson_storage::error::Rejected;
 use kelson_storage::revision::LogPosition;
+use kelson_storage::store::outcome::{Applied, Outcome};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -341,7 +342,7 @@ impl Host for Member {
         Some(truth.1)
     }
 
-    async fn ask_leader(&self, request: Bytes) -> Result<Bytes, AskLeaderError> {
+    async fn ask_leader(&self, request: Bytes) -> Result<Bytes, LeaderCallError> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         while Instant::now() < deadline {
             sleep(LATENCY).await;
@@ -354,10 +355,10 @@ impl Host for Member {
             if let Some(service) = service {
                 let answer = service.answer(request).await;
                 sleep(LATENCY).await;
-                return answer.map_err(AskLeaderError::Refused);
+                return answer.map_err(LeaderCallError::Refused);
             }
         }
-        Err(AskLeaderError::NoLeader)
+        Err(LeaderCallError::NoLeader)
     }
 
     fn serve_leader(&self, service: Arc<dyn LeaderService>) {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use kelson_proto::etcdserverpb as pb;
-use kelson_storage::applied::Applied;
 use kelson_storage::command::Command;
+use kelson_storage::store::outcome::Applied;
 
 use crate::convert;
 use crate::services::ServiceContext;

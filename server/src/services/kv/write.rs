@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt};
 use kelson_proto::etcdserverpb::{self as pb, ResponseHeader};
-use kelson_storage::applied::Applied;
 use kelson_storage::command::Command;
+use kelson_storage::store::outcome::Applied;
 use kelson_storage::store::{DeferredResponse, ResponseReads};
 
 use super::layout::Outline;

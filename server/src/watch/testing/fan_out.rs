@@ -7,9 +7,9 @@ use bytes::Bytes;
 use kelson_proto::etcdserverpb::watch_request::RequestUnion;
 use kelson_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use kelson_proto::mvccpb;
-use kelson_storage::applied::{Event, EventBatch, EventKind};
 use kelson_storage::error::Fault;
 use kelson_storage::revision::Revision;
+use kelson_storage::store::outcome::{Event, EventBatch, EventKind};
 use prost::Message;
 
 use super::world::{IDENTITY, TERM};

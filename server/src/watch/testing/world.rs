@@ -13,11 +13,11 @@ use kelson_proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use kelson_proto::mvccpb;
-use kelson_storage::applied::{Event, EventBatch, EventKind};
 use kelson_storage::error::{Fault, Rejected};
-use kelson_storage::event_ring::{EventRing, RingRead};
 use kelson_storage::revision::Revision;
-use kelson_storage::store::{HistoryBite, ReadError};
+use kelson_storage::store::event_ring::{EventRing, RingRead};
+use kelson_storage::store::outcome::{Event, EventBatch, EventKind};
+use kelson_storage::store::{HistoryBatch, ReadError};
 use parking_lot::Mutex;
 use prost::Message;
 
@@ -220,7 +220,7 @@ impl Source for Chronicle {
         self.ring.read_from(from, present)
     }
 
-    fn history(&self, from: u64, _bytes: usize) -> Result<HistoryBite, ReadError> {
+    fn history(&self, from: u64, _bytes: usize) -> Result<HistoryBatch, ReadError> {
         let inner = self.inner.lock();
         if from < inner.compacted {
             return Err(Rejected::Compacted.into());
@@ -235,7 +235,7 @@ impl Source for Chronicle {
         let present = inner.revision();
         let next = batches.last().map_or(present, |last| last.revision) + 1;
         let next = next.max(from);
-        Ok(HistoryBite { batches, next })
+        Ok(HistoryBatch { batches, next })
     }
 
     fn compacted(&self) -> u64 {
@@ -256,7 +256,7 @@ impl<T: Source> Source for Arc<T> {
     fn ring(&self, from: u64, present: u64) -> RingRead {
         self.as_ref().ring(from, present)
     }
-    fn history(&self, from: u64, bytes: usize) -> Result<HistoryBite, ReadError> {
+    fn history(&self, from: u64, bytes: usize) -> Result<HistoryBatch, ReadError> {
         self.as_ref().history(from, bytes)
     }
     fn compacted(&self) -> u64 {

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use kelson_storage::read_only_disk::ReadOnlyDisk;
+use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::snapshot::ImageWriter;
 use kelson_storage::tables::Tables;
 

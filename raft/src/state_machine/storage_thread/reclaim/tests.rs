@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kelson_storage::codec::encode_batch;
+use kelson_storage::command::codec::encode_batch;
 use kelson_storage::command::{Command, CommandId, Proposal, Put};
 use kelson_storage::disk::Disk;
-use kelson_storage::limits::{COMPACTION_ROWS_PER_BITE, CacheBudget};
+use kelson_storage::limits::{COMPACTION_ROWS_PER_BATCH, CacheBudget};
 use kelson_storage::revision::LogPosition;
 use kelson_storage::store::{Store, StoreOptions};
 use kelson_storage::testing::FaultyDisk;
@@ -26,7 +26,7 @@ use crate::runtime::sim_process::SimProcess;
 const DATABASE: &str = "/d/db";
 /// Delete batches that compacting the whole history takes.
 const BATCHES: u32 = 30;
-const ROWS: u64 = BATCHES as u64 * COMPACTION_ROWS_PER_BITE as u64;
+const ROWS: u64 = BATCHES as u64 * COMPACTION_ROWS_PER_BATCH as u64;
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// A store whose history is [`ROWS`] versions of one key, and its storage thread.
