@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use futures::FutureExt;
 use kelson_proto::peer;
 use openraft::raft::{VoteRequest, VoteResponse};
 use parking_lot::Mutex;
@@ -99,7 +100,7 @@ impl PeerClient {
         let kept = self.network.vote_connections.kept.lock().remove(&self.target);
         let was_kept = kept.is_some();
         let Kept { channel, connecting } = kept.unwrap_or_default();
-        (self.channel, *self.connecting.get_mut()) = (channel, connecting);
+        (self.channel, *self.connecting.get_mut()) = (channel.and_then(skip_arrived_responses), connecting);
         match self.ask_on_channel(kind, message, reply).await {
             // The member has been restarted since, or was out of reach then.
             Err(_) if was_kept => {
@@ -145,4 +146,17 @@ impl PeerClient {
         }
         answer.map_err(network_error)
     }
+}
+
+/// Discards the responses to abandoned requests that arrived while `channel` was kept and not read, so that
+/// this time does not count as silence of the peer. Returns `None` if the connection has failed.
+fn skip_arrived_responses(mut channel: Channel) -> Option<Channel> {
+    while channel.owed > 0
+        && let Some(response) = channel.connection.reader.require().now_or_never()
+    {
+        response.ok()?;
+        channel.owed -= 1;
+        channel.silent_since = Instant::now();
+    }
+    Some(channel)
 }
