@@ -73,9 +73,9 @@ const LOG_DAMAGE: Checker = Checker {
 /// The database on a disk that loses power at any moment.
 const TABLES_CRASHES: Checker = tests("crash", "a_crash_leaves_what_one_write_left");
 /// What is said of the log before its thread has done anything.
-const LOG_QUEUE: Checker = tests("kelson_raft", "log_storage::");
+const LOG_QUEUE: Checker = tests("kelson_raft", "log::");
 /// The bookkeeping of linearizable reads.
-const READ_QUEUE: Checker = tests("kelson_raft", "read_index::");
+const READ_QUEUE: Checker = tests("kelson_raft", "forward::reads::");
 /// The watch hub beside a plain model of it, and its quirks.
 const WATCH: Checker = tests("kelson_server", "watch::");
 /// Leases under make-believe elections.
@@ -172,7 +172,7 @@ pub const MUTANTS: &[Mutant] = &[
     by(
         "M15",
         "a wiped member is accepted again under its old id",
-        tests("kelson_raft", "network::acknowledged::"),
+        tests("kelson_raft", "replication::acked::"),
         20,
     ),
     not_planted(
@@ -259,7 +259,7 @@ pub const MUTANTS: &[Mutant] = &[
     by(
         "M44",
         "two snapshot transfers share a file",
-        tests("kelson_raft", "network::server::"),
+        tests("kelson_raft", "peer_service::snapshot::"),
         20,
     ),
     by(
