@@ -326,7 +326,10 @@ impl Writer {
             self.is_quiet = is_quiet;
             if let Some(at) = step.durable {
                 self.log.watermarks().checkpointed(at.index);
-                self.shared.durable.send_replace(step.durable);
+                // A snapshot may have replaced the database since this step released the checkpointer.
+                self.shared
+                    .durable
+                    .send_modify(|durable| *durable = step.durable.max(*durable));
             }
         }
         for done in checkpoints {
