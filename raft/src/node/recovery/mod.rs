@@ -55,8 +55,7 @@ pub(super) fn open(environment: Environment, config: &NodeConfig) -> Result<Open
     if has_log && !has_database {
         return Err(unusable(
             &database,
-            "database file of the backend is missing; restore it, or remove this member and add it again"
-                .to_owned(),
+            "database file of the backend is missing; put it back, or see docs/operations.md".to_owned(),
         ));
     }
     let began = Instant::now();
@@ -66,7 +65,7 @@ pub(super) fn open(environment: Environment, config: &NodeConfig) -> Result<Open
     if !has_log && store.applied().is_some() {
         return Err(unusable(
             &log_directory,
-            "the log is missing although the database has been used; restore it, or remove this member and add it again"
+            "the log is missing although the database has been used; put it back, or see docs/operations.md"
                 .to_owned(),
         ));
     }
