@@ -44,6 +44,9 @@ impl Campaign {
             Instant::now(),
         );
         admitted.await;
+        if votes.borrow().vote.is_none() {
+            timer.bootstrap(Instant::now());
+        }
         let mut was_saving = false;
         loop {
             let now = Instant::now();

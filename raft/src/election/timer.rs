@@ -47,6 +47,9 @@ const UNDECIDED_SLOW_PERCENT: Range<u32> = 100..200;
 /// refuses from interrupting every election that a slow voter would have decided.
 const UNDECIDED_QUICK_ROUNDS: u32 = 2;
 
+/// Delay before the first campaign of a new member, in percent of the election timeout.
+const BOOTSTRAP_PERCENT: Range<u32> = 0..15;
+
 /// Number of consecutive unsuccessful campaigns that are retried after the short [`UNDECIDED_PERCENT`]. It
 /// exceeds [`UNDECIDED_QUICK_ROUNDS`] because a pre-vote costs no fsync, and a cluster must recover quickly
 /// when a partition heals.
@@ -134,6 +137,11 @@ impl<R: Rng> Timer<R> {
             self.again = None;
             self.draw();
         }
+    }
+
+    /// Schedules the first campaign of a member that has never voted, which has no leader to wait for.
+    pub(super) fn bootstrap(&mut self, now: Instant) {
+        self.again = Some(now + self.share(BOOTSTRAP_PERCENT));
     }
 
     /// Schedules the next campaign after a refusal for which `Refusal::is_of_a_taken_term` holds.

@@ -83,6 +83,11 @@ impl Connection {
     }
 
     async fn dial(context: &PeerContext, target: u64, url: &str, purpose: Purpose) -> io::Result<Self> {
+        if purpose != Purpose::Incarnations && !context.amnesia.is_admitted() {
+            return Err(io::Error::other(
+                "this member started empty and is not admitted yet",
+            ));
+        }
         let (reader, writer) = open(context, url).await?;
         let peer = context.metrics.peer(target);
         let mut reader = FrameReader::new(reader);

@@ -3,7 +3,6 @@
 //! A simulation seed reproduces a run only if tasks are spawned and random numbers are drawn in the same
 //! order, so reordering the steps changes what every recorded seed does.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -24,7 +23,7 @@ use tokio::sync::{mpsc, watch};
 use super::consistency::ConsistencyCheck;
 use super::gossip::Gossip;
 use super::purge::{Retention, purge_log};
-use super::recovery::{Opened, open, parent, unusable};
+use super::recovery::{Opened, bootstrap, open, parent, unusable};
 use super::{Inner, Threads};
 use crate::amnesia::{AmnesiaGuard, GuardParts};
 use crate::config::NodeConfig;
@@ -52,7 +51,7 @@ use crate::state_machine::hashes::StateHashes;
 use crate::state_machine::snapshot::SnapshotSource;
 use crate::state_machine::storage_thread::StorageThread;
 use crate::state_machine::{Feeds, LeaseChange, Raft, StateMachine, StateMachineParts};
-use crate::type_config::{PeerNode, TypeConfig};
+use crate::type_config::TypeConfig;
 use crate::vote_state::VoteState;
 
 /// Time added to the dial and hello timeouts, beyond their multiple of the election timeout. Source: etcd's
@@ -114,7 +113,7 @@ pub(super) async fn start(environment: Environment, config: NodeConfig) -> Resul
         wal,
         recovered,
         store,
-        is_new,
+        ..
     } = recover(&environment, &config).await?;
     let base = Base {
         tasks: environment.executor.tasks(),
@@ -129,9 +128,6 @@ pub(super) async fn start(environment: Environment, config: NodeConfig) -> Resul
     let (state, state_machine) = start_state_machine(&base, &log, store)?;
     let context = peer_context(&base, amnesia);
     let consensus = start_consensus(&base, &log, &state, state_machine, context).await?;
-    if is_new {
-        initialize(&consensus.raft, &base.config).await?;
-    }
     tracing::info!(incarnation = log.incarnation, "serving peer traffic");
     start_peer_service(&base, &state, &consensus, listeners);
     start_leader(&base, &consensus);
@@ -169,11 +165,17 @@ pub(super) async fn start(environment: Environment, config: NodeConfig) -> Resul
     })
 }
 
-/// Opens the data directory off the runtime.
+/// Opens the data directory off the runtime, and bootstraps it if it is new.
 async fn recover(environment: &Environment, config: &NodeConfig) -> Result<Opened, Fault> {
     let opening = {
         let (owned, config) = (environment.clone(), config.clone());
-        environment.executor.blocking(move || open(owned, &config))
+        environment.executor.blocking(move || {
+            let mut opened = open(owned, &config)?;
+            if opened.is_new {
+                bootstrap(&mut opened, &config)?;
+            }
+            Ok(opened)
+        })
     };
     opening.await.map_err(|blocked| fault_of(blocked, config))
 }
@@ -556,24 +558,6 @@ fn raft_config(config: &NodeConfig) -> Result<Config, Fault> {
     };
     raft.validate()
         .map_err(|error| unusable(&config.data_dir, format!("consensus settings: {error}")))
-}
-
-async fn initialize(raft: &Raft, config: &NodeConfig) -> Result<(), Fault> {
-    let members: BTreeMap<u64, PeerNode> = config
-        .bootstrap
-        .iter()
-        .map(|member| {
-            (
-                member.id,
-                PeerNode {
-                    urls: member.peer_urls.clone(),
-                },
-            )
-        })
-        .collect();
-    raft.initialize(members)
-        .await
-        .map_err(|error| unusable(&config.data_dir, format!("cannot bootstrap the cluster: {error}")))
 }
 
 /// Raises a fault when openraft's core stops. A member without it must exit rather than keep accepting

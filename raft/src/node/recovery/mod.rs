@@ -5,6 +5,7 @@
 //! had not synced. Any other gap means that acknowledged entries are missing, and the member refuses to
 //! start.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
@@ -13,12 +14,15 @@ use kelson_storage::revision::LogPosition;
 use kelson_storage::snapshot;
 use kelson_storage::store::{Opening, Store, StoreOptions};
 use kelson_storage::tables::Tables;
-use kelson_storage::wal::{Recovered, Wal, WalOptions};
+use kelson_storage::wal::{Recovered, Wal, WalEntry, WalOptions};
+use openraft::EntryPayload;
+use openraft::entry::RaftEntry;
 use tokio::time::Instant;
 
-use crate::codec::decode_membership;
+use crate::codec::{decode_membership, payload_bytes};
 use crate::config::NodeConfig;
 use crate::environment::Environment;
+use crate::type_config::{Entry, Membership, PeerNode, log_id};
 
 /// The opened WAL and store of a data directory.
 pub(super) struct Opened {
@@ -105,6 +109,35 @@ pub(super) fn open(environment: Environment, config: &NodeConfig) -> Result<Open
         store,
         is_new,
     })
+}
+
+/// Writes the first entry of a new log: the initial membership, at term 0 and index 0 on every founding member.
+///
+/// openraft's `initialize` writes the same entry but also starts an election. A member with an empty directory
+/// must not campaign before it is admitted ([`crate::amnesia`]).
+pub(super) fn bootstrap(opened: &mut Opened, config: &NodeConfig) -> Result<(), Fault> {
+    let nodes = config.bootstrap.iter().map(|member| {
+        let urls = member.peer_urls.clone();
+        (member.id, PeerNode { urls })
+    });
+    let nodes: BTreeMap<u64, PeerNode> = nodes.collect();
+    if !nodes.contains_key(&config.id) {
+        let what = format!(
+            "cannot bootstrap the cluster: member {:x} is not one of its members",
+            config.id
+        );
+        return Err(unusable(&config.data_dir, what));
+    }
+    let position = LogPosition { term: 0, index: 0 };
+    let entry = Entry::new(
+        log_id(position),
+        EntryPayload::Membership(Membership::from(nodes)),
+    );
+    let payload = payload_bytes(&entry);
+    opened.wal.append(&WalEntry { position, payload })?;
+    opened.wal.flush(true)?;
+    opened.recovered.last = Some(position);
+    Ok(())
 }
 
 fn log_opening(opening: &Opening, took: Duration) {
