@@ -80,6 +80,11 @@ impl VoteState {
         self.saving.subscribe()
     }
 
+    /// Whether `vote` is this member's newest vote.
+    pub(crate) fn is_current(&self, vote: &Vote) -> bool {
+        self.known.lock().vote.as_ref() == Some(vote)
+    }
+
     /// Returns the vote of the leader that member `id`, which is this one, follows.
     pub(crate) fn followed(&self, id: u64) -> Option<Vote> {
         let vote = self.known.lock().vote?;

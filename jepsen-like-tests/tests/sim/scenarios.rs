@@ -89,6 +89,18 @@ fn slow_disks_elect_a_leader_after_each_crash() {
     }
 }
 
+/// Without pre-vote, five members whose campaigns start within one fsync of each other all vote for themselves.
+#[test]
+fn slow_disks_break_split_votes_among_five() {
+    let reports = run(FaultKind::PowerCutAll, Duration::from_secs(15), |plan| Plan {
+        members: 5,
+        clock_rates: vec![100; 5],
+        pre_vote: false,
+        ..plan.with_slow_disks()
+    });
+    assert!(elections(&reports) > SEEDS, "no power cut took effect");
+}
+
 #[test]
 fn long_links_serve_reads_and_writes_under_one_leader() {
     for one_way in [175, 400] {

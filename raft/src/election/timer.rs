@@ -50,6 +50,10 @@ const UNDECIDED_QUICK_ROUNDS: u32 = 2;
 /// Delay before the first campaign of a new member, in percent of the election timeout.
 const BOOTSTRAP_PERCENT: Range<u32> = 0..15;
 
+/// Random delay that is added to each wait of an undecided election, in multiples of this member's last vote
+/// fsync. A candidate's request leaves only after that fsync, so campaigns that start closer together split the vote.
+const FSYNC_SPREAD: Range<f64> = 1.0..5.0;
+
 /// Number of consecutive unsuccessful campaigns that are retried after the short [`UNDECIDED_PERCENT`]. It
 /// exceeds [`UNDECIDED_QUICK_ROUNDS`] because a pre-vote costs no fsync, and a cluster must recover quickly
 /// when a partition heals.
@@ -85,6 +89,8 @@ pub(super) struct Timer<R> {
     not_before: Instant,
     /// The last campaign came in a term that was taken: when to try the next one.
     again: Option<Instant>,
+    /// The delay drawn from [`FSYNC_SPREAD`] for the present vote. It is negligible on a fast disk.
+    fsync_delay: Duration,
 }
 
 impl<R: Rng> Timer<R> {
@@ -101,6 +107,7 @@ impl<R: Rng> Timer<R> {
             jitter: Duration::ZERO,
             not_before: now,
             again: None,
+            fsync_delay: Duration::ZERO,
         };
         timer.draw();
         timer
@@ -135,6 +142,7 @@ impl<R: Rng> Timer<R> {
             self.vote = Some(*vote);
             self.sign = now;
             self.again = None;
+            self.fsync_delay = Duration::ZERO;
             self.draw();
         }
     }
@@ -146,19 +154,23 @@ impl<R: Rng> Timer<R> {
 
     /// Schedules the next campaign after a refusal for which `Refusal::is_of_a_taken_term` holds.
     pub(super) fn asked_in_a_taken_term(&mut self, now: Instant) {
-        let due = now + self.share(TAKEN_TERM_PERCENT);
+        let due = now + self.share(TAKEN_TERM_PERCENT) + self.fsync_delay;
         self.again = Some(self.again.map_or(due, |again| again.min(due)));
     }
 
     /// Schedules the next campaign after any other refusal.
     pub(super) fn refused(&mut self, now: Instant) {
         if self.again.is_none() && self.undecided <= UNDECIDED_QUICK_ROUNDS {
-            self.again = Some(now + self.share(UNDECIDED_PERCENT));
+            self.again = Some(now + self.share(UNDECIDED_PERCENT) + self.fsync_delay);
         }
     }
 
     /// Restarts the wait when this member's vote is durable: no peer learns of the vote before then.
     pub(super) fn vote_saved(&mut self, now: Instant) {
+        if self.undecided > 0 {
+            let fsync = now.duration_since(self.sign).min(self.election_timeout);
+            self.fsync_delay = fsync.mul_f64(self.rng.random_range(FSYNC_SPREAD));
+        }
         self.sign = now;
     }
 
@@ -181,7 +193,7 @@ impl<R: Rng> Timer<R> {
         let due = if self.has_evidence(situation) {
             self.sign + lease(self.election_timeout) + self.jitter
         } else {
-            self.sign + self.timeout
+            self.sign + self.timeout + self.fsync_delay
         };
         Some(due.max(self.not_before))
     }
@@ -351,6 +363,9 @@ mod tests {
             let saved = start + ELECTION * 9 / 10;
             timer.vote_saved(saved);
             assert!(timer.due(&situation).unwrap() >= saved + ELECTION);
+            // A refusal does not interrupt a voter whose disk is as slow.
+            timer.asked_in_a_taken_term(saved);
+            assert!(timer.due(&situation).unwrap() >= saved + (saved - start));
         }
     }
 

@@ -82,7 +82,8 @@ impl PeerClient {
             term: request.vote.leader_id.term,
             given: vote,
         };
-        if kind == Kind::Vote && !reply.granted {
+        // A refusal that arrives after this member has voted again must not interrupt that later election.
+        if kind == Kind::Vote && !reply.granted && self.network.vote_state.is_current(&request.vote) {
             self.network.evidence.vote_refused(&refusal);
         }
         Ok(VoteResponse::new(vote, last, reply.granted))
