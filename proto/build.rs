@@ -1,4 +1,4 @@
-//! Compiles the .proto files. protox is a protobuf compiler in Rust, so nobody has to install one.
+//! Compiles the .proto files. protox is a protobuf compiler in Rust, so the build does not need protoc.
 
 use std::io;
 

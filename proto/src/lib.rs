@@ -1,13 +1,22 @@
-//! etcd's client API and the API between members: generated code, and nothing else.
+//! Protobuf messages and gRPC stubs for etcd's v3 client API, and the messages of Kelson's peer protocol.
 //!
-//! The `.proto` files next to this crate are the source; each says which etcd version it matches. Replies
-//! carry key-value pairs and events as encoded bytes (see `etcd/rpc.proto`): decode them with
-//! [`mvccpb::KeyValue`] and [`mvccpb::Event`].
+//! The crate contains only generated code. `build.rs` compiles two directories of `.proto` files:
+//!
+//! * `etcd/` is the client API, wire-compatible with the etcd version that each file names. [`etcdserverpb`]
+//!   holds the main services.
+//! * `peer/` is the protocol between members ([`peer`]). It has no gRPC service: `kelson-raft` sends these
+//!   messages in its own frames.
+//!
+//! Every `bytes` field is a [`bytes::Bytes`], so decoded keys and values share the buffer of their message.
+//!
+//! Responses declare key-value pairs and events as `bytes` rather than as messages. The wire format is the
+//! same, and the server can send stored rows without re-encoding them (see `etcd/rpc.proto`). Clients decode
+//! those fields as [`mvccpb::KeyValue`] and [`mvccpb::Event`].
 
-// Generated code documents what the .proto files document; its lints are its generator's concern.
+// Generated code has only the documentation of the .proto files, and we cannot fix its lints.
 #![allow(missing_docs, clippy::all)]
 
-/// Keys, their history and the events made of it.
+/// Key-value pairs and watch events of the MVCC store.
 pub mod mvccpb {
     tonic::include_proto!("mvccpb");
 }
@@ -17,7 +26,7 @@ pub mod authpb {
     tonic::include_proto!("authpb");
 }
 
-/// KV, Watch, Lease, Cluster, Maintenance and Auth.
+/// The KV, Watch, Lease, Cluster, Maintenance and Auth services.
 pub mod etcdserverpb {
     tonic::include_proto!("etcdserverpb");
 }

@@ -1,4 +1,4 @@
-//! The wire is fixed by etcd, so it is pinned here byte by byte.
+//! Tests that pin the wire format, which etcd defines, byte for byte.
 
 use bytes::Bytes;
 use prost::Message;
