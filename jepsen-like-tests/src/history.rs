@@ -89,7 +89,7 @@ pub struct Return {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Fault {
-    /// Kind, as in the table of rung d: `kill`, `pause`, `partition`, `clock`...
+    /// Name of the kind of fault, such as `kill`, `pause`, `partition` or `clock`.
     pub kind: String,
     /// Indexes of the members it was aimed at.
     pub targets: Vec<u32>,

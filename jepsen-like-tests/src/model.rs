@@ -1,9 +1,9 @@
-//! The etcd we promise, small enough to trust: every version of every key in a map, and plain functions over it.
+//! Reference model of the etcd v3 API: every version of every key in a map, and plain functions over it.
 //!
-//! Written from the API specification alone (section numbers below are its). There is no index, no cache and no
-//! cleverness: a read looks through versions, a compaction filters the whole history. Time is not modelled (a lease
-//! ends when [`Model::apply`] is told to revoke it), neither are auth, quotas, sizes and membership. Headers carry only
-//! the revision. The model promises that [`Model::apply`] changes nothing when it rejects.
+//! The model follows etcd's behavior, not Kelson's implementation, and is kept small enough to review. It has
+//! no index and no cache: a read scans versions, and a compaction filters the whole history. It does not
+//! model time (a lease ends when [`Model::apply`] revokes it), auth, quotas, sizes or membership. Headers
+//! carry only the revision. [`Model::apply`] changes nothing when it rejects a request.
 //!
 //! [`Model`] is driven by the `order` checker with what a cluster was seen to do, and by differential tests.
 
@@ -20,9 +20,9 @@ use crate::history::{
 
 pub use validate::validate;
 
-/// Most operations in a list of a transaction (section 5.3).
+/// Maximum length of each list in a transaction. Source: the default of etcd's `--max-txn-ops`.
 pub const MAX_TXN_OPS: usize = 128;
-/// Shortest lease in seconds with default timers (section 7.1).
+/// Minimum lease TTL in seconds: 1.5 default election timeouts, rounded up, as in etcd.
 pub const MIN_LEASE_TTL: i64 = 2;
 /// Longest lease in seconds.
 pub const MAX_LEASE_TTL: i64 = 9_000_000_000;
@@ -57,7 +57,7 @@ pub enum Rejected {
 }
 
 impl Rejected {
-    /// gRPC code and message (section 11.1).
+    /// Returns the gRPC code and message that etcd uses for this rejection.
     pub fn status(self) -> (i32, &'static str) {
         const INVALID_ARGUMENT: i32 = 3;
         const NOT_FOUND: i32 = 5;
@@ -151,7 +151,8 @@ impl Default for Model {
     }
 }
 
-/// Whether `key` lies in the range that starts at `start` (section 3.1).
+/// Returns whether `key` lies in `start..end`. An empty `end` means `start` alone, and a single zero byte
+/// means every key from `start` on.
 pub fn in_range(start: &Blob, end: &Blob, key: &Blob) -> bool {
     match end.as_slice() {
         [] => key == start,
@@ -250,7 +251,8 @@ impl Model {
         events.into_iter().map(|(_, _, event)| event).collect()
     }
 
-    /// Section 6.5: a delete shows key and revision only; the pair before is the one at the revision before.
+    /// Returns the event for `version`. A delete carries only key and revision; the previous pair is the one
+    /// at the preceding revision.
     fn event(&self, key: &Blob, version: &Version) -> Event {
         let created = version.version > 0 && version.create == version.main;
         let prev_kv = if created {
@@ -270,7 +272,7 @@ impl Model {
         }
     }
 
-    /// Section 3.6, for a revision where 0 means the newest.
+    /// Rejects a read at a future or compacted revision. 0 means the newest revision.
     fn check_revision(&self, revision: i64) -> Result<(), Rejected> {
         if revision > self.revision {
             Err(Rejected::FutureRevision)
@@ -281,7 +283,7 @@ impl Model {
         }
     }
 
-    /// Section 3: what a range answers when the newest state to be seen is that of `now`.
+    /// Returns the response to `range` when `now` is the newest visible revision.
     pub fn range(&self, range: &Range, now: i64) -> RangeResponse {
         let at = if range.revision > 0 { range.revision } else { now };
         let mut kvs = self.pairs_at(&range.key, &range.range_end, at);
@@ -316,7 +318,8 @@ impl Model {
         response
     }
 
-    /// Section 4.1, what is checked at apply.
+    /// Checks what a put needs at apply time: its lease exists, and so does its key if it keeps the value or
+    /// lease.
     fn check_put(&self, put: &Put) -> Result<(), Rejected> {
         if put.lease != 0 && !self.leases.contains_key(&put.lease) {
             return Err(Rejected::LeaseNotFound);
@@ -354,7 +357,8 @@ impl Model {
         }
     }
 
-    /// Section 4.2: a tombstone for each live key at `main`; `sub` changes were made there already.
+    /// Writes a tombstone at revision `main` for each live key in the range. That revision already has `sub`
+    /// changes.
     fn delete_range(&mut self, delete: &DeleteRange, main: i64, sub: usize) -> DeleteRangeResponse {
         let pairs = self.pairs_at(&delete.key, &delete.range_end, main);
         self.delete(&pairs, main, sub);
@@ -389,7 +393,8 @@ impl Model {
         self.changed.push(key.clone());
     }
 
-    /// Section 5.1: compares at all depths against the state before, then checks, then operations.
+    /// Runs a transaction: evaluates the compares at every depth against the state before it, checks the
+    /// operations on the taken path, then applies them.
     fn txn(&mut self, txn: &Txn) -> Result<TxnResponse, Rejected> {
         let mut branches = Vec::new();
         self.choose(txn, &mut branches);
@@ -411,7 +416,8 @@ impl Model {
         }
     }
 
-    /// Section 5.2.
+    /// Returns whether `compare` holds for every key in its range. If there is no key, a value compare is
+    /// false and other targets compare as 0.
     fn holds(&self, compare: &Compare) -> bool {
         let pairs = self.pairs_at(&compare.key, &compare.range_end, self.revision);
         if pairs.is_empty() {
@@ -421,7 +427,7 @@ impl Model {
         pairs.iter().all(|pair| pair_holds(compare, pair))
     }
 
-    /// Section 5.6: everything on the taken path, against the state before.
+    /// Checks every operation on the taken path against the state before the transaction.
     fn check_taken<'a>(
         &self,
         txn: &Txn,
@@ -441,7 +447,7 @@ impl Model {
         Ok(())
     }
 
-    /// Section 5.7: runs the taken path; `changes` counts what it has written so far.
+    /// Runs the taken path; `changes` counts what it has written so far.
     fn run<'a>(
         &mut self,
         txn: &Txn,
@@ -479,7 +485,8 @@ impl Model {
         }
     }
 
-    /// Section 2.3 and 8.1: of each key keep what a read at or after `at` can see, and a tombstone made at `at`.
+    /// Compacts at `at`: keeps the versions that a read at or after `at` can see, and tombstones written at
+    /// `at`.
     fn compact(&mut self, at: i64) -> Result<HeaderResponse, Rejected> {
         if at > self.revision {
             return Err(Rejected::FutureRevision);
@@ -499,7 +506,7 @@ impl Model {
         })
     }
 
-    /// Section 7.1; id 0 takes the smallest free one.
+    /// Grants a lease. An `id` of 0 selects the smallest free one.
     fn grant(&mut self, id: i64, ttl: i64) -> Result<LeaseGrantResponse, Rejected> {
         let free = || {
             (1..)
@@ -530,7 +537,7 @@ impl Model {
         pairs
     }
 
-    /// Section 7.2: the lease and its keys end in one revision, if it has keys. Expiry does the same.
+    /// Revokes a lease and deletes its keys in one revision, if it has any. Expiry does the same.
     fn revoke(&mut self, id: i64) -> Result<HeaderResponse, Rejected> {
         self.leases.remove(&id).ok_or(Rejected::LeaseNotFound)?;
         let pairs = self.attached(id);
@@ -540,7 +547,7 @@ impl Model {
         })
     }
 
-    /// Section 7.4; the model knows no time, so the time left is the time granted.
+    /// Reports the granted TTL as the remaining one, because the model has no clock.
     fn time_to_live(&self, id: i64, keys: bool) -> LeaseTimeToLiveResponse {
         let granted = self.leases.get(&id).copied();
         let attached = if keys && granted.is_some() {
@@ -577,7 +584,8 @@ fn passes_filters(range: &Range, pair: &KeyValue) -> bool {
         )
 }
 
-/// Section 3.4. Ties, which etcd leaves open, stay in key order.
+/// Sorts `kvs` as `range` requests. etcd leaves the order of ties unspecified; here they stay in key order,
+/// reversed for a descending sort.
 fn sort(range: &Range, kvs: &mut [KeyValue]) {
     match range.sort_target {
         SortTarget::Key => kvs.sort_by(|a, b| a.key.cmp(&b.key)),

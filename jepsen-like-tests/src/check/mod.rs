@@ -121,11 +121,11 @@ pub struct Limits {
     pub write_after_heal: u64,
     /// Longest time without an OK write when nothing is wrong.
     pub calm_write_gap: u64,
-    /// From the end of faults, and of writes, to the last event on every open stream (P9).
+    /// From the end of faults, and of writes, to the last event on every open stream.
     pub last_event: u64,
-    /// How long a lease may outlive its TTL without a change of leader (P11).
+    /// How long a lease may outlive its TTL without a change of leader.
     pub lease_late: u64,
-    /// How long a lease may outlive TTL after the last change of leader (P11).
+    /// How long a lease may outlive TTL after the last change of leader.
     pub lease_late_after_leader: u64,
 }
 

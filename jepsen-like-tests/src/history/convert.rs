@@ -12,7 +12,7 @@ use super::{
     SortTarget, Txn, TxnOp, TxnOpResponse, TxnResponse, WatchCreate, WatchResponse,
 };
 
-/// Sorts what a call returned into the three outcomes of promise P6.
+/// Classifies the result of a call: it took effect, it definitely did not, or its outcome is unknown.
 ///
 /// Only errors that etcd's table calls rejections are failures: their text is the server's, and their code says that
 /// the request was looked at and refused. Everything that may come from the way there or back is unknown.

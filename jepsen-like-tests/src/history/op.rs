@@ -30,7 +30,8 @@ record! {
         cluster_id: u64,
         /// Id of the member that answered (not the index the harness counts members by).
         member_id: u64,
-        /// Store revision; what it means for each call is section 2.4 of the API specification.
+        /// Store revision: the one that a write created, otherwise the member's newest, even for a historical
+        /// read.
         revision: i64,
         /// Term of the last log entry that the member had applied.
         raft_term: u64,
@@ -59,7 +60,7 @@ record! {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SortOrder {
-    /// As the target orders, see section 3.4 of the API specification.
+    /// Key order if the sort target is the key, otherwise ascending by the target.
     #[default]
     None,
     /// Smallest first.
@@ -443,7 +444,7 @@ impl Response {
     }
 }
 
-/// How a call ended (P6). The client never retries, so one call is one attempt.
+/// How a call ended. The client never retries, so one call is one attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {

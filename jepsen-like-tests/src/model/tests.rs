@@ -1,4 +1,4 @@
-//! The model against the quirks of the API specification (its section 14, numbers in brackets).
+//! Tests of the model against edge cases of etcd's behavior that clients rely on.
 
 use super::*;
 use crate::history::{Compact, LeaseGrant, LeaseId};
@@ -114,13 +114,13 @@ fn what_changes_nothing_makes_no_revision() {
             .header()
             .revision,
         5
-    ); // [5]
+    ); // deleting nothing creates no revision
     assert_eq!(
         ok(&mut model, Request::DeleteRange(delete("c", "a")))
             .header()
             .revision,
         5
-    ); // [12]
+    ); // range_end <= key is an empty range
     assert_eq!(run(&mut model, Txn::default()).header.revision, 5);
     let txn = Txn {
         success: vec![TxnOp::DeleteRange(delete("x", ""))],
@@ -143,7 +143,7 @@ fn a_historical_read_shows_the_present_revision_in_its_header() {
     assert_eq!(
         (names(&response.kvs).as_str(), response.header.revision),
         ("ab", 5)
-    ); // [4]
+    ); // the header has the newest revision
     assert_eq!(
         read(
             &mut model,
@@ -154,7 +154,7 @@ fn a_historical_read_shows_the_present_revision_in_its_header() {
         )
         .count,
         3
-    ); // [11]
+    ); // a negative revision means the newest
     assert_eq!(
         rejected(
             &mut model,
@@ -197,7 +197,7 @@ fn limit_count_and_more() {
             "abc",
             3,
             false,
-        ), // [11]
+        ), // a negative limit means no limit
         (
             Range {
                 limit: 1,
@@ -207,7 +207,7 @@ fn limit_count_and_more() {
             "",
             3,
             false,
-        ), // [15]
+        ), // count_only returns no pairs and no `more`
         (
             Range {
                 min_mod_revision: 4,
@@ -216,7 +216,7 @@ fn limit_count_and_more() {
             "ac",
             3,
             false,
-        ), // [8]
+        ), // `count` ignores limit and filters; `more` honors filters
         (
             Range {
                 max_mod_revision: 4,
@@ -226,7 +226,7 @@ fn limit_count_and_more() {
             "b",
             3,
             true,
-        ), // [8]
+        ), // `count` ignores limit and filters; `more` honors filters
         (
             Range {
                 max_create_revision: 3,
@@ -244,7 +244,7 @@ fn limit_count_and_more() {
             "bca",
             3,
             false,
-        ), // [9]
+        ), // without a sort order, etcd cuts at limit + 1 before it sorts
         (
             Range {
                 sort_target: SortTarget::Mod,
@@ -254,7 +254,7 @@ fn limit_count_and_more() {
             "b",
             3,
             true,
-        ), // [9] of a and b only
+        ), // sorted among a and b only
         (
             Range {
                 sort_order: SortOrder::Descend,
@@ -285,7 +285,7 @@ fn limit_count_and_more() {
             "bc",
             2,
             false,
-        ), // [13]
+        ), // a zero byte as range_end means "from key on"
         (
             Range {
                 key: key("b"),
@@ -329,7 +329,7 @@ fn keys_only_drops_values_and_leases() {
         },
     )
     .kvs[0];
-    assert_eq!((pair.value.is_empty(), pair.lease), (true, 0)); // [14]
+    assert_eq!((pair.value.is_empty(), pair.lease), (true, 0)); // keys_only drops the lease too
     let by_value = Range {
         keys_only: true,
         sort_target: SortTarget::Value,
@@ -351,7 +351,7 @@ fn puts_that_keep_the_value_or_the_lease() {
     assert_eq!(
         rejected(&mut model, Request::Put(touch.clone())),
         Rejected::KeyNotFound
-    ); // [17]
+    ); // the key must exist
     ok(&mut model, Request::Put(leased("a", 7)));
     ok(&mut model, Request::Put(touch));
     let pair = model.pair_at(&key("a"), 3).unwrap();
@@ -364,7 +364,7 @@ fn puts_that_keep_the_value_or_the_lease() {
             ..Put::default()
         }),
     );
-    assert_eq!(model.pair_at(&key("a"), 4).unwrap().lease, 0); // [16]
+    assert_eq!(model.pair_at(&key("a"), 4).unwrap().lease, 0); // a put without a lease detaches the key
     let both = Put {
         ignore_value: true,
         ..put("a", "v")
@@ -383,12 +383,12 @@ fn compares_of_absent_keys() {
     use CompareTarget::{Create, Lease, Mod, Value, Version};
     let mut model = abc();
     let cases = [
-        (compare("x", Equal, Create(0)), true), // [25]
+        (compare("x", Equal, Create(0)), true), // "create if absent"
         (compare("x", Less, Version(1)), true),
         (compare("x", Greater, Mod(0)), false),
         (compare("x", NotEqual, Lease(0)), false),
-        (compare("x", NotEqual, Value(key("1"))), false), // [24]
-        (compare("x", Equal, Value(key(""))), false),     // [24]
+        (compare("x", NotEqual, Value(key("1"))), false), // a value compare of an absent key is false
+        (compare("x", Equal, Value(key(""))), false),     // a value compare of an absent key is false
         (compare("a", Equal, Value(key("9"))), true),
         (compare("a", NotEqual, Mod(5)), false),
         (
@@ -454,7 +454,7 @@ fn nested_compares_see_the_state_before_the_transaction() {
     else {
         unreachable!()
     };
-    assert!(nested.succeeded); // [23]
+    assert!(nested.succeeded); // nested compares see the state before the transaction
     assert_eq!(
         (
             before.count,
@@ -464,7 +464,7 @@ fn nested_compares_see_the_state_before_the_transaction() {
         ),
         (0, 1, 1, 2)
     );
-    assert_eq!((nested.header.revision, response.header.revision), (0, 2)); // [33]
+    assert_eq!((nested.header.revision, response.header.revision), (0, 2)); // a nested header is zero
     assert_eq!(model.pair_at(&key("b"), 2).unwrap().mod_revision, 2);
 }
 
@@ -503,7 +503,7 @@ fn a_bad_operation_counts_only_on_the_taken_branch_and_undoes_everything() {
             failure: vec![],
             compare: vec![],
         };
-        assert_eq!(rejected(&mut model, Request::Txn(taken)), why); // [32]
+        assert_eq!(rejected(&mut model, Request::Txn(taken)), why); // only the taken branch is checked
         run(
             &mut model,
             Txn {
@@ -523,7 +523,7 @@ fn a_bad_operation_counts_only_on_the_taken_branch_and_undoes_everything() {
             success: vec![negative],
             ..Txn::default()
         },
-    ); // [11]
+    ); // a negative revision is legal before the first compaction
 }
 
 #[test]
@@ -549,12 +549,12 @@ fn which_transactions_may_change_a_key_twice() {
         (vec![d("a", ""), p("a")], false),
         (vec![d("a", ""), d("a", "c")], true),
         (vec![both(p("a"), p("a"))], true),
-        (vec![both(p("a"), p("a")), both(p("a"), p("a"))], false), // [30]
+        (vec![both(p("a"), p("a")), both(p("a"), p("a"))], false), // siblings may not put the same key
         (vec![p("a"), then(vec![d("a", "")])], false),
         (vec![d("a", "c"), then(vec![p("b")])], false),
         (vec![then(vec![d("a", "")]), then(vec![p("a")])], false),
-        (vec![then(vec![p("a")]), then(vec![d("a", "")])], true), // [31]
-        (vec![p("b"), d("a", "\0")], true),                       // [31]
+        (vec![then(vec![p("a")]), then(vec![d("a", "")])], true), // etcd's overlap check misses this
+        (vec![p("b"), d("a", "\0")], true),                       // etcd's overlap check misses this
     ];
     for (success, legal) in cases {
         let request = Request::Txn(Txn {
@@ -615,7 +615,7 @@ fn the_operation_limit_is_the_longest_list_and_nesting_shares_it() {
             ..Txn::default()
         }))
     };
-    assert_eq!(txn(128, 0), Ok(())); // [29]
+    assert_eq!(txn(128, 0), Ok(())); // the limit applies to each list
     assert_eq!(txn(129, 0), Err(Rejected::TooManyOps));
     assert_eq!(txn(100, 28), Ok(()));
     assert_eq!(txn(100, 29), Err(Rejected::TooManyOps));
@@ -638,7 +638,7 @@ fn compaction_keeps_the_newest_and_a_tombstone_exactly_there() {
         .iter()
         .map(|(key, versions)| (key.text(), versions.len(), versions[0].main))
         .collect();
-    assert_eq!(left, [("a".into(), 1, 5), ("c".into(), 1, 7)]); // [49]
+    assert_eq!(left, [("a".into(), 1, 5), ("c".into(), 1, 7)]); // a delete at the compact revision stays
     assert_eq!(model.revision, 7);
     assert_eq!(
         read(
@@ -650,7 +650,7 @@ fn compaction_keeps_the_newest_and_a_tombstone_exactly_there() {
         )
         .count,
         1
-    ); // [3]
+    ); // a read exactly at the compact revision is legal
     assert_eq!(
         rejected(
             &mut model,
@@ -671,7 +671,7 @@ fn compaction_keeps_the_newest_and_a_tombstone_exactly_there() {
     assert_eq!(rejected(&mut model, compact(8)), Rejected::FutureRevision);
     let mut fresh = Model::default();
     assert_eq!(rejected(&mut fresh, compact(-1)), Rejected::Compacted);
-    ok(&mut fresh, compact(0)); // [2]
+    ok(&mut fresh, compact(0)); // Compact(0) succeeds once on a new store
     assert_eq!(rejected(&mut fresh, compact(0)), Rejected::Compacted);
 }
 
@@ -682,7 +682,7 @@ fn leases_end_with_all_their_keys_in_one_revision() {
     else {
         unreachable!()
     };
-    assert_eq!((granted.id, granted.ttl), (-3, 2)); // [51] [52]
+    assert_eq!((granted.id, granted.ttl), (-3, 2)); // negative ids are valid; a short TTL is raised
     assert_eq!(
         rejected(&mut model, Request::LeaseGrant(LeaseGrant { id: -3, ttl: 9 })),
         Rejected::LeaseExists
@@ -708,12 +708,12 @@ fn leases_end_with_all_their_keys_in_one_revision() {
             .map(|event| event.kv.key.text())
             .collect::<String>(),
         "ab"
-    ); // [56]
+    ); // all keys go in one revision, sorted
     let gone = LeaseId { id: -3, keys: true };
     assert_eq!(
         rejected(&mut model, Request::LeaseRevoke(gone.clone())),
         Rejected::LeaseNotFound
-    ); // [53]
+    );
     let Response::LeaseTimeToLive(answer) = ok(&mut model, Request::LeaseTimeToLive(gone)) else {
         unreachable!()
     };
@@ -723,7 +723,7 @@ fn leases_end_with_all_their_keys_in_one_revision() {
         ok(&mut model, Request::LeaseRevoke(LeaseId { id: 5, keys: false }))
             .header()
             .revision,
-        4 // [56]
+        4 // a lease without keys creates no revision
     );
 }
 
@@ -733,7 +733,7 @@ fn events_carry_what_was_there_before() {
     let changed = model.apply(&Request::Put(put("a", "10"))).unwrap().events;
     assert_eq!(changed[0].prev_kv.as_ref().unwrap().value, key("9"));
     let created = model.apply(&Request::Put(put("n", "1"))).unwrap().events;
-    assert_eq!(created[0].prev_kv, None); // [45]
+    assert_eq!(created[0].prev_kv, None); // a creation has no prev_kv
     let deleted = model
         .apply(&Request::DeleteRange(delete("a", "c")))
         .unwrap()
@@ -743,7 +743,7 @@ fn events_carry_what_was_there_before() {
         mod_revision: 8,
         ..KeyValue::default()
     };
-    assert_eq!((deleted[0].kind, &deleted[0].kv), (EventKind::Delete, &shown)); // [44]
+    assert_eq!((deleted[0].kind, &deleted[0].kv), (EventKind::Delete, &shown)); // key and revision only
     assert_eq!(deleted[1].prev_kv.as_ref().unwrap().value, key("2"));
     assert_eq!(model.events_after(5).len(), 4);
 }

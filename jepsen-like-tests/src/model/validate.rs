@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{MAX_TXN_OPS, Rejected, in_range};
 use crate::history::{Blob, DeleteRange, Put, Request, Txn, TxnOp};
 
-/// What is refused before consensus, whatever the state (sections 3.2, 4, 5.3 to 5.5).
+/// Checks what is rejected before consensus, independently of the state.
 pub fn validate(request: &Request) -> Result<(), Rejected> {
     match request {
         Request::Range(range) => non_empty(&range.key),
@@ -62,7 +62,7 @@ fn validate_ops(txn: &Txn, limit: usize) -> Result<(), Rejected> {
     Ok(())
 }
 
-/// Keys put and ranges deleted by a list of operations (section 5.5).
+/// Keys put and ranges deleted by a list of operations.
 type Changes<'a> = (BTreeSet<&'a Blob>, Vec<&'a DeleteRange>);
 
 fn changed_keys(ops: &[TxnOp]) -> Result<Changes<'_>, Rejected> {

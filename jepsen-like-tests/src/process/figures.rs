@@ -1,4 +1,4 @@
-//! How long clients wait after faults: read off a history, in ms.
+//! Recovery times: how long clients wait after a fault, in ms, computed from a history.
 
 use crate::history::{Fault, History, Operation, Phase, Request, Response};
 
@@ -55,20 +55,20 @@ impl Waits {
     }
 }
 
-/// The figures of section 8 of the reliability design that an episode can show.
+/// The recovery times that episodes have measured.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Figures {
-    /// G2: the leader killed until the next write succeeds.
+    /// Leader crash: from kill -9 of the leader to the next successful write.
     pub kill_leader: Waits,
-    /// G5: everybody killed and started again until the next write succeeds.
+    /// Cluster restart: from restarting all members after kill -9 to the next successful write.
     pub kill_all: Waits,
-    /// G3: the leader cut off or stopped until the next write succeeds.
+    /// Leader loss: from isolating or stopping the leader to the next successful write.
     pub lose_leader: Waits,
-    /// G4: network healed until a linearizable read through the old leader succeeds.
+    /// Old leader read: from healing the fault to a successful linearizable read through the old leader.
     pub old_leader_reads: Waits,
-    /// G13: longest gap between writes after a follower came back.
+    /// Follower return: the longest gap between writes after an isolated follower reconnects.
     pub follower_returns: Waits,
-    /// G13: changes of term after a follower came back.
+    /// Number of term changes after an isolated follower reconnects.
     pub follower_elections: u64,
     /// Distinct terms seen.
     pub terms: u64,
@@ -133,7 +133,7 @@ impl Figures {
         self.terms += other.terms;
     }
 
-    /// Every figure with its number, on a line of its own.
+    /// Formats each recovery time on a line of its own, under its name.
     #[must_use]
     pub fn shown(&self) -> String {
         let returns = self.follower_returns.0.len();
@@ -152,7 +152,8 @@ impl Figures {
         )
     }
 
-    /// Figures that are not as section 8 of the reliability design wants them at the Gate.
+    /// Describes each recovery time whose median or maximum exceeds its bound. The bounds assume default
+    /// timers: a 100 ms heartbeat and a 1 s election timeout.
     #[must_use]
     pub fn breaches(&self) -> Vec<String> {
         let mut breaches: Vec<String> = [
@@ -309,7 +310,7 @@ mod tests {
         assert!(breaches.contains("G13: 2 elections"), "{breaches}");
     }
 
-    /// The Gate's only pause of a leader fell on a tie between the two that were left, and 1.7 s was taken for the median.
+    /// A single sample is no median: one split vote between the two remaining members can take 1.7 s.
     #[test]
     fn a_median_is_judged_once_there_are_enough_waits() {
         let mut figures = Figures {

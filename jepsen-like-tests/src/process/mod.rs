@@ -1,4 +1,4 @@
-//! Real members under real faults: rung d of the test ladder.
+//! Fault injection against clusters of real server processes.
 //!
 //! An [`episode`] starts a cluster ([`cluster`]) in network namespaces ([`network`]), puts recorded clients on it
 //! ([`load`], [`leases`], [`watchers`], [`probe`]), lets a [`nemesis`] carry out a [`plan`], heals, reads everything once more, and

@@ -22,21 +22,21 @@ pub struct Lengths {
     healed_ms: u64,
 }
 
-/// What the ladder's longer runs take.
+/// Phase lengths of an episode in a campaign.
 pub const USUAL: Lengths = Lengths {
     calm_ms: 3_000,
     faults_ms: 15_000..=30_000,
     healed_ms: 5_000,
 };
 
-/// What the Gate has time for.
+/// Phase lengths of an episode in `cargo test` and with `--short`.
 pub const SHORT: Lengths = Lengths {
     calm_ms: 2_000,
     faults_ms: 10_000..=14_000,
     healed_ms: 4_000,
 };
 
-/// Plans of the Gate, one episode each.
+/// The plans that `--plan gate` and `cargo test` cycle through, one episode each.
 pub const GATE: &[&str] = &[
     "kill",
     "partition",
@@ -113,7 +113,7 @@ pub const MIXABLE: &[&str] = &[
     "compact",
 ];
 
-/// Plans that show the figures of section 8 of the reliability design.
+/// The plans that `--plan figures` cycles through: each measures one recovery time.
 const FIGURES: &[&str] = &[
     "kill-leader",
     "isolate-leader",
@@ -161,7 +161,7 @@ pub struct Plan {
     pub snapshot_count: u64,
     /// Clients that call; watchers come on top.
     pub clients: usize,
-    /// Whether it is of the Gate's length: part of the way to repeat it.
+    /// Whether the plan has the [`SHORT`] phase lengths, which its replay command must repeat.
     pub short: bool,
     /// What happens, each track beside the others.
     pub tracks: Vec<Track>,
@@ -215,8 +215,8 @@ impl Plan {
         })
     }
 
-    /// `count` plans for as many episodes, with seeds from `seed` on: all of one name, or of every name in turn for
-    /// `every`, those of the Gate for `gate`, those that measure for `figures`.
+    /// `count` plans for as many episodes, with seeds from `seed` on: all of one name, or of every name in
+    /// turn for `every`, of [`GATE`] for `gate`, or of those that measure recovery times for `figures`.
     ///
     /// # Errors
     ///

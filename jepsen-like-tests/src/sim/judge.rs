@@ -1,4 +1,4 @@
-//! The verdict over a run's history: the checkers that every rung shares.
+//! Checks a simulated run's history with the same checkers that runs of real processes use.
 
 use crate::check::coverage::Tally;
 use crate::check::{Evidence, Limits, Verdict, cycle, durability, lease, order, watch, wgl};

@@ -115,8 +115,8 @@ impl Options {
     }
 }
 
-/// Without changes of membership, which no plan makes yet, and without torn tails: a killed process leaves none, that
-/// takes the power cuts of another rung.
+/// Returns the demand of `--demand full`. It leaves out membership changes, which no plan makes, and torn WAL
+/// tails, which take a power cut rather than a killed process.
 fn demand() -> Demand {
     let mut demand = Demand::full(KINDS, &[]);
     (demand.least.membership_changes, demand.least.torn_tails) = (0, 0);

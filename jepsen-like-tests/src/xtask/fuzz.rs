@@ -19,7 +19,8 @@ const USAGE: &str =
 
 targets:";
 
-/// Most memory of a fuzzing process, in MiB, and longest time of one input, in s. Source: reliability 4e.
+/// Limits of a fuzzing process: memory in MiB, and time per input in seconds. Exceeding one is a finding,
+/// because no input may cause unbounded memory use or a hang.
 const LIMITS: [&str; 2] = ["-rss_limit_mb=512", "-timeout=2"];
 const PLATFORM: &str = "x86_64-unknown-linux-gnu";
 /// What libFuzzer needs to see where an input goes.

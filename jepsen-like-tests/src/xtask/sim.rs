@@ -47,7 +47,7 @@ struct Flags {
     trace: bool,
     history: Option<String>,
     ledger: bool,
-    /// Whether too little of what the design wants tried is a failure.
+    /// Whether coverage below [`demand`] fails the campaign.
     demand: bool,
     /// Threads that play seeds.
     jobs: usize,

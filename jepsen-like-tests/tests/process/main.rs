@@ -1,8 +1,9 @@
-//! The Gate of rung d: short episodes of real members under faults, judged by all checkers.
+//! Short episodes of real members under faults, evaluated by all checkers.
 //!
-//! `KELSON_EPISODES` says how many (1 if unset; `.ci/run` asks for all plans of the Gate), `KELSON_SEED` where their
-//! seeds begin (else the commit decides, so that every commit meets faults of its own). What cannot be done here, for
-//! lack of root or of tools, is said; with `KELSON_REQUIRE_ALL` it is a failure.
+//! `KELSON_EPISODES` sets the number of episodes (default 1), which cycle through the plans of `GATE`.
+//! `KELSON_SEED` sets the first seed; by default it derives from the commit, so that each commit meets
+//! different faults. Faults that need root or a missing tool are reported and skipped, or fail the test if
+//! `KELSON_REQUIRE_ALL` is set.
 //!
 //! This is no libtest harness: namespaces are entered by a process of one thread, and members end with that thread.
 
@@ -69,7 +70,7 @@ fn run() -> Result<()> {
     Ok(())
 }
 
-/// A quarter of what a Full run must try, with the kinds of faults that these plans have.
+/// Returns 25% of a full campaign's minimum coverage, for the kinds of faults in `plans`.
 fn demand(plans: &[Plan]) -> Demand {
     let steps = plans
         .iter()

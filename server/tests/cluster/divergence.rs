@@ -22,7 +22,7 @@ const LOADED: Duration = Duration::from_secs(3);
 /// Writes between two looks at the clock.
 const WRITES: u64 = 500;
 
-/// Longest until a member that differs has stopped. Source: reliability G7.
+/// Longest time that a diverged member may keep serving before it stops itself.
 const FOUND_WITHIN: Duration = Duration::from_secs(10);
 
 /// Times a member is killed in the hope that its log is ahead of its checkpoint.

@@ -1,4 +1,4 @@
-//! Replicas are equal once everything is quiet (P2, P13, P15, P18).
+//! Convergence checker: once the load has stopped, all members hold the same replicated state.
 //!
 //! Compares what each member says of itself ([`MemberSummary`]), field by field, among the members that say it. Log
 //! entries are compared where two members still hold the same index. The recorder leaves out members that were removed.

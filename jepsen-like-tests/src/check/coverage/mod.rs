@@ -1,4 +1,4 @@
-//! Did the campaign try what it was to try? Counts, summed over runs, against section 7 of the design.
+//! Coverage checker: fails a campaign that exercised too few faults, elections, snapshots and rare paths.
 //!
 //! Each run makes a [`Tally`]: what its history shows by itself, plus what only the harness knows (snapshot installs, torn
 //! tails, `reached!` marks). A campaign adds them up and holds the sum against a [`Demand`].
@@ -151,7 +151,8 @@ pub struct Demand {
 }
 
 impl Demand {
-    /// The demand of the Full rung for these fault kinds and marks.
+    /// Returns the minimum coverage of a full campaign: each of `fault_kinds` takes effect 3 times, 80% of
+    /// the coverage points in `marks` are reached, and each kind of event occurs as often as listed here.
     pub fn full(fault_kinds: &[&str], marks: &[&str]) -> Self {
         let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         let least = Tally {
@@ -174,7 +175,7 @@ impl Demand {
         }
     }
 
-    /// The demand of the Long rung: as Full, with all marks.
+    /// Returns [`Demand::full`] with every coverage point in `marks` required.
     pub fn long(fault_kinds: &[&str], marks: &[&str]) -> Self {
         Self {
             marks_percent: 100,
@@ -182,7 +183,7 @@ impl Demand {
         }
     }
 
-    /// The demand of the Gate: a quarter of Full, but at least one of each.
+    /// Returns the minimum coverage of a short campaign: 25% of [`Demand::full`], but at least one of each.
     pub fn gate(fault_kinds: &[&str], marks: &[&str]) -> Self {
         let mut demand = Self::full(fault_kinds, marks);
         demand.each_fault = (demand.each_fault / 4).max(1);

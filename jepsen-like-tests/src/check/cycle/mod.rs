@@ -1,4 +1,5 @@
-//! Append lists across keys: no cycle of who-came-first, no lost and no doubled element (P1, P2).
+//! Strict serializability checker for list appends across keys: no dependency cycle, and no lost or
+//! duplicated element.
 //!
 //! A list is a key whose name begins with [`PREFIX`]; its value is its elements with [`SEPARATOR`] between them. An
 //! append writes the whole list with one new element at its end; elements are unique for their key. What was read then

@@ -1,4 +1,5 @@
-//! What was acknowledged is still there after everything was restarted, and nothing else is (P5, P7).
+//! Durability checker: after all members restart, every acknowledged write is present, nothing is present
+//! that no client attempted, and revisions have no gaps.
 //!
 //! After [`Phase::Final`] the recorder reads all keys and watches all keys from the beginning (or from where history
 //! begins after a compaction). That final history is held against what clients attempted, without the model and without
@@ -45,7 +46,7 @@ fn show(event: &Event) -> String {
     }
 }
 
-/// P5: each revision has made a change.
+/// Checks that revisions are consecutive: each one has made a change.
 fn consecutive_revisions(last: &Last) -> Vec<String> {
     let mut next = last.whole_from;
     let mut findings = Vec::new();
@@ -118,7 +119,7 @@ fn same_end(last: &Last) -> Vec<String> {
     findings
 }
 
-/// P7: acknowledged changes are in the final history.
+/// Checks that every acknowledged change is in the final history.
 fn nothing_lost(evidence: &Evidence<'_>, last: &Last) -> Vec<String> {
     let mut by_revision: BTreeMap<i64, Vec<&Event>> = BTreeMap::new();
     for event in &last.events {
@@ -159,7 +160,7 @@ fn nothing_lost(evidence: &Evidence<'_>, last: &Last) -> Vec<String> {
     findings
 }
 
-/// P7: everything in the final history was attempted.
+/// Checks that a client attempted every change in the final history.
 fn nothing_invented(evidence: &Evidence<'_>, last: &Last) -> Vec<String> {
     let attempts = Attempts::collect(&evidence.operations);
     let mut state: BTreeMap<&Blob, &KeyValue> = BTreeMap::new();

@@ -1,4 +1,5 @@
-//! Leases end in time, never early, and all their keys with them (P11): intervals on the clients' clock.
+//! Lease checker: a lease never expires early, expires within a bound, and takes all its keys with it. Times
+//! are intervals on the clients' clock.
 //!
 //! A good answer (a grant, a keepalive with a TTL) that was asked for at `call` and came at `ret` proves that the lease
 //! lives at least until `call` + TTL and, without others, ends at most some seconds after `ret` + TTL. The end of a

@@ -1,4 +1,4 @@
-//! The cluster goes on: longest times without an acknowledged write (P16, section 8 of the design).
+//! Liveness checker: bounds the longest time without an acknowledged write by [`Limits`].
 //!
 //! After the start of a fault that leaves a majority, after the end of every fault, and in phases without faults, some
 //! write must be acknowledged within its limit, if any was asked for in time. Where faults overlap or follow closely,

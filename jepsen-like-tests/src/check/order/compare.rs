@@ -120,7 +120,8 @@ fn range_difference(
         })
 }
 
-/// Section 3.4 leaves the order of ties open: the sort keys must be right, and each pair must be one of the range.
+/// Compares sorted ranges that may differ in ties, whose order etcd leaves unspecified: the sort keys must be
+/// right, and each pair must belong to the range.
 fn tied_difference(
     model: &Model,
     range: &Range,

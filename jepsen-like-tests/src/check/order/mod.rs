@@ -1,4 +1,6 @@
-//! The one order of everything (P1 to P6): sort what happened by revision, do it again on the model, compare.
+//! Strict serializability checker: sorts all calls by revision, replays them on the model, and compares the
+//! responses. This also checks atomic transactions, serializable and historical reads, and that errors are
+//! true.
 //!
 //! 1. Every acknowledged call has a place: a change stands at the revision it made, everything else right after the
 //!    revision in its header.

@@ -175,7 +175,8 @@ fn place(operation: &Operation) -> Place {
     }
 }
 
-/// Section 2.5 of the API specification: answered from local state, without a quorum.
+/// Returns whether `ops` are all serializable ranges, which a member serves from local state without a
+/// quorum.
 fn is_local<'a>(mut ops: impl Iterator<Item = &'a TxnOp>) -> bool {
     ops.all(|op| matches!(op, TxnOp::Range(range) if range.serializable))
 }

@@ -15,7 +15,8 @@ struct Placed<'a> {
     strict: bool,
 }
 
-/// Checks P1 (and P3 for serializable reads); also fills in when each change can have happened at the earliest.
+/// Checks that the order respects real time, and that serializable reads never go back on one member; also
+/// fills in when each change can have happened at the earliest.
 pub(super) fn check(evidence: &Evidence<'_>, places: &Places, timeline: &Timeline) -> Vec<String> {
     let mut findings = not_before_called(&placed(evidence, places, timeline));
     findings.extend(never_back_on_one_member(evidence, places));
@@ -92,7 +93,7 @@ struct Shown {
     by: usize,
 }
 
-/// P3: while a process lives, neither the revision nor the term it shows goes back.
+/// Checks that neither the revision nor the term that a member reports decreases while its process runs.
 fn never_back_on_one_member(evidence: &Evidence<'_>, places: &Places) -> Vec<String> {
     let mut moments: Vec<(u64, Moment)> = Vec::new();
     for record in &evidence.history.records {

@@ -112,7 +112,7 @@ impl<'a> Done<'a> {
         }
     }
 
-    /// P4: once compacted, always compacted.
+    /// Checks that no read succeeds at a revision that was already compacted.
     fn finding_of_read(&self, operation: &Operation, header: i64) -> Option<String> {
         let mut oldest = i64::MAX;
         let mut local = false;
@@ -137,7 +137,7 @@ impl<'a> Done<'a> {
         (oldest < compacted).then(|| format!("read revision {oldest} after compaction at {compacted}"))
     }
 
-    /// P6: a rejection is true at some moment of the call.
+    /// Checks that the reason for a rejection held at some moment of the call.
     fn finding_of_rejection(&self, operation: &Operation, text: &str) -> Option<String> {
         let says = |rejected: Rejected| text == rejected.status().1;
         let refused = model::validate(&operation.request).err();

@@ -13,7 +13,7 @@ pub(super) fn show(event: &Event) -> String {
     }
 }
 
-/// Section 6.2 of the API specification: what must be refused.
+/// Returns whether a watch must be refused: its start revision is negative or its key range is empty.
 pub(super) fn is_bad(request: &WatchCreate) -> bool {
     let end = request.range_end.as_slice();
     let empty = !end.is_empty() && end != [0] && request.range_end <= request.key;
@@ -52,7 +52,7 @@ pub(super) fn expected<'a>(
         })
 }
 
-/// What is wrong with the events of one response, in the words of P9.
+/// Reports which watch guarantee the events of one response violate.
 pub(super) fn compare(
     timeline: &Timeline,
     watcher: &Watcher,

@@ -1,4 +1,5 @@
-//! Watch streams against the history of the store: the nine words of P9.
+//! Watch checker: compares every watch stream with the store's history. `docs/guarantees.md` defines the
+//! watch guarantees.
 //!
 //! Each watcher's next wanted revision is known at every moment: a response must bring exactly the events of the
 //! timeline from there up to its last revision. That one comparison is *ordered*, *unique*, *reliable*, *atomic* and

@@ -1,4 +1,4 @@
-//! Streams that break a word of P9, and streams that only look odd.
+//! Streams that violate a watch guarantee, and unusual streams that do not.
 
 use crate::check::testing::*;
 use crate::check::{Evidence, Limits, Verdict, order};

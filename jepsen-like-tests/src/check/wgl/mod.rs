@@ -1,4 +1,4 @@
-//! Is each key linearizable (P1)? Asked of values and versions alone, by search.
+//! Per-key linearizability checker: searches for a valid order using only values and versions.
 //!
 //! A history is linearizable if it is for each key, so keys are judged one by one; a call on several keys is, for each
 //! of them, a call on that key. Revisions in headers are not looked at, so that a wrong revision cannot excuse a wrong
