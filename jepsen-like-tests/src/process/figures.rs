@@ -138,11 +138,11 @@ impl Figures {
     pub fn shown(&self) -> String {
         let returns = self.follower_returns.0.len();
         format!(
-            "  G2  leader killed -> next write:           {}
-  G3  leader cut off or stopped -> next write: {}
-  G4  healed -> read through the old leader: {}
-  G5  all killed and started -> next write:  {}
-  G13 follower back -> longest write gap:    {}; {} elections after {returns} returns",
+            "  leader crash (kill -9 -> next write):            {}
+  leader loss (isolated or stopped -> next write): {}
+  old leader read (healed -> read through it):     {}
+  cluster restart (all restarted -> next write):   {}
+  follower return (longest write gap):             {}; {} elections after {returns} returns",
             self.kill_leader.shown(),
             self.lose_leader.shown(),
             self.old_leader_reads.shown(),
@@ -157,18 +157,20 @@ impl Figures {
     #[must_use]
     pub fn breaches(&self) -> Vec<String> {
         let mut breaches: Vec<String> = [
-            self.kill_leader.above("G2", 1_000.0, 3_000.0),
-            self.lose_leader.above("G3", 1_500.0, 3_000.0),
-            self.old_leader_reads.above("G4", 2_000.0, 2_000.0),
-            self.kill_all.above("G5", 5_000.0, 5_000.0),
-            self.follower_returns.above("G13", 1_000.0, 1_000.0),
+            self.kill_leader.above("leader crash", 1_000.0, 3_000.0),
+            self.lose_leader.above("leader loss", 1_500.0, 3_000.0),
+            self.old_leader_reads.above("old leader read", 2_000.0, 2_000.0),
+            self.kill_all.above("cluster restart", 5_000.0, 5_000.0),
+            self.follower_returns.above("follower return", 1_000.0, 1_000.0),
         ]
         .into_iter()
         .flatten()
         .collect();
         if self.follower_elections > self.follower_returns.0.len() as u64 {
             let elections = self.follower_elections;
-            breaches.push(format!("G13: {elections} elections, must be 1 for each return"));
+            breaches.push(format!(
+                "follower return: {elections} elections, must be at most 1 for each return"
+            ));
         }
         breaches
     }
@@ -304,10 +306,10 @@ mod tests {
         figures.follower_elections = 2;
         let breaches = figures.breaches().join("; ");
         assert!(
-            breaches.starts_with("G2: median 1900 ms, max 3100 ms of 4"),
+            breaches.starts_with("leader crash: median 1900 ms, max 3100 ms of 4"),
             "{breaches}"
         );
-        assert!(breaches.contains("G13: 2 elections"), "{breaches}");
+        assert!(breaches.contains("follower return: 2 elections"), "{breaches}");
     }
 
     /// A single sample is no median: one split vote between the two remaining members can take 1.7 s.
@@ -320,7 +322,7 @@ mod tests {
         assert!(figures.breaches().is_empty());
         figures.lose_leader = Waits(vec![1_700.0, 1_100.0, 1_600.0, 1_050.0, 1_800.0]);
         let breaches = figures.breaches().join("; ");
-        assert!(breaches.starts_with("G3: median 1600 ms"), "{breaches}");
+        assert!(breaches.starts_with("leader loss: median 1600 ms"), "{breaches}");
     }
 
     #[test]

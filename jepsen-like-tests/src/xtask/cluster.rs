@@ -18,21 +18,23 @@ const USAGE: &str = "usage: cargo xtask cluster [flags]
   --seed N           seed of the first episode; the next one takes N + 1              [1]
   --repeat K         number of episodes                                               [1]
   --same             every episode takes the same seed
-  --short            episodes of the length that the Gate has time for
+  --short            10-14 s of faults per episode, as in cargo test, instead of 15-30 s
   --binary PATH      server to run, Kelson or etcd; of several each takes every plan  [target/release/kelson]
-  --control PATH     etcd 3.5.1, which must be seen breaking a promise within 4 episodes before anything counts
+  --control PATH     etcd 3.5.1, which must fail a checker within 4 episodes, or the run is invalid
   --members 3|5      members of the cluster                                           [3]
   --directory PATH   where episodes keep their files                                  [target/cluster]
   --keep             keep the files of episodes that pass, too
   --plans            only print the plans, run nothing
-  --demand full      fail if the episodes together tried less than section 7 of the reliability design asks for
+  --demand full      fail unless the episodes together cover each kind of fault 3 times, 20 elections,
+                     5 snapshot installs, 50 compactions, 100 resumed watches, 10 watches canceled by
+                     compaction and 100 lease expiries
   --ledger           add a line to jepsen-like-tests/ledger.csv
 
 plans:
   mixed           2-4 of those marked * at once
   every           each of these in turn, mixed too
-  gate            those of the Gate in turn
-  figures         those that show the figures of section 8 in turn";
+  gate            those that cargo test runs in turn
+  figures         those that measure recovery times in turn";
 
 /// Episodes within which the control must be caught.
 const CONTROL_EPISODES: usize = 4;
