@@ -28,7 +28,7 @@ const USAGE: &str = "usage: cargo xtask cluster [flags]
   --demand full      fail unless the episodes together cover each kind of fault 3 times, 20 elections,
                      5 snapshot installs, 50 compactions, 100 resumed watches, 10 watches canceled by
                      compaction and 100 lease expiries
-  --ledger           add a line to jepsen-like-tests/ledger.csv
+  --ledger           add a line to target/ledger.csv
 
 plans:
   mixed           2-4 of those marked * at once
@@ -208,7 +208,7 @@ fn check_control(control: &Path, options: &Options, with_network: bool) -> Resul
 fn line(plan: &str, campaign: &Campaign, reasons: &[String]) -> ledger::Line {
     let (first, last) = campaign.seeds();
     ledger::Line {
-        rung: format!("d {plan} {}", campaign.name()),
+        suite: format!("cluster {plan} {}", campaign.name()),
         seeds: format!("{first}-{last}"),
         simulated_s: 0,
         operations: campaign.operations(),

@@ -15,7 +15,7 @@ const USAGE: &str =
   --seconds       how long each target is fuzzed [60]
   --jobs          processes at the same time [1]
   --no-sanitizer  without AddressSanitizer, twice as fast
-  --ledger        add a line per target to jepsen-like-tests/ledger.csv
+  --ledger        add a line per target to target/ledger.csv
 
 targets:";
 
@@ -160,7 +160,7 @@ impl Flags {
         }
         if self.ledger {
             ledger::append(&ledger::Line {
-                rung: format!("e fuzz {}", target.name),
+                suite: format!("fuzz {}", target.name),
                 seeds: format!("{} s", self.seconds),
                 operations: runs,
                 verdict: if held { "pass" } else { "fail" }.to_owned(),

@@ -1,4 +1,4 @@
-//! `jepsen-like-tests/ledger.csv`: one line per campaign, appended by whoever ran it and committed with what it proves.
+//! `target/ledger.csv`: a local log to which `--ledger` appends one line per campaign.
 
 use std::io::Write;
 use std::path::Path;
@@ -7,14 +7,14 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, ensure};
 
-const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/ledger.csv");
-const HEAD: &str = "date,commit,rung,seeds,simulated s,operations,faults,verdict";
+const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/ledger.csv");
+const HEAD: &str = "date,commit,suite,seeds,simulated s,operations,faults,verdict";
 
 /// One campaign. What has commas gets spaces instead.
 #[derive(Debug, Clone, Default)]
 pub struct Line {
-    /// Which rung of the ladder, and in what form.
-    pub rung: String,
+    /// The subcommand that ran, and its main parameters.
+    pub suite: String,
     /// Seeds, from-to.
     pub seeds: String,
     /// Virtual seconds; 0 where time is real.
@@ -49,7 +49,10 @@ pub fn append(line: &Line) -> anyhow::Result<()> {
         Some(commit) => commit.clone(),
         None => tree()?,
     };
-    let new = !Path::new(PATH).exists();
+    let path = Path::new(PATH);
+    // `target` is missing if cargo builds into another directory.
+    std::fs::create_dir_all(path.parent().context(PATH)?).context(PATH)?;
+    let new = !path.exists();
     let mut file = std::fs::File::options()
         .create(true)
         .append(true)
@@ -59,17 +62,17 @@ pub fn append(line: &Line) -> anyhow::Result<()> {
         writeln!(file, "{HEAD}")?;
     }
     let Line {
-        rung,
+        suite,
         seeds,
         simulated_s,
         operations,
         faults,
         verdict,
     } = line;
-    let [rung, seeds, verdict] = [rung, seeds, verdict].map(|text| text.replace([',', '\n'], " "));
+    let [suite, seeds, verdict] = [suite, seeds, verdict].map(|text| text.replace([',', '\n'], " "));
     writeln!(
         file,
-        "{date},{commit},{rung},{seeds},{simulated_s},{operations},{faults},{verdict}"
+        "{date},{commit},{suite},{seeds},{simulated_s},{operations},{faults},{verdict}"
     )?;
     Ok(())
 }
@@ -84,10 +87,7 @@ fn tree() -> anyhow::Result<String> {
         )
     };
     let mut commit = git(&["rev-parse", "--short", "HEAD"])?;
-    // The lines that a campaign adds here make nothing else of what it checked.
-    let others = [":/", ":(exclude)ledger.csv"];
-    let changed = ["status", "--porcelain", "--untracked-files=no", "--"];
-    if !git(&[&changed[..], &others].concat())?.is_empty() {
+    if !git(&["status", "--porcelain", "--untracked-files=no"])?.is_empty() {
         commit.push_str("-dirty");
     }
     Ok(commit)

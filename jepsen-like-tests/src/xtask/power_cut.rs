@@ -17,7 +17,7 @@ const USAGE: &str = "usage: cargo xtask power-cut [--seed N] [--lone N] [--three
   --control  a server that is known to lose writes when it is alone (etcd 3.5.1): it must, within 40 cuts, or nothing
              that the others passed means anything
   --dir      where images and logs are made, on a real disk [the system's scratch directory]
-  --ledger   add a line to jepsen-like-tests/ledger.csv";
+  --ledger   add a line to target/ledger.csv";
 
 /// Cuts within which the control must have lost a write. Measured: etcd 3.5.1 alone loses some in about one of four, once
 /// nobody can act between the cut and the end, so that forty without a loss are about one case in 30,000.
@@ -190,8 +190,8 @@ impl Flags {
             .map(|name| name.to_string_lossy())
             .unwrap_or_default();
         ledger::append(&ledger::Line {
-            rung: format!(
-                "b power-cut {name} {} lone {} of three{}",
+            suite: format!(
+                "power-cut {name} {} lone {} of three{}",
                 self.lone,
                 self.three,
                 if self.control.is_some() {

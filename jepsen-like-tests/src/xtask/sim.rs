@@ -332,7 +332,7 @@ fn append_to_ledger(flags: &Flags, sum: &Sum, reasons: &[String]) -> anyhow::Res
         reasons => format!("fail: {}", reasons.join("; ")),
     };
     ledger::append(&Line {
-        rung: "c simulation".to_owned(),
+        suite: "sim".to_owned(),
         seeds: format!("{}-{}", flags.seed, flags.seed + flags.count - 1),
         simulated_s: sum.simulated.as_secs(),
         operations: sum.operations,
