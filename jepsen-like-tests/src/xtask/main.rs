@@ -4,6 +4,7 @@
 mod cluster;
 mod fuzz;
 mod ledger;
+mod long;
 mod mutants;
 mod power_cut;
 mod recheck;
@@ -26,18 +27,23 @@ struct Subcommand {
 /// Every subcommand, in the order of the help text.
 const SUBCOMMANDS: &[Subcommand] = &[
     Subcommand {
+        name: "long",
+        help: "all suites that are too slow for CI; run it after a change to consensus or storage [--only STEP]",
+        run: long::run,
+    },
+    Subcommand {
         name: "cluster",
-        help: "real members under kills, partitions and the rest",
+        help: "run real members under kills, partitions and other faults",
         run: cluster::run,
     },
     Subcommand {
         name: "mutants",
-        help: "switch on planted bugs, one at a time, and see whether the tests find them [--gate | --only M07,M12]",
+        help: "mutation testing: enable one mutant at a time and check that the tests fail [--gate | --only M07,M12]",
         run: mutants::run,
     },
     Subcommand {
         name: "fuzz",
-        help: "any bytes into logs, snapshots, messages and requests",
+        help: "fuzz the WAL, snapshots, peer messages and requests",
         run: fuzz::run,
     },
     Subcommand {
@@ -47,7 +53,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     },
     Subcommand {
         name: "recheck",
-        help: "the verdicts on episodes that were kept, once more",
+        help: "run the checkers again on the files of a kept episode",
         run: recheck::run,
     },
     Subcommand {

@@ -3,8 +3,8 @@
 //! The tests are built once, with the feature `mutants`. Every checker also runs once without a bug: it must be green,
 //! or nothing it says of a bug counts. A checker that turns red without having met the bug counts as having missed it.
 //!
-//! `--gate` is the short form for every change: each checker that starts no server has to find one of its bugs. Which
-//! one moves on with every commit.
+//! `--gate` is the short form: it runs one mutant for each checker that starts no server, and a different one
+//! at each commit.
 
 mod builds;
 mod hunt;

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use crate::ledger::{self, Line};
 
 /// One line of help.
-pub const HELP: &str = "play seeds of the simulation: --seed N [--count K] [--seconds S] [--without A,B] [--shrink] \
+pub const HELP: &str = "run seeds of the simulation: --seed N [--count K] [--seconds S] [--without A,B] [--shrink] \
                         [--twice] [--jobs N] [--trace] [--history FILE] [--demand] [--ledger]";
 
 /// Marks on paths that the simulation has not: it damages no data, has no quota, and its values and streams are small.

@@ -1,0 +1,309 @@
+//! `cargo xtask long`: the suites that are too slow for CI, to be run after a change to consensus or storage.
+//!
+//! Every step is a child process, because `power-cut` and the `process` test enter namespaces and must start
+//! with a single thread. A step that fails does not stop the later ones.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, bail, ensure};
+use kelson_jepsen::cargo;
+use tokio::time::Instant;
+
+const USAGE: &str = "usage: cargo xtask long [--only STEP,...] [--skip STEP,...] [--list]
+  --only   run only these steps
+  --skip   leave out these steps
+  --list   print what each selected step would run, and run nothing
+
+A variable that is set in the environment overrides the step's own value for it.
+
+steps:";
+
+/// One suite of the long run.
+#[derive(Debug)]
+struct Step {
+    name: &'static str,
+    help: &'static str,
+    action: Action,
+}
+
+#[derive(Debug)]
+enum Action {
+    /// `cargo test` on these targets, with these environment variables.
+    Test {
+        targets: &'static [&'static str],
+        settings: &'static [(&'static str, &'static str)],
+    },
+    /// The `sim` test, on seeds that depend on the commit.
+    Simulation,
+    /// `cargo xtask mutants`.
+    Mutants,
+    /// `cargo xtask power-cut` at its default size, with the control.
+    PowerCut,
+}
+
+/// Every step, in the order of execution.
+const STEPS: &[Step] = &[
+    Step {
+        name: "storage",
+        help: "crash images, flipped bits, and the store against its model",
+        action: Action::Test {
+            targets: &["--test", "crash", "--test", "model"],
+            settings: &[
+                ("KELSON_CRASH_IMAGES", "20000"),
+                ("KELSON_FLIPS", "5000"),
+                ("KELSON_MODEL_RUNS", "20000"),
+            ],
+        },
+    },
+    Step {
+        name: "properties",
+        help: "the unit tests, with more cases for each property",
+        action: Action::Test {
+            targets: &["--lib"],
+            settings: &[("PROPTEST_CASES", "1500")],
+        },
+    },
+    Step {
+        name: "sim",
+        help: "seeds of the deterministic simulation",
+        action: Action::Simulation,
+    },
+    Step {
+        name: "cluster",
+        help: "three real members under kills, leader transfers and corruption",
+        action: Action::Test {
+            targets: &["--test", "cluster"],
+            settings: &[
+                ("KELSON_KILL_ROUNDS", "10"),
+                ("KELSON_LEADER_KILLS", "10"),
+                ("KELSON_MOVE_SECONDS", "30"),
+                ("KELSON_MEMBER_FLIPS", "24"),
+            ],
+        },
+    },
+    Step {
+        name: "process",
+        help: "episodes of faults in network namespaces, with all checkers (needs root)",
+        action: Action::Test {
+            targets: &["--test", "process"],
+            // Each plan twice, so that the test's minimum coverage does not depend on one episode's luck.
+            settings: &[("KELSON_EPISODES", "18"), ("KELSON_REQUIRE_ALL", "1")],
+        },
+    },
+    Step {
+        name: "power-cut",
+        help: "power cuts on loop-mounted ext4, with etcd 3.5.1 as the control (needs root)",
+        action: Action::PowerCut,
+    },
+    Step {
+        name: "mutants",
+        help: "mutation testing: every mutant must fail its checker",
+        action: Action::Mutants,
+    },
+];
+
+/// Runs the subcommand; see [`USAGE`].
+///
+/// # Errors
+///
+/// If a flag is wrong or any step fails.
+pub fn run(arguments: Vec<String>) -> Result<()> {
+    let (steps, only_list) = parse(arguments)?;
+    let runner = Runner::new()?;
+    let mut summary = Vec::new();
+    let mut failed = Vec::new();
+    for step in steps {
+        println!("\n=== {}: {}", step.name, step.help);
+        let start = Instant::now();
+        let result = runner.commands(&step.action).iter_mut().try_for_each(|command| {
+            println!("{}", shown(command));
+            if only_list { Ok(()) } else { succeed(command) }
+        });
+        let verdict = match result {
+            Ok(()) => "ok".to_owned(),
+            Err(error) => {
+                failed.push(step.name);
+                format!("FAILED: {error:#}")
+            }
+        };
+        let seconds = start.elapsed().as_secs();
+        summary.push(format!("{:<11} {seconds:>5} s  {verdict}", step.name));
+    }
+    if !only_list {
+        println!("\n{}", summary.join("\n"));
+    }
+    ensure!(
+        failed.is_empty(),
+        "to repeat what failed: cargo xtask long --only {}",
+        failed.join(",")
+    );
+    Ok(())
+}
+
+/// Returns the selected steps, and whether `--list` was given.
+fn parse(arguments: Vec<String>) -> Result<(Vec<&'static Step>, bool)> {
+    let (mut only, mut skip, mut only_list) = (Vec::new(), Vec::new(), false);
+    let mut arguments = arguments.into_iter();
+    while let Some(flag) = arguments.next() {
+        let names = match flag.as_str() {
+            "--only" => &mut only,
+            "--skip" => &mut skip,
+            "--list" => {
+                only_list = true;
+                continue;
+            }
+            _ => bail!("{}", usage()),
+        };
+        let value = arguments
+            .next()
+            .with_context(|| format!("{flag} needs a value"))?;
+        for name in value.split(',') {
+            let step = STEPS.iter().find(|step| step.name == name);
+            let step = step.with_context(|| format!("there is no step {name:?}\n{}", usage()))?;
+            names.push(step.name);
+        }
+    }
+    let steps: Vec<_> = STEPS
+        .iter()
+        .filter(|step| (only.is_empty() || only.contains(&step.name)) && !skip.contains(&step.name))
+        .collect();
+    ensure!(!steps.is_empty(), "no step is left to run");
+    Ok((steps, only_list))
+}
+
+fn usage() -> String {
+    let steps = STEPS
+        .iter()
+        .map(|step| format!("\n  {:<11} {}", step.name, step.help));
+    format!("{USAGE}{}", steps.collect::<String>())
+}
+
+/// Builds the commands of the steps. They all run in the root of the workspace.
+struct Runner {
+    root: PathBuf,
+    /// This program's path, read before any step runs: `cargo test` may replace the file.
+    xtask: PathBuf,
+}
+
+impl Runner {
+    fn new() -> Result<Self> {
+        Ok(Self {
+            root: Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize()?,
+            xtask: std::env::current_exe()?,
+        })
+    }
+
+    fn commands(&self, action: &Action) -> Vec<Command> {
+        let mut commands = match action {
+            Action::Test { targets, settings } => vec![cargo_test(targets, settings)],
+            Action::Simulation => vec![self.simulation()],
+            Action::Mutants => vec![self.xtask(&["mutants"])],
+            Action::PowerCut => self.power_cut(),
+        };
+        for command in &mut commands {
+            command.current_dir(&self.root);
+        }
+        commands
+    }
+
+    fn simulation(&self) -> Command {
+        let first = self.commit_number().unwrap_or(1).to_string();
+        let settings = [
+            ("KELSON_SIM_FIRST", first.as_str()),
+            ("KELSON_SIM_SEEDS", "150"),
+            ("KELSON_SIM_SECONDS", "60"),
+            ("KELSON_SIM_MICRO_SEEDS", "2000"),
+            ("KELSON_SIM_TWICE", "20"),
+        ];
+        cargo_test(&["--test", "sim"], &settings)
+    }
+
+    /// Returns the first 6 hex digits of the commit's hash as a number, or `None` outside a git repository.
+    fn commit_number(&self) -> Option<u32> {
+        let mut git = Command::new("git");
+        let output = git
+            .args(["rev-parse", "HEAD"])
+            .current_dir(&self.root)
+            .output()
+            .ok()?;
+        u32::from_str_radix(str::from_utf8(output.stdout.get(..6)?).ok()?, 16).ok()
+    }
+
+    /// Returns the commands that fetch the control, build the server and run the power cuts. They include
+    /// etcd if `.ci/fetch-etcd reference` has built it.
+    fn power_cut(&self) -> Vec<Command> {
+        const REFERENCE: &str = "target/peers/etcd";
+        let mut fetch = Command::new("bash");
+        fetch.args([".ci/fetch-etcd", "control"]);
+        // Building one of the server's integration tests also builds the server, next to this program.
+        let build = cargo_test(&["--test", "daemon", "--no-run"], &[]);
+        let mut cut = self.xtask(&["power-cut", "--dir", "target"]);
+        cut.args(["--control", "target/peers/etcd-3.5.1", "--binary"]);
+        cut.arg(self.xtask.with_file_name("kelson"));
+        if self.root.join(REFERENCE).exists() {
+            cut.args(["--binary", REFERENCE]);
+        }
+        vec![fetch, build, cut]
+    }
+
+    fn xtask(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(&self.xtask);
+        command.args(arguments);
+        command
+    }
+}
+
+/// Returns `cargo test` for the whole workspace, which reuses the build of `cargo test --workspace`.
+/// Selecting a package would change the features of the dependencies and compile them again.
+fn cargo_test(arguments: &[&str], settings: &[(&str, &str)]) -> Command {
+    let mut command = cargo::command();
+    command.args(["test", "--locked", "--workspace"]).args(arguments);
+    for (name, value) in settings {
+        command.env(name, std::env::var_os(name).unwrap_or_else(|| value.into()));
+    }
+    command
+}
+
+/// Formats a command as it would be typed, with the variables that it sets.
+fn shown(command: &Command) -> String {
+    let settings = command
+        .get_envs()
+        .filter_map(|(name, value)| Some(format!("{}={}", name.display(), value?.display())));
+    let words = std::iter::once(command.get_program()).chain(command.get_args());
+    let words = words.map(|word| word.display().to_string());
+    settings.chain(words).collect::<Vec<_>>().join(" ")
+}
+
+fn succeed(command: &mut Command) -> Result<()> {
+    let status = command
+        .status()
+        .with_context(|| format!("cannot run {}", shown(command)))?;
+    ensure!(status.success(), "{status}");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn selected(line: &str) -> Result<Vec<&'static str>> {
+        let (steps, _) = parse(line.split_whitespace().map(str::to_owned).collect())?;
+        Ok(steps.iter().map(|step| step.name).collect())
+    }
+
+    #[test]
+    fn steps_are_selected_by_name_and_keep_their_order() {
+        assert_eq!(selected("").unwrap().len(), STEPS.len());
+        assert_eq!(selected("--only mutants,sim").unwrap(), ["sim", "mutants"]);
+        assert_eq!(selected("--only mutants,sim --skip sim").unwrap(), ["mutants"]);
+        assert!(!selected("--skip power-cut").unwrap().contains(&"power-cut"));
+    }
+
+    #[test]
+    fn a_selection_that_would_run_nothing_is_an_error() {
+        for line in ["--only simulation", "--only", "--only sim --skip sim", "sim"] {
+            assert!(selected(line).is_err(), "{line}");
+        }
+    }
+}
