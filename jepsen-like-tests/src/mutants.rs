@@ -84,7 +84,10 @@ const LEASE: Checker = tests("kelson_server", "lease::");
 const LEFT_ALONE: Checker = tests("api", "a_leader_without_its_followers");
 
 /// Whole members on make-believe machines whose leaders die.
-const SIMULATION: Checker = tests("sim", "reads_at_new_leaders");
+const SIMULATION: Checker = Checker {
+    settings: &["KELSON_SIM_READ_SEEDS=16"],
+    ..tests("sim", "reads_at_new_leaders")
+};
 
 const fn by(number: &'static str, breaks: &'static str, checker: Checker, seconds: u64) -> Mutant {
     Mutant {

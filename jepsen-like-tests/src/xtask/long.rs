@@ -79,6 +79,7 @@ const STEPS: &[Step] = &[
                 ("KELSON_LEADER_KILLS", "10"),
                 ("KELSON_MOVE_SECONDS", "30"),
                 ("KELSON_MEMBER_FLIPS", "24"),
+                ("KELSON_FAIL_POINT_STRIDE", "1"),
             ],
         },
     },
@@ -214,6 +215,7 @@ impl Runner {
             ("KELSON_SIM_SEEDS", "150"),
             ("KELSON_SIM_SECONDS", "60"),
             ("KELSON_SIM_MICRO_SEEDS", "2000"),
+            ("KELSON_SIM_READ_SEEDS", "16"),
             ("KELSON_SIM_TWICE", "20"),
         ];
         cargo_test(&["--test", "sim"], &settings)

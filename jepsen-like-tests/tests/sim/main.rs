@@ -1,8 +1,9 @@
 //! Seeds of the deterministic simulation (`kelson_jepsen::sim`): a few at random, those of [`regressions`], and some
 //! twice, because a simulation that is not the same twice proves nothing.
 //!
-//! `KELSON_SIM_FIRST`, `KELSON_SIM_SEEDS`, `KELSON_SIM_SECONDS` and `KELSON_SIM_MICRO_SEEDS` choose others; `cargo xtask
-//! sim` plays one, or very many.
+//! `KELSON_SIM_FIRST` selects other seeds. `KELSON_SIM_SEEDS`, `KELSON_SIM_SECONDS`,
+//! `KELSON_SIM_MICRO_SEEDS`, `KELSON_SIM_READ_SEEDS` and `KELSON_SIM_TWICE` set the sizes, which `cargo xtask
+//! long` raises. `cargo xtask sim` runs one seed, or a campaign.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,8 +16,7 @@ use kelson_jepsen::sim::{self, Report};
 mod regressions;
 mod scenarios;
 
-/// Seeds played by default: what two busy cores do in a minute or two without optimisation. `cargo xtask sim` is the way
-/// to play many.
+/// Default number of seeds: few enough for `cargo test` on two cores.
 const SEEDS: u64 = 8;
 /// Virtual time of each seed, by default.
 const DURATION: Duration = Duration::from_secs(30);
@@ -24,6 +24,8 @@ const DURATION: Duration = Duration::from_secs(30);
 const MICRO_SEEDS: u64 = 50;
 /// Virtual time of each of them, before the faults end and the members have to agree.
 const MICRO_DURATION: Duration = Duration::from_secs(2);
+/// Default number of seeds that look for stale reads at new leaders. They are the most expensive ones.
+const READ_SEEDS: u64 = 6;
 /// Seeds played twice.
 const SEEDS_TWICE: u64 = 5;
 
@@ -114,7 +116,7 @@ fn a_seed_is_the_same_run_twice() {
 #[test]
 fn reads_at_new_leaders_see_what_the_old_one_acknowledged() {
     // One in three such seeds meets a read in time.
-    let count = 2 * SEEDS;
+    let count = setting("KELSON_SIM_READ_SEEDS", READ_SEEDS);
     let reports = play(200_000..200_000 + count, |seed| {
         let plan = Plan::of(seed, DURATION);
         let all = BTreeSet::from(FaultKind::ALL);

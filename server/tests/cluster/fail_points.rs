@@ -12,7 +12,7 @@ use crate::harness::watching::on_range;
 use crate::left_behind::{SHORT_LOG, write_past};
 use crate::load::{Load, Route, fresh_writers};
 use crate::members::{Members, PATIENCE, wait_for};
-use crate::settings::{MEMBERS, kelson};
+use crate::settings::{MEMBERS, kelson, number};
 use crate::verdict::judge;
 
 /// Writes before a point is armed and after its member is back.
@@ -75,6 +75,14 @@ const DURING_A_SNAPSHOT: &[&str] = &[
 /// Points that a member passes when its cluster is founded.
 const AT_THE_FOUNDING: &[&str] = &["beforeApplyOneConfChange"];
 
+/// Returns the points that this run tests: every `KELSON_FAIL_POINT_STRIDE`-th of `points`.
+fn sample<T>(points: &[T]) -> impl Iterator<Item = &T> {
+    let stride = number("KELSON_FAIL_POINT_STRIDE", 3).max(1);
+    points
+        .iter()
+        .step_by(usize::try_from(stride).expect("a small stride"))
+}
+
 /// One HTTP request to a member's fail points: status and body.
 async fn ask(address: &str, method: &str, path: &str, body: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).await.expect("fail points listen");
@@ -124,7 +132,7 @@ async fn dies_at(cluster: &mut Members, victim: usize, point: &str) {
 async fn a_member_that_dies_at_any_point_loses_nothing() {
     let mut cluster = Members::start(&kelson(), &SHORT_LOG).await;
     let mut writers = fresh_writers();
-    for (round, &(point, passes, way)) in WHILE_SERVING.iter().enumerate() {
+    for (round, &(point, passes, way)) in sample(WHILE_SERVING).enumerate() {
         let round = round as u64;
         let load = Load::start(&cluster, writers, round, Route::Roaming);
         load.shared.progress(WRITES_AROUND).await;
@@ -188,9 +196,9 @@ async fn write_much(cluster: &Members, through: usize) {
 /// The member is so far behind that it is sent a snapshot, and dies on each step of it in turn.
 #[tokio::test]
 async fn a_member_that_dies_while_it_takes_a_snapshot_takes_it_the_next_time() {
-    let mut cluster = Members::start(&kelson(), &SHORT_LOG).await;
+    let mut cluster = Members::start_light(&kelson(), &SHORT_LOG).await;
     let away = (cluster.leader(0, None).await + 1) % MEMBERS;
-    for point in DURING_A_SNAPSHOT {
+    for point in sample(DURING_A_SNAPSHOT) {
         write_past(&mut cluster, away, &format!("k/{point}")).await;
         cluster.spawn_armed(away, &format!("{point}=panic"));
         dies_at(&mut cluster, away, point).await;
@@ -222,7 +230,7 @@ fn unfinished(directory: &std::path::Path) -> Vec<String> {
 #[tokio::test]
 async fn a_founder_that_dies_joins_the_others_when_it_is_back() {
     for point in AT_THE_FOUNDING {
-        let mut cluster = Members::prepared(&kelson(), &[]).await;
+        let mut cluster = Members::prepared(&kelson(), &[]);
         cluster.spawn_armed(0, &format!("{point}=panic"));
         (1..MEMBERS).for_each(|index| cluster.spawn(index));
         dies_at(&mut cluster, 0, point).await;
@@ -296,7 +304,7 @@ fn every_point_is_died_at() {
 
 #[tokio::test]
 async fn fail_points_speak_the_language_of_gofail() {
-    let cluster = Members::start(&kelson(), &[]).await;
+    let cluster = Members::start_light(&kelson(), &[]).await;
     let address = cluster.fail_points(0);
     let (status, list) = ask(address, "GET", "", "").await;
     assert_eq!(status, 200);

@@ -39,7 +39,7 @@ async fn all_members_killed_at_once_lose_nothing() {
 }
 
 async fn rounds_of(name: &str, binary: &Path, victim: Victim) {
-    let rounds = number("KELSON_KILL_ROUNDS", 2);
+    let rounds = number("KELSON_KILL_ROUNDS", 1);
     let mut cluster = Members::start(binary, &[]).await;
     let mut writers = fresh_writers();
     let mut gaps = Vec::new();

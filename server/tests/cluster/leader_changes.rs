@@ -29,7 +29,7 @@ async fn a_moved_leader_fails_no_write() {
 }
 
 async fn move_leaders(name: &str, binary: &Path) -> Summary {
-    let length = Duration::from_secs(number("KELSON_MOVE_SECONDS", 8));
+    let length = Duration::from_secs(number("KELSON_MOVE_SECONDS", 4));
     let mut cluster = Members::start(binary, &[]).await;
     let load = Load::start(&cluster, fresh_writers(), 0, Route::Pinned);
     let end = Instant::now() + length;
@@ -110,7 +110,7 @@ async fn a_killed_leader_fails_no_write_of_the_other_members_clients() {
 }
 
 async fn kill_leaders(name: &str, binary: &Path) -> Summary {
-    let kills = number("KELSON_LEADER_KILLS", 2);
+    let kills = number("KELSON_LEADER_KILLS", 1);
     let mut cluster = Members::start(binary, &[]).await;
     let load = Load::start(&cluster, fresh_writers(), 0, Route::Pinned);
     let mut gaps = Vec::new();

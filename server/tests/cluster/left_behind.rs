@@ -1,5 +1,7 @@
 //! A member that was away for longer than the log remembers comes back through a snapshot.
 
+use std::time::Duration;
+
 use kelson_proto::etcdserverpb as pb;
 
 use crate::harness::client::put;
@@ -10,8 +12,11 @@ use crate::settings::{MEMBERS, kelson};
 /// Writes before it is looked whether the log has been purged. One at a time, so that each is an entry of its own.
 const WRITES_AWAY: usize = 500;
 
-/// So many times at most. A durable checkpoint, and the purge with it, comes about once a second.
+/// Most rounds of [`WRITES_AWAY`] writes. A durable checkpoint, and the purge with it, comes every 1 to 4 s.
 const PARTS_MAX: usize = 100;
+
+/// Pause between two such rounds. Purges depend on time, so more writes would only take CPU from other tests.
+const PART_PAUSE: Duration = Duration::from_millis(500);
 
 /// What a leader logs when it lets go of entries, before the last index of which it does.
 const PURGED: &str = "\"purge_index\":";
@@ -36,7 +41,7 @@ enum Seen {
 
 #[tokio::test]
 async fn a_member_left_behind_comes_back_through_a_snapshot() {
-    let mut cluster = Members::start(&kelson(), &SHORT_LOG).await;
+    let mut cluster = Members::start_light(&kelson(), &SHORT_LOG).await;
     let away = (cluster.leader(0, None).await + 1) % MEMBERS;
     let writer = cluster.client((away + 1) % MEMBERS);
     let first = writer.put("k/before", "").await;
@@ -86,6 +91,7 @@ pub async fn write_past(cluster: &mut Members, away: usize, prefix: &str) {
         if purges(&cluster.log(leader), stood) >= PURGES {
             return;
         }
+        tokio::time::sleep(PART_PAUSE).await;
     }
 }
 

@@ -14,7 +14,7 @@ const TWO_ELECTIONS: Duration = Duration::from_millis(2500);
 
 /// Starts a cluster, and returns it with its leader and its two followers.
 async fn start() -> (Members, usize, [usize; 2]) {
-    let cluster = Members::start(&kelson(), &["--pre-vote=false"]).await;
+    let cluster = Members::start_light(&kelson(), &["--pre-vote=false"]).await;
     let leader = cluster.leader(0, None).await;
     (cluster, leader, [1, 2].map(|step| (leader + step) % MEMBERS))
 }
@@ -192,7 +192,7 @@ async fn a_snapshot_of_a_running_leader_is_refused_by_a_restarted_follower() {
 
 #[tokio::test]
 async fn a_late_founding_member_joins_even_when_it_is_needed_for_the_quorum() {
-    let mut cluster = Members::prepared(&kelson(), &[]).await;
+    let mut cluster = Members::prepared(&kelson(), &[]);
     // A start that meets no peer leaves no trace at any peer.
     cluster.spawn(2);
     sleep(TWO_ELECTIONS).await;

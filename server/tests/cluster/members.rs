@@ -28,15 +28,19 @@ const POLL_EVERY: Duration = Duration::from_millis(20);
 /// Times a cluster is started anew because another process took one of its ports.
 const START_ATTEMPTS: usize = 5;
 
-/// The machine carries one cluster under load at a time, or figures would mean nothing.
+/// Held by the one cluster that may be under heavy load. Two would compete for the cores and the disk, and
+/// their timing would mean nothing.
 static TURN: Mutex<()> = Mutex::const_new(());
+
+type Turn = MutexGuard<'static, ()>;
 
 /// A cluster that belongs to one test. Its processes end with it.
 pub struct Members {
     members: Vec<Member>,
     networks: Option<Networks>,
     _directory: TempDir,
-    _turn: MutexGuard<'static, ()>,
+    /// `None` for a cluster with a light load.
+    _turn: Option<Turn>,
 }
 
 /// Where a member listens.
@@ -63,9 +67,18 @@ struct Member {
 }
 
 impl Members {
-    /// Starts a new cluster and waits until every member serves.
+    /// Starts a new cluster once no other is under heavy load, and waits until every member serves.
     pub async fn start(binary: &Path, flags: &[&str]) -> Members {
-        let mut turn = TURN.lock().await;
+        Members::start_with(binary, flags, Some(TURN.lock().await)).await
+    }
+
+    /// Like [`Members::start`], but runs concurrently with other clusters. For tests that send one small
+    /// request at a time and assert no latency.
+    pub async fn start_light(binary: &Path, flags: &[&str]) -> Members {
+        Members::start_with(binary, flags, None).await
+    }
+
+    async fn start_with(binary: &Path, flags: &[&str], mut turn: Option<Turn>) -> Members {
         for _ in 0..START_ATTEMPTS {
             let mut cluster = Members::prepare(binary, flags, &on_loopback(), turn);
             if cluster.start_all().await {
@@ -87,7 +100,7 @@ impl Members {
                 namespace: Some(networks.namespace(index)),
             })
             .collect();
-        let mut cluster = Members::prepare(binary, &[], &places, turn);
+        let mut cluster = Members::prepare(binary, &[], &places, Some(turn));
         cluster.networks = Some(networks);
         assert!(cluster.start_all().await, "a member ended instead of serving");
         cluster
@@ -100,7 +113,7 @@ impl Members {
         self.are_healthy_in_time().await
     }
 
-    fn prepare(binary: &Path, extra: &[&str], places: &[Place], turn: MutexGuard<'static, ()>) -> Members {
+    fn prepare(binary: &Path, extra: &[&str], places: &[Place], turn: Option<Turn>) -> Members {
         let mut directory =
             TempDir::with_prefix_in("cluster-", scratch()).expect("scratch space is writable");
         directory.disable_cleanup(keeps_data());
@@ -140,15 +153,14 @@ impl Members {
         }
     }
 
-    fn into_turn(mut self) -> MutexGuard<'static, ()> {
+    fn into_turn(mut self) -> Option<Turn> {
         self.members.clear();
         self._turn
     }
 
-    /// Prepares a new cluster of which no member runs yet.
-    pub async fn prepared(binary: &Path, flags: &[&str]) -> Members {
-        let turn = TURN.lock().await;
-        Members::prepare(binary, flags, &on_loopback(), turn)
+    /// Prepares a new cluster of which no member runs yet, for a light load as in [`Members::start_light`].
+    pub fn prepared(binary: &Path, flags: &[&str]) -> Members {
+        Members::prepare(binary, flags, &on_loopback(), None)
     }
 
     /// Starts a member that does not run, and does not wait for it.
