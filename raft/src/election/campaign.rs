@@ -45,7 +45,9 @@ impl Campaign {
         );
         admitted.await;
         if votes.borrow().vote.is_none() {
-            timer.bootstrap(Instant::now());
+            let server = metrics.borrow_watched();
+            let is_first = server.membership_config.voter_ids().min() == Some(server.id);
+            timer.bootstrap(is_first, Instant::now());
         }
         let mut was_saving = false;
         loop {

@@ -47,9 +47,6 @@ const UNDECIDED_SLOW_PERCENT: Range<u32> = 100..200;
 /// refuses from interrupting every election that a slow voter would have decided.
 const UNDECIDED_QUICK_ROUNDS: u32 = 2;
 
-/// Delay before the first campaign of a new member, in percent of the election timeout.
-const BOOTSTRAP_PERCENT: Range<u32> = 0..15;
-
 /// Random delay that is added to each wait of an undecided election, in multiples of this member's last vote
 /// fsync. A candidate's request leaves only after that fsync, so campaigns that start closer together split the vote.
 const FSYNC_SPREAD: Range<f64> = 1.0..5.0;
@@ -147,9 +144,12 @@ impl<R: Rng> Timer<R> {
         }
     }
 
-    /// Schedules the first campaign of a member that has never voted, which has no leader to wait for.
-    pub(super) fn bootstrap(&mut self, now: Instant) {
-        self.again = Some(now + self.share(BOOTSTRAP_PERCENT));
+    /// Starts the timer of a member that has never voted. The voter with the lowest id (`is_first`) campaigns
+    /// immediately. The others wait an election timeout, because founding members start together and would
+    /// compete with it.
+    pub(super) fn bootstrap(&mut self, is_first: bool, now: Instant) {
+        self.sign = now;
+        self.again = is_first.then_some(now);
     }
 
     /// Schedules the next campaign after a refusal for which `Refusal::is_of_a_taken_term` holds.
