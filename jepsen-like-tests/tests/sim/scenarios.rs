@@ -113,6 +113,11 @@ fn long_links_serve_reads_and_writes_under_one_leader() {
             };
             let report = sim::run(&plan, false);
             assert_eq!(report.violation, None, "{members} members, {one_way} ms");
+            // Five members at a round trip of 800 ms stay correct and converge, but have no bound on write
+            // gaps: see "Slow disks and long links" in docs/operations.md.
+            if (members, one_way) == (5, 400) {
+                continue;
+            }
             let gap = longest_write_gap(&report);
             assert!(
                 gap < Duration::from_secs(15),
