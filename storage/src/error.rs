@@ -44,6 +44,9 @@ pub enum Rejected {
     /// The command is an older copy of one that has been applied, or its session is over.
     #[error("duplicate of a command that has been applied")]
     Duplicate,
+    /// The feature level cannot rise during a downgrade, nor fall outside of one.
+    #[error("the feature level cannot change in that direction")]
+    FeatureLevel,
 }
 
 /// This member's own failure. It must stop: an answer it made up would drift from its peers.
@@ -86,6 +89,9 @@ pub enum Fault {
         /// Why it cannot be used, and what to do.
         what: String,
     },
+    /// This member was removed from its cluster, and its id can never return.
+    #[error("the member has been permanently removed from the cluster")]
+    Removed,
 }
 
 impl Fault {

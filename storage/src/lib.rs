@@ -17,7 +17,7 @@
 //! | [`mvcc`] | In-memory key index, version history and range reads |
 //! | [`tables`], [`wal`] | The checkpoint database, on redb; the Raft log |
 //! | [`command`], [`disk`] | Replicated commands and their encoding; the file system interface |
-//! | [`error`], [`key_value`], [`limits`], [`member`], [`revision`] | Shared types and constants |
+//! | [`error`], [`feature_level`], [`key_value`], [`limits`], [`member`], [`revision`] | Shared types and constants |
 //! | [`instrument`], [`sys`] | Fail points, coverage points and mutants; CPU and scheduler facilities |
 //!
 //! The `testing` feature adds the `testing` module, an in-memory disk with fault injection.
@@ -51,6 +51,7 @@
 pub mod command;
 pub mod disk;
 pub mod error;
+pub mod feature_level;
 pub mod instrument;
 pub mod key_value;
 pub mod limits;

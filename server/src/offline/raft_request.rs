@@ -73,6 +73,8 @@ pub(super) fn kind(command: &Command) -> &'static str {
         Command::Alarm { .. } => "alarm",
         Command::PublishMember { .. } => "cluster_member_attr_set",
         Command::ClusterVersion { .. } => "cluster_version_set",
+        // etcd has no such request, so it is printed without one.
+        Command::SetFeatureLevel { .. } => "feature_level_set",
         _ => "unknown",
     }
 }

@@ -7,6 +7,8 @@ pub mod codec;
 
 use bytes::Bytes;
 
+use crate::feature_level::FeatureLevel;
+
 /// A replicated change, or a read that must be ordered with changes (a transaction).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -59,6 +61,11 @@ pub enum Command {
         /// E.g. `3.7.0`.
         version: String,
     },
+    /// Raises the cluster's feature level or, during a downgrade, lowers it. Release 6d19d9b cannot decode it.
+    SetFeatureLevel {
+        /// The new level.
+        level: FeatureLevel,
+    },
 }
 
 /// Which [`Command`] it is.
@@ -80,7 +87,7 @@ pub enum CommandKind {
     Alarm,
     /// [`Command::PublishMember`].
     PublishMember,
-    /// [`Command::ClusterVersion`].
+    /// [`Command::ClusterVersion`] and [`Command::SetFeatureLevel`].
     ClusterVersion,
 }
 
@@ -111,7 +118,15 @@ impl Command {
             Self::LeaseRevoke { .. } => CommandKind::LeaseRevoke,
             Self::Alarm { .. } => CommandKind::Alarm,
             Self::PublishMember { .. } => CommandKind::PublishMember,
-            Self::ClusterVersion { .. } => CommandKind::ClusterVersion,
+            Self::ClusterVersion { .. } | Self::SetFeatureLevel { .. } => CommandKind::ClusterVersion,
+        }
+    }
+
+    /// Returns the lowest feature level whose releases can decode this command.
+    pub fn feature_level(&self) -> FeatureLevel {
+        match self {
+            Self::SetFeatureLevel { .. } => FeatureLevel::Two,
+            _ => FeatureLevel::One,
         }
     }
 }

@@ -18,6 +18,7 @@ use super::state::row_missing;
 use super::{HashKv, HistoryBatch, Operations, ReadError, Shared, hash};
 use crate::command::{AlarmKind, Range, Txn};
 use crate::error::{Fault, Rejected};
+use crate::feature_level::FeatureLevel;
 use crate::key_value::{KeyValue, key_of};
 use crate::member::MemberRecord;
 use crate::mvcc::index::IndexRoot;
@@ -112,6 +113,27 @@ impl StoreReader {
     /// The sorted ids of removed members, which may never rejoin.
     pub fn removed_members(&self) -> Vec<u64> {
         self.shared.state.lock().removed_members.iter().copied().collect()
+    }
+
+    /// Whether `id` belongs to a removed member.
+    pub fn is_removed(&self, id: u64) -> bool {
+        self.shared.state.lock().removed_members.contains(&id)
+    }
+
+    /// The cluster's feature level. A command of a higher level must not be proposed.
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.shared.state.lock().feature_level
+    }
+
+    /// Whether a downgrade is enabled. The level then falls to 1, and features of level 2 must be refused.
+    pub fn is_downgrading(&self) -> bool {
+        self.shared.state.lock().is_downgrading()
+    }
+
+    /// The index of the newest entry that release 6d19d9b cannot decode, among those applied since the store was
+    /// opened or replaced.
+    pub fn newest_level_2_entry(&self) -> Option<u64> {
+        self.shared.state.lock().newest_level_2_entry
     }
 
     /// The cluster version, as `major.minor.0`; `None` until it is set.

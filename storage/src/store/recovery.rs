@@ -18,6 +18,7 @@ use super::index_file::{Entry, Reader, Unfit};
 use super::leases::Leases;
 use super::state::{State, decode_extras};
 use crate::error::Fault;
+use crate::feature_level::FeatureLevel;
 use crate::key_value::{KeyValue, RecordArena};
 use crate::mutant;
 use crate::mvcc::history::History;
@@ -91,7 +92,7 @@ pub(super) fn recover(
 ) -> Result<(State, Opening), Fault> {
     let meta = tables.meta()?;
     let damaged = |what: String| Fault::damaged(tables.path(), 0, what);
-    let (sessions, log_hash) = decode_extras(&meta.sessions)
+    let (feature_level, sessions, log_hash) = decode_extras(&meta.sessions)
         .ok_or_else(|| damaged("the command deduplication table cannot be decoded".into()))?;
     let checkpoint = Checkpoint {
         tables: &tables,
@@ -160,9 +161,11 @@ pub(super) fn recover(
             .collect(),
         removed_members: meta.removed_members.into_iter().collect(),
         cluster_version: meta.cluster_version,
+        feature_level,
         sessions,
         hash: rebuilt.hash,
         operations: Operations::default(),
+        newest_level_2_entry: None,
         index_file: file_revision,
         generation,
     };
@@ -440,5 +443,6 @@ fn add_the_rest(hash: &mut RollingHash, leases: &Leases, meta: &Meta) {
         hash.add_removed_member(*id);
     }
     hash.replace_version(None, meta.cluster_version.as_deref());
+    hash.replace_feature_level(FeatureLevel::One, meta.feature_level());
     hash.replace_compacted(None, meta.compact_scheduled);
 }

@@ -40,6 +40,11 @@ impl Sessions {
         session.admit(id.seq)
     }
 
+    /// Forgets the session of `origin`. The caller must not admit its commands afterwards.
+    pub fn forget(&mut self, origin: u64) {
+        self.by_origin.remove(&origin);
+    }
+
     /// Appends the big-endian encoding: the number of origins (u32), then for each its origin, session and
     /// `next` (u64), and `above` as a u32 count and u64 values.
     pub fn encode(&self, out: &mut impl BufMut) {

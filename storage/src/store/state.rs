@@ -15,6 +15,7 @@ use super::sessions::Sessions;
 use crate::command::codec::DecodeError;
 use crate::command::{AlarmKind, Command};
 use crate::error::Fault;
+use crate::feature_level::{DOWNGRADE_VERSION, FeatureLevel};
 use crate::key_value::RecordArena;
 use crate::member::MemberRecord;
 use crate::mvcc::history::History;
@@ -53,10 +54,13 @@ pub(super) struct State {
     pub members: BTreeMap<u64, MemberRecord>,
     pub removed_members: BTreeSet<u64>,
     pub cluster_version: Option<String>,
+    pub feature_level: FeatureLevel,
     pub sessions: Sessions,
     pub hash: RollingHash,
     /// Operation counts since the process started; not replicated.
     pub operations: Operations,
+    /// Index of the newest entry applied by this process that has a command of level 2; not replicated.
+    pub newest_level_2_entry: Option<u64>,
 
     /// The revision of the index file on disk.
     pub index_file: Option<u64>,
@@ -111,6 +115,21 @@ impl State {
                 self.hash.add_removed_member(id);
             }
         }
+        self.drop_sessions_of_removed();
+    }
+
+    /// Frees the sessions of removed members. Level 1 keeps them, as release 6d19d9b does.
+    pub fn drop_sessions_of_removed(&mut self) {
+        if self.feature_level >= FeatureLevel::Two {
+            for id in &self.removed_members {
+                self.sessions.forget(*id);
+            }
+        }
+    }
+
+    /// Whether a downgrade is enabled.
+    pub fn is_downgrading(&self) -> bool {
+        self.cluster_version.as_deref() == Some(DOWNGRADE_VERSION)
     }
 
     /// Looks up the keys that `commands` put, in one batch, and stores the hints.
@@ -145,7 +164,7 @@ impl State {
             revision: self.revision,
             compact_scheduled: self.compacted,
             compact_finished,
-            sessions: encode_extras(&self.sessions, &self.hash),
+            sessions: encode_extras(self.feature_level, &self.sessions, &self.hash),
             hash: self.hash.value(),
             members: self.members.values().cloned().collect(),
             removed_members: self.removed_members.iter().copied().collect(),
@@ -203,27 +222,23 @@ pub(super) fn row_missing(tables: &Tables, revision: Revision) -> Fault {
     )
 }
 
-/// Version of the bytes in [`Meta::sessions`].
-const EXTRAS_VERSION: u8 = 1;
-
-/// `version u8 | log part of the rolling hash u64 | sessions`, big-endian.
-fn encode_extras(sessions: &Sessions, hash: &RollingHash) -> Bytes {
+/// Encodes the bytes of [`Meta::sessions`]: `feature level u8 | log part of the rolling hash u64 | sessions`,
+/// big-endian.
+fn encode_extras(level: FeatureLevel, sessions: &Sessions, hash: &RollingHash) -> Bytes {
     let mut bytes = BytesMut::new();
-    bytes.put_u8(EXTRAS_VERSION);
+    bytes.put_u8(level as u8);
     bytes.put_u64(hash.log());
     sessions.encode(&mut bytes);
     bytes.freeze()
 }
 
 /// Decodes the output of [`encode_extras`]. Empty input is the state before the first checkpoint.
-pub(super) fn decode_extras(mut bytes: &[u8]) -> Option<(Sessions, RollingHash)> {
+pub(super) fn decode_extras(mut bytes: &[u8]) -> Option<(FeatureLevel, Sessions, RollingHash)> {
     if bytes.is_empty() {
         return Some(Default::default());
     }
-    if bytes.try_get_u8().ok()? != EXTRAS_VERSION {
-        return None;
-    }
+    let level = FeatureLevel::of(bytes.try_get_u8().ok()?.into())?;
     let hash = RollingHash::restore(bytes.try_get_u64().ok()?);
     let sessions = Sessions::decode(&mut bytes)?;
-    bytes.is_empty().then_some((sessions, hash))
+    bytes.is_empty().then_some((level, sessions, hash))
 }

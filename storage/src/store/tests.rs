@@ -99,7 +99,7 @@ impl Fixture {
         }
     }
 
-    fn next(&self) -> LogPosition {
+    pub(super) fn next(&self) -> LogPosition {
         let index = self.store.applied().map_or(0, |applied| applied.index + 1);
         LogPosition { term: 1, index }
     }
@@ -115,6 +115,11 @@ impl Fixture {
             low: self.seq,
             command,
         }
+    }
+
+    /// Applies `proposal`, and returns whether it was admitted.
+    pub(super) fn admits(&mut self, proposal: Proposal) -> bool {
+        !self.apply(&[proposal]).outcomes.is_empty()
     }
 
     fn apply(&mut self, proposals: &[Proposal]) -> Told {

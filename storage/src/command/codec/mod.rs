@@ -21,6 +21,7 @@ use crate::command::{
     AlarmAction, AlarmKind, Command, CommandId, CommandKind, Compare, CompareOperand, CompareResult,
     DeleteRange, Proposal, Put, Range, SortOrder, SortTarget, Txn, TxnOp,
 };
+use crate::feature_level::FeatureLevel;
 
 /// Bytes of a frame besides its command: length, id and low mark.
 pub const FRAME_OVERHEAD_BYTES: usize = 4 + 4 * 8;
@@ -164,6 +165,7 @@ mod kind {
     pub const CLUSTER_VERSION: u8 = 9;
     /// Only as an operation of a transaction.
     pub const RANGE: u8 = 10;
+    pub const SET_FEATURE_LEVEL: u8 = 11;
 
     pub fn of(byte: u8) -> Option<CommandKind> {
         Some(match byte {
@@ -175,7 +177,7 @@ mod kind {
             LEASE_REVOKE => CommandKind::LeaseRevoke,
             ALARM => CommandKind::Alarm,
             PUBLISH_MEMBER => CommandKind::PublishMember,
-            CLUSTER_VERSION => CommandKind::ClusterVersion,
+            CLUSTER_VERSION | SET_FEATURE_LEVEL => CommandKind::ClusterVersion,
             _ => return None,
         })
     }
@@ -237,6 +239,10 @@ fn put_command(out: &mut BytesMut, command: &Command) {
         Command::ClusterVersion { version } => {
             out.put_u8(kind::CLUSTER_VERSION);
             put_bytes(out, version.as_bytes());
+        }
+        Command::SetFeatureLevel { level } => {
+            out.put_u8(kind::SET_FEATURE_LEVEL);
+            out.put_u32_le(level.number());
         }
     }
 }
@@ -475,6 +481,9 @@ impl Input {
             },
             kind::CLUSTER_VERSION => Command::ClusterVersion {
                 version: self.text()?,
+            },
+            kind::SET_FEATURE_LEVEL => Command::SetFeatureLevel {
+                level: FeatureLevel::of(self.u32()?).ok_or(DecodeError("unknown feature level"))?,
             },
             _ => return Err(DecodeError("unknown command kind")),
         })

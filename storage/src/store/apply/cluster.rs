@@ -1,7 +1,8 @@
-//! Applies alarm commands and the publication of a member's name and client URLs.
+//! Applies the commands about the cluster: alarms, a member's name and client URLs, and the feature level.
 
 use crate::command::{AlarmAction, AlarmKind};
 use crate::error::Rejected;
+use crate::feature_level::FeatureLevel;
 use crate::store::outcome::Applied;
 use crate::store::state::State;
 
@@ -47,5 +48,100 @@ impl State {
         member.client_urls = client_urls;
         self.hash.replace_member(Some(&old), Some(member));
         Ok(Applied::Done)
+    }
+
+    /// The direction is checked here, because a proposal can commit after the downgrade has begun or ended.
+    pub(super) fn set_feature_level(&mut self, level: FeatureLevel) -> Result<Applied, Rejected> {
+        if level != self.feature_level && (level < self.feature_level) != self.is_downgrading() {
+            return Err(Rejected::FeatureLevel);
+        }
+        self.hash.replace_feature_level(self.feature_level, level);
+        self.feature_level = level;
+        self.drop_sessions_of_removed();
+        Ok(Applied::Done)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::command::{Command, CommandId, Proposal};
+    use crate::feature_level::DOWNGRADE_VERSION;
+    use crate::member::MemberRecord;
+    use crate::store::tests::{Fixture, put};
+    use crate::tables::schema::counts::Counts;
+    use crate::tables::schema::meta;
+
+    fn set(level: FeatureLevel) -> Command {
+        Command::SetFeatureLevel { level }
+    }
+
+    fn version(version: &str) -> Command {
+        let version = version.to_owned();
+        Command::ClusterVersion { version }
+    }
+
+    /// Writes a checkpoint, reopens the store, and returns the format version of its state record.
+    fn reopen(mut fixture: Fixture) -> (Fixture, u8) {
+        fixture.checkpointer.step(true).unwrap();
+        let fixture = fixture.reopen();
+        let stored = fixture.store.reader().tables().meta().unwrap();
+        let format = meta::encode(&stored, Counts::default())[7];
+        (fixture, format)
+    }
+
+    #[test]
+    fn the_format_follows_the_level_in_both_directions() {
+        let mut fixture = Fixture::new();
+        fixture.run(put("k", "v")).unwrap();
+        let (mut fixture, format) = reopen(fixture);
+        assert_eq!(format, 2);
+
+        fixture.run(set(FeatureLevel::Two)).unwrap();
+        assert_eq!(fixture.store.reader().newest_level_2_entry(), Some(1));
+        let (mut fixture, format) = reopen(fixture);
+        assert_eq!(format, 3);
+        assert_eq!(fixture.store.reader().feature_level(), FeatureLevel::Two);
+
+        assert_eq!(fixture.run(set(FeatureLevel::One)), Err(Rejected::FeatureLevel));
+        fixture.run(version(DOWNGRADE_VERSION)).unwrap();
+        fixture.run(set(FeatureLevel::One)).unwrap();
+        assert_eq!(fixture.run(set(FeatureLevel::Two)), Err(Rejected::FeatureLevel));
+        let (mut fixture, format) = reopen(fixture);
+        assert_eq!(format, 2);
+
+        fixture.run(version("3.7.0")).unwrap();
+        fixture.run(set(FeatureLevel::Two)).unwrap();
+    }
+
+    #[test]
+    fn level_2_drops_the_session_and_the_commands_of_a_removed_member() {
+        let from_2 = |seq| Proposal {
+            id: CommandId {
+                origin: 2,
+                session: 1,
+                seq,
+            },
+            low: seq,
+            command: put("k", "v"),
+        };
+        let mut fixture = Fixture::new();
+        for ids in [&[1, 2][..], &[1]] {
+            let member = |id: &u64| MemberRecord {
+                id: *id,
+                ..MemberRecord::default()
+            };
+            let (at, members) = (fixture.next(), ids.iter().map(member).collect());
+            fixture.store.apply_membership(at, Bytes::new(), members).unwrap();
+        }
+        assert!(fixture.admits(from_2(1)), "level 1 applies what 6d19d9b applies");
+        fixture.run(put("k", "v")).unwrap();
+        let session_bytes = |fixture: &Fixture| fixture.store.shared.state.lock().meta(None).sessions.len();
+        let before = session_bytes(&fixture);
+        fixture.run(set(FeatureLevel::Two)).unwrap();
+        assert!(!fixture.admits(from_2(2)));
+        assert!(session_bytes(&fixture) < before);
     }
 }

@@ -19,6 +19,7 @@ use super::response::Responder;
 use super::state::State;
 use crate::command::{AlarmKind, Command, CommandId, Proposal};
 use crate::error::{Fault, Rejected};
+use crate::feature_level::FeatureLevel;
 use crate::mutant;
 use crate::revision::Revision;
 
@@ -47,8 +48,11 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<(), Fault> {
         let Proposal { id, low, command } = proposal;
+        if command.feature_level() > FeatureLevel::One {
+            self.newest_level_2_entry = Some(self.applied.map_or(0, |applied| applied.index + 1));
+        }
         // M41: a command that was sent again to the next leader happens twice.
-        let admitted = self.sessions.admit(id, low) || mutant!("M41");
+        let admitted = self.admit(id, low) || mutant!("M41");
         self.hash.add_command(id, low, admitted);
         if !admitted {
             crate::cover!("apply_second_copy_dropped");
@@ -74,6 +78,13 @@ impl State {
         };
         effects.push(Effect::Outcome(id, outcome));
         Ok(())
+    }
+
+    /// Records command `id` in its session. Returns `false` if it must be dropped: it is a duplicate or, from
+    /// level 2 on, its origin was removed and has no session any more.
+    fn admit(&mut self, id: CommandId, low: u64) -> bool {
+        let is_removed = self.feature_level >= FeatureLevel::Two && self.removed_members.contains(&id.origin);
+        !is_removed && self.sessions.admit(id, low)
     }
 
     fn execute(
@@ -114,6 +125,7 @@ impl State {
                 self.cluster_version = Some(version);
                 Ok(Ok(Applied::Done))
             }
+            Command::SetFeatureLevel { level } => Ok(self.set_feature_level(level)),
         }
     }
 
@@ -127,9 +139,10 @@ impl State {
             Command::Put(_) | Command::LeaseGrant { .. } => (true, true),
             Command::Txn(txn) => (compare::has_put(txn), !compare::is_read_only(txn)),
             Command::DeleteRange(_) | Command::LeaseRevoke { .. } | Command::Compact { .. } => (false, true),
-            Command::Alarm { .. } | Command::PublishMember { .. } | Command::ClusterVersion { .. } => {
-                (false, false)
-            }
+            Command::Alarm { .. }
+            | Command::PublishMember { .. }
+            | Command::ClusterVersion { .. }
+            | Command::SetFeatureLevel { .. } => (false, false),
         };
         let active = |kind| self.alarms.iter().any(|(_, active)| *active == kind);
         if changes && active(AlarmKind::Corrupt) {

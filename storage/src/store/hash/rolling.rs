@@ -4,9 +4,9 @@
 //! It has two parts:
 //!
 //! * `live` is a sum over the current state: each live key with its revisions, version, lease and size;
-//!   leases; alarms; members; the cluster version; the compact revision. A sum is order-independent and
-//!   supports removal, so startup can recompute it from the index and detect rows that the database has lost.
-//!   It excludes values, because removing an old value would require reading it.
+//!   leases; alarms; members; the cluster version; the feature level; the compact revision. A sum is
+//!   order-independent and supports removal, so startup can recompute it from the index and detect rows that
+//!   the database has lost. It excludes values, because removing an old value would require reading it.
 //! * `log` covers the values. It is folded over the bytes of every record, and over every command id and
 //!   whether it was applied, since the cluster was created. It cannot be recomputed, only carried forward. A
 //!   value that is later corrupted on disk is detected by its row's checksum.
@@ -15,6 +15,7 @@
 //! member have different hashes, except with a probability of about 2^-32 per differing record.
 
 use crate::command::{AlarmKind, CommandId};
+use crate::feature_level::FeatureLevel;
 use crate::member::MemberRecord;
 use crate::mvcc::index::KeyMeta;
 
@@ -89,6 +90,16 @@ impl RollingHash {
         self.replace(part(old), part(new));
     }
 
+    /// Replaces the feature level. Level 1 contributes nothing, so that the hash equals that of release
+    /// 6d19d9b.
+    pub fn replace_feature_level(&mut self, old: FeatureLevel, new: FeatureLevel) {
+        let part = |level: FeatureLevel| match level {
+            FeatureLevel::One => 0,
+            level => hash_numbers(Kind::FeatureLevel, &[level.number().into()]),
+        };
+        self.replace(part(old), part(new));
+    }
+
     /// Replaces the compact revision.
     pub fn replace_compacted(&mut self, old: Option<u64>, new: Option<u64>) {
         let part = |compacted: Option<u64>| {
@@ -132,6 +143,7 @@ enum Kind {
     ClusterVersion,
     Compacted,
     Command,
+    FeatureLevel,
 }
 
 /// An odd number without pattern: 2^64 divided by the golden ratio.

@@ -16,12 +16,16 @@ use bytes::Bytes;
 use super::counts::Counts;
 use super::fields::{Fields, PutFields};
 use crate::command::AlarmKind;
+use crate::feature_level::FeatureLevel;
 use crate::member::MemberRecord;
 use crate::revision::LogPosition;
 
-/// Version of the rows' and records' layout. A database with a higher one is refused. Format 1 had no pieces; what it
-/// wrote is read as it is.
-pub(in crate::tables) const FORMAT_VERSION: u32 = 2;
+/// Newest version of the rows' and records' layout. A database with a higher one is refused. Format 1 had no pieces;
+/// what it wrote is read as it is.
+pub(in crate::tables) const FORMAT_VERSION: u32 = 3;
+
+/// The version that is written at feature level 1, which release 6d19d9b reads.
+const FORMAT_VERSION_OF_LEVEL_1: u32 = 2;
 
 /// Everything but rows and leases that a checkpoint holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +40,7 @@ pub struct Meta {
     pub compact_scheduled: Option<u64>,
     /// The compact revision whose dead rows are all deleted.
     pub compact_finished: Option<u64>,
-    /// The table of applied command ids, as the store encoded it.
+    /// The feature level (the first byte) and the table of applied command ids, as the store encoded them.
     pub sessions: Bytes,
     /// Rolling hash of the live state.
     pub hash: u64,
@@ -51,6 +55,14 @@ pub struct Meta {
     /// Up to this index the member's own log was on disk when the record was written. What a quorum of others has
     /// committed may be applied before: a log that ends below `applied` has lost nothing, one that ends below this has.
     pub log_end: u64,
+}
+
+impl Meta {
+    /// Returns the cluster's feature level at this checkpoint.
+    pub fn feature_level(&self) -> FeatureLevel {
+        let number = self.sessions.first().copied().map(u32::from);
+        number.and_then(FeatureLevel::of).unwrap_or_default()
+    }
 }
 
 impl Default for Meta {
@@ -85,7 +97,10 @@ pub(crate) enum BadMeta {
 /// The record for `meta` and `counts`.
 pub(crate) fn encode(meta: &Meta, counts: Counts) -> Vec<u8> {
     let mut body = Vec::new();
-    body.put_u32(FORMAT_VERSION);
+    body.put_u32(match meta.feature_level() {
+        FeatureLevel::One => FORMAT_VERSION_OF_LEVEL_1,
+        FeatureLevel::Two => FORMAT_VERSION,
+    });
     counts.encode(&mut body);
     body.put_optional(meta.applied, put_position);
     body.put_optional(meta.membership.as_ref(), |body, (at, encoded)| {
