@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use kelson_proto::peer;
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
@@ -18,13 +18,9 @@ pub(crate) fn payload_bytes(entry: &Entry) -> Bytes {
     match &entry.payload {
         EntryPayload::Blank => Bytes::from_static(&[KIND_BLANK]),
         EntryPayload::Normal(batch) => batch.payload().clone(),
-        EntryPayload::Membership(membership) => {
-            let message = membership_message(membership);
-            let mut bytes = BytesMut::with_capacity(message.encoded_len() + 1);
-            bytes.put_u8(KIND_MEMBERSHIP);
-            message.encode(&mut bytes).expect("BytesMut grows as needed");
-            bytes.freeze()
-        }
+        EntryPayload::Membership(membership) => [&[KIND_MEMBERSHIP][..], &encode_membership(membership)]
+            .concat()
+            .into(),
     }
 }
 
@@ -42,13 +38,21 @@ pub(crate) fn entry_of(id: LogId, payload: Bytes) -> io::Result<Entry> {
 
 /// Encodes a membership for the store and for snapshots.
 pub(crate) fn encode_membership(membership: &Membership) -> Bytes {
-    membership_message(membership).encode_to_vec().into()
+    let marked = membership.nodes().filter(|(_, node)| node.wants_vote);
+    let extension = peer::MembershipExtension {
+        wants_vote: marked.map(|(id, _)| *id).collect(),
+    };
+    let mut bytes = membership_message(membership).encode_to_vec();
+    bytes.extend(extension.encode_to_vec());
+    bytes.into()
 }
 
 /// Decodes the output of [`encode_membership`].
 pub(crate) fn decode_membership(bytes: Bytes) -> io::Result<Membership> {
-    let message = peer::Membership::decode(bytes)
-        .map_err(|error| invalid(format!("cannot decode a membership: {error}")))?;
+    let undecodable = |error| invalid(format!("cannot decode a membership: {error}"));
+    let message = peer::Membership::decode(bytes.clone()).map_err(undecodable)?;
+    let extension = peer::MembershipExtension::decode(bytes).map_err(undecodable)?;
+    let marked: BTreeSet<u64> = extension.wants_vote.into_iter().collect();
     let configs: Vec<BTreeSet<u64>> = message
         .configs
         .into_iter()
@@ -57,7 +61,10 @@ pub(crate) fn decode_membership(bytes: Bytes) -> io::Result<Membership> {
     let nodes: BTreeMap<u64, PeerNode> = message
         .peers
         .into_iter()
-        .map(|peer| (peer.id, PeerNode { urls: peer.urls }))
+        .map(|peer| {
+            let (urls, wants_vote) = (peer.urls, marked.contains(&peer.id));
+            (peer.id, PeerNode { urls, wants_vote })
+        })
         .collect();
     if configs.is_empty() && nodes.is_empty() {
         return Ok(Membership::default());
@@ -147,6 +154,7 @@ mod tests {
                     id,
                     PeerNode {
                         urls: vec![format!("http://h{id}:2380")],
+                        wants_vote: id == 4,
                     },
                 )
             })),

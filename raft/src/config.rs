@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use kelson_storage::limits::CacheBudget;
 
-/// One member of the static bootstrap configuration.
+/// Maximum number of members, learners included, that membership changes can reach.
+pub const MEMBERS_MAX: usize = 64;
+
+/// One founding member of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BootstrapMember {
     /// The member id, derived as etcd derives it.
@@ -51,6 +54,33 @@ pub struct NodeConfig {
     pub warning_apply_duration: Duration,
     /// Skips every fsync, so that a power loss can lose acknowledged writes. For tests only.
     pub unsafe_no_fsync: bool,
+}
+
+/// How a node enters its cluster, and how it checks the membership changes of its own clients.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct MembershipOptions {
+    /// Whether this member was added to a running cluster. It then never bootstraps: it starts with an empty
+    /// log and waits for the leader. It must be set at every start of that member.
+    pub joined: bool,
+    /// Makes this member the only one of its cluster at startup, with all entries that its log holds.
+    pub force_new_cluster: bool,
+    /// Whether changes that would endanger the quorum are refused.
+    pub strict_reconfig_check: bool,
+    /// Maximum number of learners. Voters that are still catching up do not count.
+    pub max_learners: u64,
+}
+
+impl Default for MembershipOptions {
+    /// Returns etcd's defaults, for a founding member.
+    fn default() -> Self {
+        Self {
+            joined: false,
+            force_new_cluster: false,
+            strict_reconfig_check: true,
+            max_learners: 1,
+        }
+    }
 }
 
 impl NodeConfig {

@@ -72,3 +72,57 @@ pub enum TransferError {
     #[error("request timed out, leader transfer took too long")]
     Timeout,
 }
+
+/// Why a membership change failed. Nothing has changed, unless the variant says otherwise.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ChangeError {
+    /// The new id belongs to a member, or once did.
+    #[error("member ID already exist")]
+    IdExists,
+    /// Another member has one of the peer URLs.
+    #[error("Peer URLs already exists")]
+    PeerUrlExists,
+    /// No member has the id.
+    #[error("member not found")]
+    NotFound,
+    /// The member to promote is a voter, or is promoted automatically.
+    #[error("can only promote a learner member")]
+    NotLearner,
+    /// The member to promote lags by more than an election timeout, or does not respond.
+    #[error("can only promote a learner member which is in sync with leader")]
+    LearnerNotReady,
+    /// The cluster has as many learners as are allowed.
+    #[error("too many learner members in cluster")]
+    TooManyLearners,
+    /// The cluster has [`MEMBERS_MAX`](crate::config::MEMBERS_MAX) members.
+    #[error("too many members in cluster")]
+    TooManyMembers,
+    /// Too few of the resulting voters have ever started, or no voter would remain.
+    #[error("re-configuration failed due to not enough started members")]
+    NotEnoughStarted,
+    /// Too few of the resulting voters are connected.
+    #[error("unhealthy cluster")]
+    Unhealthy,
+    /// The member to replace is connected, so it has not lost its data.
+    #[error("the member to replace is still running")]
+    StillRunning,
+    /// The cluster's feature level does not allow the change. The text names the cause and the remedy.
+    #[error("{0}")]
+    FeatureLevel(String),
+    /// The deadline passed. The change may still be made.
+    #[error("request timed out")]
+    Timeout,
+    /// This node is stopping. The change may still be made.
+    #[error("server stopped")]
+    Stopped,
+}
+
+/// Returns the instructions for replacing member `id` by a new one, for the end of an error message.
+pub fn replacement_steps(id: u64) -> String {
+    format!(
+        "run `etcdctl member remove {id:x}` and `etcdctl member add NAME --peer-urls=URLS` against another \
+         member, and start this one on an empty data directory with the ETCD_* settings that the second command \
+         prints"
+    )
+}

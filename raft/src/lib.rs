@@ -14,19 +14,20 @@
 //!
 //! | module | role |
 //! |---|---|
-//! | [`config`], [`error`], [`metrics`] | settings, errors and metrics |
+//! | [`config`], [`error`], [`metrics`], `progress` | settings, errors, metrics and progress reports |
 //! | [`runtime`] | tasks, threads and fatal errors, real or simulated |
 //! | `type_config`, `codec` | openraft's type parameters; the encoding of entries and votes |
 //! | `vote_state` | the current vote and commit index, readable without openraft's core |
 //! | `pending` | this member's proposals that await their outcome |
 //! | `amnesia` | detection of a member that has lost durable state |
-//! | [`network`] | transport, frames and the outbound handshake |
+//! | [`network`] | transport, frames, the directory of peers and the outbound handshake |
 //! | [`environment`] | the disk, transport and executor that a node runs on |
 //! | `log` | the Raft log: cache, log thread, and the order of log positions |
 //! | `state_machine` | apply, checkpoints and snapshots |
 //! | `election` | election timer, vote lease, heartbeats and leader tracking |
-//! | `leader` | batching and read confirmation on the leader |
+//! | `leader` | batching, read confirmation and leadership transfer on the leader |
 //! | `forward` | routing of this member's requests to the leader |
+//! | [`membership`] | membership changes, joining, and the feature level |
 //! | `replication` | outbound Raft RPCs |
 //! | `peer_service` | inbound RPCs |
 //! | [`node`] | the public handle, startup, recovery and maintenance tasks |
@@ -80,7 +81,8 @@
 //!   saved too, lazily, so that a restart can replay the log without a leader.
 //! * **Two of Raft's assumptions are checked.** `amnesia/` stops a member whose disk has lost votes or
 //!   entries, and `node/consistency.rs` one whose state has diverged.
-//! * **Membership is fixed** at bootstrap.
+//! * **Membership changes one member at a time** (thesis 4.1), without joint consensus. A new voter first
+//!   catches up as a learner, and a leader transfers its leadership before it is removed.
 
 mod amnesia;
 mod codec;
@@ -91,12 +93,14 @@ pub mod error;
 mod forward;
 mod leader;
 mod log;
+pub mod membership;
 pub mod metrics;
 pub mod network;
 pub mod node;
 pub mod offline;
 mod peer_service;
 mod pending;
+mod progress;
 mod replication;
 pub mod runtime;
 mod state_machine;

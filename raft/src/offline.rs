@@ -23,6 +23,8 @@ use crate::type_config::log_id;
 /// Size of one read from the WAL, in bytes.
 const READ_BYTES: usize = 4 * 1024 * 1024;
 
+pub use crate::amnesia::was_refused_empty;
+
 /// The decoded content of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Content {

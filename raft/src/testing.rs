@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use kelson_proto::peer;
 
 use crate::codec::{decode_membership, log_id_of, vote_of};
+use crate::membership::wire::{request_of, response_of};
 use crate::network::frame::{Frame, Kind, take_frame};
 use crate::peer_service::validate::{append_request, proposals, vote_request};
 use crate::replication::append::append_result;
@@ -35,7 +36,19 @@ pub fn read_message(kind: u8, body: &[u8]) {
 fn read(frame: Frame) -> io::Result<()> {
     match frame.kind {
         Kind::Hello => {
-            frame.hello()?;
+            decode_membership(frame.hello()?.1.membership)?;
+        }
+        Kind::Change => {
+            request_of(frame.message()?)?;
+        }
+        Kind::ChangeReply => {
+            let _: Result<_, _> = response_of(frame.message()?);
+        }
+        Kind::Cluster => {
+            frame.message::<peer::ClusterRequest>()?;
+        }
+        Kind::ClusterReply => {
+            frame.message::<peer::ClusterReply>()?;
         }
         Kind::IncarnationReport => {
             frame.message::<peer::IncarnationReport>()?;

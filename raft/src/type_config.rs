@@ -1,6 +1,7 @@
 //! openraft's type parameters, the payload type of a log entry, and conversions of log positions.
 
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kelson_storage::revision::LogPosition;
@@ -29,6 +30,8 @@ pub(crate) type Entry = openraft::alias::EntryOf<TypeConfig>;
 pub(crate) type Membership = openraft::Membership<u64, PeerNode>;
 /// A membership with the log id of its entry.
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
+/// A function that returns the effective membership, as openraft last reported it.
+pub(crate) type MembershipNow = Arc<dyn Fn() -> Arc<StoredMembership> + Send + Sync>;
 /// The last log id and the membership of a snapshot.
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 
@@ -37,6 +40,9 @@ pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 pub struct PeerNode {
     /// Peer URLs, as configured.
     pub urls: Vec<String>,
+    /// Whether the member was added as a voter. It is a learner until the leader promotes it, and the mark
+    /// stays afterwards, because openraft cannot change a node and its role in one entry.
+    pub wants_vote: bool,
 }
 
 /// First payload byte of a blank entry, in the WAL and on the wire.

@@ -5,6 +5,9 @@
 //! derives them from its flags again. The file is written before the WAL and the database are created, and is
 //! marked as started once they exist. A started identity without a WAL means that the member has lost its
 //! votes, so startup is refused.
+//!
+//! A directory that holds nothing of value can be discarded, so that its member starts again under a new id. The
+//! file `member/discard` exists while that is in progress, and the next start completes it after a crash.
 
 use std::fs;
 use std::io::{Read, Seek, SeekFrom};
@@ -12,6 +15,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kelson_raft::error::replacement_steps;
 use kelson_storage::disk::os::RealDisk;
 use kelson_storage::disk::{Disk, DiskFile};
 use serde_json::{Value, json};
@@ -53,7 +57,9 @@ pub struct Recorded {
 pub struct DataDir {
     disk: RealDisk,
     member: PathBuf,
+    wal: PathBuf,
     recorded: Option<Recorded>,
+    joined: bool,
     _lock: Arc<dyn DiskFile>,
 }
 
@@ -75,14 +81,69 @@ impl DataDir {
         prepare(&disk, &member, "cannot access member directory")?;
         let lock = lock(&disk, &member.join("lock"), &config.data_dir)?;
         prepare(&disk, &wal, "cannot write to WAL directory")?;
-        let recorded = read_identity(&member.join("identity"))?;
-        check_whole(recorded, &member, &wal)?;
-        Ok(Self {
+        let mut claimed = Self {
             disk,
             member,
-            recorded,
+            wal,
+            recorded: None,
+            joined: false,
             _lock: lock,
-        })
+        };
+        let marker = claimed.member.join("discard");
+        if marker.try_exists().map_err(|error| unreadable(&marker, &error))? {
+            claimed.discard()?;
+        }
+        if let Some((recorded, joined)) = read_identity(&claimed.member.join("identity"))? {
+            (claimed.recorded, claimed.joined) = (Some(recorded), joined);
+        }
+        check_whole(claimed.recorded, &claimed.member, &claimed.wal)?;
+        Ok(claimed)
+    }
+
+    /// Whether the member was added to a running cluster, as opposed to founding one.
+    pub fn has_joined(&self) -> bool {
+        self.joined
+    }
+
+    /// Sets what [`Self::has_joined`] returns, and what [`Self::record`] writes from now on.
+    pub(crate) fn set_joined(&mut self, joined: bool) {
+        self.joined = joined;
+    }
+
+    /// Deletes the identity, the WAL and the database. The caller must know that the member has never voted nor
+    /// accepted an entry, and its node must not be running.
+    pub(crate) fn discard(&mut self) -> Result<(), String> {
+        let Self {
+            disk, member, wal, ..
+        } = &*self;
+        let (marker, snap) = (member.join("discard"), member.join("snap"));
+        let mut files = Vec::from(["identity", "incarnations"].map(|name| member.join(name)));
+        files.extend(names(&snap)?.iter().map(|name| snap.join(name)));
+        // `--wal-dir` may be the root of a file system, or be shared with files that are not Kelson's.
+        files.extend(
+            names(wal)?
+                .iter()
+                .filter(|name| is_wal_file(name))
+                .map(|name| wal.join(name)),
+        );
+        let delete = || -> std::io::Result<()> {
+            disk.open(&marker, true)?.sync()?;
+            disk.sync_directory(member)?;
+            for file in files.iter().filter(|file| file.is_file()) {
+                disk.remove(file)?;
+            }
+            for directory in [&snap, wal, member]
+                .into_iter()
+                .filter(|directory| directory.is_dir())
+            {
+                disk.sync_directory(directory)?;
+            }
+            disk.remove(&marker)?;
+            disk.sync_directory(member)
+        };
+        delete().map_err(|error| format!("cannot discard {}: {error}", member.display()))?;
+        (self.recorded, self.joined) = (None, false);
+        Ok(())
     }
 
     /// Who the member is, if that has been decided here before.
@@ -93,12 +154,15 @@ impl DataDir {
     /// Remembers who the member is, durably. `started`: log and database have been made.
     pub fn record(&self, identity: Identity, started: bool) -> Result<(), String> {
         let path = self.member.join("identity");
-        let value = json!({
+        let mut value = json!({
             "format": FORMAT,
             "member_id": format!("{:x}", identity.member_id),
             "cluster_id": format!("{:x}", identity.cluster_id),
             "started": started,
         });
+        if self.joined {
+            value["joined"] = true.into();
+        }
         let text = format!("{value}\n");
         let write = || -> std::io::Result<()> {
             let fresh = self.member.join("identity.tmp");
@@ -235,10 +299,11 @@ fn names(directory: &Path) -> Result<Vec<String>, String> {
 /// Who the member is whose data directory this is; none if there is no identity in it. The error says what is wrong.
 pub fn identity_in(data_dir: &Path) -> Result<Option<Identity>, String> {
     let recorded = read_identity(&data_dir.join("member").join("identity"))?;
-    Ok(recorded.map(|recorded| recorded.identity))
+    Ok(recorded.map(|(recorded, _)| recorded.identity))
 }
 
-fn read_identity(path: &Path) -> Result<Option<Recorded>, String> {
+/// Returns what the identity file says, and whether the member has joined a running cluster.
+fn read_identity(path: &Path) -> Result<Option<(Recorded, bool)>, String> {
     let mut text = String::new();
     match fs::File::open(path) {
         Ok(file) => file
@@ -273,7 +338,7 @@ fn read_identity(path: &Path) -> Result<Option<Recorded>, String> {
         cluster_id: id("cluster_id")?,
     };
     let started = value["started"].as_bool().ok_or_else(damaged)?;
-    Ok(Some(Recorded { identity, started }))
+    Ok(Some((Recorded { identity, started }, value["joined"] == true)))
 }
 
 /// Refuses a directory of which a part is missing: what is left must not come back as a member that forgot what it
@@ -284,7 +349,13 @@ fn check_whole(recorded: Option<Recorded>, member: &Path, wal: &Path) -> Result<
     let has_database = database
         .try_exists()
         .map_err(|error| unreadable(&database, &error))?;
-    let remedy = "see docs/operations.md for recovery";
+    let remedy = match recorded {
+        Some(recorded) => format!(
+            "put it back, or {}",
+            replacement_steps(recorded.identity.member_id)
+        ),
+        None => "see docs/operations.md for recovery".to_owned(),
+    };
     match recorded {
         Some(Recorded { started: true, .. }) if !has_database => Err(format!(
             "database file ({}) of the backend is missing; {remedy}",
@@ -300,6 +371,12 @@ fn check_whole(recorded: Option<Recorded>, member: &Path, wal: &Path) -> Result<
         )),
         _ => Ok(()),
     }
+}
+
+/// Whether `name` is that of a file that the WAL creates.
+fn is_wal_file(name: &str) -> bool {
+    let name = name.strip_suffix(".tmp").unwrap_or(name);
+    is_segment(name.strip_prefix("spare-").unwrap_or(name))
 }
 
 /// Names of our own segments: `<16 hex>.wal`.
@@ -356,6 +433,17 @@ mod tests {
                 started: false
             })
         );
+    }
+
+    #[test]
+    fn an_interrupted_discard_is_completed_and_spares_foreign_files() {
+        let scratch = lived_in();
+        fs::write(scratch.path().join("member/wal/notes"), b"").unwrap();
+        fs::write(scratch.path().join("member/discard"), b"").unwrap();
+        fs::remove_file(scratch.path().join("member/snap/db")).unwrap();
+        assert_eq!(DataDir::claim(&config(scratch.path())).unwrap().recorded(), None);
+        assert_eq!(names(&scratch.path().join("member/wal")).unwrap(), ["notes"]);
+        assert!(!scratch.path().join("member/discard").exists());
     }
 
     #[test]

@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use kelson_raft::error::{LeaderCallError, ProposeError, ReadIndexError, TransferError};
+use kelson_raft::error::{ChangeError, LeaderCallError, ProposeError, ReadIndexError, TransferError};
 use kelson_storage::error::Rejected;
 use kelson_storage::mutant;
 
@@ -370,6 +370,25 @@ impl From<TransferError> for ClientError {
             TransferError::NotLeader => Self::NotLeader,
             TransferError::BadTransferee => Self::BadLeaderTransferee,
             TransferError::Timeout => Self::LeaderTransferTimeout,
+        }
+    }
+}
+
+impl From<ChangeError> for ClientError {
+    fn from(error: ChangeError) -> Self {
+        match error {
+            ChangeError::IdExists => Self::MemberExist,
+            ChangeError::PeerUrlExists => Self::PeerUrlExist,
+            ChangeError::NotFound => Self::MemberNotFound,
+            ChangeError::NotLearner => Self::MemberNotLearner,
+            ChangeError::LearnerNotReady => Self::LearnerNotReady,
+            ChangeError::TooManyLearners => Self::TooManyLearners,
+            // etcd's table of codes does not reach this error, so clients receive it as Unknown.
+            ChangeError::NotEnoughStarted => Self::MemberNotEnoughStarted.without_code(),
+            ChangeError::Unhealthy => Self::Unhealthy,
+            ChangeError::Timeout => Self::Timeout,
+            ChangeError::Stopped => Self::Stopped,
+            other => Self::other(Code::FailedPrecondition, format!("etcdserver: {other}")),
         }
     }
 }

@@ -10,7 +10,7 @@ use kelson_storage::revision::LogPosition;
 pub(super) const HISTORY_MAX: usize = 64;
 
 /// Number of members of which sightings are kept. It bounds the file and the reports.
-pub(super) const SIGHTINGS_MAX: usize = 64;
+pub(super) const SIGHTINGS_MAX: usize = crate::config::MEMBERS_MAX;
 
 /// The progress of a member that has never voted or accepted an entry from a leader.
 pub(super) const NO_PROGRESS: LogPosition = LogPosition { term: 0, index: 0 };
@@ -75,6 +75,11 @@ impl Sightings {
     /// Returns all sightings, ordered by member id.
     pub(super) fn to_vec(&self) -> Vec<peer::Sighting> {
         self.by_member.values().copied().collect()
+    }
+
+    /// Drops the sighting of `member`, and returns whether there was one.
+    pub(super) fn forget(&mut self, member: u64) -> bool {
+        self.by_member.remove(&member).is_some()
     }
 
     /// Keeps `sighting` if it is newer than the known one. Of two with equal numbers and different nonces,

@@ -105,6 +105,7 @@ mod tests {
     fn content() -> peer::IncarnationFile {
         let progress = Some(peer::LogId { term: 2, index: 9 });
         peer::IncarnationFile {
+            was_empty: true,
             own: vec![peer::Incarnation {
                 number: 3,
                 nonce: 4,

@@ -26,7 +26,7 @@ mod file;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -43,6 +43,7 @@ use self::evidence::{
     HISTORY_MAX, Merged, NO_PROGRESS, SIGHTINGS_MAX, Sightings, contradicts, progress_message, progress_of,
 };
 use self::file::IncarnationFile;
+use crate::error::replacement_steps;
 use crate::runtime::executor::Executor;
 use crate::runtime::fault::FaultSignal;
 
@@ -62,6 +63,11 @@ pub(crate) struct GuardParts {
     /// Returns whether the store holds the name of a member. This covers a peer that last ran release
     /// 6d19d9b, of which there is no sighting.
     pub(crate) has_published: Box<dyn Fn(u64) -> bool + Send + Sync>,
+    /// Returns whether a member was removed. Its sighting is dropped, since its id is refused anyway.
+    pub(crate) is_removed: Box<dyn Fn(u64) -> bool + Send + Sync>,
+    /// Whether the mark of a refused directory is cleared, because this member starts a new cluster and so has
+    /// no peer that its loss could mislead.
+    pub(crate) clears_refusal: bool,
     pub(crate) executor: Executor,
     pub(crate) fault: FaultSignal,
 }
@@ -103,6 +109,10 @@ impl AmnesiaGuard {
     pub(crate) fn open(parts: GuardParts) -> Result<Self, Fault> {
         let file = parts.file();
         let mut content = file.read()?;
+        if parts.clears_refusal {
+            content.refusal.clear();
+        }
+        content.sightings.retain(|seen| !(parts.is_removed)(seen.member));
         if !content.refusal.is_empty() {
             return Err(parts.unusable(content.refusal));
         }
@@ -132,6 +142,11 @@ impl AmnesiaGuard {
             admitted: watch::Sender::new(start > NO_PROGRESS || mutant!("M48")),
             contacts: watch::Sender::default(),
         })
+    }
+
+    /// Whether this member has never voted nor accepted an entry from a leader.
+    pub(crate) fn is_empty(&self) -> bool {
+        (self.parts.progress)() == NO_PROGRESS
     }
 
     /// Whether this member may take part in Raft.
@@ -167,6 +182,20 @@ impl AmnesiaGuard {
         self.contacts.send_modify(|contacts| {
             contacts.entry(peer).or_default();
         });
+    }
+
+    /// Whether `peer` is known to have taken part in the cluster.
+    pub(crate) fn has_run(&self, peer: u64) -> bool {
+        self.records.lock().sightings.of(peer).is_some() || (self.parts.has_published)(peer)
+    }
+
+    /// Drops the records of a removed member.
+    pub(crate) fn forget(&self, peer: u64) {
+        self.contacts
+            .send_if_modified(|contacts| contacts.remove(&peer).is_some());
+        let mut records = self.records.lock();
+        records.logged.remove(&peer);
+        records.version += u64::from(records.sightings.forget(peer));
     }
 
     /// Returns this member's side of an exchange with `peer`.
@@ -240,7 +269,7 @@ impl AmnesiaGuard {
 
     fn is_contradicted_by(&self, report: &peer::IncarnationReport) -> bool {
         // A member publishes its name through a leader, whose term it has saved before.
-        let is_wiped = report.receiver_published && (self.parts.progress)() == NO_PROGRESS;
+        let is_wiped = report.receiver_published && self.is_empty();
         let mut of_this_member = report
             .sightings
             .iter()
@@ -256,10 +285,9 @@ impl AmnesiaGuard {
             nonce: running.nonce,
             progress: report.progress,
         });
-        let indirect = report
-            .sightings
-            .iter()
-            .filter(|seen| ![self.parts.id, peer].contains(&seen.member));
+        let indirect = report.sightings.iter().filter(|seen| {
+            ![self.parts.id, peer].contains(&seen.member) && !(self.parts.is_removed)(seen.member)
+        });
         let mut records = self.records.lock();
         for sighting in direct.into_iter().chain(indirect.copied()) {
             let merged = records.sightings.merge(sighting);
@@ -274,7 +302,7 @@ impl AmnesiaGuard {
     /// that it lost state. Returns the reason.
     pub(crate) fn stop(&self, witness: u64) -> String {
         kelson_storage::cover!("lost_state_detected");
-        let finding = if (self.parts.progress)() == NO_PROGRESS {
+        let finding = if self.is_empty() {
             "this data directory was empty"
         } else {
             "this data directory is older than that run: it is an old copy, was recreated, or lost writes after an fsync"
@@ -282,8 +310,9 @@ impl AmnesiaGuard {
         let refusal = format!(
             "member {:x} has already been bootstrapped: member {witness:x} knows it from an earlier run, but {finding}. \
              Its vote could erase acknowledged writes. Start it on the data directory that it last ran on. If that is \
-             lost, leave it stopped: it can only return as a new member with a new id",
-            self.parts.id
+             lost, it can only return as a new member with a new id: {}",
+            self.parts.id,
+            replacement_steps(self.parts.id)
         );
         let mut records = self.records.lock();
         if records.refusal.is_empty() {
@@ -351,9 +380,25 @@ impl AmnesiaGuard {
             own: self.history.clone(),
             sightings: records.sightings.to_vec(),
             refusal: records.refusal.clone(),
+            was_empty: !records.refusal.is_empty() && self.is_empty(),
         };
         (content, records.version)
     }
+}
+
+/// Returns the path of the records in `data_dir`.
+pub(crate) fn path_in(data_dir: &Path) -> PathBuf {
+    data_dir.join("member").join("incarnations")
+}
+
+/// Whether a peer has refused the stopped member of `data_dir` while that directory was still empty. Nothing is
+/// lost if such a directory is deleted.
+///
+/// # Errors
+/// The records cannot be read.
+pub fn was_refused_empty(disk: Arc<dyn Disk>, data_dir: &Path) -> Result<bool, Fault> {
+    let path = path_in(data_dir);
+    Ok(IncarnationFile { disk, path }.read()?.was_empty)
 }
 
 impl GuardParts {

@@ -62,12 +62,14 @@ impl Campaign {
             }
             let (id, situation) = {
                 let server = metrics.borrow_and_update();
-                let membership = server.membership_config.membership();
+                let voters = || server.membership_config.voter_ids();
+                // A voter whose removal is not committed may have the longest log, so that no other can win. It then
+                // leads until the removal is committed (Raft thesis 4.2.2).
+                let committed = server.committed_membership_config.voter_ids();
+                let is_voter = voters().chain(committed).any(|id| id == server.id);
                 let situation = Situation {
-                    may_stand: !save.in_progress
-                        && server.state != ServerState::Leader
-                        && membership.voter_ids().any(|id| id == server.id),
-                    alone: membership.voter_ids().count() == 1,
+                    may_stand: !save.in_progress && server.state != ServerState::Leader && is_voter,
+                    alone: voters().eq([server.id]),
                     leader: save
                         .vote
                         .filter(Vote::is_committed)

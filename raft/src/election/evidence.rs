@@ -3,6 +3,7 @@
 //! The connection tasks record messages, broken connections and refused votes here. The election timer, the
 //! vote lease and the leader tracker read them.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -32,6 +33,8 @@ pub(crate) struct LeaderEvidence {
     seen: Mutex<Seen>,
     /// When the leader's last append or heartbeat arrived.
     appended: Mutex<Option<Instant>>,
+    /// The highest commit index that a leader has sent.
+    leader_commit: AtomicU64,
     pub(super) connection_lost: Notify,
     pub(super) in_a_taken_term: Notify,
     pub(super) refused: Notify,
@@ -64,6 +67,16 @@ impl LeaderEvidence {
     pub(crate) fn append_received(&self) {
         self.heard_now();
         *self.appended.lock() = Some(Instant::now());
+    }
+
+    /// Records the commit index in a leader's append.
+    pub(crate) fn leader_committed(&self, index: u64) {
+        self.leader_commit.fetch_max(index, Ordering::Relaxed);
+    }
+
+    /// Returns the highest commit index that a leader has sent, or 0. It may be far beyond this member's log.
+    pub(crate) fn leader_commit(&self) -> u64 {
+        self.leader_commit.load(Ordering::Relaxed)
     }
 
     /// Whether the last append from `leader` is so recent that this member must not vote for another.

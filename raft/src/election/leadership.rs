@@ -103,7 +103,7 @@ pub(crate) async fn watch_leadership(
                 evidence.heard_now();
             }
             let term = server.vote.leader_id.term;
-            let alone = server.membership_config.voter_ids().count() == 1;
+            let alone = server.membership_config.voter_ids().eq([server.id]);
             let leader = match current {
                 Some(id) if id == server.id => {
                     let acked = data

@@ -14,16 +14,20 @@ mod watchdog;
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kelson_proto::peer;
+use kelson_storage::command::{Command, Proposal, codec};
 use kelson_storage::limits::BATCH_BYTES_MAX;
 use kelson_storage::revision::LogPosition;
+use kelson_storage::store::ResponseReads;
+use kelson_storage::store::outcome::Outcome;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use self::calls::LeaderCalls;
@@ -33,7 +37,7 @@ use crate::codec::vote_message;
 use crate::election::leadership::{Leadership, LeadershipHistory};
 use crate::error::{LeaderCallError, ProposeError, ReadIndexError};
 use crate::leader::batcher::Batcher;
-use crate::leader::read_index::{LeaderReads, MembershipNow};
+use crate::leader::read_index::LeaderReads;
 use crate::leader::service::LeaderServiceSlot;
 use crate::network::connection::{Connection, PeerContext};
 use crate::network::frame::{Frame, Kind, Purpose};
@@ -54,13 +58,16 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum number of commands in one `Forward` frame.
 const FORWARD_COMMANDS_MAX: usize = 1024;
 
+/// Allowance for the bytes of a proposal that are not the command: its id, low mark and framing.
+const PROPOSAL_OVERHEAD_BYTES: usize = 64;
+
 /// Token of a read barrier that only probes the connection. The tokens of real rounds start at 1.
 const PROBE_TOKEN: u64 = 0;
 
 /// The queues of requests for the leader, and the task that sends them.
 pub(crate) struct Forwarder {
-    pub(crate) pending: Arc<Mutex<PendingProposals>>,
-    pub(crate) reads: Mutex<ReadQueue>,
+    pending: Arc<Mutex<PendingProposals>>,
+    reads: Mutex<ReadQueue>,
     calls: Mutex<LeaderCalls>,
     wake: Notify,
     vote_state: Arc<VoteState>,
@@ -70,6 +77,8 @@ pub(crate) struct Forwarder {
     leader_service: LeaderServiceSlot,
     request_timeout: Duration,
     election_timeout: Duration,
+    max_request_bytes: usize,
+    stopping: AtomicBool,
 }
 
 /// The arguments of [`Forwarder::new`].
@@ -82,6 +91,7 @@ pub(crate) struct ForwarderParts {
     pub(crate) leader_service: LeaderServiceSlot,
     pub(crate) request_timeout: Duration,
     pub(crate) election_timeout: Duration,
+    pub(crate) max_request_bytes: usize,
 }
 
 /// The node state that [`Forwarder::run`] follows.
@@ -90,7 +100,6 @@ pub(crate) struct Watched {
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) history: Arc<Mutex<LeadershipHistory>>,
     pub(crate) applied: watch::Receiver<(Option<LogPosition>, u64)>,
-    pub(crate) membership: MembershipNow,
 }
 
 impl Forwarder {
@@ -108,23 +117,64 @@ impl Forwarder {
             leader_service: parts.leader_service,
             request_timeout: parts.request_timeout,
             election_timeout: parts.election_timeout,
+            max_request_bytes: parts.max_request_bytes,
+            stopping: AtomicBool::new(false),
         }
     }
 
-    /// Wakes the task after a request was added to one of the queues.
-    pub(crate) fn wake(&self) {
+    /// Replicates `command`, and returns the outcome of this member's own apply.
+    pub(crate) async fn propose(
+        &self,
+        command: Command,
+        reads: ResponseReads,
+    ) -> Result<Outcome, ProposeError> {
+        let wait = {
+            let mut pending = self.pending.lock();
+            if self.is_stopping() {
+                return Err(ProposeError::Stopped);
+            }
+            let (id, low) = pending.next_id();
+            let mut bytes = BytesMut::new();
+            codec::append_proposal(&mut bytes, &Proposal { id, low, command });
+            if bytes.len() > self.max_request_bytes + PROPOSAL_OVERHEAD_BYTES {
+                return Err(ProposeError::TooLarge);
+            }
+            if !pending.has_room(bytes.len()) {
+                return Err(ProposeError::TooManyRequests);
+            }
+            pending.push(bytes.freeze(), reads, Instant::now())
+        };
         self.wake.notify_one();
+        wait.await.unwrap_or(Err(ProposeError::Stopped))
     }
 
-    /// Queues a call to the leader and returns the receiver of its response.
-    pub(crate) fn ask(&self, body: Bytes) -> oneshot::Receiver<Result<Bytes, LeaderCallError>> {
+    /// Waits until this member has applied everything that was committed at the time of the call.
+    pub(crate) async fn read_index(&self) -> Result<(), ReadIndexError> {
+        if self.is_stopping() {
+            return Err(ReadIndexError::Stopped);
+        }
+        let wait = self.reads.lock().push(Instant::now());
+        self.wake.notify_one();
+        wait.await.unwrap_or(Err(ReadIndexError::Stopped))
+    }
+
+    /// Sends `body` to the leader's service and returns the response.
+    pub(crate) async fn call(&self, body: Bytes) -> Result<Bytes, LeaderCallError> {
+        if self.is_stopping() {
+            return Err(LeaderCallError::Stopped);
+        }
         let wait = self.calls.lock().push(body, Instant::now());
-        self.wake();
-        wait
+        self.wake.notify_one();
+        wait.await.unwrap_or(Err(LeaderCallError::Stopped))
     }
 
-    /// Fails every queued request, because the node is stopping.
+    fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Relaxed)
+    }
+
+    /// Fails every queued and every later request, because the node is stopping.
     pub(crate) fn stop(&self) {
+        self.stopping.store(true, Ordering::Relaxed);
         self.pending.lock().fail_all(&ProposeError::Stopped);
         self.reads.lock().fail_all(&ReadIndexError::Stopped);
         self.calls.lock().fail_all(&LeaderCallError::Stopped);
@@ -221,12 +271,7 @@ impl Forwarder {
         watched: &mut Watched,
         sweep: &mut tokio::time::Interval,
     ) -> io::Result<()> {
-        let urls = (watched.membership)()
-            .get_node(&leadership.leader)
-            .map(|node| node.urls.clone());
-        let urls = urls
-            .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the leader is not in the membership"))?;
-        let connecting = Connection::connect(&self.context, leadership.leader, &urls, Purpose::Forward);
+        let connecting = Connection::connect(&self.context, leadership.leader, Purpose::Forward);
         let mut connecting = std::pin::pin!(connecting);
         let mut connection = loop {
             tokio::select! {

@@ -3,6 +3,7 @@
 //! * [`batcher`] packs commands into log entries.
 //! * [`read_index`] confirms leadership for linearizable reads.
 //! * [`service`] is the server's hook for calls that only the leader can serve.
+//! * [`transfer`] passes leadership to another voter.
 //!
 //! Requests arrive from this member's [`crate::forward`] and from other members through
 //! [`crate::peer_service`].
@@ -10,3 +11,4 @@
 pub(crate) mod batcher;
 pub(crate) mod read_index;
 pub(crate) mod service;
+pub(crate) mod transfer;

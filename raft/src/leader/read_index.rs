@@ -21,7 +21,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::state_machine::Raft;
-use crate::type_config::{LogId, StoredMembership, Vote};
+use crate::type_config::{LogId, MembershipNow, Vote};
 use crate::vote_state::VoteState;
 
 /// Delay before a member that is not the leader refuses its open rounds. Refused reads are retried
@@ -30,9 +30,6 @@ const REFUSED_PAUSE: Duration = Duration::from_millis(5);
 
 /// Receives the index that a round's reads must wait for. Dropping it refuses the round.
 type Confirmed = oneshot::Sender<Option<LogId>>;
-
-/// A function that returns the effective membership, as openraft last reported it.
-pub(crate) type MembershipNow = Arc<dyn Fn() -> Arc<StoredMembership> + Send + Sync>;
 
 /// Confirms that this member was the leader when reads arrived.
 pub(crate) struct LeaderReads {
@@ -136,6 +133,11 @@ impl LeaderReads {
         }
     }
 
+    /// Forgets the responses of a removed member.
+    pub(crate) fn forget(&self, peer: u64) {
+        self.rounds.lock().votes.remove(&peer);
+    }
+
     /// Confirms the open rounds that a quorum has responded to, oldest first.
     fn settle(&self, rounds: &mut Rounds) {
         if rounds.open.is_empty() {
@@ -205,7 +207,7 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
-    use crate::type_config::Membership;
+    use crate::type_config::{Membership, StoredMembership};
 
     const VOTE: Vote = Vote {
         leader_id: openraft::impls::leader_id_std::LeaderId {

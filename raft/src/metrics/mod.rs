@@ -146,6 +146,10 @@ pub struct Metrics {
     pub wal_bytes: Counter,
     /// Number of snapshots that this member is installing.
     pub snapshots_applying: Gauge,
+    /// Number of learners and joining voters that this member has promoted as the leader.
+    pub promotions: Counter,
+    /// By reason, of which there is a fixed set.
+    promotion_failures: Mutex<BTreeMap<&'static str, u64>>,
     /// By member id.
     peers: Mutex<BTreeMap<u64, Arc<PeerMetrics>>>,
 }
@@ -166,6 +170,8 @@ impl Default for Metrics {
             slow_read_indexes: Counter::default(),
             wal_bytes: Counter::default(),
             snapshots_applying: Gauge::default(),
+            promotions: Counter::default(),
+            promotion_failures: Mutex::default(),
             peers: Mutex::default(),
         }
     }
@@ -230,6 +236,21 @@ impl Metrics {
     /// Returns the metrics of peer `id`, which are created on first use.
     pub fn peer(&self, id: u64) -> Arc<PeerMetrics> {
         self.peers.lock().entry(id).or_default().clone()
+    }
+
+    /// Drops the metrics of a removed member.
+    pub(crate) fn forget(&self, id: u64) {
+        self.peers.lock().remove(&id);
+    }
+
+    /// Returns the number of promotions that this member has refused as the leader, by reason.
+    pub fn promotion_failures(&self) -> BTreeMap<&'static str, u64> {
+        self.promotion_failures.lock().clone()
+    }
+
+    /// Counts a refused promotion.
+    pub(crate) fn promotion_failed(&self, reason: &'static str) {
+        *self.promotion_failures.lock().entry(reason).or_default() += 1;
     }
 }
 

@@ -9,19 +9,22 @@ use futures::stream::FuturesUnordered;
 use kelson_proto::peer;
 use prost::Message;
 
+use super::directory::{Directory, feature_level_max};
 use super::frame::{FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
 use super::transport::{Reader, Transport, Writer};
 use crate::amnesia::AmnesiaGuard;
 use crate::codec::invalid;
 use crate::metrics::{Metrics, OpenConnection};
 
-/// What every peer connection needs: this member's ids, the transport, the amnesia guard and the timeouts.
+/// What every peer connection needs: this member's ids, the transport, the directory, the amnesia guard and the
+/// timeouts.
 pub(crate) struct PeerContext {
     pub(crate) cluster_id: u64,
     pub(crate) id: u64,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) amnesia: Arc<AmnesiaGuard>,
+    pub(crate) directory: Directory,
     /// Time after which a second connection attempt starts alongside the first. The kernel retransmits a SYN
     /// only after 1, 3 and 7 s, so a new attempt finds a repaired link sooner.
     pub(crate) redial_after: Duration,
@@ -39,19 +42,17 @@ pub(crate) struct PeerContext {
 pub(crate) struct Connection {
     pub(crate) reader: FrameReader,
     pub(crate) writer: FrameWriter,
+    /// Number of the highest feature level that the peer supports.
+    pub(crate) feature_level_max: u32,
     /// Counts it among the connections to the peer.
     open: Option<OpenConnection>,
 }
 
 impl Connection {
-    /// Connects to the first of `urls` that responds as `target`. The next URL is tried when one fails or is
-    /// slow.
-    pub(crate) async fn connect(
-        context: &PeerContext,
-        target: u64,
-        urls: &[String],
-        purpose: Purpose,
-    ) -> io::Result<Self> {
+    /// Connects to the first URL of `target` that responds as that member. The next URL is tried when one fails
+    /// or is slow. The URLs are looked up for each connection, because openraft's clients outlive a MemberUpdate.
+    pub(crate) async fn connect(context: &PeerContext, target: u64, purpose: Purpose) -> io::Result<Self> {
+        let urls = context.directory.urls(target);
         let mut last = io::Error::new(
             io::ErrorKind::NotFound,
             format!("member {target:x} has no peer URL"),
@@ -73,6 +74,9 @@ impl Connection {
                 },
                 () = tokio::time::sleep(context.redial_after), if untried.len() > 0 => {}
             }
+        }
+        if urls.is_empty() {
+            return Err(last);
         }
         let peer = context.metrics.peer(target);
         peer.send_failures.add(1);
@@ -102,9 +106,17 @@ impl Connection {
             purpose: purpose as u32,
             refusal: String::new(),
         };
-        writer.put_hello(&hello, Some(context.amnesia.report_for(target)));
+        let extension = peer::HelloExtension {
+            incarnations: Some(context.amnesia.report_for(target)),
+            ..context.directory.introduction()
+        };
+        writer.put_extended(Kind::Hello, &hello, &extension);
         writer.flush_within(context.hello_timeout).await?;
-        let (answer, report) = reader.require_within(context.hello_timeout).await?.hello()?;
+        let (answer, extension) = reader.require_within(context.hello_timeout).await?.hello()?;
+        if answer.cluster_id == context.cluster_id && extension.removed {
+            context.directory.declare_removed();
+        }
+        let report = &extension.incarnations;
         let is_target = (answer.cluster_id, answer.from) == (context.cluster_id, target);
         // A refusal with a report may be the evidence that this member has lost state.
         if is_target && (answer.refusal.is_empty() || report.is_some()) {
@@ -123,19 +135,21 @@ impl Connection {
                 answer.from
             )));
         }
+        context.directory.connected(target, &extension);
         Ok(Self {
             reader,
             writer,
+            feature_level_max: feature_level_max(&extension),
             open: Some(OpenConnection::new(peer)),
         })
     }
 
     /// Creates a connection over these halves, without a handshake.
-    #[cfg(test)]
     pub(crate) fn bare(reader: Reader, writer: Writer) -> Self {
         Self {
             reader: FrameReader::new(reader),
             writer: FrameWriter::new(writer),
+            feature_level_max: 0,
             open: None,
         }
     }

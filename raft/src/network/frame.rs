@@ -50,6 +50,10 @@ pub(crate) enum Purpose {
     Agreement = 5,
     /// Exchange of incarnation reports. Release 6d19d9b closes it after the hello.
     Incarnations = 6,
+    /// Membership changes, sent to the leader. Release 6d19d9b closes it after the hello.
+    Members = 7,
+    /// The requests of a member that has no ids yet. Both ids and the cluster id of its hello are 0.
+    Join = 8,
 }
 
 impl Purpose {
@@ -62,6 +66,8 @@ impl Purpose {
             Self::Forward,
             Self::Agreement,
             Self::Incarnations,
+            Self::Members,
+            Self::Join,
         ]
         .into_iter()
         .find(|purpose| *purpose as u32 == number)
@@ -98,6 +104,10 @@ pub(crate) enum Kind {
     VoteCheckReply = 22,
     /// Both the request and the response on a connection for [`Purpose::Incarnations`].
     IncarnationReport = 23,
+    Change = 24,
+    ChangeReply = 25,
+    Cluster = 26,
+    ClusterReply = 27,
 }
 
 impl Kind {
@@ -128,6 +138,10 @@ impl Kind {
             VoteCheck,
             VoteCheckReply,
             IncarnationReport,
+            Change,
+            ChangeReply,
+            Cluster,
+            ClusterReply,
         ]
         .into_iter()
         .find(|kind| *kind as u8 == number)
@@ -156,14 +170,22 @@ impl Frame {
         self.message()
     }
 
-    /// Decodes a hello, and the incarnation report behind it if the sender's release has one.
-    pub(crate) fn hello(self) -> io::Result<(peer::Hello, Option<peer::IncarnationReport>)> {
+    /// Decodes the message of a frame that must be of `kind`, and the extension behind it. The extension is
+    /// empty if the sender's release has none.
+    pub(crate) fn extended<M: Message + Default, E: Message + Default>(
+        self,
+        kind: Kind,
+    ) -> io::Result<(M, E)> {
         let same = Self {
             kind: self.kind,
             body: self.body.clone(),
         };
-        let hello = self.expect(Kind::Hello)?;
-        Ok((hello, same.message::<peer::HelloExtension>()?.incarnations))
+        Ok((self.expect(kind)?, same.message()?))
+    }
+
+    /// Decodes a hello and its extension.
+    pub(crate) fn hello(self) -> io::Result<(peer::Hello, peer::HelloExtension)> {
+        self.extended(Kind::Hello)
     }
 }
 
@@ -303,12 +325,12 @@ impl FrameWriter {
         });
     }
 
-    /// Adds a hello. Concatenated protobuf messages decode as one, in which each reader finds the fields that
-    /// it knows.
-    pub(crate) fn put_hello(&mut self, hello: &peer::Hello, incarnations: Option<peer::IncarnationReport>) {
-        let mut body = hello.encode_to_vec();
-        body.extend(peer::HelloExtension { incarnations }.encode_to_vec());
-        self.put_bytes(Kind::Hello, &body);
+    /// Buffers a frame with a message and its extension. Concatenated protobuf messages decode as one, in
+    /// which each reader finds the fields that it knows.
+    pub(crate) fn put_extended(&mut self, kind: Kind, message: &impl Message, extension: &impl Message) {
+        let mut body = message.encode_to_vec();
+        body.extend(extension.encode_to_vec());
+        self.put_bytes(kind, &body);
     }
 
     /// Buffers a frame whose body is `bytes`.

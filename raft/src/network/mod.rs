@@ -6,5 +6,6 @@
 //! `docs/internals/peer-protocol.md` describes the protocol.
 
 pub(crate) mod connection;
+pub(crate) mod directory;
 pub(crate) mod frame;
 pub mod transport;

@@ -14,15 +14,13 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt};
 use kelson_proto::peer;
 use kelson_storage::error::Fault;
-use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
+use crate::error::replacement_steps;
 use crate::network::connection::{Connection, PeerContext};
 use crate::network::frame::{Kind, Purpose};
 use crate::runtime::fault::FaultSignal;
-use crate::state_machine::Raft;
 use crate::state_machine::hashes::{FORMULA, StateHashes};
-use crate::type_config::PeerNode;
 
 /// Interval between two rounds. A divergence is detected in the second round after it arose, which must be
 /// within 5 s.
@@ -40,12 +38,13 @@ enum Verdict {
 /// Term and hash at one index, as one member holds them.
 type Held = (u64, u64);
 
-fn evaluate(own: Held, others: &[(u64, Held)], quorum: usize) -> Verdict {
+/// Judges the hashes of the other voters. `is_voter` says whether this member's own counts towards `quorum`.
+fn evaluate(own: Held, is_voter: bool, others: &[(u64, Held)], quorum: usize) -> Verdict {
     let mut holders = BTreeMap::<Held, Vec<u64>>::new();
     for &(member, held) in others {
         holders.entry(held).or_default().push(member);
     }
-    let alike = 1 + holders.remove(&own).map_or(0, |members| members.len());
+    let alike = usize::from(is_voter) + holders.remove(&own).map_or(0, |members| members.len());
     let mut differing: Vec<u64> = holders.into_values().flatten().collect();
     differing.sort_unstable();
     if !differing.is_empty() {
@@ -60,7 +59,6 @@ fn evaluate(own: Held, others: &[(u64, Held)], quorum: usize) -> Verdict {
 
 /// The task that compares this member's state hashes with its peers'.
 pub(crate) struct ConsistencyCheck {
-    pub(crate) raft: Raft,
     pub(crate) context: Arc<PeerContext>,
     pub(crate) hashes: Arc<StateHashes>,
     pub(crate) fault: FaultSignal,
@@ -82,10 +80,20 @@ impl ConsistencyCheck {
             let Some((at, hash)) = std::mem::replace(&mut noted, self.hashes.newest()) else {
                 continue;
             };
-            let (peers, voters) = self.peers();
-            connections.retain(|id, _| peers.iter().any(|(peer, _)| peer == id));
+            let voters: Vec<u64> = self.context.directory.members().voter_ids().collect();
+            let peers: Vec<u64> = voters
+                .iter()
+                .copied()
+                .filter(|id| *id != self.context.id)
+                .collect();
+            connections.retain(|id, _| peers.contains(id));
             let others = self.ask(&peers, &mut connections, at.index).await;
-            match evaluate((at.term, hash), &others, voters / 2 + 1) {
+            match evaluate(
+                (at.term, hash),
+                peers.len() < voters.len(),
+                &others,
+                voters.len() / 2 + 1,
+            ) {
                 Verdict::Sound(differing) => {
                     if differing != known_to_differ && !differing.is_empty() {
                         tracing::error!(
@@ -101,9 +109,11 @@ impl ConsistencyCheck {
                         path: self.data_dir,
                         what: format!(
                             "the state at log index {} is not the one of member {}: this member may be wrong and \
-                             stops; compare `etcdctl endpoint hashkv --cluster`, and replace the member that differs",
+                             stops; compare `etcdctl endpoint hashkv --cluster`, and replace the member that differs. If it is this \
+                             one, {}",
                             at.index,
-                            hexadecimal(&members)
+                            hexadecimal(&members),
+                            replacement_steps(self.context.id)
                         ),
                     });
                     return;
@@ -112,32 +122,18 @@ impl ConsistencyCheck {
         }
     }
 
-    /// The other voters, and how many voters there are.
-    fn peers(&self) -> (Vec<(u64, PeerNode)>, usize) {
-        let metrics = self.raft.server_metrics();
-        let server = metrics.borrow_watched();
-        let membership = server.membership_config.membership();
-        let voters: Vec<u64> = membership.voter_ids().collect();
-        let peers = membership
-            .nodes()
-            .filter(|(id, _)| voters.contains(id) && **id != self.context.id)
-            .map(|(id, node)| (*id, node.clone()))
-            .collect();
-        (peers, voters.len())
-    }
-
     /// What the others hold at `index`. Who cannot be reached, or does not know, is left out.
     async fn ask(
         &self,
-        peers: &[(u64, PeerNode)],
+        peers: &[u64],
         connections: &mut BTreeMap<u64, Connection>,
         index: u64,
     ) -> Vec<(u64, Held)> {
         let mut requests: FuturesUnordered<_> = peers
             .iter()
-            .map(|(id, node)| {
+            .map(|id| {
                 let connection = connections.remove(id);
-                async move { (*id, self.ask_one(*id, node, connection, index).await) }
+                async move { (*id, self.ask_one(*id, connection, index).await) }
             })
             .collect();
         let mut others = Vec::new();
@@ -160,13 +156,12 @@ impl ConsistencyCheck {
     async fn ask_one(
         &self,
         id: u64,
-        node: &PeerNode,
         connection: Option<Connection>,
         index: u64,
     ) -> std::io::Result<(Connection, peer::StateHashReply)> {
         let mut connection = match connection {
             Some(connection) => connection,
-            None => Connection::connect(&self.context, id, &node.urls, Purpose::Agreement).await?,
+            None => Connection::connect(&self.context, id, Purpose::Agreement).await?,
         };
         let request = peer::StateHashRequest {
             index,
@@ -211,7 +206,13 @@ mod tests {
             // The same hash of another term's entry is another state.
             (vec![(2, (4, 7)), (3, (4, 7))], Verdict::Differs(vec![2, 3])),
         ] {
-            assert_eq!(evaluate(OWN, &others, 2), verdict, "{others:?}");
+            assert_eq!(evaluate(OWN, true, &others, 2), verdict, "{others:?}");
         }
+    }
+
+    #[test]
+    fn a_learner_is_no_part_of_the_quorum_that_it_needs() {
+        assert_eq!(evaluate(OWN, false, &[(2, OTHER)], 1), Verdict::Differs(vec![2]));
+        assert_eq!(evaluate(OWN, false, &[(2, OWN)], 1), Verdict::Sound(vec![]));
     }
 }

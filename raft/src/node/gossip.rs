@@ -1,77 +1,117 @@
-//! The task that exchanges incarnation reports with every peer, and admits a member that started empty.
+//! The task that stays in contact with every peer. It exchanges incarnation reports, keeps the directory's list of
+//! connected peers current, and admits a member that started empty.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::{AbortHandle, abortable};
 use futures::stream::FuturesUnordered;
 use kelson_proto::peer;
+use kelson_storage::feature_level::FeatureLevel;
+use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
 use crate::codec::invalid;
-use crate::leader::read_index::MembershipNow;
 use crate::network::connection::{Connection, PeerContext};
 use crate::network::frame::{Kind, Purpose};
+use crate::state_machine::Raft;
 
 /// Time between two exchanges with one peer. A peer's view of this member's progress lags by up to this much.
 const EXCHANGE_EVERY: Duration = Duration::from_secs(1);
 
-/// Keeps this member and its peers informed of each other's incarnations.
+/// Keeps this member and its peers informed of each other.
 pub(crate) struct Gossip {
     pub(crate) context: Arc<PeerContext>,
-    pub(crate) membership: MembershipNow,
+    pub(crate) raft: Raft,
     pub(crate) election_timeout: Duration,
 }
 
 impl Gossip {
     /// Runs until the node stops.
     pub(crate) async fn run(self) {
-        // openraft reports the membership shortly after it starts.
-        let membership = loop {
-            let membership = (self.membership)();
-            if membership.voter_ids().next().is_some() {
-                break membership;
+        tokio::join!(biased; self.follow_membership(), self.admit());
+    }
+
+    /// Runs one exchange for each peer, as peers are added and removed.
+    async fn follow_membership(&self) {
+        let directory = &self.context.directory;
+        let (mut server, mut heard) = (self.raft.server_metrics(), directory.watch_heard());
+        let mut running = BTreeMap::<u64, AbortHandle>::new();
+        let mut exchanges = FuturesUnordered::new();
+        loop {
+            server.borrow_and_update();
+            heard.mark_unchanged();
+            let members = directory.members();
+            running.retain(|id, exchange| {
+                let stays = members.get_node(id).is_some();
+                if !stays {
+                    exchange.abort();
+                    directory.disconnected(*id);
+                }
+                stays
+            });
+            for (&id, _) in members.nodes().filter(|(id, _)| **id != self.context.id) {
+                running.entry(id).or_insert_with(|| {
+                    let (exchange, handle) = abortable(self.exchange(id));
+                    exchanges.push(exchange);
+                    handle
+                });
             }
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        };
-        let peers = membership.nodes().filter(|(id, _)| **id != self.context.id);
-        let exchanges: FuturesUnordered<_> = peers.map(|(id, node)| self.exchange(*id, &node.urls)).collect();
-        let voters = membership
-            .voter_ids()
-            .filter(|id| *id != self.context.id)
-            .collect();
-        tokio::join!(biased; exchanges.count(), self.admit(voters));
+            tokio::select! {
+                biased;
+                changed = server.changed() => if changed.is_err() { return },
+                _ = heard.changed() => {}
+                Some(_) = exchanges.next() => {}
+            }
+        }
     }
 
-    /// Admits this member once it forms a quorum with peers that have no record of it.
+    /// Admits this member once it would form a quorum with voters that have no record of it.
     ///
-    /// Any one peer may be the only one with a record, so every peer gets an election timeout to respond first.
-    async fn admit(&self, others: Vec<u64>) {
-        let guard = &self.context.amnesia;
-        if guard.is_admitted() {
-            return;
-        }
+    /// Any one voter may be the only one with a record, so each gets an election timeout to respond first. A joiner
+    /// needs as many as a voter would, because it may have been promoted before it lost its data.
+    async fn admit(&self) {
+        let (guard, directory) = (&self.context.amnesia, &self.context.directory);
+        let (mut server, mut heard) = (self.raft.server_metrics(), directory.watch_heard());
         let mut contacts = guard.contacts();
-        let all_tried = contacts.wait_for(|contacts| others.iter().all(|id| contacts.contains_key(id)));
-        // After the timeout, the peers that have not responded count as unreachable.
-        drop(tokio::time::timeout(self.election_timeout, all_tried).await);
-        let needed = others.len().div_ceil(2);
-        let is_quorum = contacts.wait_for(|contacts| {
-            let cleared = others.iter().filter(|id| contacts.get(id) == Some(&true));
-            cleared.count() >= needed
-        });
-        if is_quorum.await.is_ok() {
-            guard.admit();
+        let mut deadline = None;
+        while !guard.is_admitted() {
+            server.borrow_and_update();
+            heard.mark_unchanged();
+            // openraft reports the membership shortly after it starts, and a joiner hears it from a peer.
+            let voters: Vec<u64> = directory.members().voter_ids().collect();
+            if !voters.is_empty() {
+                let deadline = *deadline.get_or_insert_with(|| Instant::now() + self.election_timeout);
+                let others: Vec<&u64> = voters.iter().filter(|id| **id != self.context.id).collect();
+                let tried = contacts.borrow_and_update();
+                let cleared = others.iter().filter(|id| tried.get(id) == Some(&true)).count();
+                let has_waited = others.iter().all(|id| tried.contains_key(id)) || Instant::now() >= deadline;
+                if has_waited && cleared >= others.len().div_ceil(2) {
+                    return guard.admit();
+                }
+            }
+            let wake = deadline.filter(|deadline| *deadline > Instant::now());
+            tokio::select! {
+                biased;
+                changed = server.changed() => if changed.is_err() { return },
+                _ = heard.changed() => {}
+                _ = contacts.changed() => {}
+                () = tokio::time::sleep_until(wake.unwrap_or_else(Instant::now)), if wake.is_some() => {}
+            }
         }
     }
 
-    async fn exchange(&self, peer: u64, urls: &[String]) {
+    async fn exchange(&self, peer: u64) {
         let guard = &self.context.amnesia;
         let mut is_logged = false;
         loop {
-            if let Err(error) = self.exchange_on_one_connection(peer, urls).await {
+            let began = Instant::now();
+            if let Err(error) = self.exchange_on_one_connection(peer).await {
                 guard.unreachable(peer);
+                self.context.directory.disconnected(peer);
                 let peer = format!("{peer:x}");
                 if !guard.is_admitted() && !std::mem::replace(&mut is_logged, true) {
                     tracing::info!(
@@ -82,30 +122,48 @@ impl Gossip {
                 }
                 tracing::debug!(remote_peer_id = peer, %error, "cannot exchange incarnation reports");
             }
-            let pause = if guard.is_admitted() {
+            // Counted from the dial, so that a connection that has lasted is replaced immediately. That is how a
+            // removed member learns of its removal.
+            let interval = if guard.is_admitted() {
                 EXCHANGE_EVERY
             } else {
                 self.election_timeout / 10
             };
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep_until(began + interval).await;
         }
     }
 
-    /// Exchanges reports until the connection fails. A peer of release 6d19d9b closes it after the hello.
-    async fn exchange_on_one_connection(&self, peer: u64, urls: &[String]) -> io::Result<()> {
+    /// Exchanges reports until the connection fails. With a peer of release 6d19d9b there is only the hello.
+    async fn exchange_on_one_connection(&self, peer: u64) -> io::Result<()> {
         let guard = &self.context.amnesia;
-        let mut connection = Connection::connect(&self.context, peer, urls, Purpose::Incarnations).await?;
+        let mut connection = Connection::connect(&self.context, peer, Purpose::Incarnations).await?;
+        if connection.feature_level_max == FeatureLevel::One.number() {
+            return Ok(());
+        }
         // An idle connection is not a sign of life for the `active_peers` metric.
         connection.stop_counting();
-        guard.admitted().await;
+        let mut is_first = true;
         loop {
-            let next = Instant::now() + EXCHANGE_EVERY;
+            // Nothing is due between two exchanges, so whatever the read returns ends the connection.
+            let pause = async {
+                if std::mem::take(&mut is_first) {
+                    guard.admitted().await;
+                } else {
+                    tokio::time::sleep(EXCHANGE_EVERY).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                frame = connection.reader.require() => {
+                    return Err(invalid(format!("unexpected {:?} frame", frame?.kind)));
+                }
+                () = pause => {}
+            }
             let (kind, timeout) = (Kind::IncarnationReport, self.context.reply_timeout);
             let report: peer::IncarnationReport = connection
                 .call(kind, &guard.report_for(peer), kind, timeout)
                 .await?;
             guard.meet(peer, Some(&report)).await.map_err(invalid)?;
-            tokio::time::sleep_until(next).await;
         }
     }
 }

@@ -2,38 +2,44 @@
 //!
 //! `recovery/` opens the data directory, and `start.rs` builds the layers on it. This folder also holds the
 //! tasks that use several layers: log purging (`purge.rs`), the state hash comparison (`consistency.rs`), the
-//! exchange of incarnation reports (`gossip.rs`) and leadership transfer (`transfer.rs`).
+//! contact with every peer (`gossip.rs`), the effects of applied membership changes (`roster.rs`) and of the
+//! feature level (`downgrade.rs`), and a joiner's progress reports (`catch_up.rs`).
 
+mod catch_up;
 mod consistency;
+mod downgrade;
 mod gossip;
 mod purge;
 mod recovery;
+mod roster;
 mod start;
-mod transfer;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use kelson_storage::command::codec;
-use kelson_storage::command::{Command, Proposal};
+use bytes::Bytes;
+use kelson_storage::command::Command;
 use kelson_storage::error::Fault;
+use kelson_storage::member::MemberRecord;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::store::outcome::Outcome;
 use kelson_storage::store::{ResponseReads, StoreReader};
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
-use tokio::time::Instant;
 
+use crate::config::MembershipOptions;
 use crate::election::leadership::{Leadership, LeadershipHistory};
 use crate::environment::Environment;
-use crate::error::LeaderCallError;
+use crate::error::{ChangeError, LeaderCallError};
 use crate::forward::Forwarder;
 use crate::leader::read_index::LeaderReads;
 use crate::leader::service::LeaderServiceSlot;
 use crate::log::LogThread;
+use crate::membership::MemberChange;
+use crate::membership::origin::ChangeOrigin;
+use crate::membership::rules::Role;
 use crate::metrics::{Metrics, PeerMetrics};
 use crate::pending::PendingProposals;
 use crate::runtime::executor::{Running, Tasks};
@@ -50,9 +56,6 @@ pub use crate::config::{BootstrapMember, NodeConfig};
 #[doc(hidden)]
 pub use crate::error::{LeaderCallError as AskLeaderError, ProposeError, ReadIndexError, TransferError};
 
-/// Allowance for the bytes of a proposal that are not the command: its id, low mark and framing.
-const PROPOSAL_OVERHEAD_BYTES: usize = 64;
-
 /// This node's view of the cluster at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeStatus {
@@ -67,7 +70,7 @@ pub struct NodeStatus {
     pub committed: u64,
     /// Index of the newest applied entry.
     pub applied: u64,
-    /// Whether this member is a learner.
+    /// Whether this member is a learner. One that was added as a voter and is still catching up is not.
     pub is_learner: bool,
     /// Number of leader changes seen since the process started.
     pub leader_changes: u64,
@@ -106,7 +109,8 @@ pub(crate) struct Inner {
     pub(crate) tasks: Tasks,
     pub(crate) storage: StorageThread,
     pub(crate) threads: Mutex<Option<Threads>>,
-    pub(crate) stopping: AtomicBool,
+    pub(crate) changes: Arc<ChangeOrigin>,
+    pub(crate) is_ready_to_downgrade: Arc<AtomicBool>,
 }
 
 /// The log thread and the storage thread, which shutdown joins.
@@ -129,8 +133,19 @@ impl Node {
 
     /// Starts a node like [`Node::start`], in the given environment.
     pub async fn start_in(environment: Environment, config: NodeConfig) -> Result<Self, Fault> {
+        Self::start_with(environment, config, MembershipOptions::default()).await
+    }
+
+    /// Starts a node like [`Node::start_in`], which may also join a running cluster or force a new one.
+    pub async fn start_with(
+        environment: Environment,
+        config: NodeConfig,
+        options: MembershipOptions,
+    ) -> Result<Self, Fault> {
         let executor = environment.executor.clone();
-        let inner = executor.within(start::start(environment, config)).await?;
+        let inner = executor
+            .within(start::start(environment, config, options))
+            .await?;
         Ok(Self {
             inner: Arc::new(inner),
         })
@@ -163,24 +178,7 @@ impl Node {
         command: Command,
         reads: ResponseReads,
     ) -> Result<Outcome, ProposeError> {
-        let wait = {
-            let mut pending = self.inner.pending.lock();
-            if self.inner.stopping.load(Ordering::Relaxed) {
-                return Err(ProposeError::Stopped);
-            }
-            let (id, low) = pending.next_id();
-            let mut bytes = BytesMut::new();
-            codec::append_proposal(&mut bytes, &Proposal { id, low, command });
-            if bytes.len() > self.inner.config.max_request_bytes + PROPOSAL_OVERHEAD_BYTES {
-                return Err(ProposeError::TooLarge);
-            }
-            if !pending.has_room(bytes.len()) {
-                return Err(ProposeError::TooManyRequests);
-            }
-            pending.push(bytes.freeze(), reads, Instant::now())
-        };
-        self.inner.forwarder.wake();
-        wait.await.unwrap_or(Err(ProposeError::Stopped))
+        self.inner.forwarder.propose(command, reads).await
     }
 
     /// Returns the number of this member's proposals that have no outcome yet.
@@ -195,12 +193,7 @@ impl Node {
     /// # Errors
     /// The node is stopping, or [`Node::request_timeout`] has passed.
     pub async fn read_index(&self) -> Result<(), ReadIndexError> {
-        if self.inner.stopping.load(Ordering::Relaxed) {
-            return Err(ReadIndexError::Stopped);
-        }
-        let wait = self.inner.forwarder.reads.lock().push(Instant::now());
-        self.inner.forwarder.wake();
-        wait.await.unwrap_or(Err(ReadIndexError::Stopped))
+        self.inner.forwarder.read_index().await
     }
 
     /// Returns the store's reader. Call [`Node::read_index`] first for a linearizable read.
@@ -234,11 +227,7 @@ impl Node {
             term: leadership.term,
             committed: data.local_committed.map_or(0, |at| at.index()).max(applied),
             applied,
-            is_learner: server
-                .membership_config
-                .membership()
-                .learner_ids()
-                .any(|learner| learner == id),
+            is_learner: Role::of(server.membership_config.membership(), id) == Some(Role::Learner),
             leader_changes: self.inner.history.lock().changes,
         }
     }
@@ -300,14 +289,75 @@ impl Node {
     /// # Errors
     /// The leader refused, the node is stopping, or [`Node::request_timeout`] has passed.
     pub async fn call_leader(&self, request: Bytes) -> Result<Bytes, LeaderCallError> {
-        if self.inner.stopping.load(Ordering::Relaxed) {
-            return Err(LeaderCallError::Stopped);
+        self.inner.forwarder.call(request).await
+    }
+
+    /// Returns the members that this node has applied, by id. A member that was added as a voter is listed as one
+    /// from the start, although it catches up as a learner.
+    pub fn members(&self) -> Vec<MemberRecord> {
+        self.inner.changes.members()
+    }
+
+    /// Returns the ids of the members that were added as voters and are not promoted yet.
+    pub fn joining_voters(&self) -> Vec<u64> {
+        let applied = self.inner.changes.membership.borrow();
+        Role::JoiningVoter
+            .members(applied.membership())
+            .into_iter()
+            .collect()
+    }
+
+    /// Changes the membership, and returns the members after the change. It works on every member and retries
+    /// across leader changes.
+    ///
+    /// # Errors
+    /// The change is invalid or unsafe, or had no outcome after [`Node::request_timeout`].
+    pub async fn change_members(&self, change: MemberChange) -> Result<Vec<MemberRecord>, ChangeError> {
+        self.inner.changes.change(change).await
+    }
+
+    /// Resolves once this member has the role that it was added for: immediately for a founding member, and for a
+    /// joiner when its log has reached its addition as a learner, or its promotion. It should publish its name only
+    /// then, because the checks of membership changes take a voter with a name for one that votes.
+    pub async fn joined(&self) {
+        let mut server = self.inner.raft.server_metrics();
+        loop {
+            let role = Role::of(
+                server.borrow_and_update().membership_config.membership(),
+                self.id(),
+            );
+            if matches!(role, Some(Role::Voter | Role::Learner)) {
+                return;
+            }
+            if server.changed().await.is_err() {
+                return std::future::pending().await;
+            }
         }
-        self.inner
-            .forwarder
-            .ask(request)
-            .await
-            .unwrap_or(Err(LeaderCallError::Stopped))
+    }
+
+    /// Whether this member has never voted nor accepted an entry from a leader, so that its data directory holds
+    /// nothing that a peer relies on.
+    pub fn is_empty(&self) -> bool {
+        self.inner.changes.local.context.amnesia.is_empty()
+    }
+
+    /// Whether a downgrade is enabled and release 6d19d9b can open this member's files.
+    pub fn is_ready_to_downgrade(&self) -> bool {
+        self.inner.is_ready_to_downgrade.load(Ordering::Relaxed)
+    }
+
+    /// Transfers leadership to `target` and waits until this member sees it as the leader.
+    ///
+    /// # Errors
+    /// This node is not the leader, `target` is not a voter, or the transfer did not complete in time.
+    pub async fn transfer_leader(&self, target: u64) -> Result<(), TransferError> {
+        self.inner.changes.local.transfer.to(target).await
+    }
+
+    /// Transfers leadership to the responsive voter with the longest replicated log, if this node leads a cluster
+    /// of several voters. It gives up after 5 s, and only logs a failure.
+    pub async fn hand_over(&self) {
+        self.inner.changes.local.transfer.hand_over().await;
     }
 
     /// Returns the timeout of proposals and reads: 5 s plus two election timeouts.
@@ -320,7 +370,8 @@ impl Node {
         self.inner.config.election_timeout
     }
 
-    /// Resolves with the node's first fault. The process must then exit within 1 s.
+    /// Resolves with the node's first fault. The process must then exit within 1 s, except after
+    /// [`Fault::Removed`], which allows a graceful shutdown.
     pub async fn fault(&self) -> Fault {
         self.inner.fault.wait().await
     }
@@ -328,7 +379,6 @@ impl Node {
     /// Transfers leadership if this node has it, writes a final checkpoint, and stops all tasks and threads.
     pub async fn shutdown(&self) {
         self.hand_over().await;
-        self.inner.stopping.store(true, Ordering::Relaxed);
         self.inner.forwarder.stop();
         // First our own tasks: one of them takes the end of the core for a fault.
         self.inner.tasks.abort_all();

@@ -20,13 +20,16 @@ use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
+use super::catch_up::CatchUp;
 use super::consistency::ConsistencyCheck;
+use super::downgrade::LevelWatch;
 use super::gossip::Gossip;
 use super::purge::{Retention, purge_log};
-use super::recovery::{Opened, bootstrap, open, parent, unusable};
+use super::recovery::{Opened, bootstrap, force_new_cluster, open, parent, unusable};
+use super::roster::RosterWatch;
 use super::{Inner, Threads};
-use crate::amnesia::{AmnesiaGuard, GuardParts};
-use crate::config::NodeConfig;
+use crate::amnesia::{self, AmnesiaGuard, GuardParts};
+use crate::config::{MembershipOptions, NodeConfig};
 use crate::election::campaign::Campaign;
 use crate::election::evidence::LeaderEvidence;
 use crate::election::heartbeat::send_heartbeats;
@@ -35,11 +38,16 @@ use crate::election::vote_lease::VoteLease;
 use crate::environment::Environment;
 use crate::forward::{Forwarder, ForwarderParts, Watched};
 use crate::leader::batcher::Batcher;
-use crate::leader::read_index::{LeaderReads, MembershipNow};
+use crate::leader::read_index::LeaderReads;
 use crate::leader::service::LeaderServiceSlot;
+use crate::leader::transfer::Transfer;
 use crate::log::{LogStorage, LogThread};
+use crate::membership::leader::MemberChanges;
+use crate::membership::level::LevelKeeper;
+use crate::membership::origin::ChangeOrigin;
 use crate::metrics::Metrics;
 use crate::network::connection::PeerContext;
+use crate::network::directory::Directory;
 use crate::network::transport::{Listener, Transport};
 use crate::peer_service::PeerService;
 use crate::pending::PendingProposals;
@@ -51,7 +59,7 @@ use crate::state_machine::hashes::StateHashes;
 use crate::state_machine::snapshot::SnapshotSource;
 use crate::state_machine::storage_thread::StorageThread;
 use crate::state_machine::{Feeds, LeaseChange, Raft, StateMachine, StateMachineParts};
-use crate::type_config::TypeConfig;
+use crate::type_config::{MembershipNow, StoredMembership, TypeConfig};
 use crate::vote_state::VoteState;
 
 /// Time added to the dial and hello timeouts, beyond their multiple of the election timeout. Source: etcd's
@@ -62,6 +70,7 @@ const DIAL_EXTRA: Duration = Duration::from_secs(1);
 struct Base {
     environment: Environment,
     config: NodeConfig,
+    options: MembershipOptions,
     fault: FaultSignal,
     metrics: Arc<Metrics>,
     tasks: Tasks,
@@ -82,6 +91,7 @@ struct StateLayer {
     thread: Running,
     pending: Arc<Mutex<PendingProposals>>,
     applied: watch::Receiver<(Option<LogPosition>, u64)>,
+    membership: watch::Receiver<Arc<StoredMembership>>,
     lease_changes: mpsc::UnboundedReceiver<LeaseChange>,
     hashes: Arc<StateHashes>,
 }
@@ -91,7 +101,7 @@ struct ConsensusLayer {
     raft: Raft,
     context: Arc<PeerContext>,
     vote_state: Arc<VoteState>,
-    membership: MembershipNow,
+    network: Network,
     evidence: Arc<LeaderEvidence>,
     waiting_peers: Arc<WaitingPeers>,
     leader_reads: Arc<LeaderReads>,
@@ -106,7 +116,11 @@ struct ElectionLayer {
 }
 
 /// Recovers the data directory and starts every layer of a node.
-pub(super) async fn start(environment: Environment, config: NodeConfig) -> Result<Inner, Fault> {
+pub(super) async fn start(
+    environment: Environment,
+    config: NodeConfig,
+    options: MembershipOptions,
+) -> Result<Inner, Fault> {
     // Ports first: a port in use must not leave half a data directory behind.
     let listeners = listen(&config, environment.transport.as_ref()).await?;
     let Opened {
@@ -114,26 +128,27 @@ pub(super) async fn start(environment: Environment, config: NodeConfig) -> Resul
         recovered,
         store,
         ..
-    } = recover(&environment, &config).await?;
+    } = recover(&environment, &config, &options).await?;
     let base = Base {
         tasks: environment.executor.tasks(),
         fault: FaultSignal::default(),
         metrics: Arc::default(),
         environment,
         config,
+        options,
     };
 
     let log = start_log(&base, wal, &recovered).await?;
     let amnesia = open_amnesia_guard(&base, &log, store.reader()).await?;
     let (state, state_machine) = start_state_machine(&base, &log, store)?;
-    let context = peer_context(&base, amnesia);
-    let consensus = start_consensus(&base, &log, &state, state_machine, context).await?;
+    let consensus = start_consensus(&base, &log, &state, state_machine, amnesia).await?;
     tracing::info!(incarnation = log.incarnation, "serving peer traffic");
-    start_peer_service(&base, &state, &consensus, listeners);
     start_leader(&base, &consensus);
     let election = start_election(&base, &consensus);
-    start_maintenance(&base, &log, &state, &consensus);
+    let is_ready_to_downgrade = start_maintenance(&base, &log, &state, &consensus);
     let forwarder = start_forwarder(&base, &state, &consensus, &election);
+    let changes = start_membership(&base, &state, &consensus, &election, &forwarder);
+    start_peer_service(&base, &state, &consensus, &forwarder, &changes, listeners);
     let leader_changes = derive(&base.tasks, election.leadership.clone(), |now| {
         (now.leader, now.term)
     });
@@ -161,18 +176,26 @@ pub(super) async fn start(environment: Environment, config: NodeConfig) -> Resul
             log: log.thread,
             storage: state.thread,
         })),
-        stopping: AtomicBool::new(false),
+        changes,
+        is_ready_to_downgrade,
     })
 }
 
-/// Opens the data directory off the runtime, and bootstraps it if it is new.
-async fn recover(environment: &Environment, config: &NodeConfig) -> Result<Opened, Fault> {
+/// Opens the data directory off the runtime. It bootstraps a founding member's if that is new, and forces a new
+/// cluster on request.
+async fn recover(
+    environment: &Environment,
+    config: &NodeConfig,
+    options: &MembershipOptions,
+) -> Result<Opened, Fault> {
     let opening = {
-        let (owned, config) = (environment.clone(), config.clone());
+        let (owned, config, options) = (environment.clone(), config.clone(), options.clone());
         environment.executor.blocking(move || {
-            let mut opened = open(owned, &config)?;
-            if opened.is_new {
+            let mut opened = open(owned, &config, options.joined)?;
+            if opened.is_new && !options.joined {
                 bootstrap(&mut opened, &config)?;
+            } else if options.force_new_cluster {
+                force_new_cluster(&mut opened, &config)?;
             }
             Ok(opened)
         })
@@ -217,9 +240,14 @@ async fn open_amnesia_guard(
     let parts = GuardParts {
         id: config.id,
         disk: environment.disk.clone(),
-        path: config.data_dir.join("member").join("incarnations"),
+        path: amnesia::path_in(&config.data_dir),
         incarnation,
         progress: Box::new(move || log.progress()),
+        is_removed: Box::new({
+            let reader = reader.clone();
+            move |id| reader.is_removed(id)
+        }),
+        clears_refusal: base.options.force_new_cluster,
         has_published: Box::new(move |id| {
             let members = reader.members();
             members
@@ -261,6 +289,7 @@ fn start_state_machine(
     )?;
     let pending = Arc::new(Mutex::new(PendingProposals::new(config.id, log.incarnation)));
     let (applied_sender, applied) = watch::channel((store.applied(), reader.revision()));
+    let (membership_sender, membership) = watch::channel(Arc::default());
     let (lease_sender, lease_changes) = mpsc::unbounded_channel();
     let hashes = Arc::new(StateHashes::default());
     let state_machine = StateMachine::new(StateMachineParts {
@@ -269,6 +298,7 @@ fn start_state_machine(
         feeds: Feeds {
             pending: pending.clone(),
             applied: applied_sender,
+            membership: membership_sender,
             leases: lease_sender,
             hashes: hashes.clone(),
         },
@@ -286,6 +316,7 @@ fn start_state_machine(
         thread,
         pending,
         applied,
+        membership,
         lease_changes,
         hashes,
     };
@@ -293,7 +324,7 @@ fn start_state_machine(
 }
 
 /// Returns what peer connections need, with the timeouts derived from the election timeout.
-fn peer_context(base: &Base, amnesia: Arc<AmnesiaGuard>) -> Arc<PeerContext> {
+fn peer_context(base: &Base, amnesia: Arc<AmnesiaGuard>, directory: Directory) -> Arc<PeerContext> {
     let config = &base.config;
     Arc::new(PeerContext {
         cluster_id: config.cluster_id,
@@ -301,6 +332,7 @@ fn peer_context(base: &Base, amnesia: Arc<AmnesiaGuard>) -> Arc<PeerContext> {
         transport: base.environment.transport.clone(),
         metrics: base.metrics.clone(),
         amnesia,
+        directory,
         redial_after: config.election_timeout / 2,
         dial_timeout: 3 * config.election_timeout + DIAL_EXTRA,
         hello_timeout: config.election_timeout + DIAL_EXTRA,
@@ -317,7 +349,7 @@ async fn start_consensus(
     log: &LogLayer,
     state: &StateLayer,
     state_machine: StateMachine,
-    context: Arc<PeerContext>,
+    amnesia: Arc<AmnesiaGuard>,
 ) -> Result<ConsensusLayer, Fault> {
     let config = &base.config;
     let reader = state.reader.clone();
@@ -332,10 +364,12 @@ async fn start_consensus(
     // The network needs the read rounds, and openraft needs the network before it can report a membership.
     let server_metrics = Arc::<OnceLock<ServerMetrics>>::default();
     let membership = membership_of(server_metrics.clone());
+    let directory = Directory::new(config.id, membership.clone(), state.reader.clone());
+    let context = peer_context(base, amnesia, directory);
     let leader_reads = Arc::new(LeaderReads::new(
         config.id,
         vote_state.clone(),
-        membership.clone(),
+        membership,
         2 * config.election_timeout,
     ));
     let network = Network {
@@ -350,15 +384,21 @@ async fn start_consensus(
         reads: leader_reads.clone(),
     };
     let settings = Arc::new(raft_config(config)?);
-    let raft = Raft::new(config.id, settings, network, log.log.clone(), state_machine)
-        .await
-        .map_err(|error| unusable(&config.data_dir, format!("consensus did not start: {error}")))?;
+    let raft = Raft::new(
+        config.id,
+        settings,
+        network.clone(),
+        log.log.clone(),
+        state_machine,
+    )
+    .await
+    .map_err(|error| unusable(&config.data_dir, format!("consensus did not start: {error}")))?;
     server_metrics.get_or_init(|| raft.server_metrics());
     Ok(ConsensusLayer {
         raft,
         context,
         vote_state,
-        membership,
+        network,
         evidence,
         waiting_peers,
         leader_reads,
@@ -372,6 +412,8 @@ fn start_peer_service(
     base: &Base,
     state: &StateLayer,
     consensus: &ConsensusLayer,
+    forwarder: &Arc<Forwarder>,
+    changes: &Arc<ChangeOrigin>,
     listeners: Vec<Box<dyn Listener>>,
 ) {
     let Base {
@@ -399,6 +441,8 @@ fn start_peer_service(
             election_timeout: config.election_timeout,
         },
         hashes: state.hashes.clone(),
+        changes: changes.clone(),
+        forwarder: forwarder.clone(),
     });
     for listener in listeners {
         tasks.spawn(service.clone().listen(listener, tasks.clone()));
@@ -436,7 +480,7 @@ fn start_election(base: &Base, consensus: &ConsensusLayer) -> ElectionLayer {
     };
     let gossip = Gossip {
         context: context.clone(),
-        membership: consensus.membership.clone(),
+        raft: raft.clone(),
         election_timeout: config.election_timeout,
     };
     tasks.spawn(campaign.run(context.amnesia.admitted()));
@@ -446,8 +490,14 @@ fn start_election(base: &Base, consensus: &ConsensusLayer) -> ElectionLayer {
     ElectionLayer { leadership, history }
 }
 
-/// Starts log purging, the consistency check, and the supervision of openraft's core.
-fn start_maintenance(base: &Base, log: &LogLayer, state: &StateLayer, consensus: &ConsensusLayer) {
+/// Starts log purging, the consistency check, the supervision of openraft's core, and the preparation for a
+/// downgrade. Returns the flag that the last one sets.
+fn start_maintenance(
+    base: &Base,
+    log: &LogLayer,
+    state: &StateLayer,
+    consensus: &ConsensusLayer,
+) -> Arc<AtomicBool> {
     let Base {
         config, tasks, fault, ..
     } = base;
@@ -458,7 +508,6 @@ fn start_maintenance(base: &Base, log: &LogLayer, state: &StateLayer, consensus:
         files_max: config.max_wals,
     };
     let check = ConsistencyCheck {
-        raft: raft.clone(),
         context: consensus.context.clone(),
         hashes: state.hashes.clone(),
         fault: fault.clone(),
@@ -472,6 +521,75 @@ fn start_maintenance(base: &Base, log: &LogLayer, state: &StateLayer, consensus:
     ));
     tasks.spawn(check.run());
     tasks.spawn(watch_core(raft.clone(), fault.clone(), config.data_dir.clone()));
+    let is_ready = Arc::<AtomicBool>::default();
+    let level = LevelWatch {
+        raft: raft.clone(),
+        store: state.reader.clone(),
+        is_ready: is_ready.clone(),
+    };
+    tasks.spawn(level.run());
+    is_ready
+}
+
+/// Starts the tasks that promote joining voters, keep the feature level, act on applied changes and report a
+/// joiner's progress. Returns the entry point of membership changes.
+fn start_membership(
+    base: &Base,
+    state: &StateLayer,
+    consensus: &ConsensusLayer,
+    election: &ElectionLayer,
+    forwarder: &Arc<Forwarder>,
+) -> Arc<ChangeOrigin> {
+    let Base { config, tasks, .. } = base;
+    let ConsensusLayer { raft, context, .. } = consensus;
+    let (election_timeout, request_timeout) = (config.election_timeout, config.request_timeout());
+    let local = Arc::new(MemberChanges {
+        context: context.clone(),
+        raft: raft.clone(),
+        store: state.reader.clone(),
+        reads: consensus.leader_reads.clone(),
+        transfer: Transfer {
+            id: config.id,
+            raft: raft.clone(),
+            leadership: election.leadership.clone(),
+            election_timeout,
+            request_timeout,
+        },
+        applied: state.applied.clone(),
+        election_timeout,
+        request_timeout,
+        one_at_a_time: tokio::sync::Mutex::default(),
+    });
+    let level = LevelKeeper {
+        context: context.clone(),
+        store: state.reader.clone(),
+        forwarder: forwarder.clone(),
+        leadership: election.leadership.clone(),
+        membership: state.membership.clone(),
+    };
+    let roster = RosterWatch {
+        network: consensus.network.clone(),
+        forwarder: forwarder.clone(),
+        fault: base.fault.clone(),
+    };
+    tasks.spawn(local.clone().promote_joining_voters());
+    tasks.spawn(level.run());
+    tasks.spawn(roster.run(state.membership.clone()));
+    if base.options.joined && !context.amnesia.has_run(config.id) {
+        let catch_up = CatchUp {
+            context: context.clone(),
+            store: state.reader.clone(),
+            evidence: consensus.evidence.clone(),
+        };
+        tasks.spawn(catch_up.run());
+    }
+    Arc::new(ChangeOrigin {
+        local,
+        options: base.options.clone(),
+        leadership: election.leadership.clone(),
+        membership: state.membership.clone(),
+        one_at_a_time: tokio::sync::Mutex::default(),
+    })
 }
 
 /// Starts the task that takes the requests of this member's clients to the leader.
@@ -490,12 +608,12 @@ fn start_forwarder(
         leader_service: consensus.leader_service.clone(),
         request_timeout: base.config.request_timeout(),
         election_timeout: base.config.election_timeout,
+        max_request_bytes: base.config.max_request_bytes,
     }));
     let watched = Watched {
         leadership: election.leadership.clone(),
         history: election.history.clone(),
         applied: state.applied.clone(),
-        membership: consensus.membership.clone(),
     };
     let running = forwarder.clone();
     base.tasks.spawn(async move { running.run(watched).await });

@@ -1,11 +1,13 @@
 //! Inbound RPCs: accepts peer connections, and serves each in its own task.
 //!
-//! Nothing reaches openraft before the hello has passed the checks of cluster id, member id, protocol version
-//! and lost state. The hello's purpose then selects the handler: [`raft`] for appends and votes, [`snapshot`]
-//! for snapshots, and [`forward`] for requests to the leader. State hashes and incarnation reports are served
-//! here. [`validate`] decodes and checks the requests.
+//! Nothing reaches openraft before the hello has passed the checks of cluster id, member id, protocol version,
+//! removal and lost state. The hello's purpose then selects the handler: [`raft`] for appends and votes,
+//! [`snapshot`] for snapshots, [`forward`] for requests to the leader, and [`members`] for membership changes and
+//! joining members. State hashes and incarnation reports are served here. [`validate`] decodes and checks the
+//! requests.
 
 mod forward;
+mod members;
 mod raft;
 mod snapshot;
 pub(crate) mod validate;
@@ -16,14 +18,18 @@ use std::sync::Arc;
 
 use kelson_proto::peer;
 use kelson_storage::disk::Disk;
-use openraft::async_runtime::WatchReceiver;
+use kelson_storage::error::Fault;
+use kelson_storage::feature_level::FeatureLevel;
+use kelson_storage::mutant;
 
 use crate::codec::invalid;
 use crate::election::evidence::LeaderEvidence;
 use crate::election::vote_lease::VoteLease;
+use crate::forward::Forwarder;
 use crate::leader::batcher::Batcher;
 use crate::leader::read_index::LeaderReads;
 use crate::leader::service::LeaderServiceSlot;
+use crate::membership::origin::ChangeOrigin;
 use crate::metrics::PeerMetrics;
 use crate::network::connection::PeerContext;
 use crate::network::frame::{FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
@@ -50,6 +56,8 @@ pub(crate) struct PeerService {
     pub(crate) vote_lease: VoteLease,
     /// This member's state hashes at its newest positions.
     pub(crate) hashes: Arc<StateHashes>,
+    pub(crate) changes: Arc<ChangeOrigin>,
+    pub(crate) forwarder: Arc<Forwarder>,
 }
 
 impl PeerService {
@@ -81,17 +89,12 @@ impl PeerService {
             .map_err(|_| {
                 io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for the peer's hello")
             })??;
-        let (hello, report) = hello.hello()?;
-        let (refusal, own_report) = match self.refusal(&hello) {
-            Some(refusal) => (Some(refusal), None),
-            None => {
-                let refusal = self.check_incarnations(&hello, report.as_ref()).await.err();
-                (
-                    refusal,
-                    report.map(|_| self.context.amnesia.report_for(hello.from)),
-                )
-            }
+        let (hello, extension) = hello.hello()?;
+        let mut own = peer::HelloExtension {
+            feature_level_max: FeatureLevel::MAX.number(),
+            ..peer::HelloExtension::default()
         };
+        let refusal = self.admit(&hello, &extension, &mut own).await.err();
         let answer = peer::Hello {
             cluster_id: self.context.cluster_id,
             from: self.context.id,
@@ -100,7 +103,7 @@ impl PeerService {
             purpose: hello.purpose,
             refusal: refusal.clone().unwrap_or_default(),
         };
-        writer.put_hello(&answer, own_report);
+        writer.put_extended(Kind::Hello, &answer, &own);
         writer.flush_within(self.context.reply_timeout).await?;
         if let Some(refusal) = refusal {
             kelson_storage::cover!("peer_refused");
@@ -123,13 +126,88 @@ impl PeerService {
                 ended
             }
             Some(Purpose::Snapshot) => self.serve_snapshots(reader, writer, &peer).await,
-            Some(Purpose::Forward) => self.serve_forward(hello.from, reader, writer).await,
+            Some(Purpose::Forward) => {
+                self.until_removed(hello.from, self.serve_forward(hello.from, reader, writer))
+                    .await
+            }
             Some(Purpose::Agreement) => self.serve_agreement(reader, writer).await,
-            Some(Purpose::Incarnations) => self.serve_incarnations(hello.from, reader, writer).await,
+            Some(Purpose::Incarnations) => {
+                self.until_removed(hello.from, self.serve_incarnations(hello.from, reader, writer))
+                    .await
+            }
+            Some(Purpose::Members) => self.serve_change(reader, writer).await,
+            Some(Purpose::Join) => self.serve_join(reader, writer).await,
             None => Err(invalid(format!(
                 "connection for unknown purpose {}",
                 hello.purpose
             ))),
+        }
+    }
+
+    /// Checks a peer's hello, and fills in the extension of the response. The error is the refusal.
+    async fn admit(
+        &self,
+        hello: &peer::Hello,
+        extension: &peer::HelloExtension,
+        own: &mut peer::HelloExtension,
+    ) -> Result<(), String> {
+        let context = &self.context;
+        let is_joining = Purpose::of(hello.purpose) == Some(Purpose::Join);
+        if !is_joining {
+            if hello.cluster_id != context.cluster_id {
+                return Err("cluster ID mismatch".to_owned());
+            }
+            // Both come before the check of the member id. A removed member may know only addresses that new members
+            // have taken over, and a joiner that was replaced before its first contact hears only from its successor's
+            // peers. An unknown id is accepted: a lagging member may not know its leader yet.
+            // M50: a removed member is never told.
+            if context.directory.is_removed(hello.from) && !mutant!("M50") {
+                kelson_storage::cover!("removed_member_refused");
+                own.removed = true;
+                return Err(Fault::Removed.to_string());
+            }
+            context
+                .directory
+                .hear(extension)
+                .map_err(|error| error.to_string())?;
+            if hello.to != context.id {
+                return Err("member ID mismatch".to_owned());
+            }
+        }
+        if hello.version != PROTOCOL_VERSION {
+            return Err(format!(
+                "protocol version {} is not {PROTOCOL_VERSION}",
+                hello.version
+            ));
+        }
+        if is_joining {
+            return Ok(());
+        }
+        let report = extension.incarnations.as_ref();
+        let checked = self.check_incarnations(hello, report).await;
+        own.incarnations = report.map(|_| context.amnesia.report_for(hello.from));
+        checked.inspect(|()| context.directory.connected(hello.from, extension))
+    }
+
+    /// Runs `serving` until it ends or `peer` is removed. The peer learns of its removal when it reconnects.
+    async fn until_removed(
+        &self,
+        peer: u64,
+        serving: impl Future<Output = io::Result<()>>,
+    ) -> io::Result<()> {
+        let mut membership = self.changes.membership.clone();
+        let removed = async {
+            // The channel closes only when the node stops.
+            drop(
+                membership
+                    .wait_for(|now| now.get_node(&peer).is_none() && self.context.directory.is_removed(peer))
+                    .await,
+            );
+        };
+        tokio::select! {
+            biased;
+            ended = serving => ended,
+            () = removed => Ok(()),
         }
     }
 
@@ -173,32 +251,10 @@ impl PeerService {
 
     /// Members alone are remembered: whoever knows the cluster's id can say hello under any number of names.
     fn metrics_of(&self, id: u64) -> Arc<PeerMetrics> {
-        let metrics = self.raft.server_metrics();
-        let is_member = metrics
-            .borrow_watched()
-            .membership_config
-            .membership()
-            .get_node(&id)
-            .is_some();
-        if is_member {
+        if self.context.directory.members().get_node(&id).is_some() {
             self.context.metrics.peer(id)
         } else {
             Arc::default()
-        }
-    }
-
-    fn refusal(&self, hello: &peer::Hello) -> Option<String> {
-        if hello.cluster_id != self.context.cluster_id {
-            Some("cluster ID mismatch".to_owned())
-        } else if hello.to != self.context.id {
-            Some("member ID mismatch".to_owned())
-        } else if hello.version != PROTOCOL_VERSION {
-            Some(format!(
-                "protocol version {} is not {PROTOCOL_VERSION}",
-                hello.version
-            ))
-        } else {
-            None
         }
     }
 

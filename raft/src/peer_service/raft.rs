@@ -78,6 +78,7 @@ impl PeerService {
                         Kind::Append => {
                             let Append { request, quiet } = append_request(frame, self.context.id)?;
                             *replicates = true;
+                            self.evidence.leader_committed(request.leader_commit.map_or(0, |id| id.index()));
                             // The response may wait for a slow fsync, which must not look like a silent leader.
                             if self.vote_lease.vote_state.followed(self.context.id) == Some(request.vote) {
                                 self.evidence.append_received();

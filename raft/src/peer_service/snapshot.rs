@@ -16,6 +16,7 @@ use super::validate::vote_of_another;
 use crate::codec::{decode_membership, invalid, log_id_of, vote_message};
 use crate::metrics::{InFlight, PeerMetrics};
 use crate::network::frame::{FrameReader, FrameWriter, Kind};
+use crate::progress::Progress;
 use crate::state_machine::snapshot::SnapshotData;
 use crate::type_config::{SnapshotMeta, StoredMembership, Vote};
 
@@ -30,8 +31,11 @@ impl PeerService {
         while let Some(frame) = reader.next().await? {
             let _arriving = InFlight::new(&peer.snapshots_arriving);
             let began = Instant::now();
-            let begin: peer::SnapshotBegin = frame.expect(Kind::SnapshotBegin)?;
-            let reply = match self.receive_with_progress(&begin, &mut reader, &mut writer).await {
+            let (begin, size): (_, peer::SnapshotBeginExtension) = frame.extended(Kind::SnapshotBegin)?;
+            let reply = match self
+                .receive_with_progress(&begin, size.bytes, &mut reader, &mut writer)
+                .await
+            {
                 Ok(vote) => {
                     peer.snapshots_received.observe(began.elapsed());
                     peer::SnapshotReply {
@@ -62,10 +66,11 @@ impl PeerService {
     async fn receive_with_progress(
         &self,
         begin: &peer::SnapshotBegin,
+        total_bytes: u64,
         reader: &mut FrameReader,
         writer: &mut FrameWriter,
     ) -> io::Result<peer::Vote> {
-        let mut receiving = std::pin::pin!(self.receive_snapshot(begin, reader));
+        let mut receiving = std::pin::pin!(self.receive_snapshot(begin, total_bytes, reader));
         let mut ticks = tokio::time::interval(self.context.redial_after);
         let mut is_heard = true;
         loop {
@@ -84,6 +89,7 @@ impl PeerService {
     async fn receive_snapshot(
         &self,
         begin: &peer::SnapshotBegin,
+        total_bytes: u64,
         reader: &mut FrameReader,
     ) -> io::Result<peer::Vote> {
         let vote = vote_of_another(begin.vote.as_ref(), self.context.id)?;
@@ -93,7 +99,9 @@ impl PeerService {
             last_membership: StoredMembership::new(begin.membership_at.as_ref().map(log_id_of), membership),
         };
         let path = snapshot_path(&*self.disk, &self.snapshot_directory);
-        let installed = self.install_snapshot(vote, meta, &path, reader).await;
+        let installed = self
+            .install_snapshot(vote, meta, &path, total_bytes, reader)
+            .await;
         if self.disk.try_exists(&path)? {
             // It broke off, or openraft did not want it: it came from a leader of the past, or too late.
             self.disk.remove(&path)?;
@@ -106,10 +114,13 @@ impl PeerService {
         vote: Vote,
         meta: SnapshotMeta,
         path: &Path,
+        total_bytes: u64,
         reader: &mut FrameReader,
     ) -> io::Result<peer::Vote> {
         let (disk, target) = (self.disk.clone(), path.to_owned());
         let began = Instant::now();
+        let (mut progress, mut received_bytes) = (Progress::new(0, began), 0);
+        tracing::info!("total-bytes" = total_bytes, "receiving database snapshot");
         let mut image = self
             .executor
             .blocking(move || ImageReader::create(disk, &target))
@@ -122,6 +133,16 @@ impl PeerService {
                 })??;
             match frame.kind {
                 Kind::SnapshotData => {
+                    received_bytes += frame.body.len() as u64;
+                    if let Some(report) = progress.report(received_bytes, total_bytes, Instant::now()) {
+                        tracing::info!(
+                            "received-bytes" = received_bytes,
+                            "total-bytes" = total_bytes,
+                            percent = report.percent,
+                            "time-left" = report.time_left(),
+                            "receiving database snapshot"
+                        );
+                    }
                     let fed = self.executor.blocking(move || {
                         image.feed(frame.body)?;
                         Ok(image)
@@ -132,6 +153,7 @@ impl PeerService {
                 kind => return Err(invalid(format!("{kind:?} frame inside a snapshot"))),
             }
         }
+        tracing::info!("received-bytes" = received_bytes, took = ?began.elapsed(), "received database snapshot");
         let finishing = Instant::now();
         self.executor.blocking(move || image.finish()).await?;
         self.context.metrics.database_fsync.observe(finishing.elapsed());

@@ -13,6 +13,7 @@ use std::io;
 use kelson_storage::mutant;
 use parking_lot::Mutex;
 
+use crate::error::replacement_steps;
 use crate::type_config::{LogId, Vote};
 
 /// The highest log id that each peer has acknowledged to this leader.
@@ -50,6 +51,11 @@ impl Acknowledged {
         }
     }
 
+    /// Forgets a removed member.
+    pub(crate) fn forget(&self, peer: u64) {
+        self.peers.lock().remove(&peer);
+    }
+
     /// Checks a report that `peer` lacks the entry `conflict`. Returns an error if it had acknowledged that
     /// entry to the same leader.
     pub(crate) fn refused(&self, peer: u64, vote: &Vote, conflict: &LogId) -> io::Result<()> {
@@ -71,7 +77,8 @@ impl Acknowledged {
                 acknowledged_index = known.matching.index,
                 missing_index = conflict.index,
                 "the log of a remote peer went back: it has lost entries that it had acknowledged; start it on the \
-                 data directory that it last ran on"
+                 data directory that it last ran on, or replace it: {}",
+                replacement_steps(peer)
             );
         }
         Err(io::Error::new(

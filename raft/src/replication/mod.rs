@@ -60,25 +60,35 @@ pub(crate) struct Network {
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = PeerClient;
 
-    async fn new_client(&mut self, target: u64, node: &PeerNode) -> PeerClient {
-        self.client(target, node, Purpose::Append)
+    async fn new_client(&mut self, target: u64, _: &PeerNode) -> PeerClient {
+        self.client(target, Purpose::Append)
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, node: &PeerNode) -> PeerClient {
-        self.client(target, node, Purpose::Heartbeat)
+    async fn new_heartbeat_client(&mut self, target: u64, _: &PeerNode) -> PeerClient {
+        self.client(target, Purpose::Heartbeat)
     }
 
-    async fn new_snapshot_client(&mut self, target: u64, node: &PeerNode) -> PeerClient {
-        self.client(target, node, Purpose::Snapshot)
+    async fn new_snapshot_client(&mut self, target: u64, _: &PeerNode) -> PeerClient {
+        self.client(target, Purpose::Snapshot)
     }
 }
 
 impl Network {
-    fn client(&self, target: u64, node: &PeerNode, purpose: Purpose) -> PeerClient {
+    /// Drops all that is kept for a removed member.
+    pub(crate) fn forget(&self, peer: u64) {
+        self.acknowledged.forget(peer);
+        self.waiting_peers.forget(peer);
+        self.vote_connections.forget(peer);
+        self.reads.forget(peer);
+        self.context.amnesia.forget(peer);
+        self.context.directory.disconnected(peer);
+        self.context.metrics.forget(peer);
+    }
+
+    fn client(&self, target: u64, purpose: Purpose) -> PeerClient {
         PeerClient {
             network: self.clone(),
             target,
-            urls: node.urls.clone(),
             purpose,
             channel: None,
             connecting: Mutex::default(),
@@ -122,7 +132,6 @@ type Connecting = BoxFuture<'static, io::Result<Connection>>;
 pub(crate) struct PeerClient {
     network: Network,
     target: u64,
-    urls: Vec<String>,
     purpose: Purpose,
     channel: Option<Channel>,
     /// A connection under way. openraft drops a heartbeat that takes longer than the time to the next one, and a
@@ -148,8 +157,8 @@ impl PeerClient {
         }
         let connecting = self.connecting.get_mut().get_or_insert_with(|| {
             let (context, target) = (self.network.context.clone(), self.target);
-            let (urls, purpose) = (self.urls.clone(), self.purpose);
-            Box::pin(async move { Connection::connect(&context, target, &urls, purpose).await })
+            let purpose = self.purpose;
+            Box::pin(async move { Connection::connect(&context, target, purpose).await })
         });
         let connected = connecting.await;
         *self.connecting.get_mut() = None;

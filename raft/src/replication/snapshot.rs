@@ -35,15 +35,18 @@ impl PeerClient {
             Some(channel) => channel,
             None => {
                 let context = &self.network.context;
-                Channel::new(Connection::connect(context, self.target, &self.urls, self.purpose).await?)
+                Channel::new(Connection::connect(context, self.target, self.purpose).await?)
             }
         };
         let connection = &mut channel.connection;
         let bound = self.network.context.reply_timeout;
         let mut image = self.network.snapshots.open().await?;
+        let size = peer::SnapshotBeginExtension {
+            bytes: image.estimated_bytes(),
+        };
         connection
             .writer
-            .put(Kind::SnapshotBegin, &begin_message(vote, &image)?);
+            .put_extended(Kind::SnapshotBegin, &begin_message(vote, &image)?, &size);
         loop {
             let (returned, frame) = self.network.snapshots.next_frame(image).await?;
             image = returned;

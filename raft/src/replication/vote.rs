@@ -25,6 +25,11 @@ pub(crate) struct VoteConnections {
 }
 
 impl VoteConnections {
+    /// Closes the connection to a removed member.
+    pub(super) fn forget(&self, peer: u64) {
+        self.kept.lock().remove(&peer);
+    }
+
     /// Takes the connection to `peer` if it is open and owes no response.
     pub(super) fn take_idle(&self, peer: u64) -> Option<Channel> {
         let mut kept = self.kept.lock();

@@ -22,6 +22,11 @@ impl WaitingPeers {
         self.last.lock().insert(peer, Instant::now());
     }
 
+    /// Forgets a removed member.
+    pub(crate) fn forget(&self, peer: u64) {
+        self.last.lock().remove(&peer);
+    }
+
     /// Whether clients of the peer may be waiting.
     pub(crate) fn may_wait(&self, peer: u64) -> bool {
         let last = self.last.lock();

@@ -78,6 +78,8 @@ pub(crate) struct Feeds {
     pub(crate) pending: Arc<Mutex<PendingProposals>>,
     /// The newest applied position and the main revision there.
     pub(crate) applied: watch::Sender<(Option<LogPosition>, u64)>,
+    /// The newest applied membership.
+    pub(crate) membership: watch::Sender<Arc<StoredMembership>>,
     /// Lease changes, for the lease expiry task.
     pub(crate) leases: mpsc::UnboundedSender<LeaseChange>,
     /// State hashes, for the consistency check.
@@ -102,33 +104,34 @@ pub(crate) struct StateMachine {
     memberships: Memberships,
 }
 
-/// The memberships that were in force at positions a checkpoint may have, oldest first.
-#[derive(Default)]
+/// The memberships that were in force at positions a checkpoint may have, oldest first. Clones share the list,
+/// so that a snapshot builder sees those that are applied while it waits for its checkpoint.
+#[derive(Clone, Default)]
 struct Memberships {
-    known: Vec<StoredMembership>,
+    known: Arc<Mutex<Vec<StoredMembership>>>,
 }
 
 impl Memberships {
-    fn add(&mut self, membership: StoredMembership) {
-        self.known.push(membership);
+    fn add(&self, membership: StoredMembership) {
+        self.known.lock().push(membership);
     }
 
     /// The membership of a checkpoint at `at`. Older ones are forgotten: checkpoints only move on.
-    fn at(&mut self, at: Option<LogPosition>) -> StoredMembership {
+    fn at(&self, at: Option<LogPosition>) -> StoredMembership {
         let at = at.map(log_id);
-        let later = self
-            .known
+        let mut known = self.known.lock();
+        let later = known
             .iter()
             .position(|membership| *membership.log_id() > at)
-            .unwrap_or(self.known.len());
+            .unwrap_or(known.len());
         if later > 1 {
-            self.known.drain(..later - 1);
+            known.drain(..later - 1);
         }
-        self.known.first().cloned().unwrap_or_default()
+        known.first().cloned().unwrap_or_default()
     }
 
     fn newest(&self) -> StoredMembership {
-        self.known.last().cloned().unwrap_or_default()
+        self.known.lock().last().cloned().unwrap_or_default()
     }
 }
 
@@ -188,12 +191,13 @@ impl StateMachine {
             warning_apply_duration,
             metrics,
         } = parts;
-        let mut memberships = Memberships::default();
+        let memberships = Memberships::default();
         if let Some((at, bytes)) = store.membership() {
             let membership = decode_membership(bytes)
                 .map_err(|error| Fault::damaged(&database, 0, format!("membership: {error}")))?;
             memberships.add(StoredMembership::new(at.map(log_id), membership));
         }
+        feeds.membership.send_replace(Arc::new(memberships.newest()));
         feeds
             .applied
             .send_replace((store.applied(), store.reader().revision()));
@@ -242,6 +246,9 @@ impl StateMachine {
         let membership = apply_entry(store, id, payload, &mut sink)?;
         if let Some(membership) = membership {
             self.memberships.add(StoredMembership::new(Some(id), membership));
+            self.feeds
+                .membership
+                .send_replace(Arc::new(self.memberships.newest()));
         }
         self.feeds.hashes.record(at, store.rolling_hash());
         let took = began.elapsed();
@@ -361,7 +368,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
         SnapshotBuilder {
             storage: self.storage.clone(),
-            known: self.memberships.known.clone(),
+            memberships: self.memberships.clone(),
         }
     }
 

@@ -22,7 +22,7 @@ use super::storage_thread::StorageThread;
 use super::{LeaseChange, Memberships, StateMachine};
 use crate::metrics::InFlight;
 use crate::runtime::executor::{Blocked, Executor};
-use crate::type_config::{SnapshotMeta, StoredMembership, TypeConfig, log_id, position};
+use crate::type_config::{SnapshotMeta, TypeConfig, log_id, position};
 
 /// The handle that openraft passes around in place of a snapshot's data.
 pub(crate) enum SnapshotData {
@@ -81,7 +81,7 @@ impl SnapshotSource {
 /// Builds a snapshot for openraft by forcing a durable checkpoint and reporting its position.
 pub(crate) struct SnapshotBuilder {
     pub(super) storage: StorageThread,
-    pub(super) known: Vec<StoredMembership>,
+    pub(super) memberships: Memberships,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
@@ -95,10 +95,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
             .checkpoint()
             .await
             .ok_or_else(|| io::Error::other("the storage thread has stopped"))?;
-        let mut memberships = Memberships {
-            known: std::mem::take(&mut self.known),
-        };
-        let last_membership = memberships.at(Some(durable));
+        let last_membership = self.memberships.at(Some(durable));
         Ok(Snapshot {
             meta: SnapshotMeta {
                 last_log_id: Some(log_id(durable)),
@@ -185,8 +182,10 @@ impl StateMachine {
             self.feeds.hashes.record(at, store.rolling_hash());
         }
         self.store = Some(store);
-        self.memberships = Memberships::default();
         self.memberships.add(meta.last_membership.clone());
+        self.feeds
+            .membership
+            .send_replace(Arc::new(meta.last_membership.clone()));
         let _ = self.feeds.leases.send(LeaseChange::Reset);
         self.publish();
         Ok(())

@@ -39,7 +39,10 @@ impl Bootstrap {
             format!("couldn't find local name {name:?} in the initial cluster configuration")
         })?;
         check_duplicates(&by_name)?;
-        check_own(name, own, &cluster.advertise_peer_urls)?;
+        // etcd compares them only for a founding member.
+        if !cluster.joins_existing {
+            check_own(name, own, &cluster.advertise_peer_urls)?;
+        }
         if let Some(url) = by_name.values().flatten().find(|url| !url.is_tcp()) {
             return Err(format!(
                 "peer URLs cannot be Unix sockets: --initial-cluster has {url}"
@@ -126,7 +129,7 @@ fn check_own(name: &str, in_cluster: &[Url], advertised: &[Url]) -> Result<(), S
 }
 
 /// All addresses behind `urls`; none when a name does not resolve.
-fn resolved(urls: &[Url]) -> Option<Vec<std::net::SocketAddr>> {
+pub(crate) fn resolved(urls: &[Url]) -> Option<Vec<std::net::SocketAddr>> {
     let mut addresses = Vec::new();
     for url in urls {
         addresses.extend(url.resolve().ok()?);

@@ -48,6 +48,8 @@ pub struct Config {
     pub wal_dir: Option<PathBuf>,
     /// What all members should agree on.
     pub cluster: ClusterSettings,
+    /// How this member enters the cluster, and which membership changes it allows.
+    pub membership: MembershipSettings,
     /// Where this member listens.
     pub listen: Listen,
     /// TLS.
@@ -122,6 +124,20 @@ pub struct ClusterSettings {
     pub auto_compaction: Option<AutoCompaction>,
     /// `--quota-backend-bytes`; none: no quota.
     pub quota_backend_bytes: Option<u64>,
+}
+
+/// How a member enters its cluster, and which membership changes it allows its clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MembershipSettings {
+    /// `--strict-reconfig-check`.
+    pub strict_reconfig_check: bool,
+    /// `--max-learners`.
+    pub max_learners: u64,
+    /// `--force-new-cluster`.
+    pub force_new_cluster: bool,
+    /// `--self-heal`.
+    pub self_heal: bool,
 }
 
 /// Where this member listens.

@@ -14,7 +14,7 @@ use super::tls::Security;
 use super::urls::Url;
 use super::{
     AutoCompaction, ClusterSettings, Config, Keepalive, Limits, Listen, LogFormat, LogLevel, LogOutput,
-    LogSettings,
+    LogSettings, MembershipSettings,
 };
 use crate::response_budget::{RESPONSE_MEMORY_BYTES_DEFAULT, RESPONSE_MEMORY_BYTES_MIN};
 
@@ -73,6 +73,13 @@ pub(super) fn config(
             .filter(|dir| !dir.is_empty())
             .map(PathBuf::from),
         cluster: cluster(values, &name, advertise.peer)?,
+        membership: MembershipSettings {
+            strict_reconfig_check: values.bool("strict-reconfig-check"),
+            // As in etcd, a negative limit allows no learner.
+            max_learners: u64::try_from(values.int("max-learners")).unwrap_or(0),
+            force_new_cluster: values.bool("force-new-cluster"),
+            self_heal: values.bool("self-heal"),
+        },
         listen,
         security,
         advertise_client_urls: advertise.client,

@@ -158,6 +158,7 @@ pub(super) fn write(text: &mut Text, node: &Node) {
         &meters.checkpoint,
     );
     apply(text, meters);
+    membership(text, node);
     snapshots(text, meters);
     peers(text, node);
 }
@@ -176,6 +177,33 @@ fn apply(text: &mut Text, meters: &Metrics) {
             let labels = [("version", "v3"), ("op", operation), ("success", succeeded)];
             text.histogram_samples(name, &labels, histogram);
         }
+    }
+}
+
+fn membership(text: &mut Text, node: &Node) {
+    text.gauge(
+        "kelson_cluster_feature_level",
+        "The cluster's feature level, as this member has applied it.",
+        node.reader().feature_level(),
+    );
+    text.gauge(
+        "kelson_cluster_joining_voters",
+        "Members that were added as voters and have not caught up yet.",
+        node.joining_voters().len(),
+    );
+    text.counter(
+        "etcd_server_learner_promote_successes",
+        "Promotions while this member was the leader, including automatic ones.",
+        node.metrics().promotions.get(),
+    );
+    let name = "etcd_server_learner_promote_failures";
+    text.family(
+        name,
+        "counter",
+        "Promotions that this member refused as the leader.",
+    );
+    for (reason, count) in node.metrics().promotion_failures() {
+        text.sample(name, &[("Reason", reason)], count);
     }
 }
 

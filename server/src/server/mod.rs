@@ -1,17 +1,19 @@
 //! The server process: builds, connects, owns and stops every part of a member.
 //!
-//! Startup binds the ports (`listeners.rs`), claims the data directory, starts the Raft node, the watch hub
-//! and the lease keeper, and publishes the member's name and client URLs (`publish.rs`). The metrics
-//! listeners serve before the node starts. Client connections wait in the listen backlog until publication
-//! has been applied; then [`systemd`] is notified and `auto_compaction.rs` starts.
+//! Startup binds the ports (`listeners.rs`), claims the data directory, determines the member's ids (`plan.rs`,
+//! `join/`), starts the Raft node, the watch hub and the lease keeper, and publishes the member's name and client
+//! URLs (`publish.rs`). The metrics listeners serve before the node starts. Client connections wait in the listen
+//! backlog until publication has been applied; then [`systemd`] is notified and `auto_compaction.rs` starts.
 //!
-//! A graceful shutdown, triggered by [`signals`], transfers leadership, drains client calls, and then stops
-//! the node and its log. A fault ends the process with exit code 1.
+//! A graceful shutdown, triggered by [`signals`] or by the member's removal, transfers leadership, drains client
+//! calls, and then stops the node and its log. A fault ends the process with exit code 1.
 
 mod auto_compaction;
 #[cfg(debug_assertions)]
 pub mod fail_points;
+mod join;
 mod listeners;
+mod plan;
 mod publish;
 pub mod signals;
 pub mod systemd;
@@ -21,7 +23,6 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kelson_raft::config::NodeConfig;
 use kelson_raft::environment::Environment;
 use kelson_raft::node::Node;
 use kelson_storage::error::Fault;
@@ -32,10 +33,9 @@ use tracing::{error, info, warn};
 
 use self::signals::Signals;
 use crate::config::Config;
-use crate::config::bootstrap::Bootstrap;
 use crate::config::tls_policy::Policy;
 use crate::config::urls;
-use crate::data_dir::{DataDir, Identity, Recorded};
+use crate::data_dir::DataDir;
 use crate::http::member::Running;
 use crate::http::{Endpoints, Surface};
 use crate::lease::LeaseKeeper;
@@ -76,11 +76,33 @@ pub async fn run(config: Config) -> ExitCode {
         Ok(signals) => signals,
         Err(cause) => return failed(&ServerError::Start(format!("cannot listen for signals: {cause}"))),
     };
-    match Server::start(config, &mut signals).await {
-        Ok(Some(server)) => server.serve(&mut signals).await,
-        Ok(None) => ExitCode::SUCCESS,
-        Err(cause) => failed(&cause),
+    let config = Arc::new(config);
+    log_configuration(&config);
+    let mut is_refused = false;
+    loop {
+        match Server::start(config.clone(), &mut signals, is_refused).await {
+            Ok(Startup::Serving(server)) => return server.serve(&mut signals).await,
+            Ok(Startup::Ended(code)) => return code,
+            Ok(Startup::Refused) => is_refused = true,
+            Err(cause) => return failed(&cause),
+        }
     }
+}
+
+/// How a startup ended.
+enum Startup {
+    Serving(Box<Server>),
+    /// The member was told to stop, or was removed.
+    Ended(ExitCode),
+    /// The cluster refused the member's id while its directory was empty. The directory is discarded, and the
+    /// member starts over.
+    Refused,
+}
+
+/// Logs etcd's lines for a member that was removed. That is no failure: the process exits with code 0.
+fn log_removal() {
+    warn!(error = %Fault::Removed, "server error");
+    warn!("data-dir used by this member must be removed");
 }
 
 fn failed(cause: &ServerError) -> ExitCode {
@@ -97,7 +119,7 @@ struct Server {
     config: Arc<Config>,
     node: Node,
     /// Held until the node has stopped: nobody else may open the data.
-    _data_dir: DataDir,
+    data_dir: DataDir,
     stop: Stop,
     /// Connections.
     connections: TaskTracker,
@@ -111,18 +133,16 @@ struct Server {
 }
 
 impl Server {
-    /// None: told to stop while starting.
-    async fn start(config: Config, signals: &mut Signals) -> Result<Option<Self>, ServerError> {
-        let config = Arc::new(config);
-        log_configuration(&config);
+    /// Starts a member. `is_refused` says that the previous attempt ended with [`Startup::Refused`].
+    async fn start(
+        config: Arc<Config>,
+        signals: &mut Signals,
+        is_refused: bool,
+    ) -> Result<Startup, ServerError> {
         let (policy, _) = Policy::new(&config.security.policy).map_err(ServerError::Start)?;
         let rejections = Arc::new(Rejections::default());
         let listeners = Listeners::bind(&config, &policy, &rejections).map_err(ServerError::Start)?;
-        let data_dir = DataDir::claim(&config).map_err(ServerError::Start)?;
-        let (identity, node_config) = plan(&config, data_dir.recorded()).map_err(ServerError::Start)?;
-        if !data_dir.recorded().is_some_and(|recorded| recorded.started) {
-            data_dir.record(identity, false).map_err(ServerError::Start)?;
-        }
+        let mut data_dir = DataDir::claim(&config).map_err(ServerError::Start)?;
 
         let stop = Stop::default();
         let connections = TaskTracker::new();
@@ -143,18 +163,28 @@ impl Server {
         }
 
         let transport = listeners::peers(&config, &policy, rejections.clone()).map_err(ServerError::Start)?;
+        let planning = plan::plan(&config, &mut data_dir, &transport, is_refused);
+        let Some(plan) = unless_stopped(signals, planning).await else {
+            return Ok(Startup::Ended(ExitCode::SUCCESS));
+        };
+        let plan = plan.map_err(ServerError::Start)?;
         let environment = Environment {
             disk: Arc::new(config.disk()),
             transport: Arc::new(transport),
-            ..Environment::real(&node_config)
+            ..Environment::real(&plan.node)
         };
-        let starting = Node::start_in(environment, node_config);
-        let Some(started) = unless_stopped(signals, starting).await else {
-            return Ok(None);
+        let node = match unless_stopped(signals, Node::start_with(environment, plan.node, plan.options)).await
+        {
+            Some(Ok(node)) => node,
+            Some(Err(Fault::Removed)) => {
+                log_removal();
+                return Ok(Startup::Ended(ExitCode::SUCCESS));
+            }
+            Some(Err(fault)) => return Err(ServerError::Start(fault.to_string())),
+            None => return Ok(Startup::Ended(ExitCode::SUCCESS)),
         };
-        let node = started.map_err(|fault| ServerError::Start(fault.to_string()))?;
         if !data_dir.recorded().is_some_and(|recorded| recorded.started) {
-            data_dir.record(identity, true).map_err(ServerError::Start)?;
+            data_dir.record(plan.identity, true).map_err(ServerError::Start)?;
         }
         let mut vital = JoinSet::new();
         let (context, faults) = services(&config, &node, &mut vital);
@@ -176,16 +206,23 @@ impl Server {
             service_tasks: context.tasks.clone(),
             config,
             node,
-            _data_dir: data_dir,
+            data_dir,
             stop,
             connections,
             accepting,
             vital,
             faults,
         };
-        if !server.join(signals).await? {
-            server.end().await;
-            return Ok(None);
+        let may_start_over = plan::may_start_over(&server.config) && !is_refused;
+        match server.join(signals).await {
+            Ok(true) => {}
+            Ok(false) => return Ok(Startup::Ended(server.end().await)),
+            Err(ServerError::Fault(Fault::Removed | Fault::Unusable { .. }))
+                if may_start_over && server.node.is_empty() =>
+            {
+                return server.start_over().await;
+            }
+            Err(cause) => return Ok(Startup::Ended(server.fail(cause).await)),
         }
         let context = Arc::new(context);
         let watching = quota::watch(context.clone());
@@ -200,7 +237,30 @@ impl Server {
             endpoints,
         );
         notify_systemd();
-        Ok(Some(server))
+        Ok(Startup::Serving(Box::new(server)))
+    }
+
+    /// Stops the node and discards its empty data directory.
+    async fn start_over(mut self) -> Result<Startup, ServerError> {
+        self.drain().await;
+        self.node.shutdown().await;
+        if !self.node.is_empty() {
+            return Err(ServerError::Start(
+                "the cluster refused this member; the log above says why".into(),
+            ));
+        }
+        warn!("discarding the data directory, which was empty when the cluster refused it");
+        self.data_dir.discard().map_err(ServerError::Start)?;
+        Ok(Startup::Refused)
+    }
+
+    /// Ends a member that cannot go on: gracefully if it was removed, and otherwise immediately.
+    async fn fail(self, cause: ServerError) -> ExitCode {
+        if !matches!(cause, ServerError::Fault(Fault::Removed)) {
+            return failed(&cause);
+        }
+        log_removal();
+        self.end().await
     }
 
     /// Waits until the cluster knows this member by name; false: told to stop first.
@@ -272,7 +332,7 @@ impl Server {
     async fn serve(mut self, signals: &mut Signals) -> ExitCode {
         tokio::select! {
             signal = signals.next() => info!(signal, "received signal; shutting down"),
-            cause = first_failure(&self.node, &mut self.vital, &mut self.faults) => return failed(&cause),
+            cause = first_failure(&self.node, &mut self.vital, &mut self.faults) => return self.fail(cause).await,
         }
         self.end().await
     }
@@ -293,7 +353,7 @@ impl Server {
         };
         tokio::select! {
             () = in_order => {}
-            fault = node.fault() => return failed(&fault.into()),
+            fault = fault_other_than_removal(&node) => return failed(&fault.into()),
             Some(fault) = faults.recv() => return failed(&fault.into()),
         }
         if tokio::time::timeout(NODE_STOP_TIMEOUT, node.shutdown())
@@ -328,62 +388,6 @@ impl Server {
         // What is left is courtesy to other clients, such as giving up a place in a queue for a lock.
         let _ = tokio::time::timeout(LAST_TASKS_TIMEOUT, self.service_tasks.wait()).await;
     }
-}
-
-/// Who this member is, and what its node must know. Flags about the founding count only until there is data.
-fn plan(config: &Config, recorded: Option<Recorded>) -> Result<(Identity, NodeConfig), String> {
-    let (identity, bootstrap) = match recorded {
-        Some(Recorded {
-            identity,
-            started: true,
-        }) => (identity, Vec::new()),
-        _ if config.cluster.joins_existing => {
-            return Err(
-                "joining an existing cluster (--initial-cluster-state=existing) is not served yet".into(),
-            );
-        }
-        _ => {
-            let initial = Bootstrap::new(&config.name, &config.cluster)?;
-            let identity = Identity {
-                member_id: initial.member_id,
-                cluster_id: initial.cluster_id,
-            };
-            (identity, initial.members)
-        }
-    };
-    let listen_peer = config
-        .listen
-        .peer
-        .iter()
-        .map(|url| url.bind_address().map(|address| address.to_string()))
-        .collect::<Result<Vec<_>, _>>()?;
-    info!(
-        "local-member-id" = format_args!("{:x}", identity.member_id),
-        "cluster-id" = format_args!("{:x}", identity.cluster_id),
-        founding = !bootstrap.is_empty(),
-        "starting local member"
-    );
-    Ok((
-        identity,
-        NodeConfig {
-            id: identity.member_id,
-            cluster_id: identity.cluster_id,
-            data_dir: config.data_dir.clone(),
-            wal_dir: config.wal_dir.clone(),
-            bootstrap,
-            listen_peer,
-            heartbeat: config.cluster.heartbeat,
-            election_timeout: config.cluster.election_timeout,
-            snapshot_count: config.snapshot_count,
-            snapshot_catchup_entries: config.snapshot_catchup_entries,
-            max_wals: config.max_wals,
-            cache_bytes: config.cache_bytes,
-            max_request_bytes: config.limits.max_request_bytes,
-            pre_vote: config.cluster.pre_vote,
-            warning_apply_duration: config.warning_apply_duration,
-            unsafe_no_fsync: config.unsafe_no_fsync,
-        },
-    ))
 }
 
 /// Builds what clients talk to, and starts the tasks it lives from.
@@ -431,6 +435,16 @@ async fn first_failure(
         fault = node.fault() => fault.into(),
         Some(fault) = faults.recv() => fault.into(),
         Some(ended) = vital.join_next() => ended.unwrap_or(ServerError::TaskPanicked),
+    }
+}
+
+/// Resolves with the node's fault. A removal does not interrupt a shutdown that has begun.
+async fn fault_other_than_removal(node: &Node) -> Fault {
+    loop {
+        match node.fault().await {
+            Fault::Removed => log_removal(),
+            fault => return fault,
+        }
     }
 }
 

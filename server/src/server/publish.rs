@@ -18,8 +18,9 @@ const PUBLISH_PAUSE: Duration = Duration::from_millis(500);
 const VERSION_INTERVAL: Duration = Duration::from_secs(4);
 
 /// Tells the cluster this member's name and client URLs, and returns once that is applied here. Tries for as long as
-/// there is no quorum.
+/// there is no quorum. A joiner first waits until it has the role that it was added for.
 pub(super) async fn publish(node: Node, config: Arc<Config>) {
+    node.joined().await;
     loop {
         let command = Command::PublishMember {
             id: node.id(),

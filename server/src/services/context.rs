@@ -73,13 +73,13 @@ pub struct ServiceContext {
     pub(super) quota_used_up: AtomicBool,
     /// Bounds the memory of responses.
     pub(crate) budget: ResponseBudget,
-    lease_ids: Mutex<StdRng>,
+    ids: Mutex<StdRng>,
     long_reads: Arc<Semaphore>,
     windows: Arc<Semaphore>,
 }
 
 impl ServiceContext {
-    /// A context whose lease ids are drawn from `seed`, and what it reports faults to.
+    /// A context whose lease and member ids are drawn from `seed`, and what it reports faults to.
     pub fn new(
         node: Node,
         watch_hub: WatchHub,
@@ -100,7 +100,7 @@ impl ServiceContext {
             tasks: TaskTracker::new(),
             faults,
             quota_used_up: AtomicBool::new(false),
-            lease_ids: Mutex::new(StdRng::seed_from_u64(seed)),
+            ids: Mutex::new(StdRng::seed_from_u64(seed)),
             long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
             windows: Arc::new(Semaphore::new(WINDOWS_MAX)),
         };
@@ -231,9 +231,14 @@ impl ServiceContext {
         self.windows.clone().try_acquire_owned().ok()
     }
 
+    /// A random id for a new member.
+    pub(super) fn new_member_id(&self) -> u64 {
+        self.ids.lock().random_range(1..=u64::MAX)
+    }
+
     /// A positive id that no lease has here. etcd draws 63 bits, too.
     pub fn new_lease_id(&self) -> i64 {
-        let mut generator = self.lease_ids.lock();
+        let mut generator = self.ids.lock();
         loop {
             let id = generator.random_range(1..=i64::MAX);
             if self.reader().lease_ttl(id).is_none() {

@@ -1,15 +1,17 @@
-//! The Maintenance service: Status, Alarm, Hash, HashKV, MoveLeader and Defragment. Snapshot and Downgrade
-//! are not implemented.
+//! The Maintenance service: Status, Alarm, Hash, HashKV, MoveLeader, Defragment and Downgrade. Snapshot
+//! is not implemented.
 
 use std::time::Duration;
 
 use kelson_proto::etcdserverpb as pb;
 use kelson_raft::node::NodeStatus;
 use kelson_storage::command::{AlarmAction, AlarmKind, Command};
+use kelson_storage::feature_level::DOWNGRADE_VERSION;
 use kelson_storage::store::outcome::Applied;
 use tokio::time::Instant;
 
 use super::ServiceContext;
+pub use super::downgrade::downgrade;
 use crate::convert;
 use crate::status::ClientError;
 use crate::version::{SERVER_VERSION, STORAGE_VERSION};
@@ -24,6 +26,12 @@ pub async fn status(
 ) -> Result<pb::StatusResponse, ClientError> {
     let node = context.node.status();
     let size = context.reader().size();
+    // etcd's runbook waits for this before it replaces a binary.
+    let storage_version = if context.node.is_ready_to_downgrade() {
+        DOWNGRADE_VERSION
+    } else {
+        STORAGE_VERSION
+    };
     Ok(pb::StatusResponse {
         header: Some(context.header_now()),
         version: SERVER_VERSION.to_owned(),
@@ -36,8 +44,8 @@ pub async fn status(
         raft_applied_index: node.applied,
         errors: status_errors(&node, &context.reader().alarms()),
         is_learner: node.is_learner,
-        storage_version: STORAGE_VERSION.to_owned(),
-        downgrade_info: Some(pb::DowngradeInfo::default()),
+        storage_version: storage_version.to_owned(),
+        downgrade_info: Some(super::downgrade::info(context)),
     })
 }
 
@@ -142,16 +150,6 @@ pub async fn move_leader(
         context.node.transfer_leader(request.target_id).await?;
     }
     Ok(pb::MoveLeaderResponse { header: None })
-}
-
-/// Not offered.
-pub async fn downgrade(
-    _: &ServiceContext,
-    _: pb::DowngradeRequest,
-) -> Result<pb::DowngradeResponse, ClientError> {
-    Err(ClientError::unimplemented(
-        "etcdserver: downgrades are not implemented",
-    ))
 }
 
 #[cfg(test)]

@@ -69,6 +69,10 @@ pub const MARKS: &[(&str, &str)] = &[
     ("index_file_taken", "a start took the index from the index file"),
     ("index_file_written", "an index file was written"),
     (
+        "joining_voter_promoted",
+        "a member that was added as a voter caught up and was promoted",
+    ),
+    (
         "leader_counts_leases_afresh",
         "a new leader took over leases that exist",
     ),
@@ -94,8 +98,16 @@ pub const MARKS: &[(&str, &str)] = &[
         "a peer showed that this member's data directory was wiped or reverted",
     ),
     (
+        "member_change_repeated",
+        "a leader found a membership change already made",
+    ),
+    (
         "member_differs",
         "another member holds another state at the same position",
+    ),
+    (
+        "new_cluster_forced",
+        "a member removed all others from its log at startup",
     ),
     ("nospace_refused_at_apply", "an alarm made apply refuse a write"),
     (
@@ -133,6 +145,14 @@ pub const MARKS: &[(&str, &str)] = &[
         "a member that is not the leader refused a read round",
     ),
     ("read_waited_for_apply", "a confirmed read had to wait for apply"),
+    (
+        "removed_leader_handed_over",
+        "a leader transferred its leadership in order to be removed",
+    ),
+    (
+        "removed_member_refused",
+        "a removed member was told of its removal",
+    ),
     (
         "replication_from_file",
         "a follower was so far behind that its entries came from the log file",

@@ -24,6 +24,7 @@ const PART_BYTES_MAX: usize = SNAPSHOT_FRAME_BYTES - FRAME_HEADER_BYTES;
 /// the caller, who makes a durable write first if the receiver's copy is to count for anything.
 pub struct ImageWriter {
     meta: Meta,
+    estimated_bytes: u64,
     section: Section,
     tables: Arc<ReadTxn>,
     /// What has been made of the stream and is not in a frame yet.
@@ -59,6 +60,7 @@ impl ImageWriter {
             section = Section::Rows(tables.rows(Revision::default())?);
         }
         let mut writer = Self {
+            estimated_bytes: counts.row_bytes + counts.rows * RECORD_HEADER_BYTES as u64,
             section,
             tables,
             pending: BytesMut::new(),
@@ -81,6 +83,11 @@ impl ImageWriter {
     /// The state that the image holds.
     pub fn meta(&self) -> &Meta {
         &self.meta
+    }
+
+    /// Returns the approximate size of the whole stream, for progress reports.
+    pub fn estimated_bytes(&self) -> u64 {
+        self.estimated_bytes
     }
 
     /// The next frame, of at most `SNAPSHOT_FRAME_BYTES`; none behind the last one.

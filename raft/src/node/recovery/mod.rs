@@ -5,6 +5,8 @@
 //! had not synced. Any other gap means that acknowledged entries are missing, and the member refuses to
 //! start.
 
+mod force;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -19,13 +21,15 @@ use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use tokio::time::Instant;
 
+pub(super) use self::force::force_new_cluster;
 use crate::codec::{decode_membership, payload_bytes};
 use crate::config::NodeConfig;
 use crate::environment::Environment;
+use crate::error::replacement_steps;
 use crate::type_config::{Entry, Membership, PeerNode, log_id};
 
 /// The opened WAL and store of a data directory.
-pub(super) struct Opened {
+pub(crate) struct Opened {
     pub(super) wal: Wal,
     pub(super) recovered: Recovered,
     pub(super) store: Store,
@@ -35,8 +39,9 @@ pub(super) struct Opened {
 /// Opens the WAL and the database, or creates them if neither exists. It blocks.
 ///
 /// A WAL without its database, or a used database without its WAL, is refused: the member would return
-/// without the votes and entries that it has acknowledged.
-pub(super) fn open(environment: Environment, config: &NodeConfig) -> Result<Opened, Fault> {
+/// without the votes and entries that it has acknowledged. `joined` says that the member was added to
+/// a running cluster.
+pub(super) fn open(environment: Environment, config: &NodeConfig, joined: bool) -> Result<Opened, Fault> {
     let disk = environment.disk;
     let database = config.database();
     let log_directory = config.log_directory();
@@ -59,18 +64,23 @@ pub(super) fn open(environment: Environment, config: &NodeConfig) -> Result<Open
     if has_log && !has_database {
         return Err(unusable(
             &database,
-            "database file of the backend is missing; put it back, or see docs/operations.md".to_owned(),
+            format!(
+                "database file of the backend is missing; put it back, or {}",
+                replacement_steps(config.id)
+            ),
         ));
     }
     let began = Instant::now();
     let store = Store::open(disk.clone(), store_options)?;
     log_opening(store.opening(), began.elapsed());
-    check_owner(&store, config)?;
+    check_owner(&store, config, joined)?;
     if !has_log && store.applied().is_some() {
         return Err(unusable(
             &log_directory,
-            "the log is missing although the database has been used; put it back, or see docs/operations.md"
-                .to_owned(),
+            format!(
+                "the log is missing although the database has been used; put it back, or {}",
+                replacement_steps(config.id)
+            ),
         ));
     }
     let options = WalOptions {
@@ -90,9 +100,11 @@ pub(super) fn open(environment: Environment, config: &NodeConfig) -> Result<Open
         return Err(unusable(
             &log_directory,
             format!(
-                "the log ends at {:?}, before what the database holds ({:?}): its newest segments are missing",
+                "the log ends at {:?}, before what the database holds ({:?}): its newest segments are missing; put \
+                 them back, or {}",
                 recovered.last,
-                store.applied()
+                store.applied(),
+                replacement_steps(config.id)
             ),
         ));
     }
@@ -118,7 +130,13 @@ pub(super) fn open(environment: Environment, config: &NodeConfig) -> Result<Open
 pub(super) fn bootstrap(opened: &mut Opened, config: &NodeConfig) -> Result<(), Fault> {
     let nodes = config.bootstrap.iter().map(|member| {
         let urls = member.peer_urls.clone();
-        (member.id, PeerNode { urls })
+        (
+            member.id,
+            PeerNode {
+                urls,
+                wants_vote: false,
+            },
+        )
     });
     let nodes: BTreeMap<u64, PeerNode> = nodes.collect();
     if !nodes.contains_key(&config.id) {
@@ -173,15 +191,21 @@ fn follow(wal: &mut Wal, recovered: &mut Recovered, upto: LogPosition) -> Result
     Ok(())
 }
 
-/// The log names its cluster and its member; the database tells by the members that it knows.
-fn check_owner(store: &Store, config: &NodeConfig) -> Result<(), Fault> {
+/// Refuses the database of a removed member, and one from another cluster.
+///
+/// The log names its cluster and its member, but the database only lists members. That of a joiner lacks this member
+/// until it has applied its own addition.
+fn check_owner(store: &Store, config: &NodeConfig, joined: bool) -> Result<(), Fault> {
+    if store.reader().is_removed(config.id) {
+        return Err(Fault::Removed);
+    }
     let database = config.database();
     let Some((_, encoded)) = store.membership() else {
         return Ok(());
     };
     let membership = decode_membership(encoded)
         .map_err(|error| Fault::damaged(&database, 0, format!("membership: {error}")))?;
-    if membership.get_node(&config.id).is_some() {
+    if joined || membership.get_node(&config.id).is_some() {
         return Ok(());
     }
     let members: Vec<String> = membership.nodes().map(|(id, _)| format!("{id:x}")).collect();
@@ -189,9 +213,10 @@ fn check_owner(store: &Store, config: &NodeConfig) -> Result<(), Fault> {
         &database,
         format!(
             "the database belongs to a cluster of members {}, and this is member {:x}; restore the member's own, or \
-             start with an empty data directory",
+             {}",
             members.join(", "),
-            config.id
+            config.id,
+            replacement_steps(config.id)
         ),
     ))
 }

@@ -33,7 +33,7 @@ fn at(index: u64) -> LogPosition {
 /// What a member leaves whose log has the entries below `log_end` and whose database has applied all up to `applied`,
 /// written when the log was on disk up to `log_held`.
 fn leave(config: &NodeConfig, log_end: u64, log_held: u64, applied: u64) {
-    let mut opened = open(Environment::real(config), config).unwrap();
+    let mut opened = open(Environment::real(config), config, false).unwrap();
     for index in 0..log_end {
         let payload = Bytes::from_static(b"entry");
         let position = at(index);
@@ -56,12 +56,12 @@ fn a_database_ahead_of_a_log_that_has_lost_nothing_is_followed() {
     let scratch = tempfile::tempdir().unwrap();
     let config = config(scratch.path());
     leave(&config, 4, 3, 5);
-    let opened = open(Environment::real(&config), &config).unwrap();
+    let opened = open(Environment::real(&config), &config, false).unwrap();
     assert_eq!(opened.recovered.last, Some(at(5)));
     assert_eq!(opened.recovered.purged, Some(at(5)));
     assert!(!opened.is_new);
     drop(opened);
-    let again = open(Environment::real(&config), &config).unwrap();
+    let again = open(Environment::real(&config), &config, false).unwrap();
     assert_eq!(again.recovered.last, Some(at(5)), "the log has followed durably");
 }
 
@@ -70,7 +70,7 @@ fn a_log_that_has_lost_what_it_held_is_refused() {
     let scratch = tempfile::tempdir().unwrap();
     let config = config(scratch.path());
     leave(&config, 3, 4, 5);
-    let refusal = open(Environment::real(&config), &config).err().unwrap();
+    let refusal = open(Environment::real(&config), &config, false).err().unwrap();
     assert!(
         refusal.to_string().contains("its newest segments are missing"),
         "{refusal}"

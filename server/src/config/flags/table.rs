@@ -26,7 +26,6 @@ const OWN_LOG: Support =
     WithoutEffect("there are no snapshot files; --snapshot-catchup-entries and --max-wals bound the log");
 const OWN_CHECKPOINT: Support =
     WithoutEffect("the database is written back asynchronously, on its own schedule");
-const NO_MEMBERSHIP: Support = WithoutEffect("membership changes are not implemented");
 const NO_COMPACT_PACE: Support = WithoutEffect("compaction chooses its own batch size and pauses");
 const NO_GATEWAY: Support = WithoutEffect("the JSON gateway is not implemented");
 const NO_TRACING: Support = WithoutEffect("distributed tracing is not implemented");
@@ -281,7 +280,7 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 OneOf(&["new", "existing"]),
                 "new",
                 Served,
-                "'new' bootstraps a cluster. 'existing' is accepted only if the member already has data.",
+                "'new' bootstraps a cluster. 'existing' joins one, after 'etcdctl member add'.",
             ),
             flag(
                 "initial-cluster-token",
@@ -301,8 +300,15 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 "strict-reconfig-check",
                 Bool,
                 "true",
-                NO_MEMBERSHIP,
+                Served,
                 "Reject membership changes that would lose the quorum.",
+            ),
+            flag(
+                "self-heal",
+                Bool,
+                "false",
+                Served,
+                "If the data directory is empty and the cluster knows this member, replace it by a new one. Kelson only.",
             ),
             flag(
                 "pre-vote",
@@ -329,8 +335,8 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 "max-learners",
                 Int,
                 "1",
-                NO_MEMBERSHIP,
-                "Maximum number of learners.",
+                Served,
+                "Maximum number of learners; voters that are still catching up do not count.",
             ),
             flag("discovery-endpoints", Text, "", NotServed, ""),
             flag("discovery-token", Text, "", NotServed, ""),
@@ -649,7 +655,13 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 WithoutEffect("free space is reused without defragmentation"),
                 "",
             ),
-            flag("force-new-cluster", Bool, "false", NotServed, ""),
+            flag(
+                "force-new-cluster",
+                Bool,
+                "false",
+                Served,
+                "Remove all other members at startup, to recover from the loss of a quorum.",
+            ),
             flag(
                 "unsafe-no-fsync",
                 Bool,

@@ -71,7 +71,6 @@ mod tests {
     use crate::feature_level::DOWNGRADE_VERSION;
     use crate::member::MemberRecord;
     use crate::store::tests::{Fixture, put};
-    use crate::tables::schema::counts::Counts;
     use crate::tables::schema::meta;
 
     fn set(level: FeatureLevel) -> Command {
@@ -88,7 +87,7 @@ mod tests {
         fixture.checkpointer.step(true).unwrap();
         let fixture = fixture.reopen();
         let stored = fixture.store.reader().tables().meta().unwrap();
-        let format = meta::encode(&stored, Counts::default())[7];
+        let format = meta::encode(&stored, Default::default())[7];
         (fixture, format)
     }
 

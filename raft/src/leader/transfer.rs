@@ -1,0 +1,104 @@
+//! [`Transfer`]: leadership transfer (Raft thesis 3.10), on request, before a graceful shutdown, and before
+//! the leader is removed.
+
+use std::time::Duration;
+
+use openraft::Instant as _;
+use openraft::async_runtime::WatchReceiver;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::election::leadership::Leadership;
+use crate::error::TransferError;
+use crate::state_machine::Raft;
+
+/// Time for which a handover waits for the leadership transfer. Source: etcd bounds its attempt by its
+/// request timeout.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Transfers this member's leadership.
+#[derive(Clone)]
+pub(crate) struct Transfer {
+    pub(crate) id: u64,
+    pub(crate) raft: Raft,
+    pub(crate) leadership: watch::Receiver<Leadership>,
+    pub(crate) election_timeout: Duration,
+    pub(crate) request_timeout: Duration,
+}
+
+impl Transfer {
+    /// Transfers leadership to `target` and waits until this member sees it as the leader.
+    pub(crate) async fn to(&self, target: u64) -> Result<(), TransferError> {
+        if !self.leads() {
+            return Err(TransferError::NotLeader);
+        }
+        if !self.voters().contains(&target) {
+            return Err(TransferError::BadTransferee);
+        }
+        if target == self.id {
+            return Ok(());
+        }
+        let mut leadership = self.leadership.clone();
+        let deadline = Instant::now() + self.request_timeout;
+        loop {
+            if self.raft.trigger().transfer_leader(target).await.is_err() {
+                return Err(TransferError::Timeout);
+            }
+            // A target that was behind refuses; it is asked again once it has had the time to catch up.
+            let attempt = (Instant::now() + 2 * self.election_timeout).min(deadline);
+            let moved = leadership.wait_for(|now| now.leader == target);
+            match tokio::time::timeout_at(attempt, moved).await {
+                Ok(Ok(_)) => return Ok(()),
+                Ok(Err(_)) => return Err(TransferError::Timeout),
+                Err(_) if Instant::now() >= deadline || !self.leads() => return Err(TransferError::Timeout),
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Transfers leadership to the best other voter, if this member leads and there is one. It gives up after
+    /// [`HANDOVER_TIMEOUT`], and only logs a failure.
+    pub(crate) async fn hand_over(&self) {
+        if !self.leads() {
+            tracing::info!("skipped leadership transfer; local server is not leader");
+            return;
+        }
+        let Some(target) = self.transferee() else {
+            tracing::info!("skipped leadership transfer for single voting member cluster");
+            return;
+        };
+        let to = format!("{target:x}");
+        tracing::info!(transferee_member_id = to, "leadership transfer starting");
+        match tokio::time::timeout(HANDOVER_TIMEOUT, self.to(target)).await {
+            Ok(Ok(())) => tracing::info!(transferee_member_id = to, "leadership transfer finished"),
+            Ok(Err(error)) => tracing::warn!(transferee_member_id = to, %error, "leadership transfer failed"),
+            Err(_) => tracing::warn!(transferee_member_id = to, "leadership transfer failed: timed out"),
+        }
+    }
+
+    fn leads(&self) -> bool {
+        self.leadership.borrow().leader == self.id
+    }
+
+    fn voters(&self) -> Vec<u64> {
+        let server = self.raft.server_metrics();
+        server.borrow_watched().membership_config.voter_ids().collect()
+    }
+
+    /// Returns the voter with the longest log among those that respond. The log alone does not tell: in an idle
+    /// cluster a dead member has all of it.
+    fn transferee(&self) -> Option<u64> {
+        let voters = self.voters();
+        let data = self.raft.data_metrics();
+        let data = data.borrow_watched();
+        let responds = |id: &u64| {
+            let acked = data.heartbeat.as_ref().and_then(|acks| acks.get(id)?.as_ref());
+            acked.is_some_and(|at| at.elapsed() < self.election_timeout)
+        };
+        let replication = data.replication.as_ref()?.iter();
+        replication
+            .filter(|(id, _)| **id != self.id && voters.contains(id))
+            .max_by_key(|(id, matched)| (responds(id), **matched))
+            .map(|(id, _)| *id)
+    }
+}

@@ -1,0 +1,81 @@
+//! The requests of a member that has no ids yet: it asks a peer about the cluster, or has it replace a lost
+//! member.
+//!
+//! Neither function has a timeout of its own, and both may be cancelled.
+
+use std::io;
+
+use kelson_proto::peer;
+use kelson_storage::feature_level::FeatureLevel;
+
+use super::wire::{request_message, response_of};
+use super::{MemberChange, Request};
+use crate::codec::invalid;
+use crate::network::connection::Connection;
+use crate::network::directory::feature_level_max;
+use crate::network::frame::{Kind, PROTOCOL_VERSION, Purpose};
+use crate::network::transport::Transport;
+
+/// Asks the member at `url` for its cluster's id, feature level and members.
+///
+/// # Errors
+/// The member cannot be reached, or its release does not support joining.
+pub async fn describe(transport: &dyn Transport, url: &str) -> io::Result<peer::ClusterReply> {
+    let mut connection = connect(transport, url).await?;
+    connection.writer.put(Kind::Cluster, &peer::ClusterRequest {});
+    connection.writer.flush().await?;
+    connection.reader.require().await?.expect(Kind::ClusterReply)
+}
+
+/// Has the member at `url` replace member `old` of cluster `cluster_id` by a new member `id`.
+///
+/// # Errors
+/// The member cannot be reached, or the change failed. It may have been made nevertheless, which
+/// [`describe`] shows.
+pub async fn replace(
+    transport: &dyn Transport,
+    url: &str,
+    cluster_id: u64,
+    old: u64,
+    id: u64,
+    peer_urls: Vec<String>,
+) -> io::Result<()> {
+    // The member that is asked applies its own settings.
+    let request = Request {
+        change: MemberChange::Replace { old, id, peer_urls },
+        strict: true,
+        max_learners: 0,
+        is_repeat: false,
+    };
+    let message = peer::ChangeRequest {
+        cluster_id,
+        ..request_message(&request)
+    };
+    let mut connection = connect(transport, url).await?;
+    connection.writer.put(Kind::Change, &message);
+    connection.writer.flush().await?;
+    let reply = connection.reader.require().await?.expect(Kind::ChangeReply)?;
+    response_of(reply).map(drop).map_err(io::Error::other)
+}
+
+async fn connect(transport: &dyn Transport, url: &str) -> io::Result<Connection> {
+    let (reader, writer) = transport.connect(url).await?;
+    let mut connection = Connection::bare(reader, writer);
+    let hello = peer::Hello {
+        version: PROTOCOL_VERSION,
+        purpose: Purpose::Join as u32,
+        ..peer::Hello::default()
+    };
+    connection.writer.put(Kind::Hello, &hello);
+    connection.writer.flush().await?;
+    let (answer, extension) = connection.reader.require().await?.hello()?;
+    if feature_level_max(&extension) < FeatureLevel::Two.number() {
+        return Err(invalid(
+            "it runs release 6d19d9b, which no member can join".to_owned(),
+        ));
+    }
+    if !answer.refusal.is_empty() {
+        return Err(invalid(format!("it refused: {}", answer.refusal)));
+    }
+    Ok(connection)
+}

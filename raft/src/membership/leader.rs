@@ -1,0 +1,255 @@
+//! [`MemberChanges`]: the leader's side of membership changes, and the promotion of joining voters.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use kelson_storage::feature_level::FeatureLevel;
+use kelson_storage::revision::LogPosition;
+use kelson_storage::store::StoreReader;
+use kelson_storage::{cover, mutant};
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::Precondition;
+use openraft::{ChangeMembers, EntryPayload, Instant as _};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::rules::{Role, Roster};
+use super::{MemberChange, Request, Response, level};
+use crate::error::ChangeError;
+use crate::leader::read_index::LeaderReads;
+use crate::leader::transfer::Transfer;
+use crate::network::connection::PeerContext;
+use crate::state_machine::Raft;
+use crate::type_config::{Membership, StoredMembership, TypeConfig};
+
+/// Interval at which a change checks a condition that it waits for.
+const POLL_EVERY: Duration = Duration::from_millis(10);
+
+/// Makes membership changes while this member leads.
+pub(crate) struct MemberChanges {
+    pub(crate) context: Arc<PeerContext>,
+    pub(crate) raft: Raft,
+    pub(crate) store: StoreReader,
+    pub(crate) reads: Arc<LeaderReads>,
+    pub(crate) transfer: Transfer,
+    pub(crate) applied: watch::Receiver<(Option<LogPosition>, u64)>,
+    pub(crate) election_timeout: Duration,
+    pub(crate) request_timeout: Duration,
+    /// Held from the validation of a change until it is applied.
+    pub(crate) one_at_a_time: tokio::sync::Mutex<()>,
+}
+
+impl MemberChanges {
+    /// Validates and makes a change, within the request timeout.
+    pub(crate) async fn execute(&self, request: &Request) -> Response {
+        let response = tokio::time::timeout(self.request_timeout, self.change(request)).await;
+        let response = response.unwrap_or(Err(ChangeError::Timeout));
+        if matches!(request.change, MemberChange::Promote { .. }) {
+            match &response {
+                Ok(index) => self.context.metrics.promotions.add(index.is_some().into()),
+                Err(error) => self.context.metrics.promotion_failed(reason(error)),
+            }
+        }
+        response
+    }
+
+    async fn change(&self, request: &Request) -> Response {
+        if !self.raft.is_leader() {
+            return Ok(None);
+        }
+        let change = &request.change;
+        // Release 6d19d9b can apply a removal, and without one a dead member would block the upgrade for ever.
+        if !matches!(change, MemberChange::Remove { .. }) {
+            self.require_level_2().await?;
+        }
+        if let MemberChange::Promote { id } = *change
+            && Role::of(self.effective().membership(), id) == Some(Role::Learner)
+            && !self.catches_up(id).await
+        {
+            return if self.raft.is_leader() {
+                Err(ChangeError::LearnerNotReady)
+            } else {
+                Ok(None)
+            };
+        }
+        let _turn = self.one_at_a_time.lock().await;
+        loop {
+            let Some(roster) = self.committed_roster().await else {
+                return Ok(None);
+            };
+            let Some(next) = roster.next(request)? else {
+                cover!("member_change_repeated");
+                return Ok(Some(index_of(&roster.membership)));
+            };
+            // The origin has checked too, but another change may have come between.
+            if request.strict {
+                roster.check_strictly(change, &roster.connected)?;
+            }
+            if next.get_node(&self.context.id).is_none() {
+                cover!("removed_leader_handed_over");
+                self.transfer.hand_over().await;
+                return Ok(None);
+            }
+            if let Some(index) = self.append(&roster.membership, next).await {
+                return Ok(Some(index));
+            }
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+    }
+
+    /// Waits briefly for level 2, which a new or just upgraded cluster is about to reach.
+    async fn require_level_2(&self) -> Result<(), ChangeError> {
+        let deadline = Instant::now() + 2 * self.election_timeout;
+        while self.store.feature_level() < FeatureLevel::Two || self.store.is_downgrading() {
+            if Instant::now() >= deadline || self.store.is_downgrading() {
+                return Err(level::obstacle(&self.store, &self.context)
+                    .map_or(ChangeError::Timeout, ChangeError::FeatureLevel));
+            }
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+        Ok(())
+    }
+
+    /// Returns the roster once the effective membership is committed and applied, or `None` if a quorum does not
+    /// confirm this member as the leader. Without that confirmation an entry could wait in the log, and take
+    /// effect long after its request had failed.
+    async fn committed_roster(&self) -> Option<Roster> {
+        loop {
+            let committed = self.reads.confirm().await?.map(|id| id.index());
+            let mut applied = self.applied.clone();
+            let caught_up = applied.wait_for(|(at, _)| at.map(|at| at.index) >= committed);
+            caught_up.await.ok()?;
+            let membership = self.effective();
+            if Some(index_of(&membership)) <= committed {
+                let contacts = self.context.directory.contacts();
+                let connected = contacts
+                    .borrow()
+                    .keys()
+                    .copied()
+                    .chain([self.context.id])
+                    .collect();
+                return Some(Roster::new(membership, &self.store, connected));
+            }
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+    }
+
+    /// Appends `next` unless the membership is no longer `current`, and returns its index once it is applied.
+    /// `None` means that the entry was refused or its leader deposed; the caller validates again.
+    async fn append(&self, current: &StoredMembership, next: Membership) -> Option<u64> {
+        let unchanged = [Precondition::LastMembershipLogId {
+            last_membership_log_id: *current.log_id(),
+        }];
+        let updated = next
+            .nodes()
+            .filter(|(id, node)| current.get_node(id).is_some_and(|old| old != *node));
+        let updated: BTreeMap<_, _> = updated.map(|(id, node)| (*id, node.clone())).collect();
+        let written = if updated.is_empty() {
+            self.raft
+                .append_membership(next, EntryPayload::Blank, unchanged)
+                .await
+        } else {
+            // `append_membership` refuses to change a node. With the same voters, this writes one entry too.
+            self.raft
+                .change_membership_if(ChangeMembers::SetNodes(updated), false, unchanged)
+                .await
+        };
+        let written =
+            written.inspect_err(|error| tracing::debug!(%error, "membership entry was not committed"));
+        written.ok().map(|response| response.log_id.index())
+    }
+
+    /// Whether learner `id` acknowledges this leader's present log, and responds to a new request, within an
+    /// election timeout (Raft thesis 4.2.1). Its vote then delays no commit for longer than that.
+    async fn catches_up(&self, id: u64) -> bool {
+        // M14: a learner votes as soon as it is added.
+        if mutant!("M14") {
+            return true;
+        }
+        let data = self.raft.data_metrics();
+        let (target, began) = (
+            data.borrow_watched().last_log,
+            openraft::alias::InstantOf::<TypeConfig>::now(),
+        );
+        // The next heartbeat leaves up to a fifth of an election timeout from now.
+        let deadline = Instant::now() + self.election_timeout * 6 / 5;
+        while Instant::now() < deadline {
+            {
+                let data = data.borrow_watched();
+                let Some(matched) = data.replication.as_ref().and_then(|matched| *matched.get(&id)?) else {
+                    return false;
+                };
+                let acked = data.heartbeat.as_ref().and_then(|acks| acks.get(&id)?.as_ref());
+                if Some(matched) >= target && acked.is_some_and(|sent| **sent >= began) {
+                    return true;
+                }
+            }
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+        false
+    }
+
+    /// Promotes each joining voter that has caught up while this member leads, until the node stops.
+    pub(crate) async fn promote_joining_voters(self: Arc<Self>) {
+        let mut server = self.raft.server_metrics();
+        loop {
+            let membership = server.borrow_and_update().membership_config.clone();
+            let joining = if self.raft.is_leader() {
+                Role::JoiningVoter.members(membership.membership())
+            } else {
+                BTreeSet::new()
+            };
+            if joining.is_empty() {
+                if server.changed().await.is_err() {
+                    return;
+                }
+                continue;
+            }
+            for id in joining {
+                if self.catches_up(id).await {
+                    // A promotion that times out is attempted again, or commits by itself.
+                    let _ = tokio::time::timeout(self.request_timeout, self.promote(id)).await;
+                }
+            }
+            tokio::time::sleep(self.election_timeout / 20).await;
+        }
+    }
+
+    async fn promote(&self, id: u64) -> Option<()> {
+        let _turn = self.one_at_a_time.lock().await;
+        let roster = self.committed_roster().await?;
+        self.append(&roster.membership, roster.with_vote_of(id)?).await?;
+        cover!("joining_voter_promoted");
+        self.context.metrics.promotions.add(1);
+        Some(())
+    }
+
+    fn effective(&self) -> Arc<StoredMembership> {
+        self.raft
+            .server_metrics()
+            .borrow_watched()
+            .membership_config
+            .clone()
+    }
+}
+
+fn index_of(membership: &StoredMembership) -> u64 {
+    membership.log_id().map_or(0, |id| id.index())
+}
+
+/// Returns the `Reason` label of a failed promotion. Source: the texts of etcd's internal errors.
+fn reason(error: &ChangeError) -> &'static str {
+    match error {
+        ChangeError::LearnerNotReady => {
+            "etcdserver: can only promote a learner member which is in sync with leader"
+        }
+        ChangeError::NotFound => "membership: ID not found",
+        ChangeError::NotLearner => "membership: can only promote a learner member",
+        ChangeError::NotEnoughStarted => {
+            "etcdserver: re-configuration failed due to not enough started members"
+        }
+        ChangeError::FeatureLevel(_) => "etcdserver: not capable",
+        _ => "etcdserver: request timed out",
+    }
+}

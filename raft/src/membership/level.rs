@@ -1,0 +1,138 @@
+//! [`LevelKeeper`]: the leader's task that raises the feature level once every member supports it, and lowers it
+//! during a downgrade.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kelson_storage::command::Command;
+use kelson_storage::feature_level::FeatureLevel;
+use kelson_storage::member::MemberRecord;
+use kelson_storage::store::{ResponseReads, StoreReader};
+use tokio::sync::watch;
+
+use super::rules::Role;
+use crate::election::leadership::Leadership;
+use crate::forward::Forwarder;
+use crate::network::connection::PeerContext;
+use crate::type_config::StoredMembership;
+
+/// Interval between two checks, beside those that a change of the leader or of a connection causes.
+const CHECK_EVERY: Duration = Duration::from_millis(200);
+
+/// Keeps the feature level as high as all members allow.
+pub(crate) struct LevelKeeper {
+    pub(crate) context: Arc<PeerContext>,
+    pub(crate) store: StoreReader,
+    pub(crate) forwarder: Arc<Forwarder>,
+    pub(crate) leadership: watch::Receiver<Leadership>,
+    /// The applied membership.
+    pub(crate) membership: watch::Receiver<Arc<StoredMembership>>,
+}
+
+impl LevelKeeper {
+    /// Runs until the node stops.
+    pub(crate) async fn run(mut self) {
+        let mut contacts = self.context.directory.contacts();
+        loop {
+            let leads = self.leadership.borrow_and_update().leader == self.context.id;
+            contacts.mark_unchanged();
+            // A new leader may not have applied the name of a member that is down, so it decides after a barrier.
+            if leads
+                && self.wanted().is_some()
+                && self.forwarder.read_index().await.is_ok()
+                && let Some(level) = self.wanted()
+            {
+                let proposal = self
+                    .forwarder
+                    .propose(Command::SetFeatureLevel { level }, ResponseReads::Skip);
+                if let Err(error) = proposal.await {
+                    tracing::warn!(%error, "failed to update the feature level");
+                }
+            }
+            tokio::select! {
+                biased;
+                changed = self.leadership.changed() => if changed.is_err() { return },
+                _ = contacts.changed(), if leads => {}
+                () = tokio::time::sleep(CHECK_EVERY), if leads => {}
+            }
+        }
+    }
+
+    /// Returns the level to propose, if it differs from the present one.
+    fn wanted(&self) -> Option<FeatureLevel> {
+        let level = self.store.feature_level();
+        if self.store.is_downgrading() {
+            // Release 6d19d9b would never promote a joining voter.
+            let none_joins = Role::JoiningVoter
+                .members(self.membership.borrow().membership())
+                .is_empty();
+            (level > FeatureLevel::One && none_joins).then_some(FeatureLevel::One)
+        } else {
+            (level < FeatureLevel::MAX && obstacle(&self.store, &self.context).is_none())
+                .then_some(FeatureLevel::MAX)
+        }
+    }
+}
+
+/// Returns what keeps the level from rising and how to remove it, as a message for the operator.
+pub(crate) fn obstacle(store: &StoreReader, context: &PeerContext) -> Option<String> {
+    if store.is_downgrading() {
+        return Some(
+            "this needs feature level 2, and a downgrade is enabled; run `etcdctl downgrade cancel`".into(),
+        );
+    }
+    let contacts = context.directory.contacts().borrow().clone();
+    let peers = store
+        .members()
+        .into_iter()
+        .filter(|member| member.id != context.id);
+    let mut reasons = peers.filter_map(|member| {
+        let supported = contacts.get(&member.id).map(|contact| contact.feature_level_max);
+        holds_back(&member, supported).map(|why| (member.id, why))
+    });
+    reasons.next().map(|(id, why)| {
+        format!(
+            "this needs feature level 2, and member {id:x} {why}; upgrade and start it, or run `etcdctl member \
+             remove {id:x}`"
+        )
+    })
+}
+
+/// Returns why a member keeps the level down. `supported` is the level that it reports, if it is connected.
+///
+/// Only a present connection counts, because a member can be rolled back while it is down. A member that has never
+/// started holds nothing back.
+fn holds_back(member: &MemberRecord, supported: Option<u32>) -> Option<&'static str> {
+    match supported {
+        Some(level) if level < FeatureLevel::MAX.number() => Some("runs an older release"),
+        None if !member.name.is_empty() => Some("cannot be reached and may run an older release"),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_old_or_absent_member_keeps_the_level_down_unless_it_never_started() {
+        for (name, supported, expected) in [
+            ("a", Some(1), true),
+            ("", Some(1), true),
+            ("a", None, true),
+            ("", None, false),
+            ("a", Some(2), false),
+            ("a", Some(3), false),
+        ] {
+            let member = MemberRecord {
+                name: name.into(),
+                ..MemberRecord::default()
+            };
+            assert_eq!(
+                holds_back(&member, supported).is_some(),
+                expected,
+                "{name:?} {supported:?}"
+            );
+        }
+    }
+}

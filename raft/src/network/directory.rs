@@ -1,0 +1,146 @@
+//! [`Directory`]: who this member's peers are, where they listen, and which of them are connected.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use kelson_proto::peer;
+use kelson_storage::feature_level::FeatureLevel;
+use kelson_storage::store::StoreReader;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::codec::{decode_membership, encode_membership, log_id_message, log_id_of};
+use crate::type_config::{MembershipNow, StoredMembership};
+
+/// A peer that this member is connected to.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Contact {
+    /// Start of the time in which no attempt to reach the peer has failed.
+    pub(crate) since: Instant,
+    /// Number of the highest feature level that the peer's release supports.
+    pub(crate) feature_level_max: u32,
+}
+
+/// The network's view of the membership.
+pub(crate) struct Directory {
+    id: u64,
+    effective: MembershipNow,
+    /// The newest membership that a peer has sent while the effective one lacked this member.
+    heard: watch::Sender<Option<Arc<StoredMembership>>>,
+    store: StoreReader,
+    contacts: watch::Sender<BTreeMap<u64, Contact>>,
+    /// Whether this member knows that it was removed.
+    removed: watch::Sender<bool>,
+}
+
+impl Directory {
+    /// Creates the directory of member `id`. `store` supplies the ids of removed members.
+    pub(crate) fn new(id: u64, effective: MembershipNow, store: StoreReader) -> Self {
+        Self {
+            id,
+            effective,
+            heard: watch::Sender::new(None),
+            store,
+            contacts: watch::Sender::default(),
+            removed: watch::Sender::new(false),
+        }
+    }
+
+    /// Returns the membership that names this member's peers. That is the effective one, except on a joiner:
+    /// until its log reaches its own addition, it has none or an outdated one, and uses that of its peers.
+    pub(crate) fn members(&self) -> Arc<StoredMembership> {
+        let effective = (self.effective)();
+        if effective.get_node(&self.id).is_some() {
+            return effective;
+        }
+        self.heard.borrow().clone().unwrap_or(effective)
+    }
+
+    /// Returns a receiver that wakes when a peer's membership has changed [`Self::members`].
+    pub(crate) fn watch_heard(&self) -> watch::Receiver<Option<Arc<StoredMembership>>> {
+        self.heard.subscribe()
+    }
+
+    /// Returns the current URLs of `peer`; none if it is not a member.
+    pub(crate) fn urls(&self, peer: u64) -> Vec<String> {
+        let members = self.members();
+        members
+            .get_node(&peer)
+            .map(|node| node.urls.clone())
+            .unwrap_or_default()
+    }
+
+    /// Returns the hello extension with which this member dials, without its incarnation report.
+    pub(crate) fn introduction(&self) -> peer::HelloExtension {
+        let effective = (self.effective)();
+        peer::HelloExtension {
+            feature_level_max: FeatureLevel::MAX.number(),
+            membership_at: effective.log_id().as_ref().map(log_id_message),
+            membership: encode_membership(effective.membership()),
+            ..peer::HelloExtension::default()
+        }
+    }
+
+    /// Keeps the membership in the hello of a peer of this cluster, if this member needs it.
+    pub(crate) fn hear(&self, hello: &peer::HelloExtension) -> io::Result<()> {
+        let at = hello.membership_at.as_ref().map(log_id_of);
+        if (self.effective)().get_node(&self.id).is_none() && at > *self.members().log_id() {
+            let membership = StoredMembership::new(at, decode_membership(hello.membership.clone())?);
+            self.heard.send_replace(Some(Arc::new(membership)));
+        }
+        Ok(())
+    }
+
+    /// Records an accepted hello from or to `peer`. Ids that are not members are not recorded.
+    pub(crate) fn connected(&self, peer: u64, hello: &peer::HelloExtension) {
+        if self.members().get_node(&peer).is_none() {
+            return;
+        }
+        let feature_level_max = feature_level_max(hello);
+        self.contacts.send_if_modified(|contacts| {
+            let known = contacts.get(&peer).copied();
+            let since = known.map_or_else(Instant::now, |known| known.since);
+            contacts.insert(
+                peer,
+                Contact {
+                    since,
+                    feature_level_max,
+                },
+            );
+            known.is_none_or(|known| known.feature_level_max != feature_level_max)
+        });
+    }
+
+    /// Records that `peer` cannot be reached, or is not a member any more.
+    pub(crate) fn disconnected(&self, peer: u64) {
+        self.contacts
+            .send_if_modified(|contacts| contacts.remove(&peer).is_some());
+    }
+
+    /// Returns a receiver of the connected peers.
+    pub(crate) fn contacts(&self) -> watch::Receiver<BTreeMap<u64, Contact>> {
+        self.contacts.subscribe()
+    }
+
+    /// Whether this member has applied the removal of `id`.
+    pub(crate) fn is_removed(&self, id: u64) -> bool {
+        self.store.is_removed(id)
+    }
+
+    /// Records that the removal of this member is committed.
+    pub(crate) fn declare_removed(&self) {
+        self.removed.send_replace(true);
+    }
+
+    /// Resolves once this member knows that it was removed.
+    pub(crate) async fn removed(&self) {
+        // The sender is a field of `self`, so the channel stays open.
+        drop(self.removed.subscribe().wait_for(|removed| *removed).await);
+    }
+}
+
+/// Returns the number of the highest feature level that the sender of `hello` supports.
+pub(crate) fn feature_level_max(hello: &peer::HelloExtension) -> u32 {
+    hello.feature_level_max.max(FeatureLevel::One.number())
+}

@@ -1,0 +1,85 @@
+//! The receiving end of membership changes, and of the requests of a member that has no ids yet.
+
+use std::io;
+
+use kelson_proto::peer;
+
+use super::PeerService;
+use crate::codec::invalid;
+use crate::membership::MemberChange;
+use crate::membership::rules::Role;
+use crate::membership::wire::{request_of, response_message};
+use crate::network::frame::{FrameReader, FrameWriter, Kind};
+
+impl PeerService {
+    /// Serves the one membership change that a member sends on a connection to its leader.
+    pub(super) async fn serve_change(
+        &self,
+        mut reader: FrameReader,
+        mut writer: FrameWriter,
+    ) -> io::Result<()> {
+        let frame = reader.require_within(self.context.reply_timeout).await?;
+        let response = self
+            .changes
+            .local
+            .execute(&request_of(frame.expect(Kind::Change)?)?)
+            .await;
+        writer.put(Kind::ChangeReply, &response_message(&response));
+        writer.flush_within(self.context.reply_timeout).await
+    }
+
+    /// Serves the one request that a member without ids sends on a connection.
+    pub(super) async fn serve_join(
+        &self,
+        mut reader: FrameReader,
+        mut writer: FrameWriter,
+    ) -> io::Result<()> {
+        let frame = reader.require_within(self.context.reply_timeout).await?;
+        if frame.kind == Kind::Cluster {
+            writer.put(Kind::ClusterReply, &self.describe().await);
+        } else {
+            let message: peer::ChangeRequest = frame.expect(Kind::Change)?;
+            let is_ours = message.cluster_id == self.context.cluster_id;
+            let change = request_of(message)?.change;
+            if !is_ours || !matches!(change, MemberChange::Replace { .. }) {
+                return Err(invalid(
+                    "a member without ids can only replace one of this cluster".to_owned(),
+                ));
+            }
+            let changed = self.changes.change(change).await;
+            writer.put(Kind::ChangeReply, &response_message(&changed.map(|_| Some(0))));
+        }
+        writer.flush_within(self.context.reply_timeout).await
+    }
+
+    /// Describes the cluster, after a read barrier if a quorum responds. A founding member needs a response
+    /// without one too, since the quorum may be waiting for it.
+    async fn describe(&self) -> peer::ClusterReply {
+        let local = &self.changes.local;
+        let has_leader = self.changes.leadership.borrow().leader != 0;
+        let barrier = tokio::time::timeout(2 * local.election_timeout, self.forwarder.read_index());
+        let is_current = has_leader && matches!(barrier.await, Ok(Ok(())));
+        let mut membership = self.changes.membership.borrow().clone();
+        if membership.log_id().is_none() {
+            membership = self.context.directory.members();
+        }
+        let records = local.store.members();
+        let members = membership.nodes().map(|(&id, node)| {
+            let record = records.iter().find(|record| record.id == id);
+            peer::ClusterMember {
+                id,
+                name: record.map(|record| record.name.clone()).unwrap_or_default(),
+                urls: node.urls.clone(),
+                is_voter: Role::of(membership.membership(), id) == Some(Role::Voter),
+                has_run: self.context.amnesia.has_run(id),
+            }
+        });
+        peer::ClusterReply {
+            cluster_id: self.context.cluster_id,
+            is_current,
+            applied: local.store.applied().map_or(0, |at| at.index),
+            feature_level: local.store.feature_level().number(),
+            members: members.collect(),
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! [`Applicant::next_step`]: what a member without data does, given a peer's description of the cluster.
+
+use kelson_proto::peer::{ClusterMember, ClusterReply};
+use kelson_raft::error::replacement_steps;
+use kelson_storage::feature_level::FeatureLevel;
+
+use crate::config::bootstrap::resolved;
+use crate::config::urls::Url;
+use crate::data_dir::Identity;
+
+/// A member without data, as its flags describe it.
+#[derive(Clone)]
+pub(super) struct Applicant {
+    pub(super) name: String,
+    /// Sorted.
+    pub(super) peer_urls: Vec<String>,
+    /// Number of members in `--initial-cluster`.
+    pub(super) listed: usize,
+    /// Its ids as a founding member, if it may start as one.
+    pub(super) founder: Option<Identity>,
+    pub(super) self_heal: bool,
+}
+
+/// The next step of an [`Applicant`].
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Start as a founding member.
+    Found,
+    /// Start with this id, which was added for it.
+    Join(u64),
+    /// Have the member with this id replaced.
+    Replace(u64),
+    /// Ask again; the text says why.
+    Wait(String),
+    /// Give up with this error.
+    Refuse(String),
+}
+
+impl Applicant {
+    /// Chooses the next step. It may block on name resolution.
+    ///
+    /// Unlike etcd, it does not require `--initial-cluster` to list exactly the cluster's members: a joiner must
+    /// still be able to start if another member was added or removed meanwhile.
+    pub(super) fn next_step(&self, cluster: &ClusterReply) -> Step {
+        if cluster.feature_level > FeatureLevel::MAX.number() {
+            return Step::Refuse(format!(
+                "incompatible with current running cluster: it is at feature level {}, and this release supports {}",
+                cluster.feature_level,
+                FeatureLevel::MAX
+            ));
+        }
+        // An unconfirmed description may be outdated, and a member that heals itself waits for the operator.
+        let objection = |reason| {
+            if cluster.is_current && !self.self_heal {
+                Step::Refuse(reason)
+            } else {
+                Step::Wait(reason)
+            }
+        };
+        let Some(member) = self.find_self(&cluster.members) else {
+            return objection(self.not_a_member(cluster));
+        };
+        let (id, cluster_id) = (member.id, cluster.cluster_id);
+        match (member.has_run, cluster.is_current) {
+            (false, _)
+                if self.founder
+                    == Some(Identity {
+                        member_id: id,
+                        cluster_id,
+                    }) =>
+            {
+                Step::Found
+            }
+            (false, true) => Step::Join(id),
+            // A founding member that has never run may be what the quorum is waiting for.
+            (false, false) if member.is_voter => Step::Join(id),
+            (true, true) if self.self_heal => Step::Replace(id),
+            (true, _) if !self.self_heal => objection(format!(
+                "member {id:x} has already been bootstrapped, but this data directory is empty. Start it on the data \
+                 directory that it last ran on. If that is lost, {}",
+                replacement_steps(id)
+            )),
+            _ => Step::Wait(format!(
+                "the cluster knows this member as {id:x}, but has no quorum. Start the other members. If a majority \
+                 has lost its data, start a survivor with --force-new-cluster and add the others to it"
+            )),
+        }
+    }
+
+    /// Finds this member by its peer URLs or, if it heals itself, by a name that no other member has.
+    fn find_self<'c>(&self, members: &'c [ClusterMember]) -> Option<&'c ClusterMember> {
+        let addresses = |urls: &[String]| resolved(&Url::parse_list(&urls.join(",")).ok()?);
+        let by_name = || {
+            let mut named = members
+                .iter()
+                .filter(|member| self.self_heal && member.name == self.name && member.has_run);
+            named.next().filter(|_| named.next().is_none())
+        };
+        let by_address = || {
+            let own = addresses(&self.peer_urls)?;
+            members
+                .iter()
+                .find(|member| addresses(&member.urls).as_ref() == Some(&own))
+        };
+        let by_text = members.iter().find(|member| member.urls == self.peer_urls);
+        by_text.or_else(by_address).or_else(by_name)
+    }
+
+    fn not_a_member(&self, cluster: &ClusterReply) -> String {
+        let urls = self.peer_urls.join(",");
+        let finding = if cluster.members.len() == self.listed {
+            "PeerURLs: no match found for existing member"
+        } else {
+            "member count is unequal"
+        };
+        format!(
+            "error validating peerURLs of cluster {:x}: {finding}: no member has the peer URLs {urls}; run `etcdctl \
+             member add {} --peer-urls={urls}` first",
+            cluster.cluster_id, self.name
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const URL: &str = "http://127.0.0.1:2";
+
+    fn applicant(self_heal: bool) -> Applicant {
+        Applicant {
+            name: "b".into(),
+            peer_urls: vec![URL.into()],
+            listed: 2,
+            founder: self_heal.then_some(Identity {
+                member_id: 2,
+                cluster_id: 9,
+            }),
+            self_heal,
+        }
+    }
+
+    fn cluster(is_current: bool, id: u64, url: &str, is_voter: bool, has_run: bool) -> ClusterReply {
+        let member = |id, name: &str, url: &str| ClusterMember {
+            id,
+            name: if has_run { name.into() } else { String::new() },
+            urls: vec![url.into()],
+            is_voter,
+            has_run,
+        };
+        ClusterReply {
+            cluster_id: 9,
+            is_current,
+            members: vec![member(1, "a", "http://127.0.0.1:1"), member(id, "b", url)],
+            ..ClusterReply::default()
+        }
+    }
+
+    #[test]
+    fn the_step_follows_from_the_quorum_and_the_members_history() {
+        const OTHER: &str = "http://127.0.0.1:3";
+        for (self_heal, cluster, expected) in [
+            (false, cluster(true, 5, URL, false, false), "Join(5)"),
+            (
+                false,
+                cluster(true, 5, "http://127.0.0.1:02", false, false),
+                "Join(5)",
+            ),
+            (
+                false,
+                cluster(false, 5, URL, false, false),
+                "Wait(\"the cluster knows this member as 5",
+            ),
+            (false, cluster(false, 2, URL, true, false), "Join(2)"),
+            (
+                false,
+                cluster(true, 5, URL, true, true),
+                "Refuse(\"member 5 has already been bootstrapped",
+            ),
+            (
+                false,
+                cluster(false, 5, URL, true, true),
+                "Wait(\"member 5 has already been bootstrapped",
+            ),
+            (
+                false,
+                cluster(true, 5, OTHER, true, true),
+                "Refuse(\"error validating peerURLs",
+            ),
+            (true, cluster(false, 2, URL, true, false), "Found"),
+            (true, cluster(true, 5, URL, false, false), "Join(5)"),
+            (true, cluster(true, 2, URL, true, true), "Replace(2)"),
+            (true, cluster(true, 5, OTHER, true, true), "Replace(5)"),
+            (
+                true,
+                cluster(false, 2, URL, true, true),
+                "Wait(\"the cluster knows this member as 2",
+            ),
+            (
+                true,
+                cluster(true, 5, OTHER, false, false),
+                "Wait(\"error validating peerURLs",
+            ),
+        ] {
+            let step = format!("{:?}", applicant(self_heal).next_step(&cluster));
+            assert!(step.starts_with(expected), "{self_heal} {cluster:?}: {step}");
+        }
+    }
+
+    #[test]
+    fn a_cluster_of_a_higher_level_is_not_joined() {
+        let newer = ClusterReply {
+            feature_level: 99,
+            ..cluster(true, 5, URL, false, false)
+        };
+        assert!(matches!(applicant(true).next_step(&newer), Step::Refuse(_)));
+    }
+}

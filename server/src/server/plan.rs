@@ -1,0 +1,115 @@
+//! [`Plan`]: who this member is at startup, and what its node must know. The flags about founding and joining count
+//! only until there is data.
+
+use std::sync::Arc;
+
+use kelson_raft::config::{BootstrapMember, MembershipOptions, NodeConfig};
+use kelson_raft::network::transport::Transport;
+use kelson_raft::offline::was_refused_empty;
+use tracing::{info, warn};
+
+use super::join::{self, Entry};
+use crate::config::Config;
+use crate::config::bootstrap::Bootstrap;
+use crate::data_dir::{DataDir, Identity};
+
+/// The ids and the settings with which the node starts.
+pub(super) struct Plan {
+    pub(super) identity: Identity,
+    pub(super) node: NodeConfig,
+    pub(super) options: MembershipOptions,
+}
+
+/// Whether a member that turns out to have an empty directory and an unusable id asks its peers for another.
+pub(super) fn may_start_over(config: &Config) -> bool {
+    config.membership.self_heal || config.cluster.joins_existing
+}
+
+/// Reads the member's ids from `data_dir`, or else derives them from the flags or learns them from the peers, and
+/// records them. `is_refused` says that the cluster has just refused this member's founding id.
+pub(super) async fn plan(
+    config: &Config,
+    data_dir: &mut DataDir,
+    transport: &dyn Transport,
+    mut is_refused: bool,
+) -> Result<Plan, String> {
+    if may_start_over(config)
+        && was_refused_empty(Arc::new(config.disk()), &config.data_dir).map_err(|fault| fault.to_string())?
+    {
+        warn!("discarding the data directory, which was empty when the cluster refused it");
+        data_dir.discard()?;
+        is_refused = true;
+    }
+    let (identity, bootstrap) = match data_dir.recorded() {
+        Some(recorded) if recorded.started => (recorded.identity, Vec::new()),
+        unstarted => {
+            let initial = Bootstrap::new(&config.name, &config.cluster)?;
+            let entry = if may_start_over(config) {
+                let may_found = !config.cluster.joins_existing && !is_refused;
+                join::find_entry(config, &initial, transport, may_found).await?
+            } else {
+                Entry::Found
+            };
+            let (identity, bootstrap) = match entry {
+                Entry::Found => (join::founding_identity(&initial), initial.members),
+                Entry::Join(identity) => {
+                    // A node exchanges no message before its directory is marked as started.
+                    if unstarted.is_some() {
+                        data_dir.discard()?;
+                    }
+                    (identity, Vec::new())
+                }
+            };
+            data_dir.set_joined(bootstrap.is_empty());
+            data_dir.record(identity, false)?;
+            (identity, bootstrap)
+        }
+    };
+    info!(
+        "local-member-id" = format_args!("{:x}", identity.member_id),
+        "cluster-id" = format_args!("{:x}", identity.cluster_id),
+        founding = !bootstrap.is_empty(),
+        "starting local member"
+    );
+    let mut options = MembershipOptions::default();
+    options.joined = data_dir.has_joined();
+    options.force_new_cluster = config.membership.force_new_cluster;
+    options.strict_reconfig_check = config.membership.strict_reconfig_check;
+    options.max_learners = config.membership.max_learners;
+    Ok(Plan {
+        identity,
+        node: node_config(config, identity, bootstrap)?,
+        options,
+    })
+}
+
+fn node_config(
+    config: &Config,
+    identity: Identity,
+    bootstrap: Vec<BootstrapMember>,
+) -> Result<NodeConfig, String> {
+    let listen_peer = config
+        .listen
+        .peer
+        .iter()
+        .map(|url| url.bind_address().map(|address| address.to_string()))
+        .collect::<Result<Vec<_>, _>>()?;
+    Ok(NodeConfig {
+        id: identity.member_id,
+        cluster_id: identity.cluster_id,
+        data_dir: config.data_dir.clone(),
+        wal_dir: config.wal_dir.clone(),
+        bootstrap,
+        listen_peer,
+        heartbeat: config.cluster.heartbeat,
+        election_timeout: config.cluster.election_timeout,
+        snapshot_count: config.snapshot_count,
+        snapshot_catchup_entries: config.snapshot_catchup_entries,
+        max_wals: config.max_wals,
+        cache_bytes: config.cache_bytes,
+        max_request_bytes: config.limits.max_request_bytes,
+        pre_vote: config.cluster.pre_vote,
+        warning_apply_duration: config.warning_apply_duration,
+        unsafe_no_fsync: config.unsafe_no_fsync,
+    })
+}

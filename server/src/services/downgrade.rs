@@ -1,0 +1,92 @@
+//! Maintenance.Downgrade, which maps etcd's downgrade to 3.6 onto the feature level.
+//!
+//! Enabling it only replicates the cluster version `3.6.0`. The leader then lowers the level to 1, and each member
+//! reports when release 6d19d9b can open its files. The job stays until it is cancelled, because that release
+//! cannot end it.
+
+use kelson_proto::etcdserverpb as pb;
+use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction;
+use kelson_storage::command::Command;
+use kelson_storage::feature_level::DOWNGRADE_VERSION;
+
+use super::ServiceContext;
+use crate::status::{ClientError, Code};
+use crate::version::CLUSTER_VERSION;
+
+/// Validates, enables or cancels a downgrade. The response names the cluster version before the call.
+pub async fn downgrade(
+    context: &ServiceContext,
+    request: pb::DowngradeRequest,
+) -> Result<pb::DowngradeResponse, ClientError> {
+    let unknown = |_| ClientError::other(Code::Unknown, "etcdserver: unknown method");
+    let action = DowngradeAction::try_from(request.action).map_err(unknown)?;
+    let target = match action {
+        DowngradeAction::Cancel => None,
+        _ => Some(major_minor(&request.version).ok_or(ClientError::WrongDowngradeVersionFormat)?),
+    };
+    context.node.read_index().await?;
+    let version = context.reader().cluster_version();
+    let (major, minor) = version
+        .as_deref()
+        .and_then(major_minor)
+        .ok_or(ClientError::ClusterVersionUnavailable)?;
+    let is_enabled = context.reader().is_downgrading();
+    if let Some(target) = target {
+        if Some(target) != minor.checked_sub(1).map(|minor| (major, minor)) {
+            return Err(ClientError::InvalidDowngradeTargetVersion);
+        }
+        if is_enabled {
+            return Err(ClientError::DowngradeInProcess);
+        }
+        check_state(context)?;
+    }
+    let next = match action {
+        DowngradeAction::Enable => Some(DOWNGRADE_VERSION),
+        DowngradeAction::Cancel if is_enabled => Some(CLUSTER_VERSION),
+        _ => None,
+    };
+    if let Some(version) = next.map(str::to_owned) {
+        context.propose(Command::ClusterVersion { version }).await?;
+    }
+    Ok(pb::DowngradeResponse {
+        header: Some(context.header_now()),
+        version: format!("{major}.{minor}"),
+    })
+}
+
+/// Returns Status's description of the downgrade job.
+pub(super) fn info(context: &ServiceContext) -> pb::DowngradeInfo {
+    let enabled = context.reader().is_downgrading();
+    pb::DowngradeInfo {
+        enabled,
+        target_version: if enabled { DOWNGRADE_VERSION } else { "" }.to_owned(),
+    }
+}
+
+/// Refuses a downgrade while the state needs level 2.
+fn check_state(context: &ServiceContext) -> Result<(), ClientError> {
+    let refusal = |why: String| {
+        ClientError::other(
+            Code::FailedPrecondition,
+            format!("etcdserver: cannot downgrade: {why}"),
+        )
+    };
+    match context.node.joining_voters().first() {
+        Some(id) => Err(refusal(format!(
+            "member {id:x} has not caught up yet; start it, or run `etcdctl member remove {id:x}`"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Parses `major.minor` or `major.minor.patch`.
+fn major_minor(version: &str) -> Option<(u64, u64)> {
+    let numbers: Vec<u64> = version
+        .splitn(4, '.')
+        .map(|part| part.parse().ok())
+        .collect::<Option<_>>()?;
+    match numbers[..] {
+        [major, minor] | [major, minor, _] => Some((major, minor)),
+        _ => None,
+    }
+}
