@@ -89,6 +89,9 @@ const SIMULATION: Checker = Checker {
     ..tests("sim", "reads_at_new_leaders")
 };
 
+/// A simulated cluster that grows and shrinks.
+const MEMBER_CHANGES: Checker = tests("sim", "member_changes");
+
 const fn by(number: &'static str, breaks: &'static str, checker: Checker, seconds: u64) -> Mutant {
     Mutant {
         number,
@@ -104,8 +107,6 @@ const fn not_planted(number: &'static str, breaks: &'static str, why: &'static s
         hunt: Hunt::NotPlanted(why),
     }
 }
-
-const NO_MEMBER_CHANGES: &str = "membership cannot be changed yet";
 
 /// All of them, in order.
 pub const MUTANTS: &[Mutant] = &[
@@ -169,19 +170,25 @@ pub const MUTANTS: &[Mutant] = &[
     not_planted(
         "M13",
         "a joint change counts only the new voters",
-        NO_MEMBER_CHANGES,
+        "members change one at a time, without joint consensus",
     ),
-    not_planted("M14", "a learner counts", NO_MEMBER_CHANGES),
+    by(
+        "M14",
+        "a new member votes before it has caught up",
+        MEMBER_CHANGES,
+        240,
+    ),
     by(
         "M15",
         "a wiped member is accepted again under its old id",
         tests("kelson_raft", "replication::acked::"),
         20,
     ),
-    not_planted(
+    by(
         "M16",
         "updating a member drops its learner flag",
-        NO_MEMBER_CHANGES,
+        tests("kelson_raft", "membership::rules::"),
+        20,
     ),
     by("M17", "a read asks no quorum", LEFT_ALONE, 60),
     by(
@@ -294,6 +301,13 @@ pub const MUTANTS: &[Mutant] = &[
         "a delayed response confirms a later read",
         tests("sim", "held_responses"),
         240,
+    ),
+    by("M50", "a removed member is never told", MEMBER_CHANGES, 240),
+    by(
+        "M51",
+        "a forced new cluster keeps only what is known to be committed",
+        tests("kelson_raft", "node::recovery::"),
+        20,
     ),
 ];
 

@@ -104,8 +104,15 @@ impl VoteState {
 
     /// Records that the log keeps only the entries up to index `last`.
     pub(crate) fn truncates_after(&self, last: Option<u64>) {
-        let mut known = self.known.lock();
-        known.membership = known.membership.filter(|index| Some(*index) <= last);
+        if self
+            .known
+            .lock()
+            .membership
+            .take_if(|index| Some(*index) > last)
+            .is_some()
+        {
+            kelson_storage::cover!("membership_truncated");
+        }
     }
 
     /// Returns this member's vote if it is a committed vote for `leader`.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kelson_raft::config::MembershipOptions;
 use kelson_raft::environment::Environment;
 use kelson_raft::executor::{Executor, Tasks};
 use kelson_raft::life::Life;
@@ -13,6 +14,7 @@ use kelson_raft::node::{BootstrapMember, Node, NodeConfig};
 use kelson_server::lease::LeaseKeeper;
 use kelson_server::services::{Limits, ServiceContext};
 use kelson_server::watch::{WatchHub, WatchOptions};
+use kelson_storage::command::Command;
 use kelson_storage::error::Fault;
 use kelson_storage::testing::{FaultyDisk, Random};
 use parking_lot::Mutex;
@@ -24,7 +26,7 @@ use super::invariants::{Invariants, Marks};
 use super::network::SimNetwork;
 use super::plan::{Plan, chance};
 use super::record::Recorder;
-use super::stream::{MemberTransport, url_of};
+use super::stream::{MemberTransport, moved_url_of, url_of};
 use super::trace::Trace;
 
 /// Id of every simulated cluster.
@@ -38,6 +40,19 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Part of the error with which a member on a wiped or reverted disk must stop.
 const REFUSAL: &str = "has already been bootstrapped";
+
+/// Number of members that a run can add to the founding ones.
+const JOINERS_MAX: u64 = 40;
+
+/// Where a member id is between its addition and its removal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Tenure {
+    /// No process runs under the id: it has not been started yet, or is gone for good.
+    Absent,
+    Member,
+    /// Its removal was requested. It runs, and is restarted, until it learns of it.
+    Leaving,
+}
 
 /// How a life ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +85,9 @@ pub(super) struct Inner {
 
 struct Slot {
     id: u64,
+    tenure: Tenure,
+    /// Whether it listens at its second URL.
+    has_moved: bool,
     /// What the next life finds.
     disk: FaultyDisk,
     /// The member's own disk, while `disk` is an empty one or an old copy.
@@ -117,9 +135,15 @@ impl Cluster {
         trace: Trace,
     ) -> Self {
         let (power_cuts, mut cut) = mpsc::unbounded_channel();
-        let slots = (1..=plan.members).map(|id| {
+        let slots = (1..=plan.members + JOINERS_MAX).map(|id| {
             Mutex::new(Slot {
                 id,
+                tenure: if id <= plan.members {
+                    Tenure::Member
+                } else {
+                    Tenure::Absent
+                },
+                has_moved: false,
                 disk: FaultyDisk::new(),
                 own_disk: None,
                 has_refused: false,
@@ -153,9 +177,42 @@ impl Cluster {
         cluster
     }
 
-    /// Ids of all members.
-    pub fn members(&self) -> std::ops::RangeInclusive<u64> {
-        1..=self.inner.plan.members
+    /// Ids of all members, including those that have not learned of their removal yet.
+    pub fn members(&self) -> std::vec::IntoIter<u64> {
+        let slots = self.inner.slots.iter().map(|slot| slot.lock());
+        let present = slots.filter(|slot| slot.tenure != Tenure::Absent);
+        present.map(|slot| slot.id).collect::<Vec<_>>().into_iter()
+    }
+
+    /// Returns the ids that new members can take, in order.
+    pub(super) fn joiner_ids(&self) -> std::ops::RangeInclusive<u64> {
+        self.inner.plan.members + 1..=self.inner.slots.len() as u64
+    }
+
+    /// Returns where `member` is between its addition and its removal.
+    pub(super) fn tenure(&self, member: u64) -> Tenure {
+        self.slot(member).lock().tenure
+    }
+
+    /// Records an addition or a removal. A member that becomes absent is killed.
+    pub(super) fn set_tenure(&self, member: u64, tenure: Tenure) {
+        self.inner.trace.event("tenure", &[member, tenure as u64]);
+        self.slot(member).lock().tenure = tenure;
+        if tenure == Tenure::Absent {
+            self.end(member, Death::Kill);
+        }
+    }
+
+    /// Restarts the member at its second URL.
+    pub(super) fn move_member(&self, member: u64) {
+        self.end(member, Death::Kill);
+        self.slot(member).lock().has_moved = true;
+        self.start(member);
+    }
+
+    /// Whether [`Self::heal`] has been called.
+    pub(super) fn is_healed(&self) -> bool {
+        *self.inner.healed.borrow()
     }
 
     /// Lives that have ended.
@@ -204,7 +261,7 @@ impl Cluster {
     /// Begins a life, if there is none. Its start goes on by itself.
     pub fn start(&self, member: u64) {
         let mut slot = self.slot(member).lock();
-        if slot.present.is_some() {
+        if slot.present.is_some() || slot.tenure == Tenure::Absent {
             return;
         }
         slot.lives += 1;
@@ -262,7 +319,10 @@ impl Cluster {
     /// A life from its start to its fault, if there is one.
     async fn live(&self, member: u64, environment: Environment) {
         let executor = environment.executor.clone();
-        let fault = match Node::start_in(environment, self.config(member)).await {
+        let mut options = MembershipOptions::default();
+        options.joined = member > self.inner.plan.members;
+        options.strict_reconfig_check = chance(self.inner.plan.seed, "strict").chance(1, 3);
+        let fault = match Node::start_with(environment, self.config(member), options).await {
             Ok(node) => self.serve(member, node, &executor).await,
             Err(fault) => fault,
         };
@@ -284,7 +344,9 @@ impl Cluster {
             slot.has_refused |= is_refusal;
             is_refusal
         };
-        if !excused && !is_refusal {
+        let is_removed = matches!(fault, Fault::Removed);
+        let has_left = is_removed && self.tenure(member) == Tenure::Leaving;
+        if !has_left && (is_removed || !excused && !is_refusal) {
             self.inner.invariants.violated(format!(
                 "member {member} died of a fault that nobody planned: {fault}"
             ));
@@ -292,6 +354,9 @@ impl Cluster {
         // Not from within its own life.
         let this = self.clone();
         self.inner.tasks.spawn(async move {
+            if has_left {
+                return this.set_tenure(member, Tenure::Absent);
+            }
             this.end(member, Death::Kill);
             this.revive_later(member);
         });
@@ -323,6 +388,10 @@ impl Cluster {
             std::future::pending().await
         });
         tasks.spawn(expiring);
+        // Only membership changes depend on names.
+        if self.inner.plan.changes_members() {
+            tasks.spawn(publish(node.clone()));
+        }
         if let Some(present) = &mut self.slot(member).lock().present {
             present.context = Some(Arc::new(context));
         }
@@ -517,17 +586,18 @@ impl Cluster {
 
     /// Some member, evenly.
     pub fn any_member(&self, random: &mut Random) -> u64 {
-        1 + random.below(self.inner.plan.members)
+        let members = self.members();
+        members.as_slice()[random.below(members.len() as u64) as usize]
     }
 
     /// Some members, at least one but not all, unless there is only one.
     pub fn some_members(&self, random: &mut Random) -> BTreeSet<u64> {
         loop {
             let some: BTreeSet<u64> = self.members().filter(|_| random.chance(1, 2)).collect();
-            if !some.is_empty() && (some.len() as u64) < self.inner.plan.members {
+            if !some.is_empty() && some.len() < self.members().len() {
                 return some;
             }
-            if self.inner.plan.members == 1 {
+            if self.members().len() == 1 {
                 return self.members().collect();
             }
         }
@@ -535,9 +605,10 @@ impl Cluster {
 
     fn config(&self, member: u64) -> NodeConfig {
         let plan = &self.inner.plan;
-        let rate = plan.clock_rates[usize::try_from(member - 1).expect("a member's id is small")];
+        let rate = plan.clock_rates[(member as usize - 1) % plan.clock_rates.len()];
+        let has_moved = self.slot(member).lock().has_moved;
         let election_timeout = plan.election_timeout * 100 / u32::try_from(rate).expect("a rate is small");
-        let bootstrap = self.members().map(|id| BootstrapMember {
+        let bootstrap = (1..=plan.members).map(|id| BootstrapMember {
             id,
             peer_urls: vec![url_of(id)],
         });
@@ -547,7 +618,11 @@ impl Cluster {
             data_dir: PathBuf::from(format!("/member{member}")),
             wal_dir: None,
             bootstrap: bootstrap.collect(),
-            listen_peer: vec![url_of(member)],
+            listen_peer: vec![if has_moved {
+                moved_url_of(member)
+            } else {
+                url_of(member)
+            }],
             heartbeat: election_timeout / 10,
             election_timeout,
             snapshot_count: plan.snapshot_count,
@@ -559,5 +634,25 @@ impl Cluster {
             unsafe_no_fsync: false,
             warning_apply_duration: Duration::from_secs(3600),
         }
+    }
+}
+
+/// Publishes the member's name once it has joined, as the daemon does.
+async fn publish(node: Node) {
+    node.joined().await;
+    loop {
+        let (id, client_urls) = (node.id(), Vec::new());
+        let name = format!("m{id}");
+        let outcome = node
+            .propose(Command::PublishMember {
+                id,
+                name,
+                client_urls,
+            })
+            .await;
+        if outcome.is_ok_and(|outcome| outcome.result.is_ok()) {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(500)).await;
     }
 }

@@ -2,11 +2,12 @@
 //! hub, leases, the handlers behind gRPC) in one thread, on a disk, a network and a clock of ours. One seed is one run,
 //! always the same.
 //!
-//! [`run`] plays a [`Plan`]: clients work and the [`nemesis`] harms for a while, under [`invariants`]; then everything
+//! [`run`] plays a [`Plan`]: clients work, the [`nemesis`] harms and the [`operator`] changes the membership for a while,
+//! under [`invariants`]; then everything
 //! heals, the members must agree within [`CONVERGENCE`] and hold the same, and the checkers of [`crate::check`] judge
 //! what clients were told.
 //!
-//! Outside of it: gRPC itself, membership changes, corruption of what a disk holds. Other suites have those. A clock of
+//! Outside of it: gRPC itself, the server's side of joining, corruption of what a disk holds. Other suites have those. A clock of
 //! another rate is one of election and heartbeat timers only.
 
 mod api;
@@ -19,6 +20,7 @@ mod judge;
 mod lost_disk;
 pub mod nemesis;
 pub mod network;
+pub mod operator;
 pub mod plan;
 mod record;
 mod stream;
@@ -42,6 +44,7 @@ use clients::Client;
 use cluster::Cluster;
 use invariants::Invariants;
 use network::SimNetwork;
+use operator::{Changes, Operator};
 use plan::{FaultKind, Plan, chance};
 use record::Recorder;
 use trace::Trace;
@@ -49,6 +52,8 @@ use watchers::WatchClient;
 
 /// How long after the last fault all members must agree, in virtual time.
 pub const CONVERGENCE: Duration = Duration::from_secs(30);
+/// How long after the last fault the operator's step in progress must be complete, in virtual time.
+const LAST_CHANGE: Duration = Duration::from_secs(90);
 /// How long streams are watched after the last change. Source: the checkers' bound on it, and a little.
 const LAST_EVENTS: Duration = Duration::from_millis(5_500);
 /// How often agreement is looked for.
@@ -75,6 +80,8 @@ pub struct Report {
     pub elections: u64,
     /// Lives that ended.
     pub deaths: u64,
+    /// The membership changes.
+    pub changes: Changes,
     /// What was tried; nothing if the run ended before the checkers.
     pub coverage: Tally,
     /// What clients did and saw.
@@ -148,7 +155,7 @@ async fn simulate(plan: Plan, print: bool) -> Report {
     let (late, delay) = (cluster.clone(), plan.late_start);
     load.spawn(async move {
         tokio::time::sleep(delay).await;
-        late.start(*late.members().end());
+        late.start(late.inner.plan.members);
     });
     for number in 0..plan.clients {
         let client = Client::new(cluster.clone(), &plan, number as u32);
@@ -159,6 +166,13 @@ async fn simulate(plan: Plan, print: bool) -> Report {
         watching.spawn(client.run());
     }
     load.spawn(nemesis::run(cluster.clone(), plan.clone(), counts.clone()));
+    let (report_changes, reported_changes) = tokio::sync::oneshot::channel();
+    if plan.changes_members() {
+        let operator = Operator::new(cluster.clone());
+        // The receiver is gone only if the run has failed.
+        watching.spawn(async move { drop(report_changes.send(operator.run().await)) });
+    }
+    let mut changes = Changes::default();
     let end = start + plan.duration;
     while Instant::now() < end && invariants.violation().is_none() && panicked().is_none() {
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -168,6 +182,17 @@ async fn simulate(plan: Plan, print: bool) -> Report {
     if violation.is_none() && panicked().is_none() {
         cluster.heal();
         violation = lost_disk::expect_refusal(&cluster).await.err();
+        if plan.changes_members() {
+            match tokio::time::timeout(LAST_CHANGE, reported_changes).await {
+                Ok(Ok(done)) => changes = done,
+                _ => {
+                    violation = Some(format!(
+                        "a membership change is not complete {LAST_CHANGE:?} after the last fault"
+                    ))
+                }
+            }
+            violation = invariants.violation().or(violation);
+        }
         recorder.mark(Phase::Healed);
         if violation.is_none() {
             violation = converge(&cluster).await.err();
@@ -184,6 +209,12 @@ async fn simulate(plan: Plan, print: bool) -> Report {
         violation = verdict.err();
         coverage = tried;
         coverage.snapshot_installs = invariants.snapshot_installs();
+        if changes.made > 0 {
+            coverage.membership_changes = changes.made;
+            coverage
+                .faults
+                .insert(FaultKind::MemberChange.to_string(), changes.made);
+        }
     }
     let faults = counts.lock().clone();
     Report {
@@ -194,6 +225,7 @@ async fn simulate(plan: Plan, print: bool) -> Report {
         faults,
         elections: invariants.elections(),
         deaths: cluster.deaths(),
+        changes,
         coverage,
         history,
     }
@@ -251,7 +283,7 @@ fn agreement(cluster: &Cluster, state: &mut String) -> Option<Result<(), String>
         seen.push((status, holds, reader.clone()));
     }
     let (first, rest) = seen.split_first()?;
-    let complete = seen.len() as u64 == *cluster.members().end();
+    let complete = seen.len() == cluster.members().len();
     let same_place = rest
         .iter()
         .all(|(status, _, _)| status.applied == first.0.applied && status.leader == first.0.leader);
@@ -300,7 +332,7 @@ async fn last_reads(cluster: &Cluster, deadline: Instant) -> Result<(), String> 
             }
         }
     }
-    let last = *cluster.members().end();
+    let last = cluster.members().next_back().ok_or("no member is left")?;
     let node = loop {
         match cluster.node(last) {
             Some(node) if node.reader().revision() >= cluster.inner.recorder.collected() => break node,

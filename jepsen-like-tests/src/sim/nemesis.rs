@@ -27,7 +27,8 @@ const CALLS: u64 = 120;
 /// Harms the cluster until it is dropped.
 pub async fn run(cluster: Cluster, plan: Plan, counts: Counts) {
     let mut random = chance(plan.seed, "nemesis");
-    let kinds: Vec<FaultKind> = plan.faults.iter().copied().collect();
+    let kinds = plan.faults.iter().copied();
+    let kinds: Vec<FaultKind> = kinds.filter(|kind| *kind != FaultKind::MemberChange).collect();
     if kinds.is_empty() {
         return std::future::pending().await;
     }
@@ -120,6 +121,7 @@ async fn fault(cluster: &Cluster, kind: FaultKind, mut random: Random) {
                 .await
         }
         FaultKind::HeldResponses => cluster.until_healed(held_responses::hold(cluster, random)).await,
+        FaultKind::MemberChange => unreachable!("the operator makes these, one after the other"),
     }
 }
 
@@ -183,7 +185,7 @@ async fn slow_link(cluster: &Cluster, kind: FaultKind, from: u64, random: &mut R
     network.set_quality(from, to, None);
 }
 
-async fn transfer(cluster: &Cluster, target: u64) {
+pub(super) async fn transfer(cluster: &Cluster, target: u64) {
     let Some(leader) = cluster.leader() else { return };
     let Some((context, gone)) = cluster.member(leader) else {
         return;

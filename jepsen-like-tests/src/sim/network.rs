@@ -66,7 +66,8 @@ pub(super) struct Host {
     pub(super) life: u64,
     /// Whether the machine answers at all: after a power cut it does not, a killed process is told for.
     pub(super) powered: bool,
-    pub(super) listener: Option<mpsc::UnboundedSender<Accepted>>,
+    /// The URL at which the member listens, and its queue of new connections.
+    pub(super) listener: Option<(String, mpsc::UnboundedSender<Accepted>)>,
 }
 
 /// One end of a pipe: a member in one of its lives.

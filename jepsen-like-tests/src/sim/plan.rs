@@ -56,11 +56,13 @@ pub enum FaultKind {
     HeldResponses,
     /// The open connections between two members drop every packet without a reset, while new ones work.
     SilentConnections,
+    /// An operator adds, promotes, moves, replaces and removes members throughout the run.
+    MemberChange,
 }
 
 impl FaultKind {
     /// All of them.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::PowerCut,
         Self::PowerCutInCall,
         Self::PowerCutAll,
@@ -79,6 +81,7 @@ impl FaultKind {
         Self::RevertDisk,
         Self::HeldResponses,
         Self::SilentConnections,
+        Self::MemberChange,
     ];
 }
 
@@ -106,7 +109,7 @@ pub struct Plan {
     pub seed: u64,
     /// How long clients run and faults happen, in virtual time.
     pub duration: Duration,
-    /// Number of voters.
+    /// Number of founding members.
     pub members: u64,
     /// What can happen.
     pub faults: BTreeSet<FaultKind>,
@@ -148,7 +151,7 @@ pub struct Plan {
     pub leases: bool,
     /// Clients that watch.
     pub watchers: u64,
-    /// Speed of each member's timers in percent of the others'.
+    /// Speed of each founding member's timers in percent of the others'. Later members repeat the list.
     pub clock_rates: Vec<u64>,
 }
 
@@ -172,8 +175,15 @@ impl Plan {
         let number = |random: &mut Random, choices: &[u64]| choices[random.place(choices.len())];
         let members = number(&mut random, &[1, 3, 3, 3, 3, 3, 5, 5]);
         let share = number(&mut random, &[2, 3, 5, 8]);
-        let faults = FaultKind::ALL.into_iter();
-        let faults = faults.filter(|_| random.chance(share, 10)).collect();
+        let kinds = FaultKind::ALL
+            .into_iter()
+            .filter(|kind| *kind != FaultKind::MemberChange);
+        let mut faults: BTreeSet<_> = kinds.filter(|_| random.chance(share, 10)).collect();
+        if chance(seed, "member-change").chance(1, 2) {
+            faults.insert(FaultKind::MemberChange);
+            // These require that every member can detect the loss, and a new member may not.
+            faults.retain(|kind| ![FaultKind::WipeDisk, FaultKind::RevertDisk].contains(kind));
+        }
         let election_timeout = millis(&mut random, &[300, 1000, 1000, 2000]);
         // etcd's rule: an election timeout is ten round trips. A vote is saved before it counts, and without a
         // connection it takes three of them.
@@ -242,6 +252,11 @@ impl Plan {
         self.election_timeout = Duration::from_secs(1);
         self.clock_rates.fill(100);
         self
+    }
+
+    /// Whether the membership changes during the run.
+    pub fn changes_members(&self) -> bool {
+        self.faults.contains(&FaultKind::MemberChange)
     }
 
     /// The plan without some of its faults.

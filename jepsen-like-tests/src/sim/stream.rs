@@ -192,6 +192,7 @@ impl MemberTransport {
             let net = network.net.lock();
             let host = net.hosts.get(&to);
             let listener = host.and_then(|host| host.listener.clone());
+            let listener = listener.and_then(|(address, sender)| (address == url).then_some(sender));
             (host.map_or(0, |host| host.life), listener)
         };
         let listener = listener.ok_or_else(|| io::Error::from(io::ErrorKind::ConnectionRefused))?;
@@ -208,11 +209,13 @@ pub fn url_of(member: u64) -> String {
     format!("http://member{member}:2380")
 }
 
+/// The URL of a simulated member that has moved to another port.
+pub fn moved_url_of(member: u64) -> String {
+    format!("http://member{member}:2381")
+}
+
 fn member_of(url: &str) -> Option<u64> {
-    url.strip_prefix("http://member")?
-        .strip_suffix(":2380")?
-        .parse()
-        .ok()
+    url.strip_prefix("http://member")?.split_once(':')?.0.parse().ok()
 }
 
 fn boxed(halves: Accepted) -> (Reader, Writer) {
@@ -224,11 +227,11 @@ impl Transport for MemberTransport {
         Box::pin(async move { self.dial(url).await.map(boxed) })
     }
 
-    fn listen<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         let (sender, queue) = mpsc::unbounded_channel();
         if self.network.lives(self.me) {
             let mut net = self.network.net.lock();
-            net.hosts.entry(self.me.member).or_default().listener = Some(sender);
+            net.hosts.entry(self.me.member).or_default().listener = Some((address.to_owned(), sender));
         }
         Box::pin(async move { Ok(Box::new(Accepting { queue }) as Box<dyn Listener>) })
     }

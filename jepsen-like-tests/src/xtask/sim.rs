@@ -23,11 +23,13 @@ use crate::ledger::{self, Line};
 pub const HELP: &str = "run seeds of the simulation: --seed N [--count K] [--seconds S] [--without A,B] [--shrink] \
                         [--twice] [--jobs N] [--trace] [--history FILE] [--demand] [--ledger]";
 
-/// Marks on paths that the simulation has not: it damages no data, has no quota, and its values and streams are small.
-const OUT_OF_REACH: [&str; 5] = [
+/// Marks on paths that the simulation has not: it damages no data, forces no new cluster, has no quota, and its values
+/// and streams are small.
+const OUT_OF_REACH: [&str; 6] = [
     "apply_waited_for_database",
     "damage_refused",
     "member_differs",
+    "new_cluster_forced",
     "nospace_refused_at_apply",
     "snapshot_refused",
 ];
@@ -198,7 +200,7 @@ pub fn run(arguments: Vec<String>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Of all faults, and of everything but changes of membership, which no plan makes yet.
+/// The coverage that a campaign must reach.
 fn demand() -> Demand {
     let kinds = FaultKind::ALL.map(|kind| kind.to_string());
     let marks: Vec<&str> = reached::MARKS
@@ -206,9 +208,7 @@ fn demand() -> Demand {
         .map(|(mark, _)| *mark)
         .filter(|mark| !OUT_OF_REACH.contains(mark))
         .collect();
-    let mut demand = Demand::full(&kinds.each_ref().map(String::as_str), &marks);
-    demand.least.membership_changes = 0;
-    demand
+    Demand::full(&kinds.each_ref().map(String::as_str), &marks)
 }
 
 /// What the marks say of all runs of this process, in builds that count.

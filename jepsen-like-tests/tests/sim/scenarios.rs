@@ -153,3 +153,34 @@ fn silent_connections_are_replaced_before_a_call_times_out() {
     assert!(slowest > Some(Duration::from_secs(2)), "the fault took no effect");
     assert!(slowest < Some(Duration::from_secs(7)), "a call took {slowest:?}");
 }
+
+/// The operator's own faults are the only ones: it deposes the leader during changes and kills joiners.
+#[test]
+fn member_changes_grow_one_member_to_five_and_back() {
+    let reports = run(FaultKind::MemberChange, Duration::from_secs(1), |plan| Plan {
+        members: 1,
+        duration: Duration::from_secs(75),
+        client_pause: Duration::from_millis(400),
+        ..plan
+    });
+    let cycles = reports
+        .iter()
+        .filter(|report| report.changes.sizes.starts_with(&[1, 2, 3, 4, 5, 4, 3, 2, 1]));
+    assert!(cycles.count() as u64 > SEEDS / 2, "the operator got little done");
+    assert!(elections(&reports) > 4 * SEEDS, "the leader hardly changed");
+    // Only builds with debug assertions count these.
+    if cfg!(debug_assertions) {
+        let reached = kelson_storage::instrument::coverage::counts();
+        let missed: Vec<_> = reached
+            .filter(|(_, count)| *count == 0)
+            .map(|(mark, _)| mark)
+            .collect();
+        for mark in [
+            "joining_voter_promoted",
+            "membership_truncated",
+            "removed_leader_handed_over",
+        ] {
+            assert!(!missed.contains(&mark), "{mark} was never reached");
+        }
+    }
+}

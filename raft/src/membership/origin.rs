@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use kelson_storage::feature_level::FeatureLevel;
 use kelson_storage::member::MemberRecord;
 use tokio::sync::watch;
@@ -55,7 +56,9 @@ impl ChangeOrigin {
         self.check(&change)?;
         let removes_self = change == MemberChange::Remove { id: context.id };
         let changing = async {
-            let index = self.send_until_answered(change).await?;
+            // Boxed, because the type of this future would exceed the default recursion limit in callers' crates.
+            let sending: BoxFuture<'_, _> = Box::pin(self.send_until_answered(change));
+            let index = sending.await?;
             // The leader does not replicate a member's removal to that member.
             if removes_self {
                 context.directory.declare_removed();

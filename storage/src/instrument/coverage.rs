@@ -106,6 +106,10 @@ pub const MARKS: &[(&str, &str)] = &[
         "another member holds another state at the same position",
     ),
     (
+        "membership_truncated",
+        "a membership entry was truncated before it was committed",
+    ),
+    (
         "new_cluster_forced",
         "a member removed all others from its log at startup",
     ),

@@ -1,6 +1,7 @@
 //! `--force-new-cluster`: makes this member the only one of its cluster, after the quorum is lost for good.
 
 use kelson_storage::error::Fault;
+use kelson_storage::mutant;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::wal::WalEntry;
 use openraft::EntryPayload;
@@ -79,7 +80,13 @@ fn newest_with(opened: &Opened, config: &NodeConfig) -> Result<Newest, Fault> {
     let mut newest = stored.transpose().map_err(unreadable)?.and_then(with_node);
     let mut last = opened.store.applied();
     let next = |last: Option<LogPosition>| last.map_or(0, |last| last.index + 1);
-    let (reader, end) = (opened.wal.reader(), next(opened.recovered.last));
+    // M51: the entries beyond the saved commit index are dropped, as etcd drops them.
+    let end = next(if mutant!("M51") {
+        opened.recovered.committed
+    } else {
+        opened.recovered.last
+    });
+    let reader = opened.wal.reader();
     while next(last) < end {
         for WalEntry { position, payload } in reader.read(next(last), end, READ_BYTES)? {
             if let EntryPayload::Membership(membership) =

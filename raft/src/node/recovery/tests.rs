@@ -76,3 +76,59 @@ fn a_log_that_has_lost_what_it_held_is_refused() {
         "{refusal}"
     );
 }
+
+/// Leaves a log of term 1 with one entry per item: a membership of these voters, or a blank entry for an empty item.
+/// Only the first entry is known to be committed. Returns the log after `force_new_cluster` has run twice.
+fn forced(entries: &[&[u64]]) -> Result<Vec<(u64, Vec<u64>)>, Fault> {
+    let scratch = tempfile::tempdir().unwrap();
+    let config = config(scratch.path());
+    let reopen = || open(Environment::real(&config), &config, true).unwrap();
+    let mut opened = reopen();
+    for (index, voters) in (0..).zip(entries) {
+        let nodes: BTreeMap<_, _> = voters.iter().map(|id| (*id, PeerNode::default())).collect();
+        let payload = match voters {
+            [] => EntryPayload::Blank,
+            _ => EntryPayload::Membership(Membership::from(nodes)),
+        };
+        let (position, payload) = (at(index), payload_bytes(&Entry::new(log_id(at(index)), payload)));
+        opened.wal.append(&WalEntry { position, payload }).unwrap();
+    }
+    opened.wal.save_committed(at(0));
+    opened.wal.flush(true).unwrap();
+    drop(opened);
+    for _ in 0..2 {
+        force_new_cluster(&mut reopen(), &config)?;
+    }
+    let Opened { wal, recovered, .. } = reopen();
+    assert_eq!(recovered.committed, recovered.last);
+    let log = wal
+        .reader()
+        .read(0, recovered.last.unwrap().index + 1, usize::MAX)
+        .unwrap();
+    let summary = |WalEntry { position, payload }| match crate::codec::entry_of(log_id(position), payload)
+        .unwrap()
+        .payload
+    {
+        EntryPayload::Membership(membership) => (position.term, membership.voter_ids().collect()),
+        _ => (position.term, Vec::new()),
+    };
+    Ok(log.into_iter().map(summary).collect())
+}
+
+#[test]
+fn a_forced_cluster_keeps_the_whole_log_and_is_forced_once() {
+    let log = forced(&[&[1, 2, 3], &[], &[]]).unwrap();
+    assert_eq!(log, [(1, vec![1, 2, 3]), (1, vec![]), (1, vec![]), (2, vec![1])]);
+}
+
+#[test]
+fn a_forced_cluster_drops_the_members_own_removal() {
+    let log = forced(&[&[2], &[1, 2], &[], &[2]]).unwrap();
+    assert_eq!(log, [(1, vec![2]), (1, vec![1, 2]), (1, vec![]), (2, vec![1])]);
+}
+
+#[test]
+fn a_joiner_that_has_not_caught_up_cannot_force_a_cluster() {
+    let refusal = forced(&[&[2, 3], &[]]).unwrap_err();
+    assert!(refusal.to_string().contains("has not caught up"), "{refusal}");
+}
