@@ -1,5 +1,6 @@
 # Three members for applications inside a cluster, in the clear. kubectl apply -f statefulset.yaml, then reach them at
-# kelson:2379. Members find each other by the names that the headless service gives their pods.
+# kelson:2379. Members find each other by the names that the headless service gives their pods. A pod that loses its
+# volume replaces its member by itself (--self-heal); see docs/membership.md.
 apiVersion: v1
 kind: Service
 metadata:
@@ -63,6 +64,7 @@ spec:
             - --listen-peer-urls=http://0.0.0.0:2380
             - --initial-advertise-peer-urls=http://$(POD_NAME).kelson-members:2380
             - --initial-cluster=kelson-0=http://kelson-0.kelson-members:2380,kelson-1=http://kelson-1.kelson-members:2380,kelson-2=http://kelson-2.kelson-members:2380
+            - --self-heal
             - --listen-metrics-urls=http://0.0.0.0:2381
             - --auto-compaction-retention=1h
           env:
@@ -73,8 +75,9 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
+          # Not /readyz: a member that replaces a lost one may need longer than this to catch up.
           startupProbe:
-            httpGet: {path: /readyz, port: metrics}
+            httpGet: {path: /livez, port: metrics}
             periodSeconds: 5
             failureThreshold: 60
           readinessProbe:
