@@ -153,7 +153,7 @@ impl ChangeOrigin {
             tokio::select! {
                 biased;
                 response = attempt => if let Some(index) = response? { return Ok(index) },
-                _ = leadership.changed() => {}
+                changed = leadership.changed() => changed.map_err(|_| ChangeError::Stopped)?,
             }
             request.is_repeat = true;
         }
