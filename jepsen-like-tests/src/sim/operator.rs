@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use kelson_raft::error::ChangeError;
 use kelson_raft::membership::MemberChange;
 use kelson_raft::node::Node;
@@ -196,7 +197,7 @@ impl Operator {
     }
 
     /// Sends `change` to random members until it is made.
-    async fn make(&mut self, change: MemberChange) {
+    async fn make(&mut self, mut change: MemberChange) {
         self.cluster.inner.trace.note(|| format!("{change:?}"));
         let mut is_first = true;
         loop {
@@ -221,6 +222,13 @@ impl Operator {
                 (Some(Err(ChangeError::IdExists)), _)
                 | (Some(Err(ChangeError::NotFound)), MemberChange::Remove { .. })
                 | (Some(Err(ChangeError::NotLearner)), MemberChange::Promote { .. }) => break,
+                // After a downgrade the lost member itself keeps the level down, until it is removed.
+                (Some(Err(ChangeError::FeatureLevel(_))), MemberChange::Replace { old, id, peer_urls }) => {
+                    let (removal, id, peer_urls) =
+                        (MemberChange::Remove { id: *old }, *id, peer_urls.clone());
+                    self.make_boxed(removal).await;
+                    change = MemberChange::AddVoter { id, peer_urls };
+                }
                 (Some(Err(ChangeError::FeatureLevel(_))), _) => self.set_version(CLUSTER_VERSION).await,
                 (
                     Some(Err(
@@ -242,6 +250,10 @@ impl Operator {
             sleep(4 * POLL_EVERY).await;
         }
         self.changes.made += 1;
+    }
+
+    fn make_boxed(&mut self, change: MemberChange) -> BoxFuture<'_, ()> {
+        Box::pin(self.make(change))
     }
 
     /// Waits until some member has applied the names of exactly the expected members, all of them voters.

@@ -60,7 +60,11 @@ impl MemberChanges {
         }
         let change = &request.change;
         // Release 6d19d9b can apply a removal, and without one a dead member would block the upgrade for ever.
-        if !matches!(change, MemberChange::Remove { .. }) {
+        if !matches!(change, MemberChange::Remove { .. }) && !self.has_level_2() {
+            // A new leader may not have applied the level yet, or the end of a downgrade.
+            if self.committed_roster().await.is_none() {
+                return Ok(None);
+            }
             self.require_level_2().await?;
         }
         if let MemberChange::Promote { id } = *change
@@ -98,10 +102,14 @@ impl MemberChanges {
         }
     }
 
+    fn has_level_2(&self) -> bool {
+        self.store.feature_level() >= FeatureLevel::Two && !self.store.is_downgrading()
+    }
+
     /// Waits briefly for level 2, which a new or just upgraded cluster is about to reach.
     async fn require_level_2(&self) -> Result<(), ChangeError> {
         let deadline = Instant::now() + 2 * self.election_timeout;
-        while self.store.feature_level() < FeatureLevel::Two || self.store.is_downgrading() {
+        while !self.has_level_2() {
             if Instant::now() >= deadline || self.store.is_downgrading() {
                 return Err(level::obstacle(&self.store, &self.context)
                     .map_or(ChangeError::Timeout, ChangeError::FeatureLevel));
