@@ -210,20 +210,41 @@ fn contradictions_are_refused_in_etcds_words() {
 
 #[test]
 fn what_is_not_served_ends_the_start_and_is_named() {
-    let message = refused("--force-new-cluster --corrupt-check-time 1h --cors=*");
+    let message = refused("--discovery-token=t --corrupt-check-time 1h --cors=*");
     assert!(
-        message.contains("--force-new-cluster, --corrupt-check-time;")
-            || message.contains("--corrupt-check-time, --force-new-cluster;"),
+        message.contains("--discovery-token, --corrupt-check-time;")
+            || message.contains("--corrupt-check-time, --discovery-token;"),
         "{message}"
     );
     for line in [
-        "--force-new-cluster",
+        "--discovery-token=t",
         "--discovery-srv example.com",
         "--feature-gates SetMemberLocalAddr=true",
         "gateway start",
     ] {
         assert!(refused(line).contains("not served"), "{line}");
     }
+}
+
+#[test]
+fn membership_flags_have_etcds_defaults_and_take_effect() {
+    let settings = |flags: &str| {
+        let Loaded { config, notes, .. } = loaded(&format!("--name m --data-dir d{flags}"));
+        assert_eq!(notes, []);
+        let set = config.membership;
+        (
+            set.strict_reconfig_check,
+            set.max_learners,
+            set.force_new_cluster,
+            set.self_heal,
+        )
+    };
+    assert_eq!(settings(""), (true, 1, false, false));
+    assert_eq!(
+        settings(" --strict-reconfig-check=false --max-learners=3 --force-new-cluster"),
+        (false, 3, true, false)
+    );
+    assert_eq!(settings(" --max-learners=-1 --self-heal"), (true, 0, false, true));
 }
 
 #[test]
@@ -518,7 +539,7 @@ fn a_file_that_cannot_be_used_ends_the_start_and_is_named() {
     for (text, cause) in [
         ("max-txn-ops: many\n", "invalid value \"many\" for max-txn-ops"),
         ("name: [\n", "kelson.yaml: "),
-        ("force-new-cluster: true\n", "not served"),
+        ("discovery-srv: example.com\n", "not served"),
     ] {
         let (_directory, line) = file(text);
         let message = refused(&line);

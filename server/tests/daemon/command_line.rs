@@ -33,7 +33,7 @@ async fn help_is_an_answer_and_syntax_errors_are_not() {
 async fn refused_settings_are_a_fatal_line_of_json() {
     for (arguments, environment, words) in [
         (&["stray"][..], &[][..], "\"stray\" is not a valid flag"),
-        (&["--force-new-cluster"], &[], "--force-new-cluster"),
+        (&["--discovery-token=t"], &[], "--discovery-token"),
         (&["--corrupt-check-time=1h"], &[], "--corrupt-check-time"),
         (
             &["--heartbeat-interval=0"],
