@@ -9,7 +9,7 @@ use crate::harness::process::target_binary;
 /// One answer that differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Difference {
-    /// Changes of membership, Snapshot, Downgrade and Auth are Unimplemented in Kelson.
+    /// Snapshot and Auth are Unimplemented in Kelson.
     NotServed,
     /// MemberUpdate with a malformed peer URL. etcd commits it, and every member that applies it ends;
     /// Kelson refuses with "given member URLs are invalid". The test does not ask etcd.
@@ -17,9 +17,15 @@ pub enum Difference {
     /// Alarm with an action that does not exist. etcd's handler ends the call without a usable answer;
     /// Kelson refuses with InvalidArgument. The test does not ask etcd.
     UnknownAlarm,
-    /// "not enough started members" has the code Unknown in etcd, because its error table lacks the entry;
-    /// Kelson sends the intended FailedPrecondition.
-    CodeOfNotEnoughStarted,
+    /// A new voter counts towards Kelson's quorum once it has caught up. In etcd it counts immediately, so a single
+    /// member that adds a second one is unavailable until that one runs.
+    VoterCatchesUpFirst,
+    /// MemberPromote for a voter that has not started. etcd checks its progress first and reports that it is not in
+    /// sync; Kelson reports that it is not a learner.
+    PromotionOfUnstartedVoter,
+    /// MemberPromote for a learner that has stopped. etcd compares only its last acknowledged index with the
+    /// leader's, and makes it a voter. Kelson refuses. The test does not ask etcd.
+    StoppedLearnerIsNotPromoted,
     /// A put that crosses the quota while it is applied. etcd stores it and answers with an error; Kelson
     /// answers with the error and stores nothing.
     PutOverQuotaIsNotStored,

@@ -10,6 +10,7 @@
 
 mod bad_input;
 mod differences;
+mod downgrade;
 mod election;
 mod failover;
 mod harness;
@@ -21,6 +22,7 @@ mod lease;
 mod lock;
 mod maintenance;
 mod members;
+mod membership;
 mod metrics;
 mod range;
 mod range_stream;

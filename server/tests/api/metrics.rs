@@ -89,13 +89,13 @@ const FAMILIES: [(&str, &str); 72] = [
 ];
 
 /// One scrape: the type of each family and the value of each series, the series as it is written.
-struct Scrape {
+pub struct Scrape {
     types: BTreeMap<String, String>,
     series: BTreeMap<String, f64>,
 }
 
 impl Scrape {
-    async fn of(cluster: &Cluster, member: usize) -> Self {
+    pub async fn of(cluster: &Cluster, member: usize) -> Self {
         let (code, _, body) = exchange(cluster, member, "GET", "/metrics").await;
         assert_eq!(code, 200);
         let mut scrape = Self {
@@ -117,7 +117,7 @@ impl Scrape {
         scrape
     }
 
-    fn value(&self, series: &str) -> f64 {
+    pub fn value(&self, series: &str) -> f64 {
         *self
             .series
             .get(series)

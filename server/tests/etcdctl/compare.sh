@@ -458,6 +458,20 @@ compare --sorted "defrag --cluster" one defrag --cluster --command-timeout=30s
 compare "put before mirroring" one put m/1 one
 compare "make-mirror" mirror
 
+# The id of the member that has not started, and the first line of `member add`; the others are in the order of ids.
+unstarted() { one member list | sed -n 's/^\([0-9a-f]*\), unstarted,.*/\1/p'; }
+add_learner() { one member add d --learner --peer-urls="$1" | sed -n 1p; }
+on_learner() { one member "$1" "$(unstarted)" "${@:2}"; }
+compare "member add --learner" add_learner http://127.0.0.1:1
+compare "member add of a second learner" add_learner http://127.0.0.1:2
+compare --sorted "member list with a learner" one member list
+compare "member promote of a learner that has not started" on_learner promote
+compare "member update" on_learner update --peer-urls=http://127.0.0.1:2
+compare "member remove" on_learner remove
+compare "member remove of an unknown id" one member remove 1234567890abcdef
+compare "downgrade validate" one downgrade validate 3.6
+compare "downgrade validate of a version that is too old" one downgrade validate 3.5
+
 compare "auth status" one auth status
 [ "$FULL" = no ] || compare "check perf --load=s" check_perf
 

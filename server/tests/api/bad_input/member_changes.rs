@@ -1,10 +1,11 @@
-//! Changes of members, and what else is not served yet.
+//! Invalid membership changes, and the RPCs that are not served.
 
-use kelson_proto::etcdserverpb as pb;
 use tonic::Code;
 
 use super::call::send_raw;
+use super::state;
 use crate::differences::Difference;
+use crate::harness::membership::unused_url;
 use crate::harness::{Cluster, assert_refused};
 
 #[tokio::test]
@@ -14,13 +15,7 @@ async fn calls_that_are_not_served_say_so() {
     }
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
-    let before = client.member_list().await.members;
     for path in [
-        "/etcdserverpb.Cluster/MemberAdd",
-        "/etcdserverpb.Cluster/MemberRemove",
-        "/etcdserverpb.Cluster/MemberUpdate",
-        "/etcdserverpb.Cluster/MemberPromote",
-        "/etcdserverpb.Maintenance/Downgrade",
         "/etcdserverpb.Maintenance/Snapshot",
         "/etcdserverpb.Auth/AuthEnable",
         "/etcdserverpb.Auth/UserAdd",
@@ -33,91 +28,87 @@ async fn calls_that_are_not_served_say_so() {
             "{path}"
         );
     }
+}
+
+#[tokio::test]
+async fn invalid_changes_are_refused_by_a_single_member() {
+    let cluster = Cluster::fresh(1, &[]).await;
+    refuses_invalid_changes(&cluster, 0).await;
+    let client = cluster.client(0);
+    let before = client.member_list().await.members;
+    assert_refused(
+        client.remove_member(before[0].id).await,
+        Code::Unknown,
+        "etcdserver: re-configuration failed due to not enough started members",
+    );
     assert_eq!(client.member_list().await.members, before);
 }
 
 #[tokio::test]
-async fn malformed_changes_of_members_are_refused() {
-    if Difference::NotServed.applies() {
-        return;
-    }
-    let cluster = Cluster::fresh(1, &[]).await;
-    let client = cluster.client(0);
-    let before = client.member_list().await.members;
+async fn invalid_changes_are_refused_through_a_follower() {
+    let cluster = Cluster::fresh(3, &["--strict-reconfig-check=false"]).await;
+    refuses_invalid_changes(&cluster, cluster.follower().await).await;
+}
+
+/// Sends each invalid change to `member`, and requires etcd's error and an unchanged cluster.
+async fn refuses_invalid_changes(cluster: &Cluster, member: usize) {
+    const UNKNOWN_ID: u64 = 4711;
+    let client = cluster.client(member);
+    let (state, before) = (state::of(cluster).await, client.member_list().await.members);
+    let (first, used_url) = (before[0].id, before[0].peer_ur_ls[0].as_str());
+    let free_url = unused_url();
+
     let bad_urls = "etcdserver: given member URLs are invalid";
-    let not_found = "etcdserver: member not found";
-    let urls = |list: &[&str]| list.iter().map(|url| (*url).to_owned()).collect::<Vec<_>>();
-    for list in [
+    for urls in [
         &[][..],
         &["nonsense"],
         &["http://127.0.0.1"],
         &["http://127.0.0.1:1/path"],
-        &["ftp://a:1"],
+        &["ftp://127.0.0.1:1"],
+        &[&free_url, "nonsense"],
     ] {
-        let request = pb::MemberAddRequest {
-            peer_ur_ls: urls(list),
-            is_learner: false,
-        };
+        assert_refused(client.add_voter(urls).await, Code::InvalidArgument, bad_urls);
+        assert_refused(client.add_learner(urls).await, Code::InvalidArgument, bad_urls);
+        if Difference::MalformedUrlInMemberUpdate.applies() {
+            assert_refused(
+                client.update_member(first, urls).await,
+                Code::InvalidArgument,
+                bad_urls,
+            );
+        }
+    }
+
+    let exists = "etcdserver: Peer URLs already exists";
+    for urls in [&[used_url][..], &[&free_url, used_url]] {
+        assert_refused(client.add_voter(urls).await, Code::FailedPrecondition, exists);
+        assert_refused(client.add_learner(urls).await, Code::FailedPrecondition, exists);
+        if let Some(other) = before.get(1) {
+            assert_refused(
+                client.update_member(other.id, urls).await,
+                Code::FailedPrecondition,
+                exists,
+            );
+        }
+    }
+
+    let not_found = "etcdserver: member not found";
+    for id in [0, UNKNOWN_ID] {
+        assert_refused(client.promote_member(id).await, Code::NotFound, not_found);
+        assert_refused(client.remove_member(id).await, Code::NotFound, not_found);
         assert_refused(
-            client.cluster().member_add(request).await,
-            Code::InvalidArgument,
-            bad_urls,
+            client.update_member(id, &[&free_url]).await,
+            Code::NotFound,
+            not_found,
         );
     }
-    let used = pb::MemberAddRequest {
-        peer_ur_ls: before[0].peer_ur_ls.clone(),
-        is_learner: true,
-    };
-    let refused = client.cluster().member_add(used).await;
     assert_refused(
-        refused,
-        Code::FailedPrecondition,
-        "etcdserver: Peer URLs already exists",
-    );
-    let refused = client
-        .cluster()
-        .member_promote(pb::MemberPromoteRequest { id: 4711 })
-        .await;
-    assert_refused(refused, Code::NotFound, not_found);
-    let refused = client
-        .cluster()
-        .member_promote(pb::MemberPromoteRequest { id: before[0].id })
-        .await;
-    assert_refused(
-        refused,
+        client.promote_member(first).await,
         Code::FailedPrecondition,
         "etcdserver: can only promote a learner member",
     );
-    let unknown = pb::MemberUpdateRequest {
-        id: 4711,
-        peer_ur_ls: urls(&["http://127.0.0.1:1"]),
-    };
-    assert_refused(
-        client.cluster().member_update(unknown).await,
-        Code::NotFound,
-        not_found,
-    );
-    let last = client
-        .cluster()
-        .member_remove(pb::MemberRemoveRequest { id: before[0].id })
-        .await;
-    let text = "etcdserver: re-configuration failed due to not enough started members";
-    let code = if Difference::CodeOfNotEnoughStarted.applies() {
-        Code::FailedPrecondition
-    } else {
-        Code::Unknown
-    };
-    assert_refused(last, code, text);
-    if Difference::MalformedUrlInMemberUpdate.applies() {
-        let malformed = pb::MemberUpdateRequest {
-            id: before[0].id,
-            peer_ur_ls: urls(&["nonsense"]),
-        };
-        assert_refused(
-            client.cluster().member_update(malformed).await,
-            Code::InvalidArgument,
-            bad_urls,
-        );
+
+    for member in 0..cluster.size() {
+        assert_eq!(cluster.client(member).member_list().await.members, before);
     }
-    assert_eq!(client.member_list().await.members, before);
+    assert_eq!(state::of(cluster).await, state);
 }

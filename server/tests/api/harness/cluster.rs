@@ -1,6 +1,7 @@
 //! Clusters of one or three members, started for a test or lent by the environment.
 
 use std::path::PathBuf;
+use std::process::ExitStatus;
 
 use kelson_ports::free_ports;
 use kelson_proto::etcdserverpb as pb;
@@ -8,6 +9,7 @@ use tempfile::TempDir;
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::client::Client;
+use super::membership::{initial_cluster, unused_url};
 use super::process::Process;
 use super::{PATIENCE, eventually};
 
@@ -21,7 +23,7 @@ static TURN: Mutex<()> = Mutex::const_new(());
 pub struct Cluster {
     members: Vec<Running>,
     _turn: Option<MutexGuard<'static, ()>>,
-    _directory: Option<TempDir>,
+    directory: Option<TempDir>,
 }
 
 struct Running {
@@ -63,7 +65,7 @@ impl Cluster {
         let mut cluster = Cluster {
             members,
             _turn: Some(turn),
-            _directory: None,
+            directory: None,
         };
         // The leader first: a test of one member expects one that leads.
         let leader = cluster.leader(0).await;
@@ -118,7 +120,7 @@ impl Cluster {
         let mut cluster = Cluster {
             members: members.collect(),
             _turn: None,
-            _directory: Some(directory),
+            directory: Some(directory),
         };
         cluster.wait_until_ready().await.then_some(cluster)
     }
@@ -149,6 +151,52 @@ impl Cluster {
             }
         }
         true
+    }
+
+    /// Starts the member that `added` describes, as `etcdctl member add` instructs. Returns its index once it knows
+    /// the leader.
+    pub async fn join(&mut self, added: &pb::MemberAddResponse, extra: &[&str]) -> usize {
+        let directory = self
+            .directory
+            .as_ref()
+            .expect("the test started this cluster")
+            .path();
+        let index = self.members.len();
+        let (name, client_url) = (format!("m{index}"), unused_url());
+        let peer_url = &added.member.as_ref().expect("the new member").peer_ur_ls[0];
+        let mut flags = vec![
+            format!("--name={name}"),
+            format!("--data-dir={}", directory.join(&name).display()),
+            format!("--listen-client-urls={client_url}"),
+            format!("--advertise-client-urls={client_url}"),
+            format!("--listen-peer-urls={peer_url}"),
+            format!("--initial-advertise-peer-urls={peer_url}"),
+            format!("--initial-cluster={}", initial_cluster(added, &name)),
+            "--initial-cluster-state=existing".to_owned(),
+        ];
+        flags.extend(extra.iter().map(|flag| (*flag).to_owned()));
+        let log = directory.join(format!("{name}.log"));
+        self.members.push(Running {
+            endpoint: client_url.trim_start_matches("http://").to_owned(),
+            process: Some(Process::start(&flags, &log)),
+            flags,
+            log,
+        });
+        eventually("the new member to know the leader", || async {
+            let status = self.client(index).status().await.ok()?;
+            (status.leader != 0).then_some(())
+        })
+        .await;
+        index
+    }
+
+    /// Waits for a member to exit by itself.
+    pub async fn exit_of(&mut self, index: usize) -> ExitStatus {
+        let process = self.members[index]
+            .process
+            .as_mut()
+            .expect("the member was started");
+        eventually("the member to exit", || std::future::ready(process.exit_status())).await
     }
 
     /// Number of members, running or not.

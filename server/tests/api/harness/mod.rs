@@ -2,6 +2,7 @@
 
 pub mod client;
 pub mod cluster;
+pub mod membership;
 pub mod process;
 pub mod replies;
 pub mod watching;

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 
 /// Where the server binary is.
 pub fn target_binary() -> PathBuf {
@@ -39,10 +39,12 @@ impl Process {
 
     /// Whether the process has ended by itself.
     pub fn has_ended(&mut self) -> bool {
-        self.child
-            .try_wait()
-            .expect("own child can be waited for")
-            .is_some()
+        self.exit_status().is_some()
+    }
+
+    /// Returns the exit status, or `None` while the process runs.
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.child.try_wait().expect("own child can be waited for")
     }
 
     /// Memory that the process holds, in bytes; none once it has ended. Source: `VmRSS` of proc(5).
