@@ -96,7 +96,7 @@ pub async fn write_past(cluster: &mut Members, away: usize, prefix: &str) {
 }
 
 /// How often a leader let go of entries past `index`, by its log.
-fn purges(log: &str, index: u64) -> usize {
+pub fn purges(log: &str, index: u64) -> usize {
     let purged = log.split(PURGED).skip(1).map(|rest| {
         let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
         rest[..digits].parse::<u64>().expect("the index is a number")

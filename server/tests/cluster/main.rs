@@ -18,10 +18,13 @@
 //! | `KELSON_SEED` | where the bits are flipped | 1 |
 //! | `ETCD` | an etcd binary, measured with the same driver | none |
 
+mod changes;
 mod cut_off;
 mod damage;
 mod divergence;
+mod downgrade;
 mod fail_points;
+mod forced;
 #[path = "../api/harness/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "the tests of the API use the rest")]
 mod harness;
@@ -31,10 +34,12 @@ mod left_behind;
 mod load;
 mod lost_disk;
 mod members;
+mod membership;
 mod netns;
 mod offline;
 mod partition;
 mod pulse;
+mod self_heal;
 mod settings;
 mod verdict;
 mod writer;

@@ -38,7 +38,7 @@ type Turn = MutexGuard<'static, ()>;
 pub struct Members {
     members: Vec<Member>,
     networks: Option<Networks>,
-    _directory: TempDir,
+    directory: TempDir,
     /// `None` for a cluster with a light load.
     _turn: Option<Turn>,
 }
@@ -80,7 +80,7 @@ impl Members {
 
     async fn start_with(binary: &Path, flags: &[&str], mut turn: Option<Turn>) -> Members {
         for _ in 0..START_ATTEMPTS {
-            let mut cluster = Members::prepare(binary, flags, &on_loopback(), turn);
+            let mut cluster = Members::prepare(binary, flags, &on_loopback(MEMBERS), turn);
             if cluster.start_all().await {
                 return cluster;
             }
@@ -107,7 +107,7 @@ impl Members {
     }
 
     async fn start_all(&mut self) -> bool {
-        for index in 0..MEMBERS {
+        for index in 0..self.members.len() {
             self.spawn(index);
         }
         self.are_healthy_in_time().await
@@ -122,35 +122,38 @@ impl Members {
             .enumerate()
             .map(|(index, place)| format!("m{index}=http://{}", place.peer))
             .collect();
-        let members = places.iter().enumerate().map(|(index, place)| {
-            let data = directory.path().join(format!("m{index}"));
-            let mut flags = vec![
-                format!("--name=m{index}"),
-                format!("--data-dir={}", data.display()),
-                format!("--listen-client-urls=http://{}", place.client),
-                format!("--advertise-client-urls=http://{}", place.client),
-                format!("--listen-peer-urls=http://{}", place.peer),
-                format!("--initial-advertise-peer-urls=http://{}", place.peer),
-                format!("--initial-cluster={}", founders.join(",")),
-            ];
-            flags.extend(extra.iter().map(|&flag| flag.to_owned()));
-            Member {
-                binary: binary.to_owned(),
-                namespace: place.namespace.clone(),
-                endpoint: place.client.clone(),
-                flags,
-                data,
-                log: directory.path().join(format!("m{index}.log")),
-                fail_points: place.fail_points.clone(),
-                child: None,
-            }
-        });
+        let mut flags = vec![format!("--initial-cluster={}", founders.join(","))];
+        flags.extend(extra.iter().map(|&flag| flag.to_owned()));
+        let member = |(index, place)| Member::new(binary, directory.path(), index, place, &flags);
         Members {
-            members: members.collect(),
+            members: places.iter().enumerate().map(member).collect(),
             networks: None,
-            _directory: directory,
+            directory,
             _turn: turn,
         }
+    }
+
+    /// Reserves loopback ports and a data directory for one more member, and returns its index. It is not started.
+    pub fn reserve(&mut self, flags: &[&str]) -> usize {
+        let (index, binary) = (self.members.len(), &self.members[0].binary);
+        let flags: Vec<String> = flags.iter().map(|&flag| flag.to_owned()).collect();
+        let member = Member::new(binary, self.directory.path(), index, &on_loopback(1)[0], &flags);
+        self.members.push(member);
+        index
+    }
+
+    /// Sets `--name=value` for the member's next start.
+    pub fn set_flag(&mut self, index: usize, name: &str, value: &str) {
+        let (flags, prefix) = (&mut self.members[index].flags, format!("--{name}="));
+        flags.retain(|flag| !flag.starts_with(&prefix));
+        flags.push(prefix + value);
+    }
+
+    /// Returns the peer URL that the member's flags advertise.
+    pub fn peer_url(&self, index: usize) -> String {
+        let mut flags = self.members[index].flags.iter();
+        let url = flags.find_map(|flag| flag.strip_prefix("--initial-advertise-peer-urls="));
+        url.expect("every member has the flag").to_owned()
     }
 
     fn into_turn(mut self) -> Option<Turn> {
@@ -160,7 +163,7 @@ impl Members {
 
     /// Prepares a new cluster of which no member runs yet, for a light load as in [`Members::start_light`].
     pub fn prepared(binary: &Path, flags: &[&str]) -> Members {
-        Members::prepare(binary, flags, &on_loopback(), None)
+        Members::prepare(binary, flags, &on_loopback(MEMBERS), None)
     }
 
     /// Starts a member that does not run, and does not wait for it.
@@ -256,7 +259,7 @@ impl Members {
 
     async fn are_healthy_in_time(&mut self) -> bool {
         let deadline = Instant::now() + PATIENCE;
-        for index in 0..MEMBERS {
+        for index in 0..self.members.len() {
             while self.members[index].child.is_some() && !self.is_healthy(index).await {
                 if let Some(status) = self.ended(index) {
                     eprintln!("member {index} ended ({status}):\n{}", self.log_tail(index));
@@ -296,7 +299,7 @@ impl Members {
     }
 
     async fn index_of(&self, id: u64) -> Option<usize> {
-        for index in 0..MEMBERS {
+        for index in 0..self.members.len() {
             if self.members[index].child.is_some()
                 && let Some(status) = self.status(index).await
                 && status.header?.member_id == id
@@ -319,7 +322,7 @@ impl Members {
     /// Fails unless all running members hash the history up to `revision` alike. Returns the hash.
     pub async fn assert_equal_hashes(&self, revision: i64) -> u32 {
         let mut hashes = Vec::new();
-        for index in 0..MEMBERS {
+        for index in 0..self.members.len() {
             if self.members[index].child.is_none() {
                 continue;
             }
@@ -375,8 +378,8 @@ impl Members {
 }
 
 /// Free ports of this machine.
-fn on_loopback() -> Vec<Place> {
-    let ports = free_ports(3 * MEMBERS).expect("a machine has free ports");
+fn on_loopback(members: usize) -> Vec<Place> {
+    let ports = free_ports(3 * members).expect("a machine has free ports");
     let place = |ports: &[u16]| Place {
         client: format!("127.0.0.1:{}", ports[0]),
         peer: format!("127.0.0.1:{}", ports[1]),
@@ -387,6 +390,28 @@ fn on_loopback() -> Vec<Place> {
 }
 
 impl Member {
+    fn new(binary: &Path, directory: &Path, index: usize, place: &Place, extra: &[String]) -> Member {
+        let data = directory.join(format!("m{index}"));
+        let flags = [
+            format!("--name=m{index}"),
+            format!("--data-dir={}", data.display()),
+            format!("--listen-client-urls=http://{}", place.client),
+            format!("--advertise-client-urls=http://{}", place.client),
+            format!("--listen-peer-urls=http://{}", place.peer),
+            format!("--initial-advertise-peer-urls=http://{}", place.peer),
+        ];
+        Member {
+            binary: binary.to_owned(),
+            namespace: place.namespace.clone(),
+            endpoint: place.client.clone(),
+            flags: [&flags, extra].concat(),
+            data,
+            log: directory.join(format!("m{index}.log")),
+            fail_points: place.fail_points.clone(),
+            child: None,
+        }
+    }
+
     /// Where members write down which marks they reach: all of a cluster into one file, or where the caller collects them.
     fn marks(&self) -> PathBuf {
         std::env::var_os("KELSON_REACHED").map_or_else(|| self.log.with_file_name("marks"), PathBuf::from)

@@ -26,7 +26,7 @@ fn tool(name: &str, data: &Path, flags: &[String]) -> Output {
 }
 
 /// What a tool printed, line by line.
-fn lines(name: &str, data: &Path, flags: &[String]) -> Vec<Value> {
+pub fn lines(name: &str, data: &Path, flags: &[String]) -> Vec<Value> {
     let output = tool(name, data, flags);
     assert!(output.status.success(), "{output:?}");
     let text = String::from_utf8(output.stdout).expect("text");

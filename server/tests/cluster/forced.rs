@@ -1,0 +1,61 @@
+//! `--force-new-cluster` after the permanent loss of a quorum.
+
+use crate::harness::membership::ids;
+use crate::load::{Load, Route, fresh_writers};
+use crate::members::Members;
+use crate::settings::{MEMBERS, kelson};
+use crate::verdict::judge;
+
+#[tokio::test]
+async fn a_forced_follower_keeps_every_acknowledged_write_and_grows_again() {
+    let mut cluster = Members::start(&kelson(), &[]).await;
+    let leader = cluster.leader(0, None).await;
+    let [survivor, other] = [1, 2].map(|step| (leader + step) % MEMBERS);
+    let before = cluster
+        .status(survivor)
+        .await
+        .and_then(|status| status.header)
+        .expect("a header");
+
+    // With the third member down, every acknowledged write is in the survivor's log. It is killed first, so that
+    // it has not learned of the last commits.
+    cluster.kill(other);
+    let load = Load::start(&cluster, fresh_writers(), 0, Route::Roaming);
+    load.shared.progress(2_000).await;
+    cluster.kill(survivor);
+    cluster.kill(leader);
+    let writers = load.stop().await.writers;
+
+    cluster.set_flag(survivor, "force-new-cluster", "true");
+    let mut states = Vec::new();
+    for starts in 1..=2 {
+        cluster.spawn(survivor);
+        cluster.wait_until_healthy().await;
+        let client = cluster.client(survivor);
+        let (revision, tally) = judge(&client, &writers, 0..=0).await;
+        states.push((revision, tally, cluster.assert_equal_hashes(revision).await));
+        let list = client.member_list().await;
+        assert_eq!(ids(&list.members), [before.member_id]);
+        assert_eq!(list.header.expect("header").cluster_id, before.cluster_id);
+        assert_eq!(
+            cluster.log(survivor).matches("forcing restart member").count(),
+            starts
+        );
+        cluster.kill(survivor);
+    }
+    assert_eq!(states[0], states[1]);
+
+    cluster.set_flag(survivor, "force-new-cluster", "false");
+    cluster.spawn(survivor);
+    cluster.wait_until_healthy().await;
+    // A former member that comes back learns that it was removed.
+    cluster.spawn(leader);
+    cluster.assert_exits_as_removed(leader, 0).await;
+
+    cluster.wipe(leader);
+    cluster.add(survivor, leader).await;
+    cluster.start_voter(leader).await;
+    let (revision, _) = judge(&cluster.client(leader), &writers, 0..=0).await;
+    assert_eq!(cluster.assert_equal_hashes(revision).await, states[0].2);
+    assert_eq!(cluster.client(leader).put("z", "two members").await, revision + 1);
+}
