@@ -19,9 +19,14 @@ pub struct Fixtures(TempDir);
 impl Fixtures {
     /// Unpacks the archive. Its files are sparse, so the preallocated WAL segments take no space.
     pub fn unpack() -> Self {
+        Self::unpack_from(ARCHIVE)
+    }
+
+    /// Unpacks the gzipped tar file `archive`.
+    pub fn unpack_from(archive: &str) -> Self {
         let scratch = TempDir::with_prefix("kelson-released-").expect("scratch space is writable");
         let status = Command::new("tar")
-            .args(["-xzf", ARCHIVE, "-C"])
+            .args(["-xzf", archive, "-C"])
             .arg(scratch.path())
             .status();
         assert!(status.expect("tar is installed").success());

@@ -1,6 +1,7 @@
 //! Data written by release 6d19d9b opens whole in this build. `README.md` describes the fixtures.
 
 mod fixtures;
+mod level_2;
 mod member;
 mod report;
 mod write;
