@@ -1,4 +1,4 @@
-//! Questions to one member that are about the member, not about the data: never part of a history.
+//! Requests that concern a member or the membership and not the data. They are never part of a history.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -126,6 +126,50 @@ impl Admin {
         within(LONG_ANSWER_TIMEOUT, client.move_leader(request))
             .await
             .map(|_| ())
+    }
+
+    /// Adds a member with these peer URLs, and returns its id.
+    ///
+    /// # Errors
+    ///
+    /// As [`Admin::status`].
+    pub async fn add_member(&self, peer_urls: Vec<String>, is_learner: bool) -> Result<u64, Status> {
+        let mut client = ClusterClient::new(self.channel.clone());
+        let request = pb::MemberAddRequest {
+            peer_ur_ls: peer_urls,
+            is_learner,
+        };
+        let added = within(LONG_ANSWER_TIMEOUT, client.member_add(request)).await?;
+        Ok(added.member.unwrap_or_default().id)
+    }
+
+    /// Removes the member with this id.
+    ///
+    /// # Errors
+    ///
+    /// As [`Admin::status`].
+    pub async fn remove_member(&self, id: u64) -> Result<(), Status> {
+        let mut client = ClusterClient::new(self.channel.clone());
+        let request = pb::MemberRemoveRequest { id };
+        within(LONG_ANSWER_TIMEOUT, client.member_remove(request))
+            .await
+            .map(drop)
+    }
+
+    /// Enables a downgrade to `version`.
+    ///
+    /// # Errors
+    ///
+    /// As [`Admin::status`].
+    pub async fn enable_downgrade(&self, version: &str) -> Result<(), Status> {
+        let mut client = MaintenanceClient::new(self.channel.clone());
+        let request = pb::DowngradeRequest {
+            action: pb::downgrade_request::DowngradeAction::Enable.into(),
+            version: version.to_owned(),
+        };
+        within(LONG_ANSWER_TIMEOUT, client.downgrade(request))
+            .await
+            .map(drop)
     }
 }
 

@@ -29,6 +29,8 @@ pub enum Fate {
     Drop,
     /// It vanishes with this probability, in percent.
     Lose(u32),
+    /// It vanishes if it is longer than this many bytes, as in an MTU black hole.
+    DropAbove(u32),
     /// It is answered by a TCP reset.
     Reset,
 }
@@ -119,6 +121,7 @@ fn script(table: &str, rules: &[Rule]) -> String {
             let fate = match rule.fate {
                 Fate::Drop => "counter drop".to_owned(),
                 Fate::Lose(percent) => format!("numgen random mod 100 < {percent} counter drop"),
+                Fate::DropAbove(bytes) => format!("meta length > {bytes} counter drop"),
                 Fate::Reset => "meta l4proto tcp counter reject with tcp reset".to_owned(),
             };
             let _ = writeln!(script, "{device} \"eth0\" {other}{fate}");

@@ -39,8 +39,10 @@ const PEER_PORT: u16 = 2380;
 pub struct Settings {
     /// The server to run; it must take etcd's flags.
     pub binary: PathBuf,
-    /// Number of members.
+    /// Number of founding members.
     pub members: usize,
+    /// Number of further members that have an address, and start only after [`Cluster::admit`].
+    pub spares: usize,
     /// Data and logs are made below.
     pub directory: PathBuf,
     /// Flags added to the usual ones.
@@ -82,16 +84,20 @@ struct Member {
     starts: usize,
     /// The binary of its next start, if that is not the cluster's.
     binary: Option<PathBuf>,
+    /// Whether it has not been added yet, or was removed.
+    is_absent: bool,
+    /// The members in its `--initial-cluster`, if it joins a running cluster.
+    joins: Option<Vec<usize>>,
 }
 
 impl Cluster {
-    /// Starts all members and waits until each serves.
+    /// Starts all founding members and waits until each serves.
     ///
     /// # Errors
     ///
     /// If a process cannot be started, ends, or does not serve in time.
     pub async fn start(settings: Settings, network: Option<Arc<Network>>) -> Result<Cluster> {
-        let mut places = (0..settings.members)
+        let mut places = (0..settings.members + settings.spares)
             .map(|member| place(network.as_deref(), member))
             .collect::<Result<Vec<Place>>>()?;
         let mut proxies = JoinSet::new();
@@ -121,16 +127,45 @@ impl Cluster {
             if cluster.settings.small_disks {
                 damage::mount_small_disk(&cluster.data(member))?;
             }
-            cluster.spawn(member)?;
+            if member < cluster.settings.members {
+                cluster.spawn(member)?;
+            } else {
+                cluster.member(member).is_absent = true;
+            }
         }
         cluster.wait_until_healthy(START_PATIENCE).await?;
         Ok(cluster)
     }
 
-    /// Number of members, running or not.
+    /// Number of members, running or not, including spare and removed ones.
     #[must_use]
     pub fn size(&self) -> usize {
         self.members.len()
+    }
+
+    /// Returns the members that belong to the cluster now, running or not.
+    #[must_use]
+    pub fn present(&self) -> Vec<usize> {
+        (0..self.size())
+            .filter(|index| !self.member(*index).is_absent)
+            .collect()
+    }
+
+    /// Records that a spare member was added, so that its starts join the present members.
+    pub fn admit(&self, index: usize) {
+        self.member(index).is_absent = false;
+        let present = self.present();
+        self.member(index).joins = Some(present);
+    }
+
+    /// Records that a member was removed, and waits for it to exit by itself.
+    ///
+    /// # Errors
+    ///
+    /// If it does not run, does not exit within `patience`, or exits with a failure.
+    pub async fn dismiss(&self, index: usize, patience: Duration) -> Result<()> {
+        self.member(index).is_absent = true;
+        self.wait_for_exit(index, patience, "its removal").await
     }
 
     /// The namespaces, if there are any.
@@ -198,7 +233,7 @@ impl Cluster {
             None => Command::new(binary),
         };
         command
-            .args(self.flags(index))
+            .args(self.flags(index, member.joins.as_deref()))
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);
@@ -230,8 +265,10 @@ impl Cluster {
         Ok(())
     }
 
-    fn flags(&self, index: usize) -> Vec<String> {
-        let founders: Vec<String> = (0..self.size())
+    fn flags(&self, index: usize, joins: Option<&[usize]>) -> Vec<String> {
+        let listed = joins.map_or_else(|| (0..self.settings.members).collect(), <[usize]>::to_vec);
+        let listed: Vec<String> = listed
+            .into_iter()
             .map(|member| format!("m{member}=http://{}", self.places[member].peer))
             .collect();
         let Place { client, peer, .. } = self.places[index];
@@ -242,9 +279,10 @@ impl Cluster {
             format!("--advertise-client-urls=http://{client}"),
             format!("--listen-peer-urls=http://{peer}"),
             format!("--initial-advertise-peer-urls=http://{peer}"),
-            format!("--initial-cluster={}", founders.join(",")),
+            format!("--initial-cluster={}", listed.join(",")),
             "--initial-cluster-token=kelson-jepsen".to_owned(),
         ];
+        flags.extend(joins.map(|_| "--initial-cluster-state=existing".to_owned()));
         flags.extend(self.settings.flags.iter().cloned());
         flags
     }
@@ -271,21 +309,28 @@ impl Cluster {
     ///
     /// If it does not run, does not exit within `patience`, or exits with a failure.
     pub async fn terminate(&self, index: usize, patience: Duration) -> Result<()> {
-        let deadline = Instant::now() + patience;
         self.signal(index, libc::SIGTERM);
+        self.wait_for_exit(index, patience, "SIGTERM").await
+    }
+
+    async fn wait_for_exit(&self, index: usize, patience: Duration, cause: &str) -> Result<()> {
+        let deadline = Instant::now() + patience;
         while Instant::now() < deadline {
             {
                 let mut member = self.member(index);
                 let child = member.child.as_mut().context("the member does not run")?;
                 if let Some(status) = child.try_wait()? {
                     member.child = None;
-                    ensure!(status.success(), "member {index} ended with {status} on SIGTERM");
+                    ensure!(
+                        status.success(),
+                        "member {index} ended with {status} after {cause}"
+                    );
                     return Ok(());
                 }
             }
             tokio::time::sleep(POLL_EVERY).await;
         }
-        bail!("member {index} still runs {patience:?} after SIGTERM")
+        bail!("member {index} still runs {patience:?} after {cause}")
     }
 
     /// Switches the member's next start between the cluster's binary and `other`, and returns the one it will run.
@@ -369,14 +414,14 @@ impl Cluster {
             .is_ok_and(|maps| maps.contains("libfaketime"))
     }
 
-    /// Waits until every running member knows the leader and answers a linearizable read.
+    /// Waits until every present member knows the leader and answers a linearizable read.
     ///
     /// # Errors
     ///
     /// If one does not within `patience`, or ends meanwhile.
     pub async fn wait_until_healthy(&self, patience: Duration) -> Result<()> {
         let deadline = Instant::now() + patience;
-        for index in 0..self.size() {
+        for index in self.present() {
             let admin = self.admin(index);
             loop {
                 if !self.is_running(index) {

@@ -86,7 +86,7 @@ pub async fn run_with(
     let recorder = Arc::new(Recorder::new(directory)?);
     recorder.note(format!("{plan}{} ({})", server.version, server.binary.display()));
     let network = match with_network {
-        true => Some(Arc::new(Network::build(plan.members)?)),
+        true => Some(Arc::new(Network::build(plan.members + plan.spares())?)),
         false => None,
     };
     let settings = settings(server, plan, directory, with_network)?;
@@ -96,7 +96,7 @@ pub async fn run_with(
             .context("the cluster does not start")?,
     );
     let ids = ids(&cluster).await?;
-    for (member, id) in ids.iter().enumerate() {
+    for (member, id) in ids.iter().enumerate().take(plan.members) {
         recorder.process(member, *id, true);
     }
     let episode = Episode {
@@ -136,6 +136,7 @@ fn settings(server: &Server, plan: &Plan, directory: &Path, with_network: bool) 
     Ok(Settings {
         binary: server.binary.clone(),
         members: plan.members,
+        spares: plan.spares(),
         directory: directory.to_owned(),
         flags: server.flags(plan),
         proxied: with_network && plan.any(|fault| matches!(fault, Fault::Delay { .. })),
@@ -144,15 +145,19 @@ fn settings(server: &Server, plan: &Plan, directory: &Path, with_network: bool) 
     })
 }
 
+/// Returns the id of each member, and 0 for a spare one.
 async fn ids(cluster: &Cluster) -> Result<Vec<u64>> {
-    let statuses = cluster.statuses().await;
-    let headers = statuses
-        .into_iter()
-        .map(|status| status.and_then(|status| status.header));
-    headers
-        .map(|header| header.map(|header| header.member_id))
-        .collect::<Option<Vec<u64>>>()
-        .context("a member that served does not answer")
+    let mut ids = vec![0; cluster.size()];
+    for member in cluster.present() {
+        let header = cluster
+            .admin(member)
+            .status()
+            .await
+            .ok()
+            .and_then(|status| status.header);
+        ids[member] = header.context("a member that served does not answer")?.member_id;
+    }
+    Ok(ids)
 }
 
 struct Episode<'a> {

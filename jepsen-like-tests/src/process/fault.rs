@@ -106,9 +106,43 @@ pub enum Fault {
         /// Whether it is stopped with SIGTERM instead of SIGKILL.
         graceful: bool,
     },
+    /// A change of the membership, or of the feature level that allows such changes.
+    Change(Change),
 }
 
-/// Names in histories of all faults that need only one binary.
+/// What [`Fault::Change`] does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// This spare member is added as a voter, starts, and catches up.
+    Join(usize, Upset),
+    /// This member is removed, and exits.
+    Remove(usize),
+    /// The leader is removed, and exits.
+    RemoveLeader,
+    /// A follower is removed, and exits.
+    RemoveFollower(Upset),
+    /// The leader appends a membership entry that reaches no follower, and is then cut off and deposed.
+    LoseEntry,
+    /// An addition must be refused with an error that names this member, the only one that runs the old release.
+    RefuseAddition(usize),
+    /// A downgrade is enabled, and every member becomes ready for it.
+    Downgrade,
+}
+
+/// What happens concurrently with a membership change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Upset {
+    /// Nothing.
+    None,
+    /// The leader transfers its leadership.
+    Transfer,
+    /// The leader is killed, and restarted after the change.
+    KillLeader,
+    /// The new member is killed while it catches up, and restarted.
+    KillJoiner,
+}
+
+/// Names in histories of all faults that need only one binary and a fixed membership.
 pub const KINDS: &[&str] = &[
     "kill",
     "pause",
@@ -133,7 +167,7 @@ pub const KINDS: &[&str] = &[
 ];
 
 impl Fault {
-    /// Its name in a history: one of [`KINDS`], or `swap`.
+    /// Its name in a history: one of [`KINDS`], `swap`, or that of a [`Change`].
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self {
@@ -158,10 +192,15 @@ impl Fault {
             Fault::FillDisk(_) => "disk-full",
             Fault::Clock { .. } => "clock",
             Fault::Swap { .. } => "swap",
+            Fault::Change(Change::Join(..)) => "join",
+            Fault::Change(Change::Remove(_) | Change::RemoveLeader | Change::RemoveFollower(_)) => "remove",
+            Fault::Change(Change::LoseEntry) => "lose-entry",
+            Fault::Change(Change::RefuseAddition(_)) => "refuse-addition",
+            Fault::Change(Change::Downgrade) => "downgrade",
         }
     }
 
-    /// Whom it is aimed at; none if at the load.
+    /// Whom it is aimed at; none if at the load or at the membership.
     #[must_use]
     pub fn target(&self) -> Option<Target> {
         match *self {
@@ -186,7 +225,7 @@ impl Fault {
             ) => Some(target),
             Fault::Cut(Shape::Halves(member)) => Some(Target::Minority(member)),
             Fault::Cut(Shape::Bridge(member)) => Some(Target::One(member)),
-            Fault::Compact { .. } => None,
+            Fault::Compact { .. } | Fault::Change(_) => None,
             Fault::Clock { .. } => Some(Target::All),
         }
     }
@@ -197,6 +236,7 @@ impl Fault {
         matches!(
             self,
             Fault::FillDisk(_)
+                | Fault::Change(Change::LoseEntry)
                 | Fault::Cut(_)
                 | Fault::Flap { .. }
                 | Fault::Lose { .. }
@@ -217,6 +257,7 @@ impl Fault {
     pub fn slows(&self) -> bool {
         match self {
             Fault::Cut(shape) => matches!(shape, Shape::Bridge(_) | Shape::Deaf(_) | Shape::Mute(_)),
+            Fault::Change(change) => *change == Change::LoseEntry,
             Fault::Flap { .. }
             | Fault::Lose { .. }
             | Fault::Reset(_)
@@ -265,6 +306,26 @@ impl fmt::Display for Shape {
     }
 }
 
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let with = |upset: &Upset| match upset {
+            Upset::None => "",
+            Upset::Transfer => " during a leadership transfer",
+            Upset::KillLeader => " during kill -9 of the leader",
+            Upset::KillJoiner => " and killed while it catches up",
+        };
+        match self {
+            Change::Join(member, upset) => write!(f, "member {member} added{}", with(upset)),
+            Change::Remove(member) => write!(f, "member {member} removed"),
+            Change::RemoveLeader => write!(f, "the leader removed"),
+            Change::RemoveFollower(upset) => write!(f, "a follower removed{}", with(upset)),
+            Change::LoseEntry => write!(f, "the leader deposed with an unreplicated membership entry"),
+            Change::RefuseAddition(old) => write!(f, "an addition refused because of member {old}"),
+            Change::Downgrade => write!(f, "a downgrade enabled"),
+        }
+    }
+}
+
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -292,6 +353,7 @@ impl fmt::Display for Fault {
                 let signal = if *graceful { "SIGTERM" } else { "kill -9" };
                 write!(f, "{signal} of {target} and its binary replaced")
             }
+            Fault::Change(change) => write!(f, "{change}"),
             Fault::FillDisk(target) => write!(f, "the disk of {target} full"),
             Fault::Clock { by_s, strobe: false } => write!(f, "wall clocks jump by {by_s} s"),
             Fault::Clock { by_s, strobe: true } => write!(f, "wall clocks strobe by {by_s} s"),

@@ -28,6 +28,7 @@ pub mod plan;
 pub mod probe;
 pub mod proxy;
 pub mod recorder;
+pub mod resize;
 pub mod server;
 pub mod shaping;
 pub mod summary;

@@ -1,5 +1,7 @@
 //! Makes the faults of a plan, undoes them, and says of each whether it took effect.
 
+mod change;
+
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -43,8 +45,8 @@ const STROBE_EVERY: Duration = Duration::from_millis(100);
 pub struct Nemesis {
     cluster: Arc<Cluster>,
     recorder: Arc<Recorder>,
-    /// Raft ids of the members.
-    ids: Vec<u64>,
+    /// Raft ids of the members; 0 for one that has not been added yet.
+    ids: Vec<AtomicU64>,
     /// Pause between the compactions of the load, in ms.
     compact_every_ms: Arc<AtomicU64>,
     /// Compactions that succeeded.
@@ -73,11 +75,11 @@ impl Nemesis {
         compact_every_ms: Arc<AtomicU64>,
         compactions: Arc<AtomicU64>,
     ) -> Nemesis {
-        let size = cluster.size();
+        let size = cluster.present().len();
         Nemesis {
             cluster,
             recorder,
-            ids,
+            ids: ids.into_iter().map(AtomicU64::new).collect(),
             compact_every_ms,
             compactions,
             next: AtomicU64::new(0),
@@ -138,13 +140,15 @@ impl Nemesis {
         self.heal()
     }
 
-    /// Whether a member was put out of use by a fault that allows it.
+    /// Whether a member was put out of use by a fault that allows it, was removed, or has not been added yet.
     #[must_use]
     pub fn is_retired(&self, member: usize) -> bool {
-        self.retired
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .contains(&member)
+        !self.cluster.present().contains(&member)
+            || self
+                .retired
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .contains(&member)
     }
 
     async fn track(&self, track: &Track) -> Result<()> {
@@ -221,6 +225,7 @@ impl Nemesis {
             Fault::FillDisk(_) => self.fill_disk(targets[0], lasts).await,
             Fault::Clock { by_s, strobe } => self.clock(by_s, strobe, lasts).await,
             Fault::Swap { graceful, .. } => self.swap(targets[0], graceful, lasts).await,
+            Fault::Change(change) => self.change(id, change).await,
         }
     }
 
@@ -228,7 +233,7 @@ impl Nemesis {
         let other = self.other_binary.as_ref().context("this needs a second binary")?;
         if graceful {
             self.cluster.terminate(target, SWAP_PATIENCE).await?;
-            self.recorder.process(target, self.ids[target], false);
+            self.recorder.process(target, self.id(target), false);
         } else {
             self.down(target);
         }
@@ -395,11 +400,11 @@ impl Nemesis {
             });
         };
         let wanted = if wanted == leader {
-            (wanted + 1) % self.cluster.size()
+            self.next_after(wanted)
         } else {
             wanted
         };
-        let answer = self.cluster.admin(leader).move_leader(self.ids[wanted]).await;
+        let answer = self.cluster.admin(leader).move_leader(self.id(wanted)).await;
         let deadline = Instant::now() + TRANSFER_PATIENCE;
         let mut now = self.cluster.leader().await;
         while (now.is_none() || now == Some(leader)) && Instant::now() < deadline {
@@ -462,7 +467,7 @@ impl Nemesis {
             "it serves".to_owned()
         } else {
             self.cluster.forgive(target);
-            self.recorder.process(target, self.ids[target], false);
+            self.recorder.process(target, self.id(target), false);
             let said = damage::text_from(&log, logged);
             let reason = last_line(&log);
             if said.contains(damage::IN_TOUCH) {
@@ -497,7 +502,7 @@ impl Nemesis {
         let mut detail = format!("{full} bytes of filler");
         if ended {
             self.cluster.forgive(target);
-            self.recorder.process(target, self.ids[target], false);
+            self.recorder.process(target, self.id(target), false);
             detail += &format!("; it ended: {}", last_line(&self.cluster.log(target)));
             self.up(target)?;
         }
@@ -545,10 +550,24 @@ impl Nemesis {
         })
     }
 
+    fn id(&self, member: usize) -> u64 {
+        self.ids[member].load(Ordering::Relaxed)
+    }
+
+    /// Returns the present member with the next higher number, or else the first one.
+    fn next_after(&self, member: usize) -> usize {
+        let present = self.cluster.present();
+        present
+            .iter()
+            .copied()
+            .find(|other| *other > member)
+            .unwrap_or(present[0])
+    }
+
     fn down(&self, member: usize) -> bool {
         let killed = self.cluster.kill(member);
         if killed {
-            self.recorder.process(member, self.ids[member], false);
+            self.recorder.process(member, self.id(member), false);
         }
         killed
     }
@@ -559,7 +578,7 @@ impl Nemesis {
         }
         // Before the start, not after: what the process does may only be seen after this record.
         if !self.cluster.is_running(member) {
-            self.recorder.process(member, self.ids[member], true);
+            self.recorder.process(member, self.id(member), true);
         }
         self.cluster.spawn(member)
     }
@@ -586,7 +605,7 @@ impl Nemesis {
             Target::All => (0..size).collect(),
             // Without a leader, any will do.
             Target::Leader => vec![self.cluster.leader().await.unwrap_or(0)],
-            Target::Follower => vec![(self.cluster.leader().await.unwrap_or(0) + 1) % size],
+            Target::Follower => vec![self.next_after(self.cluster.leader().await.unwrap_or(0))],
         }
     }
 }

@@ -9,7 +9,8 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use super::fault::{Fault, Shape, Target};
+use super::fault::{Change, Fault, Shape, Target};
+use super::resize;
 
 /// How long the phases of an episode are.
 #[derive(Clone, Debug, PartialEq)]
@@ -149,7 +150,7 @@ pub struct Plan {
     pub name: String,
     /// Seed it was made from.
     pub seed: u64,
-    /// Members of the cluster.
+    /// Members at the start of the episode.
     pub members: usize,
     /// Load without faults, in ms.
     pub calm_ms: u64,
@@ -183,6 +184,9 @@ impl Plan {
     ///
     /// If there is no such plan.
     pub fn with_lengths(name: &str, seed: u64, members: usize, lengths: &Lengths) -> Result<Plan> {
+        if name == resize::NAME {
+            return Ok(resize::plan(seed));
+        }
         let mut rng = StdRng::seed_from_u64(seed);
         let families = families(name, &mut rng)?;
         let faults_ms = match name {
@@ -241,6 +245,15 @@ impl Plan {
             .collect()
     }
 
+    /// Returns the number of members that join during the episode. Their numbers follow those of the founders.
+    #[must_use]
+    pub fn spares(&self) -> usize {
+        let steps = self.tracks.iter().flat_map(|track| &track.steps);
+        steps
+            .filter(|step| matches!(step.fault, Fault::Change(Change::Join(..))))
+            .count()
+    }
+
     /// Whether any fault of the plan satisfies `wanted`.
     pub fn any(&self, wanted: impl Fn(&Fault) -> bool) -> bool {
         self.tracks
@@ -288,7 +301,7 @@ fn families(name: &str, rng: &mut StdRng) -> Result<Vec<&'static str>> {
         Some(("calm", _)) => Ok(Vec::new()),
         Some((known, _)) => Ok(vec![known]),
         None => bail!(
-            "no plan {name:?}; there are: mixed, {}",
+            "no plan {name:?}; there are: mixed, {}, membership",
             NAMES
                 .iter()
                 .map(|(known, _)| *known)

@@ -50,12 +50,13 @@ impl Server {
         format!("etcd-{}", number.unwrap_or("?"))
     }
 
-    /// Whether it promises to stand what a plan does, and can be made to meet it: etcd does not promise to find damage or
-    /// to come back from a full disk, and reads the clock past the library that fakes it.
+    /// Whether it promises to stand what a plan does, and can be made to meet it: etcd does not promise to find damage, to
+    /// come back from a full disk or to stay available while it grows, and reads the clock past the library that fakes it.
     #[must_use]
     pub fn stands(&self, plan: &Plan) -> bool {
-        let beyond =
-            |fault: &Fault| fault.damages() || matches!(fault, Fault::FillDisk(_) | Fault::Clock { .. });
+        let beyond = |fault: &Fault| {
+            fault.damages() || matches!(fault, Fault::FillDisk(_) | Fault::Clock { .. } | Fault::Change(_))
+        };
         self.is_kelson() || !plan.any(beyond)
     }
 
@@ -79,6 +80,10 @@ impl Server {
         } else {
             flags.push("--watch-progress-notify-interval=1s".to_owned());
             flags.push(format!("--snapshot-catchup-entries={}", plan.snapshot_count));
+        }
+        if plan.spares() > 0 {
+            // The check would make each change wait until all peers have been connected for 5 s.
+            flags.push("--strict-reconfig-check=false".to_owned());
         }
         flags
     }

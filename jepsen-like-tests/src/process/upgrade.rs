@@ -1,11 +1,15 @@
 //! The plan of a rolling upgrade and its rollback.
 
-use super::fault::{Fault, Target};
+use super::fault::{Change, Fault, Target, Upset};
 use super::plan::{Plan, Step, Track};
 
 const MEMBERS: usize = 3;
 
-/// Returns a plan that replaces the binary of each of three members in turn, and then puts the first binary back.
+/// Returns a plan that upgrades three members and takes them back in both supported ways.
+///
+/// 1. Two members are upgraded. An addition is refused because of the third, and both are rolled back.
+/// 2. All three are upgraded, which raises the feature level. A fourth member is added, and removed again.
+/// 3. A downgrade is enabled, and all three are rolled back.
 ///
 /// After each replacement, leadership is transferred and the leader is killed, so that every mix of releases holds
 /// elections. A member stays down long enough for the log to be purged past it, so that snapshots cross releases too.
@@ -18,16 +22,27 @@ pub fn plan(seed: u64) -> Plan {
         lasts_ms,
     };
     let first = (seed % 6) as usize;
-    let steps = (first..first + 2 * MEMBERS).flat_map(|turn| {
-        let target = Target::One(turn % MEMBERS);
-        let graceful = turn % 2 == 0;
-        [
-            step(Fault::Swap { target, graceful }, 2_000),
-            step(Fault::Transfer(target), 0),
-            step(Fault::Kill(Target::Leader), 2_000),
-        ]
-    });
-    let steps: Vec<Step> = steps.collect();
+    let swaps = |turns: std::ops::Range<usize>| {
+        turns.flat_map(move |turn| {
+            let target = Target::One((first + turn) % MEMBERS);
+            let graceful = (first + turn).is_multiple_of(2);
+            [
+                step(Fault::Swap { target, graceful }, 2_000),
+                step(Fault::Transfer(target), 0),
+                step(Fault::Kill(Target::Leader), 2_000),
+            ]
+        })
+    };
+    let change = |change| [step(Fault::Change(change), 0)];
+    let steps: Vec<Step> = swaps(0..2)
+        .chain(change(Change::RefuseAddition((first + 2) % MEMBERS)))
+        .chain(swaps(3..5))
+        .chain(swaps(6..9))
+        .chain(change(Change::Join(MEMBERS, Upset::None)))
+        .chain(change(Change::Remove(MEMBERS)))
+        .chain(change(Change::Downgrade))
+        .chain(swaps(9..12))
+        .collect();
     Plan {
         name: "upgrade".to_owned(),
         seed,
@@ -50,24 +65,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_member_is_upgraded_before_any_is_rolled_back_and_is_stopped_both_ways() {
+    fn the_level_can_rise_only_once_and_falls_before_the_rollback() {
         for seed in 0..12 {
-            let plan = plan(seed);
-            let swaps = plan.tracks[0].steps.iter().filter_map(|step| match step.fault {
-                Fault::Swap {
-                    target: Target::One(member),
-                    graceful,
-                } => Some((member, graceful)),
-                _ => None,
-            });
-            let mut swaps: Vec<(usize, bool)> = swaps.collect();
-            let (forward, back) = swaps.split_at_mut(MEMBERS);
-            forward.sort_unstable();
-            back.sort_unstable();
-            for member in 0..MEMBERS {
-                assert_eq!((forward[member].0, back[member].0), (member, member));
-                assert_ne!(forward[member].1, back[member].1);
+            let mut is_upgraded = [false; MEMBERS];
+            let mut counts = Vec::new();
+            for step in &plan(seed).tracks[0].steps {
+                match step.fault {
+                    Fault::Swap {
+                        target: Target::One(member),
+                        ..
+                    } => {
+                        is_upgraded[member] ^= true;
+                        counts.push(is_upgraded.iter().filter(|is| **is).count());
+                    }
+                    Fault::Change(Change::RefuseAddition(old)) => {
+                        assert_eq!((counts.last(), is_upgraded[old]), (Some(&2), false));
+                    }
+                    Fault::Change(_) => assert_eq!(is_upgraded, [true; MEMBERS]),
+                    _ => {}
+                }
             }
+            assert_eq!(counts, [1, 2, 1, 0, 1, 2, 3, 2, 1, 0]);
         }
     }
 }

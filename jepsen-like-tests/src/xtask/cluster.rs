@@ -32,6 +32,7 @@ const USAGE: &str = "usage: cargo xtask cluster [flags]
 
 plans:
   mixed           2-4 of those marked * at once
+  membership      grows from 1 member to 5 and shrinks again, with faults in each step
   every           each of these in turn, mixed too
   gate            those that cargo test runs in turn
   figures         those that measure recovery times in turn";
@@ -117,7 +118,7 @@ impl Options {
     }
 }
 
-/// Returns the demand of `--demand full`. It leaves out membership changes, which no plan makes, and torn WAL
+/// Returns the demand of `--demand full`. It leaves out membership changes, which the history does not record as calls, and torn WAL
 /// tails, which take a power cut rather than a killed process.
 fn demand() -> Demand {
     let mut demand = Demand::full(KINDS, &[]);

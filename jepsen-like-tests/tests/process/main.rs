@@ -1,6 +1,7 @@
 //! Short episodes of real members under faults, evaluated by all checkers.
 //!
 //! `KELSON_EPISODES` sets the number of episodes (default 1), which cycle through the plans of `GATE`.
+//! One episode of the plan `membership` follows them.
 //! `KELSON_SEED` sets the first seed; by default it derives from the commit, so that each commit meets
 //! different faults. Faults that need root or a missing tool are reported and skipped, or fail the test if
 //! `KELSON_REQUIRE_ALL` is set.
@@ -15,6 +16,7 @@ use kelson_jepsen::check::coverage::Demand;
 use kelson_jepsen::process::campaign::Campaign;
 use kelson_jepsen::process::network;
 use kelson_jepsen::process::plan::{GATE, Plan, SHORT};
+use kelson_jepsen::process::resize;
 use kelson_jepsen::process::server::Server;
 
 /// The name by which `cargo test NAME` finds this.
@@ -64,6 +66,7 @@ fn run() -> Result<()> {
     for plan in &plans {
         campaign.run(plan)?;
     }
+    campaign.run(&resize::plan(seed))?;
     let whole = with_network && plans.len() >= GATE.len();
     let reasons = campaign.verdict(whole.then(|| demand(&plans)).as_ref());
     ensure!(reasons.is_empty(), "{}", reasons.join("\n"));
@@ -80,7 +83,7 @@ fn demand(plans: &[Plan]) -> Demand {
     kinds.sort_unstable();
     kinds.dedup();
     let mut demand = Demand::gate(&kinds, &[]);
-    // No plan changes the membership; processes that are killed leave no torn tails, which power cuts do.
+    // Membership changes are recorded as faults, not as calls; processes that are killed leave no torn tails, which power cuts do.
     (demand.least.membership_changes, demand.least.torn_tails) = (0, 0);
     demand
 }
