@@ -69,6 +69,8 @@ pub struct MembershipOptions {
     pub strict_reconfig_check: bool,
     /// Maximum number of learners. Voters that are still catching up do not count.
     pub max_learners: u64,
+    /// The URLs at which this process can be reached. Peers fall back to them if those in the membership fail.
+    pub advertised_urls: Vec<String>,
 }
 
 impl Default for MembershipOptions {
@@ -79,6 +81,7 @@ impl Default for MembershipOptions {
             force_new_cluster: false,
             strict_reconfig_check: true,
             max_learners: 1,
+            advertised_urls: Vec::new(),
         }
     }
 }

@@ -320,6 +320,7 @@ impl Cluster {
     async fn live(&self, member: u64, environment: Environment) {
         let executor = environment.executor.clone();
         let mut options = MembershipOptions::default();
+        options.advertised_urls = self.config(member).listen_peer;
         options.joined = member > self.inner.plan.members;
         options.strict_reconfig_check = chance(self.inner.plan.seed, "strict").chance(1, 3);
         let fault = match Node::start_with(environment, self.config(member), options).await {

@@ -2,16 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use kelson_proto::peer;
 use kelson_storage::feature_level::FeatureLevel;
 use kelson_storage::store::StoreReader;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::codec::{decode_membership, encode_membership, log_id_message, log_id_of};
 use crate::type_config::{MembershipNow, StoredMembership};
+
+/// Maximum number of URLs that are kept of those that a peer advertises.
+const ADVERTISED_URLS_MAX: usize = 8;
 
 /// A peer that this member is connected to.
 #[derive(Clone, Copy, Debug)]
@@ -25,6 +29,9 @@ pub(crate) struct Contact {
 /// The network's view of the membership.
 pub(crate) struct Directory {
     id: u64,
+    advertised_urls: Vec<String>,
+    /// By peer: the URLs that it advertises, for as long as the connection that brought them is open.
+    advertised: Mutex<BTreeMap<u64, Weak<[String]>>>,
     effective: MembershipNow,
     /// The newest membership that a peer has sent while the effective one lacked this member.
     heard: watch::Sender<Option<Arc<StoredMembership>>>,
@@ -36,9 +43,16 @@ pub(crate) struct Directory {
 
 impl Directory {
     /// Creates the directory of member `id`. `store` supplies the ids of removed members.
-    pub(crate) fn new(id: u64, effective: MembershipNow, store: StoreReader) -> Self {
+    pub(crate) fn new(
+        id: u64,
+        advertised_urls: Vec<String>,
+        effective: MembershipNow,
+        store: StoreReader,
+    ) -> Self {
         Self {
             id,
+            advertised_urls,
+            advertised: Mutex::default(),
             effective,
             heard: watch::Sender::new(None),
             store,
@@ -62,13 +76,31 @@ impl Directory {
         self.heard.subscribe()
     }
 
-    /// Returns the current URLs of `peer`; none if it is not a member.
+    /// Returns the URLs to try for `peer`, in order; none if it is not a member.
+    ///
+    /// Those that it advertises come last. They keep a member reachable between a MemberUpdate and its move. Without
+    /// them, a restart in that time would cost a cluster of two its quorum, and with it the means to undo the update.
     pub(crate) fn urls(&self, peer: u64) -> Vec<String> {
-        let members = self.members();
-        members
-            .get_node(&peer)
-            .map(|node| node.urls.clone())
-            .unwrap_or_default()
+        let Some(mut urls) = self.members().get_node(&peer).map(|node| node.urls.clone()) else {
+            return Vec::new();
+        };
+        let advertised = self.advertised.lock().get(&peer).and_then(Weak::upgrade);
+        for url in advertised.as_deref().unwrap_or_default() {
+            if !urls.contains(url) {
+                urls.push(url.clone());
+            }
+        }
+        urls
+    }
+
+    /// Adds the URLs in the hello of `peer` to [`Self::urls`] until the returned value is dropped. So an address that
+    /// the peer has left does not delay the dials to its new one.
+    pub(crate) fn advertises(&self, peer: u64, hello: &peer::HelloExtension) -> Arc<[String]> {
+        let urls: Arc<[String]> = hello.urls.iter().take(ADVERTISED_URLS_MAX).cloned().collect();
+        let mut advertised = self.advertised.lock();
+        advertised.retain(|_, urls| urls.strong_count() > 0);
+        advertised.insert(peer, Arc::downgrade(&urls));
+        urls
     }
 
     /// Returns the hello extension with which this member dials, without its incarnation report.
@@ -78,6 +110,7 @@ impl Directory {
             feature_level_max: FeatureLevel::MAX.number(),
             membership_at: effective.log_id().as_ref().map(log_id_message),
             membership: encode_membership(effective.membership()),
+            urls: self.advertised_urls.clone(),
             ..peer::HelloExtension::default()
         }
     }

@@ -364,7 +364,8 @@ async fn start_consensus(
     // The network needs the read rounds, and openraft needs the network before it can report a membership.
     let server_metrics = Arc::<OnceLock<ServerMetrics>>::default();
     let membership = membership_of(server_metrics.clone());
-    let directory = Directory::new(config.id, membership.clone(), state.reader.clone());
+    let urls = base.options.advertised_urls.clone();
+    let directory = Directory::new(config.id, urls, membership.clone(), state.reader.clone());
     let context = peer_context(base, amnesia, directory);
     let leader_reads = Arc::new(LeaderReads::new(
         config.id,

@@ -132,6 +132,7 @@ impl PeerService {
             }
             Some(Purpose::Agreement) => self.serve_agreement(reader, writer).await,
             Some(Purpose::Incarnations) => {
+                let _advertised = self.context.directory.advertises(hello.from, &extension);
                 self.until_removed(hello.from, self.serve_incarnations(hello.from, reader, writer))
                     .await
             }

@@ -76,6 +76,12 @@ pub(super) async fn plan(
     options.force_new_cluster = config.membership.force_new_cluster;
     options.strict_reconfig_check = config.membership.strict_reconfig_check;
     options.max_learners = config.membership.max_learners;
+    options.advertised_urls = config
+        .cluster
+        .advertise_peer_urls
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     Ok(Plan {
         identity,
         node: node_config(config, identity, bootstrap)?,

@@ -201,6 +201,26 @@ async fn a_member_restarts_at_its_updated_peer_url() {
     assert_eq!(cluster.client(2).member_id().await, id);
 }
 
+/// A cluster of two needs both members to undo the update.
+#[tokio::test]
+async fn a_member_that_restarts_before_it_has_moved_stays_reachable() {
+    let mut cluster = Members::start_single(&[]).await;
+    let id = cluster.add(0, 1).await;
+    cluster.start_voter(1).await;
+    let client = cluster.client(0);
+    client
+        .update_member(id, &[&unused_url()])
+        .await
+        .expect("the update");
+    cluster.kill(1);
+    cluster.spawn(1);
+    cluster.wait_until_voter(1).await;
+    // Only with member 0 as the leader does a write depend on the URL of member 1.
+    cluster.move_leader_to(0).await;
+    let corrected = client.update_member(id, &[&cluster.peer_url(1)]).await;
+    corrected.expect("the second update");
+}
+
 #[tokio::test]
 async fn a_member_that_was_not_added_is_told_the_command() {
     let mut cluster = Members::start_single(&[]).await;

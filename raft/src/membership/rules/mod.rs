@@ -97,7 +97,10 @@ impl Roster {
                 .ok_or(error)
         };
         match *change {
-            MemberChange::AddVoter { .. } | MemberChange::AddLearner { .. } => {
+            // A repeat must reach the leader, and not fail on account of the member that it has added.
+            MemberChange::AddVoter { id, .. } | MemberChange::AddLearner { id, .. }
+                if self.role(id).is_none() =>
+            {
                 voters.extend(self.in_role(Role::JoiningVoter));
                 // One member may always grow to two.
                 let needed = if voters.len() == 1 {

@@ -136,6 +136,7 @@ fn the_strict_check_protects_the_quorum() {
     for (members, change, expected) in [
         ("V", voter(9), Ok(())),
         ("VJ", voter(9), Err(NotEnoughStarted)),
+        ("VJ", voter(2), Ok(())),
         ("VVu", voter(9), Err(NotEnoughStarted)),
         ("VVd", voter(9), Err(Unhealthy)),
         ("VVd", learner(9), Err(Unhealthy)),
