@@ -5,7 +5,7 @@
 //! It uses no async runtime, network or openraft type, and its results depend on no clock or random number
 //! (the clock in [`sys::throttle`] only decides when a background thread sleeps). The caller, `kelson-raft`,
 //! owns the threads. The only wire format written here is `mvccpb.KeyValue`, so that a stored record, a
-//! response and a watch event are the same bytes.
+//! response and a watch event are the same bytes. [`etcd`] reads and writes etcd's files.
 //!
 //! # Layers
 //!
@@ -13,9 +13,10 @@
 //!
 //! | Modules | Role |
 //! |---|---|
+//! | [`etcd`] | Export to and import from etcd's database; etcd's WAL |
 //! | [`store`], [`snapshot`] | The state machine; a checkpoint as a stream of frames |
 //! | [`mvcc`] | In-memory key index, version history and range reads |
-//! | [`tables`], [`wal`] | The checkpoint database, on redb; the Raft log |
+//! | [`tables`], [`wal`], [`bbolt`] | The checkpoint database, on redb; the Raft log; the file format of etcd's database |
 //! | [`command`], [`disk`] | Replicated commands and their encoding; the file system interface |
 //! | [`error`], [`feature_level`], [`key_value`], [`limits`], [`member`], [`revision`] | Shared types and constants |
 //! | [`instrument`], [`sys`] | Fail points, coverage points and mutants; CPU and scheduler facilities |
@@ -48,9 +49,11 @@
 //!
 //! `docs/internals/file-format.md` specifies the files.
 
+pub mod bbolt;
 pub mod command;
 pub mod disk;
 pub mod error;
+pub mod etcd;
 pub mod feature_level;
 pub mod instrument;
 pub mod key_value;

@@ -298,7 +298,9 @@ fn every_point_is_died_at() {
     died.extend(DURING_A_SNAPSHOT);
     died.extend(AT_THE_FOUNDING);
     died.sort_unstable();
-    let all: Vec<&str> = POINTS.iter().map(|(point, _)| *point).collect();
+    // tests/backup takes the points of an import from the same list.
+    let all = POINTS.iter().map(|(point, _)| *point);
+    let all: Vec<&str> = all.filter(|point| !point.starts_with("import")).collect();
     assert_eq!(died, all);
 }
 

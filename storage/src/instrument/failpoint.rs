@@ -60,6 +60,26 @@ pub const POINTS: &[(&str, &str)] = &[
         "compactBeforeSetFinishedCompact",
         "a checkpoint that says a compaction is finished is about to be committed",
     ),
+    (
+        "importAfterBuild",
+        "an imported member directory is durable under its temporary name",
+    ),
+    (
+        "importAfterDatabase",
+        "an imported database is durable, and its WAL does not exist yet",
+    ),
+    (
+        "importAfterInstall",
+        "an imported member directory has its final name",
+    ),
+    (
+        "importAfterMoveSegment",
+        "a file has been moved within a separate WAL directory",
+    ),
+    (
+        "importAfterSetAside",
+        "etcd's member directory has been renamed, and Kelson's has not",
+    ),
     ("raftAfterApplySnap", "a received database has replaced this one"),
     (
         "raftAfterSave",

@@ -9,6 +9,7 @@
 //! | [`event_ring`] | Recent events, for watchers |
 //! | `checkpoint`, `index_file` | Background writes, compaction and verification |
 //! | `recovery` | Rebuilding the state from a checkpoint |
+//! | `builder` | Building a checkpoint from imported rows |
 //! | `hash` | HashKV, and the rolling hash that members compare |
 //!
 //! # Locking
@@ -24,6 +25,7 @@
 //! Lock order: entry, state, pins.
 
 mod apply;
+mod builder;
 mod checkpoint;
 pub mod event_ring;
 mod hash;
@@ -57,11 +59,13 @@ use crate::revision::LogPosition;
 use crate::tables::Tables;
 
 pub use apply::compare;
+pub(crate) use builder::Builder;
 pub use checkpoint::{CheckpointStep, Checkpointer, IndexFileAge};
 pub use query::{RangeCursor, RangeQuery};
 pub use reader::{ReadView, StoreReader};
 pub use recovery::Opening;
 pub use response::{DeferredResponse, ResponseReads};
+pub(crate) use state::bump_row_of;
 
 #[doc(hidden)]
 pub use crate::{member::MemberRecord, tables::DatabaseSize};

@@ -125,6 +125,12 @@ impl StoreReader {
         self.shared.state.lock().feature_level
     }
 
+    /// Whether the data was restored with a revision bump. Release 6d19d9b cannot read such a state, so it
+    /// rules out a downgrade.
+    pub fn has_bump_row(&self) -> bool {
+        self.shared.state.lock().bump_row.is_some()
+    }
+
     /// Whether a downgrade is enabled. The level then falls to 1, and features of level 2 must be refused.
     pub fn is_downgrading(&self) -> bool {
         self.shared.state.lock().is_downgrading()

@@ -92,7 +92,7 @@ pub(super) fn recover(
 ) -> Result<(State, Opening), Fault> {
     let meta = tables.meta()?;
     let damaged = |what: String| Fault::damaged(tables.path(), 0, what);
-    let (feature_level, sessions, log_hash) = decode_extras(&meta.sessions)
+    let (feature_level, sessions, log_hash, bump_row) = decode_extras(&meta.sessions)
         .ok_or_else(|| damaged("the command deduplication table cannot be decoded".into()))?;
     let checkpoint = Checkpoint {
         tables: &tables,
@@ -162,6 +162,7 @@ pub(super) fn recover(
         removed_members: meta.removed_members.into_iter().collect(),
         cluster_version: meta.cluster_version,
         feature_level,
+        bump_row,
         sessions,
         hash: rebuilt.hash,
         operations: Operations::default(),
@@ -429,7 +430,7 @@ fn read_row<'a>(tables: &Tables, revision: Revision, row: &'a Row) -> Result<(&'
 }
 
 /// Adds to the hash what the rows do not hold.
-fn add_the_rest(hash: &mut RollingHash, leases: &Leases, meta: &Meta) {
+pub(super) fn add_the_rest(hash: &mut RollingHash, leases: &Leases, meta: &Meta) {
     for (id, ttl) in leases.iter() {
         hash.add_lease(id, ttl);
     }

@@ -55,6 +55,9 @@ pub(super) struct State {
     pub removed_members: BTreeSet<u64>,
     pub cluster_version: Option<String>,
     pub feature_level: FeatureLevel,
+    /// The revision of etcd's bump row: a row without a key that a restore with `--bump-revision` leaves. It is
+    /// in no table, but counts in HashKV and in exports. It is at most `compacted`, and needs level 2.
+    pub bump_row: Option<u64>,
     pub sessions: Sessions,
     pub hash: RollingHash,
     /// Operation counts since the process started; not replicated.
@@ -164,7 +167,7 @@ impl State {
             revision: self.revision,
             compact_scheduled: self.compacted,
             compact_finished,
-            sessions: encode_extras(self.feature_level, &self.sessions, &self.hash),
+            sessions: encode_extras(self.feature_level, &self.sessions, &self.hash, self.bump_row),
             hash: self.hash.value(),
             members: self.members.values().cloned().collect(),
             removed_members: self.removed_members.iter().copied().collect(),
@@ -222,23 +225,37 @@ pub(super) fn row_missing(tables: &Tables, revision: Revision) -> Fault {
     )
 }
 
-/// Encodes the bytes of [`Meta::sessions`]: `feature level u8 | log part of the rolling hash u64 | sessions`,
-/// big-endian.
-fn encode_extras(level: FeatureLevel, sessions: &Sessions, hash: &RollingHash) -> Bytes {
+/// Encodes the bytes of [`Meta::sessions`]: `feature level u8 | log part of the rolling hash u64 | sessions |
+/// [bump row u64]`, big-endian.
+pub(super) fn encode_extras(
+    level: FeatureLevel,
+    sessions: &Sessions,
+    hash: &RollingHash,
+    bump_row: Option<u64>,
+) -> Bytes {
     let mut bytes = BytesMut::new();
     bytes.put_u8(level as u8);
     bytes.put_u64(hash.log());
     sessions.encode(&mut bytes);
+    if let Some(revision) = bump_row {
+        bytes.put_u64(revision);
+    }
     bytes.freeze()
 }
 
 /// Decodes the output of [`encode_extras`]. Empty input is the state before the first checkpoint.
-pub(super) fn decode_extras(mut bytes: &[u8]) -> Option<(FeatureLevel, Sessions, RollingHash)> {
+pub(super) fn decode_extras(mut bytes: &[u8]) -> Option<(FeatureLevel, Sessions, RollingHash, Option<u64>)> {
     if bytes.is_empty() {
         return Some(Default::default());
     }
     let level = FeatureLevel::of(bytes.try_get_u8().ok()?.into())?;
     let hash = RollingHash::restore(bytes.try_get_u64().ok()?);
     let sessions = Sessions::decode(&mut bytes)?;
-    bytes.is_empty().then_some((level, sessions, hash))
+    let bump_row = bytes.try_get_u64().ok();
+    bytes.is_empty().then_some((level, sessions, hash, bump_row))
+}
+
+/// Returns the revision of the bump row that a checkpoint records.
+pub(crate) fn bump_row_of(meta: &Meta) -> Option<u64> {
+    decode_extras(&meta.sessions).and_then(|(.., bump_row)| bump_row)
 }

@@ -55,6 +55,9 @@ impl State {
         if level != self.feature_level && (level < self.feature_level) != self.is_downgrading() {
             return Err(Rejected::FeatureLevel);
         }
+        if level < FeatureLevel::Two && self.bump_row.is_some() {
+            return Err(Rejected::FeatureLevel);
+        }
         self.hash.replace_feature_level(self.feature_level, level);
         self.feature_level = level;
         self.drop_sessions_of_removed();

@@ -26,9 +26,9 @@ const BATCH_BYTES: usize = 1024 * 1024;
 /// compaction or a snapshot intervenes.
 pub(in crate::store) fn hash_kv(shared: &Shared, revision: i64) -> Result<HashKv, ReadError> {
     loop {
-        let (present, compacted, generation) = {
+        let (present, compacted, generation, bump_row) = {
             let state = shared.state.lock();
-            (state.revision, state.compacted, state.generation)
+            (state.revision, state.compacted, state.generation, state.bump_row)
         };
         let at = u64::try_from(revision)
             .ok()
@@ -40,8 +40,10 @@ pub(in crate::store) fn hash_kv(shared: &Shared, revision: i64) -> Result<HashKv
         if compacted > Some(at) {
             return Err(Rejected::Compacted.into());
         }
-        let forgotten = Forgotten::find(shared, at, compacted)?;
-        let hash = hash_rows(shared, at, &forgotten)?;
+        let mut forgotten = Forgotten::find(shared, at, compacted)?;
+        // etcd indexes the bump row as a live key, so every compaction keeps it.
+        forgotten.keeps_any |= bump_row.is_some();
+        let hash = hash_rows(shared, at, &forgotten, bump_row)?;
         // A new compaction, or a snapshot in place of the state, may have deleted rows between the passes: then it decides anew.
         let state = shared.state.lock();
         if (state.compacted, state.generation) == (compacted, generation) {
@@ -111,16 +113,22 @@ fn created(row: &Row) -> bool {
     KeyValue::decode(&row.kv).is_some_and(|kv| kv.version == 1)
 }
 
-fn hash_rows(shared: &Shared, at: u64, forgotten: &Forgotten) -> Result<u32, Fault> {
+fn hash_rows(
+    shared: &Shared,
+    at: u64,
+    forgotten: &Forgotten,
+    mut bump_row: Option<u64>,
+) -> Result<u32, Fault> {
     let mut crc = Crc32c::default();
     crc.update(BUCKET);
     for_each_row(shared, at, |revision, row| {
+        if let Some(main) = bump_row.take_if(|main| *main < revision.main) {
+            hash_revision(&mut crc, Revision::new(main, 0));
+        }
         if forgotten.skips(revision, row) {
             return;
         }
-        crc.update(&revision.main.to_be_bytes());
-        crc.update(b"_");
-        crc.update(&u64::from(revision.sub).to_be_bytes());
+        hash_revision(&mut crc, revision);
         if row.tombstone {
             crc.update(b"t");
             // etcd stores the key alone.
@@ -136,7 +144,16 @@ fn hash_rows(shared: &Shared, at: u64, forgotten: &Forgotten) -> Result<u32, Fau
             crc.update(&row.kv);
         }
     })?;
+    if let Some(main) = bump_row {
+        hash_revision(&mut crc, Revision::new(main, 0));
+    }
     Ok(crc.value())
+}
+
+fn hash_revision(crc: &mut Crc32c, revision: Revision) {
+    crc.update(&revision.main.to_be_bytes());
+    crc.update(b"_");
+    crc.update(&u64::from(revision.sub).to_be_bytes());
 }
 
 /// Visits all stored rows up to main revision `at`, in order.

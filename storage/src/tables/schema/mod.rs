@@ -9,7 +9,7 @@
 //!
 //! `counts` is the size accounting stored in `meta`, and `fields` has the shared encoding primitives.
 
-pub(super) mod counts;
+pub(crate) mod counts;
 pub(crate) mod fields;
 pub(super) mod lease;
 pub(crate) mod meta;

@@ -1,0 +1,367 @@
+//! [`Database`]: an etcd snapshot or `member/snap/db`, opened read-only. Everything that it returns has been
+//! validated.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+use ring::digest;
+
+use super::export::DIGEST_BYTES;
+use super::schema::{self, STORAGE_VERSION};
+use crate::bbolt::{Bucket, Cursor, Reader};
+use crate::command::AlarmKind;
+use crate::disk::{Disk, DiskFile};
+use crate::error::Fault;
+use crate::key_value::KeyValue;
+use crate::limits::LEASE_TTL_SECONDS_MAX;
+use crate::revision::Revision;
+
+/// A file has a digest if its length is `DIGEST_BYTES` more than a multiple of this. Source: etcd's `hasChecksum`.
+const DIGEST_ALIGNMENT: u64 = 512;
+
+/// Bytes that are read at a time for the digest.
+const READ_BYTES: usize = 256 * 1024;
+
+/// The small buckets of a database.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Header {
+    /// The index of the last applied log entry.
+    pub consistent_index: u64,
+    /// The term of that entry; `None` before etcd 3.5.
+    pub term: Option<u64>,
+    /// The storage version; `None` before etcd 3.6.
+    pub storage_version: Option<String>,
+    /// The compact revision.
+    pub compacted: Option<u64>,
+    /// The newest compaction that has deleted its rows; at most `compacted`.
+    pub compact_finished: Option<u64>,
+    /// Each member as JSON.
+    pub members: Vec<Vec<u8>>,
+    /// The sorted ids of removed members.
+    pub removed_members: Vec<u64>,
+    /// Raft's view of the membership as JSON; `None` before etcd 3.5.
+    pub conf_state: Option<Vec<u8>>,
+    /// The active alarms, ordered by member and kind.
+    pub alarms: Vec<(u64, AlarmKind)>,
+    /// Whether auth is enabled, or any user or role exists.
+    pub has_auth: bool,
+}
+
+/// An open etcd database.
+#[derive(Debug)]
+pub struct Database {
+    file: Arc<dyn DiskFile>,
+    path: PathBuf,
+    file_bytes: u64,
+    reader: Reader,
+    buckets: Vec<Bucket>,
+    header: Header,
+}
+
+impl Database {
+    /// Opens the file at `path` and reads its [`Header`]. It is never written to.
+    ///
+    /// # Errors
+    /// [`Fault::Unusable`] if it is not etcd's, or is of a newer etcd; [`Fault::Damaged`]; [`Fault::Io`].
+    pub fn open(disk: &dyn Disk, path: &Path) -> Result<Self, Fault> {
+        let file = disk
+            .open(path, false)
+            .map_err(|error| Fault::io("open", path, error))?;
+        let file_bytes = file.length().map_err(|error| Fault::io("read", path, error))?;
+        let reader = Reader::open(Arc::clone(&file), path)?;
+        let mut database = Self {
+            buckets: reader.buckets()?,
+            file,
+            path: path.to_owned(),
+            file_bytes,
+            reader,
+            header: Header::default(),
+        };
+        if database.bucket(schema::KEY).is_none() || database.bucket(schema::META).is_none() {
+            return Err(database.unusable("a bbolt file, but not etcd's: it has no key or meta bucket"));
+        }
+        // The small buckets that nothing else reads must be intact too.
+        for bucket in database
+            .buckets
+            .iter()
+            .filter(|bucket| ![schema::KEY, schema::LEASE].contains(&bucket.name()))
+        {
+            database.for_each(bucket.name(), |_, _| Some(()))?;
+        }
+        database.header = database.read_header()?;
+        Ok(database)
+    }
+
+    /// The small buckets.
+    pub fn header(&self) -> &Header {
+        &self.header
+    }
+
+    /// The size of the database in bytes, without the digest and any preallocated space.
+    pub fn bytes(&self) -> u64 {
+        self.reader.bytes()
+    }
+
+    /// Whether the file ends with a digest. A snapshot does, and a copy of `member/snap/db` does not.
+    pub fn has_digest(&self) -> bool {
+        self.file_bytes % DIGEST_ALIGNMENT == DIGEST_BYTES
+    }
+
+    /// Verifies the file's digest, and reports the bytes read so far to `progress`.
+    ///
+    /// # Errors
+    /// [`Fault::Damaged`] if the digest is missing or wrong, and [`Fault::Io`].
+    pub fn verify_digest(&self, progress: &mut dyn FnMut(u64)) -> Result<(), Fault> {
+        if !self.has_digest() {
+            return Err(Fault::damaged(
+                &self.path,
+                self.file_bytes,
+                "the SHA-256 digest is missing",
+            ));
+        }
+        let failed = |error: io::Error| Fault::io("read", &self.path, error);
+        let end = self.file_bytes - DIGEST_BYTES;
+        let mut context = digest::Context::new(&digest::SHA256);
+        let mut buffer = vec![0; READ_BYTES];
+        for offset in (0..end).step_by(READ_BYTES) {
+            let part = &mut buffer[..(end - offset).min(READ_BYTES as u64) as usize];
+            self.file.read_exact_at(part, offset).map_err(failed)?;
+            context.update(part);
+            progress(offset + part.len() as u64);
+        }
+        let mut stored = [0; DIGEST_BYTES as usize];
+        self.file.read_exact_at(&mut stored, end).map_err(failed)?;
+        if context.finish().as_ref() != stored {
+            return Err(Fault::damaged(
+                &self.path,
+                end,
+                "the SHA-256 digest does not match the content",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Fails with [`Fault::Unusable`] if the data has auth, which an import would drop.
+    pub fn refuse_auth(&self) -> Result<(), Fault> {
+        if !self.header.has_auth {
+            return Ok(());
+        }
+        Err(self.unusable(
+            "the data has users or roles, and this release does not implement auth; to move it, disable auth in \
+             etcd and delete all users and roles first",
+        ))
+    }
+
+    /// Returns the granted TTL of each lease by id, in seconds.
+    pub fn leases(&self) -> Result<BTreeMap<i64, i64>, Fault> {
+        let mut leases = BTreeMap::new();
+        self.for_each(schema::LEASE, |key, value| {
+            let lease = schema::Lease::decode(value).ok()?;
+            leases.insert(lease.id, lease.ttl);
+            let is_valid = lease.id != 0 && (0..=LEASE_TTL_SECONDS_MAX).contains(&lease.ttl);
+            (is_valid && key == lease.id.to_be_bytes()).then_some(())
+        })?;
+        Ok(leases)
+    }
+
+    /// Returns the rows of the key history, in revision order.
+    pub fn changes(&self) -> Changes<'_> {
+        Changes {
+            cursor: self
+                .reader
+                .cursor(self.bucket(schema::KEY).expect("checked by open")),
+            newest: None,
+            bump_row: None,
+        }
+    }
+
+    /// Returns the name of each bucket and a cursor over it, ordered by name.
+    pub(super) fn cursors(&self) -> impl Iterator<Item = (&[u8], Cursor<'_>)> {
+        self.buckets
+            .iter()
+            .map(|bucket| (bucket.name(), self.reader.cursor(bucket)))
+    }
+
+    /// Returns a fault that says why this file cannot be used.
+    pub(super) fn unusable(&self, what: impl Into<String>) -> Fault {
+        Fault::Unusable {
+            path: self.path.clone(),
+            what: what.into(),
+        }
+    }
+
+    fn bucket(&self, name: &[u8]) -> Option<&Bucket> {
+        self.buckets.iter().find(|bucket| bucket.name() == name)
+    }
+
+    /// Passes each pair of a bucket to `decode`, which returns `None` for an invalid one. A missing bucket
+    /// counts as empty.
+    fn for_each(&self, name: &[u8], mut decode: impl FnMut(&[u8], &[u8]) -> Option<()>) -> Result<(), Fault> {
+        let Some(bucket) = self.bucket(name) else {
+            return Ok(());
+        };
+        let mut cursor = self.reader.cursor(bucket);
+        while let Some((key, value)) = cursor.next_pair()? {
+            decode(&key, &value).ok_or_else(|| {
+                cursor.damaged(format!(
+                    "the {} bucket has an invalid record",
+                    name.escape_ascii()
+                ))
+            })?;
+        }
+        Ok(())
+    }
+
+    fn read_header(&self) -> Result<Header, Fault> {
+        let mut header = Header::default();
+        self.for_each(schema::META, |key, value| read_meta(&mut header, key, value))?;
+        header.compacted = header.compacted.max(header.compact_finished);
+        if let Some(version) = &header.storage_version
+            && schema::decode_version(version.as_bytes()) > schema::decode_version(STORAGE_VERSION.as_bytes())
+        {
+            return Err(self.unusable(format!(
+                "storage version {version} is newer than {STORAGE_VERSION}, the newest that this release reads"
+            )));
+        }
+        self.for_each(schema::MEMBERS, |_, value| {
+            header.members.push(value.to_vec());
+            Some(())
+        })?;
+        self.for_each(schema::MEMBERS_REMOVED, |key, _| {
+            header.removed_members.push(schema::decode_member_id(key)?);
+            Some(())
+        })?;
+        self.for_each(schema::ALARM, |key, _| {
+            let alarm = schema::Alarm::decode(key).ok()?;
+            let kind = *schema::ALARM_KINDS.get(usize::try_from(alarm.kind).ok()?)?;
+            header
+                .alarms
+                .extend((kind != AlarmKind::None).then_some((alarm.member, kind)));
+            Some(())
+        })?;
+        for name in [schema::AUTH, schema::AUTH_ROLES, schema::AUTH_USERS] {
+            self.for_each(name, |key, value| {
+                header.has_auth |= name != schema::AUTH || (key == schema::AUTH_ENABLED && value != [0]);
+                Some(())
+            })?;
+        }
+        header.removed_members.sort_unstable();
+        header.removed_members.dedup();
+        header.alarms.sort_unstable();
+        header.alarms.dedup();
+        Ok(header)
+    }
+}
+
+fn read_meta(header: &mut Header, key: &[u8], value: &[u8]) -> Option<()> {
+    let main = || Some(schema::decode_revision(value)?.0.main);
+    match key {
+        schema::CONF_STATE => header.conf_state = Some(value.to_vec()),
+        schema::CONSISTENT_INDEX => header.consistent_index = schema::decode_counter(value)?,
+        schema::FINISHED_COMPACT => header.compact_finished = Some(main()?),
+        schema::SCHEDULED_COMPACT => header.compacted = Some(main()?),
+        schema::TERM => header.term = Some(schema::decode_counter(value)?),
+        schema::VERSION => {
+            schema::decode_version(value)?;
+            header.storage_version = Some(str::from_utf8(value).ok()?.to_owned());
+        }
+        _ => {}
+    }
+    Some(())
+}
+
+/// One put or delete.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Change {
+    /// The revision of the change.
+    pub revision: Revision,
+    /// The record as Kelson stores it. Unlike etcd's, a tombstone includes its mod revision.
+    pub encoded: Bytes,
+}
+
+impl Change {
+    /// Decodes the record. The version of a tombstone is 0.
+    pub fn kv(&self) -> KeyValue<'_> {
+        KeyValue::decode(&self.encoded).unwrap_or_default()
+    }
+}
+
+/// Iterates over the key history. After an error it must not be used again.
+#[derive(Debug)]
+pub struct Changes<'a> {
+    cursor: Cursor<'a>,
+    newest: Option<Revision>,
+    bump_row: Option<u64>,
+}
+
+impl Changes<'_> {
+    /// Returns the next change; `None` after the last.
+    ///
+    /// # Errors
+    /// [`Fault::Damaged`] for a row that etcd cannot have written, and [`Fault::Io`].
+    pub fn next_change(&mut self) -> Result<Option<Change>, Fault> {
+        while let Some((key, value)) = self.cursor.next_pair()? {
+            let (revision, is_tombstone) = schema::decode_revision(&key)
+                .filter(|(revision, _)| Some(*revision) > self.newest)
+                .ok_or_else(|| self.damaged("a row has an invalid revision"))?;
+            self.newest = Some(revision);
+            if value.is_empty() && !is_tombstone && revision.sub == 0 {
+                // Each bump row supersedes the previous one.
+                self.bump_row = Some(revision.main);
+                continue;
+            }
+            let encoded = record(revision, is_tombstone, &value)
+                .ok_or_else(|| self.damaged(format!("row {revision} is not a valid key-value pair")))?;
+            return Ok(Some(Change { revision, encoded }));
+        }
+        Ok(None)
+    }
+
+    /// The main revision of the newest row so far, including a bump row; 0 before the first.
+    pub fn newest(&self) -> u64 {
+        self.newest.map_or(0, |newest| newest.main)
+    }
+
+    /// Bytes of the file that have been read.
+    pub fn bytes_read(&self) -> u64 {
+        self.cursor.bytes_read()
+    }
+
+    /// The revision of the newest row so far that `--bump-revision` has left.
+    pub(super) fn bump_row(&self) -> Option<u64> {
+        self.bump_row
+    }
+
+    /// Returns a fault that locates `what` at the current row.
+    pub(super) fn damaged(&self, what: impl Into<String>) -> Fault {
+        self.cursor.damaged(what)
+    }
+}
+
+/// Converts the value of a row to Kelson's record; `None` if it does not fit its revision.
+fn record(revision: Revision, is_tombstone: bool, value: &[u8]) -> Option<Bytes> {
+    let main = revision.main.cast_signed();
+    let kv = KeyValue::decode(value).filter(|kv| !kv.key.is_empty() && main > 1)?;
+    if is_tombstone {
+        let key_alone = KeyValue {
+            key: kv.key,
+            ..KeyValue::default()
+        };
+        let tombstone = KeyValue {
+            mod_revision: main,
+            ..key_alone
+        };
+        return (kv == key_alone).then(|| tombstone.to_bytes());
+    }
+    let is_valid = kv.mod_revision == main
+        && (1..=main).contains(&kv.create_revision)
+        && (1..=schema::COUNTER_MAX.cast_signed()).contains(&kv.version);
+    // Encoded again rather than shared with the page: reads rely on the canonical order of the fields.
+    is_valid.then(|| kv.to_bytes())
+}

@@ -1,0 +1,150 @@
+//! [`import()`]: builds a Kelson database from an etcd database, optionally at an earlier or a bumped revision.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use bytes::Bytes;
+
+use super::database::Database;
+use super::schema::COUNTER_MAX;
+use crate::disk::Disk;
+use crate::error::Fault;
+use crate::limits::LEASE_TTL_SECONDS_MAX;
+use crate::member::MemberRecord;
+use crate::revision::LogPosition;
+use crate::store::Builder;
+use crate::tables::Meta;
+
+/// The TTL of a lease that a rollback brings back, in seconds. Its granted TTL is no longer in the snapshot.
+/// This lets a live owner renew it, and does not keep the locks of a dead one for long.
+pub const ROLLED_BACK_LEASE_TTL_SECONDS: i64 = 60;
+
+/// The Raft state that the imported data starts with.
+#[derive(Clone, Debug)]
+pub struct Import {
+    /// The log position of the imported state. The log must continue after it.
+    pub position: LogPosition,
+    /// The membership, as the raft crate encodes it.
+    pub membership: Bytes,
+    /// The members, ordered by id.
+    pub members: Vec<MemberRecord>,
+    /// The sorted ids of removed members.
+    pub removed_members: Vec<u64>,
+    /// A change to the history; `None` keeps it.
+    pub rewrite: Option<Rewrite>,
+}
+
+/// Raises the revision and compacts there, so that every client must list again.
+#[derive(Clone, Copy, Debug)]
+pub struct Rewrite {
+    /// What is added to the snapshot's revision; at least 1.
+    pub bump: u64,
+    /// If set, the changes after this revision are dropped.
+    pub to_revision: Option<u64>,
+}
+
+/// The result of an import.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Imported {
+    /// The main revision of the new database.
+    pub revision: u64,
+    /// The number of live keys.
+    pub keys: u64,
+    /// The number of leases.
+    pub leases: u64,
+    /// The number of active alarms.
+    pub alarms: u64,
+    /// Leases that keys refer to and the source lacks. etcd never expires such keys, so these leases were
+    /// created with the maximum TTL.
+    pub missing_leases: u64,
+    /// Leases that ended after the revision of a rollback, and were created with
+    /// [`ROLLED_BACK_LEASE_TTL_SECONDS`].
+    pub rolled_back_leases: u64,
+}
+
+/// Builds a durable database at `path` from `source`, and reports the bytes read so far to `progress`. The result
+/// depends only on the arguments, so members that import the same file have the same rolling hash.
+///
+/// # Errors
+/// [`Fault::Unusable`] if `source` has auth or lacks the requested revision, [`Fault::Damaged`] if its content
+/// is inconsistent, and those of writing. The caller removes the file then.
+pub fn import(
+    source: &Database,
+    disk: &dyn Disk,
+    path: &Path,
+    import: Import,
+    progress: &mut dyn FnMut(u64),
+) -> Result<Imported, Fault> {
+    source.refuse_auth()?;
+    let header = source.header();
+    let to_revision = import.rewrite.and_then(|rewrite| rewrite.to_revision);
+    let oldest = header.compacted.unwrap_or(0).max(1);
+    if let Some(revision) = to_revision.filter(|revision| *revision < oldest) {
+        return Err(source.unusable(format!(
+            "revision {revision} has been compacted; the oldest revision in this snapshot is {oldest}"
+        )));
+    }
+    let mut leases = source.leases()?;
+    let granted = leases.len();
+    let mut builder = Builder::create(disk, path, header.compacted, header.compact_finished)?;
+    let mut changes = source.changes();
+    while let Some(change) = changes.next_change()? {
+        let (revision, kv) = (change.revision, change.kv());
+        if to_revision.is_none_or(|last| revision.main <= last) {
+            builder
+                .add(revision, &kv, change.encoded.clone())?
+                .map_err(|what| changes.damaged(format!("row {revision} {what}")))?;
+        } else if let Some(lease) = builder.lease_of(kv.key) {
+            leases.entry(lease).or_insert(ROLLED_BACK_LEASE_TTL_SECONDS);
+        }
+        progress(changes.bytes_read());
+    }
+    if changes.bump_row() > header.compacted {
+        return Err(changes.damaged("a row above the compact revision is empty"));
+    }
+    let newest = changes.newest().max(oldest);
+    if let Some(revision) = to_revision.filter(|revision| *revision > builder.revision()) {
+        return Err(source.unusable(format!(
+            "revision {revision} is not in this snapshot, whose newest revision is {newest}"
+        )));
+    }
+    let mut bump_row = changes.bump_row();
+    if let Some(Rewrite { bump, .. }) = import.rewrite {
+        let bumped = newest
+            .checked_add(bump)
+            .filter(|bumped| (newest + 1..=COUNTER_MAX).contains(bumped));
+        let bumped =
+            bumped.ok_or_else(|| source.unusable(format!("revision {newest} cannot be raised by {bump}")))?;
+        builder.compact_at(bumped);
+        bump_row = Some(bumped);
+    }
+    let rolled_back_leases = (leases.len() - granted) as u64;
+    let imported = Imported {
+        revision: builder.revision(),
+        keys: builder.keys(),
+        missing_leases: add_missing_leases(&builder, &mut leases),
+        leases: leases.len() as u64,
+        alarms: header.alarms.len() as u64,
+        rolled_back_leases,
+    };
+    let meta = Meta {
+        applied: Some(import.position),
+        membership: Some((Some(import.position), import.membership)),
+        members: import.members,
+        removed_members: import.removed_members,
+        alarms: header.alarms.clone(),
+        ..Meta::default()
+    };
+    builder.finish(meta, &leases, bump_row)?;
+    Ok(imported)
+}
+
+/// Creates the leases that keys refer to and that do not exist. Returns their number.
+fn add_missing_leases(builder: &Builder, leases: &mut BTreeMap<i64, i64>) -> u64 {
+    let before = leases.len();
+    builder.for_each_lease(|id| {
+        leases.entry(id).or_insert(LEASE_TTL_SECONDS_MAX);
+    });
+    (leases.len() - before) as u64
+}

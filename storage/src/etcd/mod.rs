@@ -1,0 +1,29 @@
+//! etcd's files: its database, which is also its snapshot format, and its WAL. Reads those of etcd 3.4 to 3.7,
+//! and writes snapshots as etcd 3.7 does.
+//!
+//! | Module | Role |
+//! |---|---|
+//! | `export` | [`Export`]: a checkpoint as a snapshot |
+//! | `import` | [`import()`]: a checkpoint from a snapshot or a database |
+//! | `status` | [`Status`]: what `etcdutl snapshot status` prints |
+//! | `database` | [`Database`]: validated access to a snapshot or a database |
+//! | [`wal`] | The entries that a stopped etcd's database lacks |
+//! | `schema` | Bucket names and the encoding of their keys and values |
+//!
+//! A snapshot is a [bbolt](crate::bbolt) file followed by its SHA-256 digest. `docs/internals/etcd-formats.md`
+//! specifies the content.
+
+mod database;
+mod export;
+mod import;
+mod schema;
+mod status;
+#[cfg(test)]
+mod tests;
+pub mod wal;
+
+pub use database::{Change, Changes, Database, Header};
+pub use export::{DIGEST_BYTES, Export, ExportError, MeasuredExport};
+pub use import::{Import, Imported, ROLLED_BACK_LEASE_TTL_SECONDS, Rewrite, import};
+pub use schema::STORAGE_VERSION;
+pub use status::Status;

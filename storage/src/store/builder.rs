@@ -1,0 +1,212 @@
+//! [`Builder`]: builds a checkpoint from rows that come from outside the Raft log.
+//!
+//! It computes what apply would have: the links between a key's rows, and the rolling hash. It also checks the
+//! rules that reads rely on, so that no imported history can make the store panic or return wrong results.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::hash::rolling::RollingHash;
+use super::leases::Leases;
+use super::recovery::{FIRST_REVISION, add_the_rest};
+use super::sessions::Sessions;
+use super::state::encode_extras;
+use crate::disk::Disk;
+use crate::error::Fault;
+use crate::feature_level::FeatureLevel;
+use crate::key_value::KeyValue;
+use crate::mvcc::index::{Index, KeyMeta};
+use crate::revision::Revision;
+use crate::tables::{LeaseRow, Meta, Row, Tables, WriteBatch};
+
+/// Most bytes of rows, and most rows, that are collected before they are written.
+const BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
+const BATCH_ROWS_MAX: usize = 8 * 1024;
+
+/// A database file under construction. It needs the memory of the key index, 24 bytes per row and one batch. The file is
+/// not a valid checkpoint before [`Builder::finish`]; the caller removes it after an error.
+pub(crate) struct Builder {
+    tables: Tables,
+    batch: WriteBatch,
+    batch_bytes: usize,
+    index: Index,
+    hash: RollingHash,
+    /// The checksum of each row, in revision order.
+    checksums: Vec<(Revision, u32)>,
+    /// The compact revision. Above it, the history must be complete.
+    compacted: Option<u64>,
+    /// The revision up to which no dead row exists.
+    compact_finished: Option<u64>,
+    /// The newest row above the compact revision.
+    newest: Option<Revision>,
+}
+
+impl Builder {
+    /// Creates the file at `path`, for rows with the given compact revisions.
+    pub fn create(
+        disk: &dyn Disk,
+        path: &Path,
+        compacted: Option<u64>,
+        compact_finished: Option<u64>,
+    ) -> Result<Self, Fault> {
+        Ok(Self {
+            tables: Tables::create(disk, path)?,
+            batch: WriteBatch::default(),
+            batch_bytes: 0,
+            index: Index::new(),
+            hash: RollingHash::default(),
+            checksums: Vec::new(),
+            compacted,
+            compact_finished,
+            newest: None,
+        })
+    }
+
+    /// Adds the next row in revision order. `encoded` is the encoding of `kv`, and a version of 0 makes it a
+    /// tombstone. The inner error says why the row cannot follow the earlier ones.
+    pub fn add(
+        &mut self,
+        revision: Revision,
+        kv: &KeyValue<'_>,
+        encoded: Bytes,
+    ) -> Result<Result<(), &'static str>, Fault> {
+        let Ok(bytes) = i32::try_from(encoded.len()) else {
+            return Ok(Err("is too large"));
+        };
+        let meta = KeyMeta {
+            create: kv.create_revision.cast_unsigned(),
+            modified: revision,
+            version: kv.version.cast_unsigned(),
+            lease: kv.lease,
+            bytes: bytes.cast_unsigned(),
+            live: kv.version != 0,
+        };
+        let former = self.index.insert(kv.key, meta);
+        let live = former.filter(|former| former.live);
+        if Some(revision.main) > self.compacted {
+            if !self.is_next(revision) {
+                return Ok(Err("follows a gap in the history"));
+            }
+            if !continues(live, meta) {
+                return Ok(Err("does not continue the history of its key"));
+            }
+            self.newest = Some(revision);
+        }
+        let is_dead_tombstone = !meta.live && Some(revision.main) < self.compact_finished;
+        if is_dead_tombstone || (former.is_some() && Some(revision.main) <= self.compact_finished) {
+            // A compaction starts where the last one finished, and would never find these dead rows.
+            self.compact_finished = None;
+        }
+        self.checksums.push((revision, crc32fast::hash(&encoded)));
+        self.hash.replace_key(kv.key, live.as_ref(), Some(&meta));
+        self.batch_bytes += encoded.len();
+        let row = Row {
+            tombstone: !meta.live,
+            previous: former.map(|former| former.modified),
+            kv: encoded,
+        };
+        self.batch.rows.push((revision, Arc::new(row)));
+        if self.batch_bytes >= BATCH_BYTES_MAX || self.batch.rows.len() >= BATCH_ROWS_MAX {
+            self.tables.write(&self.batch, false)?;
+            self.batch.rows.clear();
+            self.batch_bytes = 0;
+        }
+        Ok(Ok(()))
+    }
+
+    /// The main revision of the store: that of the newest row or of the compaction.
+    pub fn revision(&self) -> u64 {
+        let newest = self.newest.map(|newest| newest.main);
+        newest.or(self.compacted).unwrap_or(0).max(FIRST_REVISION)
+    }
+
+    /// Moves the store's revision and its compact revision up to `revision`. No row may be added afterwards.
+    pub fn compact_at(&mut self, revision: u64) {
+        assert!(revision > self.revision(), "the revision must rise");
+        self.compacted = Some(revision);
+        self.newest = None;
+    }
+
+    /// The number of live keys.
+    pub fn keys(&self) -> u64 {
+        self.index.len_live()
+    }
+
+    /// The lease of `key`; `None` if the key is not live or has none.
+    pub fn lease_of(&self, key: &[u8]) -> Option<i64> {
+        let meta = self.index.get(key)?;
+        (meta.live && meta.lease != 0).then_some(meta.lease)
+    }
+
+    /// Calls `visit` with the lease of each live key that has one.
+    pub fn for_each_lease(&self, mut visit: impl FnMut(i64)) {
+        self.index.view().for_each(&[], None, |_, meta| {
+            if meta.live && meta.lease != 0 {
+                visit(meta.lease);
+            }
+            ControlFlow::Continue(())
+        });
+    }
+
+    /// Writes the leases (TTL by id) and the state record, and makes the file durable. `leases` must include
+    /// those of all keys. `meta` supplies the log position, the members and the alarms.
+    pub fn finish(
+        mut self,
+        mut meta: Meta,
+        leases: &BTreeMap<i64, i64>,
+        bump_row: Option<u64>,
+    ) -> Result<(), Fault> {
+        assert!(bump_row <= self.compacted, "the bump row is not compacted");
+        self.hash_values();
+        if let Some(revision) = bump_row {
+            self.hash.add_record(&revision.to_be_bytes());
+        }
+        meta.revision = self.revision();
+        meta.compact_scheduled = self.compacted;
+        meta.compact_finished = self.compact_finished;
+        // No member replays this state from the log, so it need not start at level 1.
+        meta.sessions = encode_extras(FeatureLevel::Two, &Sessions::default(), &self.hash, bump_row);
+        let leases = leases.iter().map(|(id, ttl)| (*id, *ttl));
+        add_the_rest(&mut self.hash, &Leases::restore(leases.clone()), &meta);
+        meta.hash = self.hash.value();
+        self.batch.leases_put = leases.map(|(id, ttl)| LeaseRow { id, ttl }).collect();
+        self.batch.meta = meta;
+        self.tables.write(&self.batch, true)?;
+        self.tables.close()
+    }
+
+    /// Folds the live rows and the uncompacted ones into the hash, so that members that were restored from different
+    /// files notice it. Dead rows are left out, because the same data can have any number of them.
+    fn hash_values(&mut self) {
+        let mut fold = |(_, checksum): &(Revision, u32)| self.hash.add_record(&checksum.to_be_bytes());
+        self.index.view().for_each(&[], None, |_, meta| {
+            if meta.live {
+                fold(&self.checksums[self.checksums.partition_point(|(at, _)| *at < meta.modified)]);
+            }
+            ControlFlow::Continue(())
+        });
+        self.checksums
+            .iter()
+            .filter(|(at, _)| Some(at.main) > self.compacted)
+            .for_each(fold);
+    }
+
+    fn is_next(&self, revision: Revision) -> bool {
+        let in_same_main = self.newest.is_some_and(|newest| {
+            newest.main == revision.main && newest.sub.checked_add(1) == Some(revision.sub)
+        });
+        in_same_main || revision == Revision::new(self.revision() + 1, 0)
+    }
+}
+
+/// Whether apply could write `next` for a key whose live record is `live`.
+fn continues(live: Option<KeyMeta>, next: KeyMeta) -> bool {
+    match live {
+        Some(live) => !next.live || (next.create, next.version) == (live.create, live.version + 1),
+        None => (next.create, next.version) == (next.modified.main, 1),
+    }
+}
