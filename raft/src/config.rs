@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kelson_storage::limits::CacheBudget;
+use kelson_storage::revision::LogPosition;
 
 /// Maximum number of members, learners included, that membership changes can reach.
 pub const MEMBERS_MAX: usize = 64;
@@ -71,6 +72,9 @@ pub struct MembershipOptions {
     pub max_learners: u64,
     /// The URLs at which this process can be reached. Peers fall back to them if those in the membership fail.
     pub advertised_urls: Vec<String>,
+    /// The end of the etcd log that this cluster was converted from, if it was. It is reported to members that
+    /// still have etcd's data.
+    pub adopted: Option<LogPosition>,
 }
 
 impl Default for MembershipOptions {
@@ -82,6 +86,7 @@ impl Default for MembershipOptions {
             strict_reconfig_check: true,
             max_learners: 1,
             advertised_urls: Vec::new(),
+            adopted: None,
         }
     }
 }

@@ -31,7 +31,7 @@
 //! | `replication` | outbound Raft RPCs |
 //! | `peer_service` | inbound RPCs |
 //! | [`node`] | the public handle, startup, recovery and maintenance tasks |
-//! | [`offline`], `testing` | access to a stopped member's log; entry points for fuzzers |
+//! | [`import`], [`offline`], `testing` | the log of imported data; access to a stopped member's log; entry points for fuzzers |
 //!
 //! # A write
 //!
@@ -91,6 +91,7 @@ mod election;
 pub mod environment;
 pub mod error;
 mod forward;
+pub mod import;
 mod leader;
 mod log;
 pub mod membership;

@@ -11,7 +11,7 @@ use kelson_storage::disk::Disk;
 use kelson_storage::error::Fault;
 use kelson_storage::limits::{CacheBudget, UNWRITTEN_BYTES_MAX, WAL_SEGMENT_BYTES};
 use kelson_storage::revision::LogPosition;
-use kelson_storage::store::{Store, StoreOptions};
+use kelson_storage::store::{Checkpointer, Store, StoreOptions};
 use kelson_storage::wal::{Recovered, Wal, WalEntry, WalOptions, WalReader};
 use openraft::EntryPayload;
 
@@ -161,6 +161,33 @@ impl Log {
         database: &Path,
         to: u64,
     ) -> Result<(Store, Option<LogPosition>), Fault> {
+        let mut store = self.open_store(disk, database)?;
+        let checkpoint = store.applied();
+        if checkpoint > self.last() {
+            return Err(self.mismatch(checkpoint));
+        }
+        let committed = self.committed().map_or(0, |at| at.index + 1);
+        let mut checkpointer = self.apply(&mut store, committed.min(to))?;
+        while checkpointer.step(true)?.compaction_pending {}
+        Ok((store, checkpoint))
+    }
+
+    /// As [`Log::replay`], but applies the whole log and leaves a compaction unfinished. The saved commit index
+    /// can be behind the acknowledged writes after a crash, so only this state is sure to have all that the log
+    /// has.
+    ///
+    /// # Errors
+    /// Those of [`Log::replay`].
+    pub fn replay_all(&self, disk: Arc<dyn Disk>, database: &Path) -> Result<Store, Fault> {
+        let mut store = self.open_store(disk, database)?;
+        // After a crash the database can be ahead of the log, whose remaining entries are then void.
+        if store.applied() < self.last() {
+            self.apply(&mut store, u64::MAX)?.step(false)?;
+        }
+        Ok(store)
+    }
+
+    fn open_store(&self, disk: Arc<dyn Disk>, database: &Path) -> Result<Store, Fault> {
         let options = StoreOptions {
             database: database.to_owned(),
             cache: CacheBudget::default(),
@@ -168,29 +195,35 @@ impl Log {
         if !kelson_storage::tables::Tables::try_exists(disk.as_ref(), database)? {
             return Err(self.unusable("the database for this log is missing".to_owned()));
         }
-        let mut store = Store::open(disk, options)?;
-        let checkpoint = store.applied();
-        let next = checkpoint.map_or(0, |at| at.index + 1);
-        if checkpoint > self.last() || next < self.first() {
-            return Err(self.unusable(format!(
-                "the log holds entries {} to {:?}, the database is at {checkpoint:?}: they do not match",
-                self.first(),
-                self.last()
-            )));
+        Store::open(disk, options)
+    }
+
+    /// Applies the entries that `store` lacks, up to but excluding index `to`. Returns the checkpointer that has
+    /// yet to write the last of them.
+    fn apply(&self, store: &mut Store, to: u64) -> Result<Checkpointer, Fault> {
+        let next = store.applied().map_or(0, |at| at.index + 1);
+        if next < self.first() {
+            return Err(self.mismatch(store.applied()));
         }
         let mut checkpointer = store.checkpointer();
-        let committed = self.committed().map_or(0, |at| at.index + 1);
-        self.for_each_raw(next, committed.min(to), |entry| {
+        self.for_each_raw(next, to, |entry| {
             let id = log_id(entry.position);
             let payload = self.payload(entry)?;
-            apply_entry(&mut store, id, payload, &mut ())?;
+            apply_entry(store, id, payload, &mut ())?;
             if store.reader().unwritten_bytes() > UNWRITTEN_BYTES_MAX {
                 checkpointer.step(false)?;
             }
             Ok(true)
         })?;
-        while checkpointer.step(true)?.compaction_pending {}
-        Ok((store, checkpoint))
+        Ok(checkpointer)
+    }
+
+    fn mismatch(&self, checkpoint: Option<LogPosition>) -> Fault {
+        self.unusable(format!(
+            "the log holds entries {} to {:?}, the database is at {checkpoint:?}: they do not match",
+            self.first(),
+            self.last()
+        ))
     }
 
     fn for_each_raw(

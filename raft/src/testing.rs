@@ -47,6 +47,12 @@ fn read(frame: Frame) -> io::Result<()> {
         Kind::Cluster => {
             frame.message::<peer::ClusterRequest>()?;
         }
+        Kind::Adoption => {
+            frame.message::<peer::AdoptionRequest>()?;
+        }
+        Kind::AdoptionReply => {
+            frame.message::<peer::AdoptionReply>()?;
+        }
         Kind::ClusterReply => {
             frame.message::<peer::ClusterReply>()?;
         }

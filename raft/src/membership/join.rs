@@ -58,7 +58,8 @@ pub async fn replace(
     response_of(reply).map(drop).map_err(io::Error::other)
 }
 
-async fn connect(transport: &dyn Transport, url: &str) -> io::Result<Connection> {
+/// Opens a connection for the one request of a member without ids.
+pub(crate) async fn connect(transport: &dyn Transport, url: &str) -> io::Result<Connection> {
     let (reader, writer) = transport.connect(url).await?;
     let mut connection = Connection::bare(reader, writer);
     let hello = peer::Hello {

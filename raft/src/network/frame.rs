@@ -108,6 +108,8 @@ pub(crate) enum Kind {
     ChangeReply = 25,
     Cluster = 26,
     ClusterReply = 27,
+    Adoption = 28,
+    AdoptionReply = 29,
 }
 
 impl Kind {
@@ -142,6 +144,8 @@ impl Kind {
             ChangeReply,
             Cluster,
             ClusterReply,
+            Adoption,
+            AdoptionReply,
         ]
         .into_iter()
         .find(|kind| *kind as u8 == number)

@@ -201,6 +201,12 @@ impl Node {
         &self.inner.reader
     }
 
+    /// Writes everything that this member has applied to its database. Returns `false` if the member has applied
+    /// nothing, is stopping, or has replaced its database meanwhile.
+    pub async fn checkpoint(&self) -> bool {
+        self.inner.storage.checkpoint().await.is_some()
+    }
+
     /// Completes, without pacing, the compactions that this member has applied, and waits until their space
     /// is free. Returns `false` if the member stops first. Dropping the future restores the pacing.
     pub async fn reclaim_space(&self) -> bool {

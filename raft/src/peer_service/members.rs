@@ -5,11 +5,12 @@ use std::io;
 use kelson_proto::peer;
 
 use super::PeerService;
-use crate::codec::invalid;
+use crate::codec::{invalid, log_id_message};
 use crate::membership::MemberChange;
 use crate::membership::rules::Role;
 use crate::membership::wire::{request_of, response_message};
 use crate::network::frame::{FrameReader, FrameWriter, Kind};
+use crate::type_config::log_id;
 
 impl PeerService {
     /// Serves the one membership change that a member sends on a connection to its leader.
@@ -37,6 +38,18 @@ impl PeerService {
         let frame = reader.require_within(self.context.reply_timeout).await?;
         if frame.kind == Kind::Cluster {
             writer.put(Kind::ClusterReply, &self.describe().await);
+        } else if frame.kind == Kind::Adoption {
+            let reply = peer::AdoptionReply {
+                cluster_id: self.context.cluster_id,
+                member_id: self.context.id,
+                log_end: self
+                    .changes
+                    .options
+                    .adopted
+                    .map(|end| log_id_message(&log_id(end))),
+                ..peer::AdoptionReply::default()
+            };
+            writer.put(Kind::AdoptionReply, &reply);
         } else {
             let message: peer::ChangeRequest = frame.expect(Kind::Change)?;
             let is_ours = message.cluster_id == self.context.cluster_id;
