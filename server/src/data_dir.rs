@@ -18,6 +18,7 @@ use std::sync::Arc;
 use kelson_raft::error::replacement_steps;
 use kelson_storage::disk::os::RealDisk;
 use kelson_storage::disk::{Disk, DiskFile};
+use kelson_storage::etcd;
 use serde_json::{Value, json};
 
 use crate::config::Config;
@@ -30,7 +31,7 @@ const IDENTITY_BYTES_MAX: u64 = 4096;
 const BBOLT_MAGIC: [u8; 4] = [0xed, 0xda, 0x0c, 0xed];
 const BBOLT_MAGIC_AT: [u64; 2] = [16, 4096 + 16];
 /// What etcd and we put directly into a data directory.
-const KNOWN_ENTRIES: [&str; 3] = ["member", "proxy", "fixtures"];
+const KNOWN_ENTRIES: [&str; 4] = ["member", "member.etcd", "proxy", "fixtures"];
 /// The mode nobody needs to worry about.
 const PRIVATE_MODE: u32 = 0o700;
 
@@ -153,28 +154,35 @@ impl DataDir {
 
     /// Remembers who the member is, durably. `started`: log and database have been made.
     pub fn record(&self, identity: Identity, started: bool) -> Result<(), String> {
-        let path = self.member.join("identity");
-        let mut value = json!({
-            "format": FORMAT,
-            "member_id": format!("{:x}", identity.member_id),
-            "cluster_id": format!("{:x}", identity.cluster_id),
-            "started": started,
-        });
-        if self.joined {
-            value["joined"] = true.into();
-        }
-        let text = format!("{value}\n");
-        let write = || -> std::io::Result<()> {
-            let fresh = self.member.join("identity.tmp");
-            let file = self.disk.open(&fresh, true)?;
-            file.set_length(0)?;
-            file.write_all_at(text.as_bytes(), 0)?;
-            file.sync()?;
-            self.disk.rename(&fresh, &path)?;
-            self.disk.sync_directory(&self.member)
-        };
-        write().map_err(|error| format!("cannot write {}: {error}", path.display()))
+        write_identity(&self.disk, &self.member, identity, started, self.joined)
+            .map_err(|error| format!("cannot write {}: {error}", self.member.join("identity").display()))
     }
+}
+
+/// Durably replaces the identity file in the directory `member`.
+pub(crate) fn write_identity(
+    disk: &RealDisk,
+    member: &Path,
+    identity: Identity,
+    started: bool,
+    joined: bool,
+) -> std::io::Result<()> {
+    let mut value = json!({
+        "format": FORMAT,
+        "member_id": format!("{:x}", identity.member_id),
+        "cluster_id": format!("{:x}", identity.cluster_id),
+        "started": started,
+    });
+    if joined {
+        value["joined"] = true.into();
+    }
+    let fresh = member.join("identity.tmp");
+    let file = disk.open(&fresh, true)?;
+    file.set_length(0)?;
+    file.write_all_at(format!("{value}\n").as_bytes(), 0)?;
+    file.sync()?;
+    disk.rename(&fresh, &member.join("identity"))?;
+    disk.sync_directory(member)
 }
 
 /// Makes `directory` if it is missing, warns when others may look into it, and tries to write there.
@@ -233,25 +241,26 @@ fn lock(disk: &RealDisk, path: &Path, data_dir: &Path) -> Result<Arc<dyn DiskFil
     Ok(file)
 }
 
-/// etcd's own files are recognised, because the flags that lead here are the same.
+/// Refuses etcd's files. An adoption has moved them away by now, unless a part of them is missing.
 fn refuse_etcd(database: &Path, wal: &Path) -> Result<(), String> {
     let foreign = if is_bbolt(database).map_err(|error| unreadable(database, &error))? {
         Some(database.to_owned())
     } else {
-        let segment = names(wal)?.into_iter().find(|name| is_etcd_segment(name));
+        let segment = names(wal)?.into_iter().find(|name| etcd::wal::is_segment(name));
         segment.map(|name| wal.join(name))
     };
     match foreign {
         None => Ok(()),
         Some(path) => Err(format!(
-            "{} belongs to etcd, whose files this server cannot read; start with an empty --data-dir, and copy the \
-             keys through the client API",
+            "{} belongs to etcd, and cannot be adopted without the rest of that member's files; check --data-dir \
+             and --wal-dir",
             path.display()
         )),
     }
 }
 
-fn is_bbolt(path: &Path) -> std::io::Result<bool> {
+/// Whether `path` starts like a bbolt database. A missing file does not.
+pub(crate) fn is_bbolt(path: &Path) -> std::io::Result<bool> {
     let mut file = match fs::File::open(path) {
         Err(error) if is_absent(&error) => return Ok(false),
         opened => opened?,
@@ -278,14 +287,6 @@ fn is_absent(error: &std::io::Error) -> bool {
 
 fn unreadable(path: &Path, error: &std::io::Error) -> String {
     format!("cannot read {}: {error}", path.display())
-}
-
-/// `<16 hex>-<16 hex>.wal`.
-fn is_etcd_segment(name: &str) -> bool {
-    let hex = |text: &str| text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    name.strip_suffix(".wal")
-        .and_then(|stem| stem.split_once('-'))
-        .is_some_and(|(sequence, index)| hex(sequence) && hex(index))
 }
 
 /// The UTF-8 names in `directory`; empty if it does not exist.
@@ -374,7 +375,7 @@ fn check_whole(recorded: Option<Recorded>, member: &Path, wal: &Path) -> Result<
 }
 
 /// Whether `name` is that of a file that the WAL creates.
-fn is_wal_file(name: &str) -> bool {
+pub(crate) fn is_wal_file(name: &str) -> bool {
     let name = name.strip_suffix(".tmp").unwrap_or(name);
     is_segment(name.strip_prefix("spare-").unwrap_or(name))
 }

@@ -10,11 +10,12 @@
 //!
 //! | modules | role |
 //! |---|---|
-//! | [`server`], [`offline`] | the process: startup, wiring and shutdown; the `wal-dump` and `db-hash` tools |
+//! | [`server`], [`offline`] | the process: startup, wiring and shutdown; the `snapshot`, `wal-dump` and `db-hash` tools |
 //! | [`net`], [`router`] | listeners and connections; dispatch of a gRPC request to its handler |
 //! | [`mod@http`] | `/health`, `/livez`, `/readyz`, `/version` and `/metrics` |
 //! | [`metrics`] | the Prometheus exposition |
 //! | [`services`], [`tls`] | the RPC handlers; TLS for clients and peers |
+//! | `backup`, `import` | snapshots and scheduled backups; restores and the adoption of etcd's directory |
 //! | [`data_dir`], [`logging`] | validation and locking of the data directory; the log format and outputs |
 //! | [`config`], [`grpc`] | flags, environment and YAML file; gRPC framing |
 //! | [`convert`], [`response_budget`] | wire messages to commands and back; the bound on response memory |
@@ -47,12 +48,14 @@
 //! Rejections (deterministic) and refusals (transient) reach the client as a [`status::ClientError`]. A
 //! fault, such as an I/O error or corruption, is local to this member and ends the process.
 
+mod backup;
 pub mod config;
 pub mod convert;
 pub mod data_dir;
 pub mod descriptors;
 pub mod grpc;
 pub mod http;
+mod import;
 pub mod lease;
 pub mod logging;
 pub mod metrics;

@@ -22,6 +22,7 @@ const EXIT_SYNTAX: u8 = 2;
 fn main() -> ExitCode {
     let text = |word: std::ffi::OsString| word.to_string_lossy().into_owned();
     let arguments: Vec<String> = std::env::args_os().skip(1).map(text).collect();
+    turn_size_limits_into_errors();
     if let Some(code) = offline::run(&arguments) {
         return code;
     }
@@ -50,7 +51,6 @@ fn run(Loaded { config, notes }: Loaded, arguments: &[String]) -> ExitCode {
         return end(Ending::Invalid(cause));
     }
     descriptors::start(config.max_wals);
-    turn_size_limits_into_errors();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {

@@ -70,6 +70,8 @@ pub struct Config {
     pub cache_bytes: u64,
     /// `--response-memory-bytes`: the budget for responses that clients have not read yet.
     pub response_memory_bytes: u64,
+    /// `--auto-backup-dir` and its related flags; `None`: no scheduled backups.
+    pub auto_backup: Option<AutoBackup>,
     /// `--watch-progress-notify-interval`, never zero.
     pub watch_progress_notify_interval: Duration,
     /// `--warning-apply-duration`.
@@ -153,6 +155,18 @@ pub struct Listen {
     pub metrics: Vec<Url>,
     /// `--socket-reuse-port`.
     pub reuse_port: bool,
+}
+
+/// The settings of scheduled backups.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AutoBackup {
+    /// `--auto-backup-dir`.
+    pub directory: PathBuf,
+    /// `--auto-backup-interval`, at least 1 s. Shorter: a restore loses less, and the database is read more often.
+    pub interval: Duration,
+    /// `--auto-backup-retention`: the number of backups to keep, at least 1.
+    pub retention: u64,
 }
 
 /// What history is kept when nobody compacts by hand.

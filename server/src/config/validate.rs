@@ -96,6 +96,7 @@ pub(super) fn config(
         max_wals: values.uint("max-wals"),
         cache_bytes: or_default(values.uint("cache-bytes"), CACHE_BYTES_DEFAULT),
         response_memory_bytes: response_memory_bytes(values)?,
+        auto_backup: auto_backup(values)?,
         watch_progress_notify_interval: non_zero(values.duration("watch-progress-notify-interval").length())
             .unwrap_or(WATCH_PROGRESS_INTERVAL_DEFAULT)
             .max(WATCH_PROGRESS_INTERVAL_MIN),
@@ -140,6 +141,29 @@ fn response_memory_bytes(values: &Values) -> Result<u64, String> {
         ));
     }
     Ok(bytes)
+}
+
+fn auto_backup(values: &Values) -> Result<Option<super::AutoBackup>, String> {
+    let directory = values.text("auto-backup-dir");
+    let interval = values.duration("auto-backup-interval").length();
+    let retention = values.uint("auto-backup-retention");
+    if directory.is_empty() {
+        let given = ["auto-backup-interval", "auto-backup-retention"]
+            .into_iter()
+            .find(|name| values.is_given(name));
+        return given.map_or(Ok(None), |name| Err(format!("--{name} needs --auto-backup-dir")));
+    }
+    if interval < Duration::from_secs(1) {
+        return Err("--auto-backup-interval must be at least 1s".to_owned());
+    }
+    if retention == 0 {
+        return Err("--auto-backup-retention must be at least 1".to_owned());
+    }
+    Ok(Some(super::AutoBackup {
+        directory: directory.into(),
+        interval,
+        retention,
+    }))
 }
 
 fn limits(values: &Values) -> Limits {

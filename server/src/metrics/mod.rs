@@ -5,6 +5,7 @@
 //! This file writes the families for Raft status, the store, leases, alarms and watches, and each other file
 //! writes one more group. `docs/monitoring.md` is the guide for operators.
 
+mod backup;
 pub(crate) mod descriptors;
 mod grpc;
 mod node;
@@ -53,6 +54,7 @@ pub(crate) fn member(text: &mut Text, node: &Node, watching: WatchCounts, facts:
     node::write(text, node);
     grpc::write(text, &facts.grpc, facts.extensive);
     requests::write(text, &facts.requests);
+    backup::write(text, &facts.requests.backups);
     leases(text, &facts.leases);
     alarms(text, reader);
     store(text, status, reader, facts);

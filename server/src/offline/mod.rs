@@ -1,11 +1,13 @@
-//! The offline tools `kelson wal-dump` and `kelson db-hash`, which inspect a stopped member's log and state.
+//! The offline tools: `kelson wal-dump` and `kelson db-hash`, which inspect a stopped member's log and state, and
+//! `kelson snapshot`.
 //!
 //! They are subcommands of the server, so the tools in a container always match the version that wrote the
-//! data. Both read through a [`ReadOnlyDisk`]: they run the same recovery as startup, refuse the same data,
+//! data. They read a member through a [`ReadOnlyDisk`]: they run the same recovery as startup, refuse the same data,
 //! and modify nothing. They refuse a running member, which holds its file locks.
 
 mod db_hash;
 mod raft_request;
+mod snapshot;
 mod wal_dump;
 
 use std::io::{self, Write};
@@ -93,9 +95,19 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
             &["data-dir", "wal-dir", "to-index", "rev"],
             db_hash::print,
         ),
+        "snapshot" => return Some(snapshot::run(&arguments[1..])),
         _ => return None,
     };
-    Some(match run_tool(&arguments[1..], names, tool) {
+    Some(exit_code(
+        &arguments[0],
+        usage,
+        run_tool(&arguments[1..], names, tool),
+    ))
+}
+
+/// Prints the usage or the error that the tool `name` has ended with, and returns its exit code.
+fn exit_code(name: &str, usage: &str, result: Result<Ran, ToolError>) -> ExitCode {
+    match result {
         Ok(Ran::Done) => ExitCode::SUCCESS,
         Ok(Ran::HelpWanted) => {
             // A reader that has gone away has read enough.
@@ -108,10 +120,10 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
             ExitCode::from(EXIT_SYNTAX)
         }
         Err(cause) => {
-            say(&format!("kelson {}: {cause}\n", arguments[0]));
+            say(&format!("kelson {name}: {cause}\n"));
             ExitCode::FAILURE
         }
-    })
+    }
 }
 
 type Tool = fn(&Flags, &Member, &mut dyn Write) -> Result<(), ToolError>;

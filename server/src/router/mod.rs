@@ -27,7 +27,7 @@ use crate::grpc::encode::{ReplyBody, chunked_stream_reply, encode, failure, repl
 use crate::response_budget::Reservation;
 use crate::services::concurrency::{election, lock};
 use crate::services::kv::Reply;
-use crate::services::{ServiceContext, auth, cluster, health, kv, lease, maintenance, watch};
+use crate::services::{ServiceContext, auth, cluster, health, kv, lease, maintenance, snapshot, watch};
 use crate::status::ClientError;
 
 /// The gRPC service of a member, for any number of connections. Clones share all state.
@@ -239,9 +239,13 @@ where
         "/etcdserverpb.Maintenance/Hash" => unary!(call, maintenance::hash),
         "/etcdserverpb.Maintenance/HashKV" => unary!(call, maintenance::hash_kv),
         "/etcdserverpb.Maintenance/MoveLeader" => unary!(call, maintenance::move_leader),
-        "/etcdserverpb.Maintenance/Snapshot" => Err(ClientError::unimplemented(
-            "etcdserver: snapshots over the client API are not implemented",
-        )),
+        "/etcdserverpb.Maintenance/Snapshot" => {
+            precheck::admit(&call.context, &call.headers, Learner::Serves)?;
+            let request = call.messages.single().await?;
+            let (blobs, reservation) = snapshot::snapshot(call.context.clone(), request).await?;
+            let blobs = precheck::guard_stream(&call.context, &call.headers, blobs);
+            Ok(stream_reply(blobs).map(|body| body.holding(reservation)))
+        }
         "/etcdserverpb.Maintenance/Downgrade" => unary!(call, maintenance::downgrade),
 
         "/etcdserverpb.Auth/AuthStatus" => unary!(call, auth::status),

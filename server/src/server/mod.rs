@@ -1,6 +1,7 @@
 //! The server process: builds, connects, owns and stops every part of a member.
 //!
-//! Startup binds the ports (`listeners.rs`), claims the data directory, determines the member's ids (`plan.rs`,
+//! Startup binds the ports (`listeners.rs`), converts etcd's data directory if it finds one
+//! (`import/adoption/`), claims the data directory, determines the member's ids (`plan.rs`,
 //! `join/`), starts the Raft node, the watch hub and the lease keeper, and publishes the member's name and client
 //! URLs (`publish.rs`). The metrics listeners serve before the node starts. Client connections wait in the listen
 //! backlog until publication has been applied; then [`systemd`] is notified and `auto_compaction.rs` starts.
@@ -32,12 +33,14 @@ use tokio_util::task::TaskTracker;
 use tracing::{error, info, warn};
 
 use self::signals::Signals;
+use crate::backup::schedule::Schedule;
 use crate::config::Config;
 use crate::config::tls_policy::Policy;
 use crate::config::urls;
 use crate::data_dir::DataDir;
 use crate::http::member::Running;
 use crate::http::{Endpoints, Surface};
+use crate::import::{adoption, restore};
 use crate::lease::LeaseKeeper;
 use crate::logging::FATAL;
 use crate::metrics::Facts;
@@ -142,7 +145,8 @@ impl Server {
         let (policy, _) = Policy::new(&config.security.policy).map_err(ServerError::Start)?;
         let rejections = Arc::new(Rejections::default());
         let listeners = Listeners::bind(&config, &policy, &rejections).map_err(ServerError::Start)?;
-        let mut data_dir = DataDir::claim(&config).map_err(ServerError::Start)?;
+        restore::refuse_unfinished(&config.data_dir)
+            .map_err(|fault| ServerError::Start(fault.to_string()))?;
 
         let stop = Stop::default();
         let connections = TaskTracker::new();
@@ -163,6 +167,11 @@ impl Server {
         }
 
         let transport = listeners::peers(&config, &policy, rejections.clone()).map_err(ServerError::Start)?;
+        match unless_stopped(signals, adoption::adopt(&config, &transport)).await {
+            Some(adopted) => adopted.map_err(|fault| ServerError::Start(fault.to_string()))?,
+            None => return Ok(Startup::Ended(ExitCode::SUCCESS)),
+        }
+        let mut data_dir = DataDir::claim(&config).map_err(ServerError::Start)?;
         let planning = plan::plan(&config, &mut data_dir, &transport, is_refused);
         let Some(plan) = unless_stopped(signals, planning).await else {
             return Ok(Startup::Ended(ExitCode::SUCCESS));
@@ -229,6 +238,11 @@ impl Server {
         server
             .service_tasks
             .spawn(server.stop.drain.clone().run_until_cancelled_owned(watching));
+        let (metrics, faults) = (context.requests.backups.clone(), context.faults.clone());
+        if let Some(backups) = Schedule::new(&server.config, server.node.clone(), metrics, faults) {
+            let backups = server.stop.drain.clone().run_until_cancelled_owned(backups.run());
+            server.service_tasks.spawn(backups);
+        }
         server.open(
             site,
             Router::new(context),

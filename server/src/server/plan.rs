@@ -12,6 +12,7 @@ use super::join::{self, Entry};
 use crate::config::Config;
 use crate::config::bootstrap::Bootstrap;
 use crate::data_dir::{DataDir, Identity};
+use crate::import::adoption::adopted_position;
 
 /// The ids and the settings with which the node starts.
 pub(super) struct Plan {
@@ -73,6 +74,7 @@ pub(super) async fn plan(
     );
     let mut options = MembershipOptions::default();
     options.joined = data_dir.has_joined();
+    options.adopted = adopted_position(&config.data_dir).map_err(|fault| fault.to_string())?;
     options.force_new_cluster = config.membership.force_new_cluster;
     options.strict_reconfig_check = config.membership.strict_reconfig_check;
     options.max_learners = config.membership.max_learners;

@@ -19,6 +19,7 @@ use tokio_util::task::TaskTracker;
 
 use super::GRPC_OVERHEAD_BYTES;
 use super::metrics::{RequestKind, RequestMeters};
+use super::snapshot::SNAPSHOTS_MAX;
 use crate::grpc::metrics::GrpcMeters;
 use crate::lease::LeaseKeeper;
 use crate::response_budget::{LONG_READS_MAX, Reservation, ResponseBudget};
@@ -73,6 +74,8 @@ pub struct ServiceContext {
     pub(super) quota_used_up: AtomicBool,
     /// Bounds the memory of responses.
     pub(crate) budget: ResponseBudget,
+    /// Bounds the number of concurrent snapshots.
+    pub(super) snapshots: Arc<Semaphore>,
     ids: Mutex<StdRng>,
     long_reads: Arc<Semaphore>,
     windows: Arc<Semaphore>,
@@ -100,6 +103,7 @@ impl ServiceContext {
             tasks: TaskTracker::new(),
             faults,
             quota_used_up: AtomicBool::new(false),
+            snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
             ids: Mutex::new(StdRng::seed_from_u64(seed)),
             long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
             windows: Arc::new(Semaphore::new(WINDOWS_MAX)),

@@ -71,6 +71,11 @@ fn check_state(context: &ServiceContext) -> Result<(), ClientError> {
             format!("etcdserver: cannot downgrade: {why}"),
         )
     };
+    if context.reader().has_bump_row() {
+        return Err(refusal(
+            "the data was restored with a revision bump, which release 6d19d9b cannot read".to_owned(),
+        ));
+    }
     match context.node.joining_voters().first() {
         Some(id) => Err(refusal(format!(
             "member {id:x} has not caught up yet; start it, or run `etcdctl member remove {id:x}`"

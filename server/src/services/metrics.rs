@@ -1,10 +1,12 @@
 //! Request duration histograms by request type, which etcd 3.7 exports in addition to its gRPC metrics.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kelson_raft::metrics::Histogram;
 use kelson_storage::command::Command;
 
+use crate::backup::schedule::BackupMetrics;
 use crate::response_budget::ResponseBudget;
 
 /// What is told apart, under etcd's names. Source: etcd `getRequestType` and the two kinds of reads.
@@ -103,6 +105,8 @@ pub struct RequestMeters {
     pub hash_kv: Histogram,
     /// The response budget, whose usage is exported with these metrics.
     pub(crate) budget: ResponseBudget,
+    /// The state of scheduled backups, which is exported with these metrics.
+    pub(crate) backups: Arc<BackupMetrics>,
 }
 
 impl Default for RequestMeters {
@@ -117,6 +121,7 @@ impl Default for RequestMeters {
             hash: hashes(),
             hash_kv: hashes(),
             budget: ResponseBudget::default(),
+            backups: Arc::default(),
         }
     }
 }

@@ -69,13 +69,13 @@ async fn a_port_in_use_leaves_no_data_behind() {
 }
 
 #[tokio::test]
-async fn etcds_own_data_is_refused_and_left_alone() {
+async fn corrupt_data_of_etcd_is_refused_and_left_alone() {
     let scratch = tempfile::tempdir().unwrap();
     let database = scratch.path().join("member/snap/db");
     fs::create_dir_all(database.parent().unwrap()).unwrap();
     fs::write(&database, [&[0; 16][..], &[0xed, 0xda, 0x0c, 0xed]].concat()).unwrap();
     let error = refusal(&Ports::free().flags(scratch.path())).await;
-    assert!(error.contains("belongs to etcd"), "{error}");
+    assert!(error.contains("bbolt header"), "{error}");
     assert_eq!(entries(&scratch.path().join("member")), 1);
 }
 

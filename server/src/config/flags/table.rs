@@ -128,6 +128,27 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 "Maximum number of WAL segments (64 MiB each) with checkpointed entries; 0: unlimited.",
             ),
             flag(
+                "auto-backup-dir",
+                Text,
+                "",
+                Served,
+                "Directory for scheduled backups; empty: none are taken. Kelson only.",
+            ),
+            flag(
+                "auto-backup-interval",
+                Duration,
+                "1h",
+                Served,
+                "Time between two scheduled backups; at least 1s. Kelson only.",
+            ),
+            flag(
+                "auto-backup-retention",
+                Uint,
+                "24",
+                Served,
+                "Number of this member's scheduled backups to keep. Kelson only.",
+            ),
+            flag(
                 "response-memory-bytes",
                 Uint,
                 "0",

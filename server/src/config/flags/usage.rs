@@ -9,7 +9,8 @@ use crate::version::{KELSON_VERSION, SERVER_VERSION};
 pub fn usage() -> String {
     let mut text = String::from(
         "Usage:\n\n  kelson [flags]\n    Start a member.\n\n  kelson --version\n    Show the version.\n\n  \
-         kelson -h | --help\n    Show this help.\n\n  kelson wal-dump | db-hash --help\n    Inspect \
+         kelson -h | --help\n    Show this help.\n\n  kelson snapshot status | restore | history | export \
+         --help\n    Inspect, restore or write a snapshot file.\n\n  kelson wal-dump | db-hash --help\n    Inspect \
          the data of a stopped member.\n\nEvery flag can be set as an environment variable: ETCD_ and its name in \
          upper case, with _ for -.\n",
     );

@@ -16,7 +16,6 @@ async fn calls_that_are_not_served_say_so() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     for path in [
-        "/etcdserverpb.Maintenance/Snapshot",
         "/etcdserverpb.Auth/AuthEnable",
         "/etcdserverpb.Auth/UserAdd",
         "/etcdserverpb.Auth/RoleAdd",

@@ -1,0 +1,125 @@
+//! [`SnapshotFile`]: a snapshot that gets its name only once it is durable and has been read back.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use kelson_storage::disk::read_only::ReadOnlyDisk;
+use kelson_storage::error::Fault;
+use kelson_storage::etcd::Database;
+
+/// What is appended to the name of an incomplete snapshot. Source: `etcdctl snapshot save`.
+pub(crate) const PART_SUFFIX: &str = ".part";
+
+/// Bytes written between two fsyncs. One fsync of the whole file would stall the WAL's on a shared device.
+const SYNC_BYTES: usize = 8 * 1024 * 1024;
+
+/// A snapshot that is being written. It blocks. Dropped before [`SnapshotFile::commit`] has succeeded, it removes
+/// its file.
+pub(crate) struct SnapshotFile {
+    file: File,
+    part: PathBuf,
+    target: PathBuf,
+    unsynced_bytes: usize,
+}
+
+impl SnapshotFile {
+    /// Starts the file that will be `target`, readable by its owner alone. Replaces an incomplete one.
+    pub fn create(target: &Path) -> Result<Self, Fault> {
+        let mut part = target.as_os_str().to_owned();
+        part.push(PART_SUFFIX);
+        let part = PathBuf::from(part);
+        // If this fails for a file that exists, so does the creation.
+        let _ = fs::remove_file(&part);
+        let file = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&part);
+        Ok(Self {
+            file: file.map_err(|error| Fault::io("create", &part, error))?,
+            part,
+            target: target.to_owned(),
+            unsynced_bytes: 0,
+        })
+    }
+
+    /// Returns the fault for a failed write to this file.
+    pub fn write_failed(&self, error: io::Error) -> Fault {
+        Fault::io("write", &self.part, error)
+    }
+
+    /// Makes the file durable, verifies its digest and its rows, and renames it. The file is read twice, and
+    /// `progress` receives the bytes read so far.
+    pub fn commit(mut self, progress: &mut dyn FnMut(u64)) -> Result<(), Fault> {
+        self.sync()
+            .map_err(|error| Fault::io("sync", &self.part, error))?;
+        let database = Database::open(&ReadOnlyDisk::new(), &self.part)?;
+        database.verify_digest(progress)?;
+        database.leases()?;
+        let mut changes = database.changes();
+        while changes.next_change()?.is_some() {
+            progress(database.bytes() + changes.bytes_read());
+        }
+        self.evict();
+        fs::rename(&self.part, &self.target).map_err(|error| Fault::io("rename", &self.part, error))?;
+        let directory = self.target.parent().filter(|parent| *parent != Path::new(""));
+        let directory = directory.unwrap_or(Path::new("."));
+        let synced = File::open(directory).and_then(|directory| directory.sync_all());
+        synced.map_err(|error| Fault::io("sync directory", directory, error))
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.file.sync_data()?;
+        self.unsynced_bytes = 0;
+        self.evict();
+        Ok(())
+    }
+
+    /// Drops the file from the page cache, so that it is verified as stored and does not displace the database.
+    fn evict(&self) {
+        // SAFETY: the descriptor is open, and the call takes no pointer. It is advice, so its result is ignored.
+        #[cfg(target_os = "linux")]
+        unsafe {
+            libc::posix_fadvise(self.file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED)
+        };
+    }
+}
+
+impl Write for SnapshotFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.unsynced_bytes >= SYNC_BYTES {
+            self.sync()?;
+        }
+        let written = self.file.write(bytes)?;
+        self.unsynced_bytes += written;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Drop for SnapshotFile {
+    fn drop(&mut self) {
+        // After a commit there is no such file. One that cannot be removed is replaced by the next attempt.
+        let _ = fs::remove_file(&self.part);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_does_not_verify_leaves_nothing() {
+        let scratch = tempfile::tempdir().unwrap();
+        let mut file = SnapshotFile::create(&scratch.path().join("backup.db")).unwrap();
+        file.write_all(&[7; 8192 + 32]).unwrap();
+        assert!(file.commit(&mut |_| ()).is_err());
+        assert_eq!(fs::read_dir(scratch.path()).unwrap().count(), 0);
+    }
+}

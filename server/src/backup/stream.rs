@@ -1,0 +1,254 @@
+//! [`SnapshotStream`]: a snapshot of a running member, produced block by block as its consumer takes it.
+//!
+//! A snapshot pins one checkpoint, which makes the database file grow by what is written meanwhile. The
+//! producing thread therefore never waits longer than [`STALL_TIMEOUT`] for its consumer.
+
+use std::io::{self, Write};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::time::Duration;
+
+use bytes::Bytes;
+use kelson_raft::node::Node;
+use kelson_storage::error::Fault;
+use kelson_storage::etcd::{DIGEST_BYTES, Export, ExportError};
+use kelson_storage::store::StoreReader;
+use kelson_storage::sys::throttle;
+use tokio::sync::{mpsc, oneshot};
+
+/// Size of every block but the last, in bytes.
+pub(crate) const BLOCK_BYTES: usize = 512 * 1024;
+
+/// Most blocks that wait for the consumer.
+pub(crate) const BLOCKS_QUEUED_MAX: usize = 2;
+
+/// Time within which the consumer must take the next block, so it must read at least 17 KiB/s.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Why a snapshot ended early.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum SnapshotError {
+    /// The consumer took no block for [`STALL_TIMEOUT`].
+    #[error("the snapshot was not read for {} s", STALL_TIMEOUT.as_secs())]
+    Stalled,
+    /// The member is stopping or is installing a snapshot, or it cannot start a thread.
+    #[error("the member cannot take a snapshot now")]
+    Unavailable,
+}
+
+/// The consuming end of a snapshot. Dropping it cancels the snapshot.
+pub(crate) struct SnapshotStream {
+    /// The main revision of the snapshot.
+    pub revision: u64,
+    /// Bytes that have not been taken, including the digest.
+    pub remaining_bytes: u64,
+    /// Holds at most [`BLOCKS_QUEUED_MAX`] blocks, and one error.
+    blocks: mpsc::UnboundedReceiver<Result<Bytes, SnapshotError>>,
+    /// Each credit lets the producer send one block. Unlike a bounded channel of Tokio, this gives a thread a
+    /// timeout.
+    credits: SyncSender<()>,
+}
+
+impl SnapshotStream {
+    /// Starts a snapshot, and returns once its size is known. Corruption of the member's database is reported to
+    /// `faults`. `guard` is dropped when the checkpoint is no longer pinned.
+    ///
+    /// If the member has a quorum, the snapshot has every write that was acknowledged before the call. Without
+    /// one it has what this member has applied, because that is when a backup is needed most.
+    pub async fn start(
+        node: &Node,
+        faults: mpsc::UnboundedSender<Fault>,
+        guard: impl Send + 'static,
+    ) -> Result<Self, SnapshotError> {
+        if node.status().leader != 0 {
+            let _ = tokio::time::timeout(2 * node.election_timeout(), node.read_index()).await;
+        }
+        if !node.checkpoint().await {
+            return Err(SnapshotError::Unavailable);
+        }
+        let (mut producer, mut stream) = channel(STALL_TIMEOUT);
+        let (measured, size) = oneshot::channel();
+        let reader = node.reader().clone();
+        let produce = move || {
+            let _guard = guard;
+            // Without it the snapshot is only less polite to other threads.
+            let _ = throttle::set_long_slice();
+            if let Err(ExportError::Read(fault)) = export(&reader, &mut producer, measured) {
+                // The receiver is gone only when the member is stopping already.
+                let _ = faults.send(fault);
+            }
+        };
+        let thread = std::thread::Builder::new().name("kelson-snapshot".to_owned());
+        thread.spawn(produce).map_err(|_| SnapshotError::Unavailable)?;
+        (stream.revision, stream.remaining_bytes) = size.await.map_err(|_| SnapshotError::Unavailable)?;
+        Ok(stream)
+    }
+
+    /// Returns the next block; `None` after the last, which ends with the whole digest.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, SnapshotError> {
+        if self.remaining_bytes == 0 {
+            return Ok(None);
+        }
+        let received = self.blocks.recv().await;
+        self.accept(received)
+    }
+
+    /// As [`SnapshotStream::next`], for a thread outside the runtime.
+    pub fn blocking_next(&mut self) -> Result<Option<Bytes>, SnapshotError> {
+        if self.remaining_bytes == 0 {
+            return Ok(None);
+        }
+        let received = self.blocks.blocking_recv();
+        self.accept(received)
+    }
+
+    fn accept(
+        &mut self,
+        received: Option<Result<Bytes, SnapshotError>>,
+    ) -> Result<Option<Bytes>, SnapshotError> {
+        let block = received.ok_or(SnapshotError::Unavailable)??;
+        self.remaining_bytes -= block.len() as u64;
+        // The producer may have finished.
+        let _ = self.credits.try_send(());
+        Ok(Some(block))
+    }
+}
+
+/// Runs both passes of an export, and sends its revision and size to `measured` between them.
+fn export(
+    reader: &StoreReader,
+    producer: &mut Producer,
+    measured: oneshot::Sender<(u64, u64)>,
+) -> Result<(), ExportError> {
+    let export = Export::pin(reader.tables())?;
+    let revision = export.revision();
+    let mut pacer = Pacer { reader, revision };
+    let export = export.measure(&mut |_| {
+        pacer.step();
+        if measured.is_closed() {
+            Err(cancelled())
+        } else {
+            Ok(())
+        }
+    })?;
+    let size = (revision, export.bytes() + DIGEST_BYTES);
+    measured.send(size).map_err(|_| cancelled())?;
+    export.write(&mut Blocks {
+        block: Vec::with_capacity(BLOCK_BYTES),
+        send: |block| {
+            producer.send(block)?;
+            pacer.step();
+            Ok(())
+        },
+    })
+}
+
+fn cancelled() -> io::Error {
+    io::ErrorKind::BrokenPipe.into()
+}
+
+/// Throttles the export while clients write, and lets it run at full speed on an idle member.
+struct Pacer<'a> {
+    reader: &'a StoreReader,
+    /// The store's revision at the previous step.
+    revision: u64,
+}
+
+impl Pacer<'_> {
+    fn step(&mut self) {
+        let before = std::mem::replace(&mut self.revision, self.reader.revision());
+        if before == self.revision {
+            throttle::disable();
+        } else {
+            throttle::enable();
+        }
+    }
+}
+
+/// Cuts what is written into blocks. A flush sends the last one.
+struct Blocks<F> {
+    block: Vec<u8>,
+    send: F,
+}
+
+impl<F: FnMut(Bytes) -> io::Result<()>> Write for Blocks<F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.block.len() == BLOCK_BYTES {
+            self.flush()?;
+        }
+        let taken = bytes.len().min(BLOCK_BYTES - self.block.len());
+        self.block.extend_from_slice(&bytes[..taken]);
+        Ok(taken)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        (self.send)(std::mem::replace(&mut self.block, Vec::with_capacity(BLOCK_BYTES)).into())
+    }
+}
+
+/// The producing end of a [`SnapshotStream`].
+struct Producer {
+    blocks: mpsc::UnboundedSender<Result<Bytes, SnapshotError>>,
+    credits: Receiver<()>,
+    stall_timeout: Duration,
+}
+
+impl Producer {
+    /// Blocks until the consumer has room for `block`. Fails if it is gone or has stalled.
+    fn send(&mut self, block: Bytes) -> io::Result<()> {
+        match self.credits.recv_timeout(self.stall_timeout) {
+            Ok(()) => self.blocks.send(Ok(block)).map_err(|_| cancelled()),
+            Err(RecvTimeoutError::Disconnected) => Err(cancelled()),
+            Err(RecvTimeoutError::Timeout) => {
+                tracing::warn!(timeout = ?self.stall_timeout, "cancelled a snapshot that was not being read");
+                let _ = self.blocks.send(Err(SnapshotError::Stalled));
+                Err(io::ErrorKind::TimedOut.into())
+            }
+        }
+    }
+}
+
+fn channel(stall_timeout: Duration) -> (Producer, SnapshotStream) {
+    let (sender, blocks) = mpsc::unbounded_channel();
+    let (credits, granted) = sync_channel(BLOCKS_QUEUED_MAX);
+    while credits.try_send(()).is_ok() {}
+    let producer = Producer {
+        blocks: sender,
+        credits: granted,
+        stall_timeout,
+    };
+    let stream = SnapshotStream {
+        revision: 0,
+        remaining_bytes: 0,
+        blocks,
+        credits,
+    };
+    (producer, stream)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_consumer_that_stalls_is_cut_off_and_told_so() {
+        let (mut producer, mut stream) = channel(Duration::from_millis(1));
+        stream.remaining_bytes = 100;
+        let mut send = || {
+            producer
+                .send(Bytes::from_static(b"x"))
+                .map_err(|error| error.kind())
+        };
+        assert_eq!([send(), send()], [Ok(()); BLOCKS_QUEUED_MAX]);
+        assert!(stream.next().await.is_ok());
+        assert_eq!([send(), send()], [Ok(()), Err(io::ErrorKind::TimedOut)]);
+        assert!(stream.next().await.is_ok() && stream.next().await.is_ok());
+        assert_eq!(stream.next().await, Err(SnapshotError::Stalled));
+    }
+
+    #[tokio::test]
+    async fn a_producer_that_ends_early_is_an_error() {
+        let (_, mut stream) = channel(STALL_TIMEOUT);
+        stream.remaining_bytes = 1;
+        assert_eq!(stream.next().await, Err(SnapshotError::Unavailable));
+    }
+}

@@ -1,0 +1,27 @@
+//! Creates a member's data directory from etcd's files: from a snapshot (`restore.rs`), or in place from the
+//! directory of a stopped etcd (`adoption/`).
+//!
+//! Both build the member under a temporary name (`staging.rs`) and then rename it, so that a failure changes
+//! nothing and a crash is safe to repeat.
+
+pub(crate) mod adoption;
+pub(crate) mod restore;
+mod staging;
+
+use std::path::Path;
+
+use kelson_storage::error::Fault;
+
+/// Returns a fault that says why `path` cannot be used.
+fn unusable(path: &Path, what: impl Into<String>) -> Fault {
+    Fault::Unusable {
+        path: path.to_owned(),
+        what: what.into(),
+    }
+}
+
+/// Whether `path` exists. A failed lookup is an error.
+fn exists(path: &Path) -> Result<bool, Fault> {
+    path.try_exists()
+        .map_err(|error| Fault::io("look up", path, error))
+}

@@ -1,0 +1,95 @@
+//! Maintenance.Snapshot: streams a snapshot in etcd's format, followed by its SHA-256 digest.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt, TryStreamExt};
+use kelson_proto::etcdserverpb as pb;
+use kelson_storage::etcd::{DIGEST_BYTES, STORAGE_VERSION};
+use tokio::time::Instant;
+use tracing::info;
+
+use super::ServiceContext;
+use crate::backup::stream::{BLOCK_BYTES, BLOCKS_QUEUED_MAX, SnapshotError, SnapshotStream};
+use crate::response_budget::Reservation;
+use crate::status::{ClientError, Code};
+
+/// Most snapshots that are sent concurrently. Each has a thread and pins a checkpoint.
+pub(super) const SNAPSHOTS_MAX: usize = 4;
+
+/// Largest blob of one message, in bytes. Source: etcd's `snapshotSendBufferSize`.
+const BLOB_BYTES_MAX: usize = 32 * 1024;
+
+/// Memory of one stream, in bytes: the queued blocks, the one being filled, the one being sent, and hyper's buffer.
+const STREAM_BYTES: usize = (BLOCKS_QUEUED_MAX + 3) * BLOCK_BYTES;
+
+/// Starts a snapshot. Returns its messages, and the memory that the response must hold. Refused with
+/// ResourceExhausted if [`SNAPSHOTS_MAX`] others are still in flight after the request timeout.
+pub(crate) async fn snapshot(
+    context: Arc<ServiceContext>,
+    _: pb::SnapshotRequest,
+) -> Result<
+    (
+        BoxStream<'static, Result<pb::SnapshotResponse, ClientError>>,
+        Reservation,
+    ),
+    ClientError,
+> {
+    let slot = context.snapshots.clone().acquire_owned();
+    let Ok(Ok(slot)) = tokio::time::timeout(context.node.request_timeout(), slot).await else {
+        return Err(ClientError::other(
+            Code::ResourceExhausted,
+            "etcdserver: too many concurrent snapshots",
+        ));
+    };
+    let reservation = context.reserve(STREAM_BYTES).await?;
+    let started = async move { SnapshotStream::start(&context.node, context.faults.clone(), slot).await };
+    let messages = stream::once(started)
+        .map_ok(messages)
+        .try_flatten()
+        .map_err(|error| match error {
+            SnapshotError::Stalled => {
+                ClientError::other(Code::DeadlineExceeded, format!("etcdserver: {error}"))
+            }
+            SnapshotError::Unavailable => {
+                ClientError::other(Code::Unavailable, format!("etcdserver: {error}"))
+            }
+        });
+    Ok((messages.boxed(), reservation))
+}
+
+/// Cuts `snapshot` into messages. As in etcd, the digest has its own and does not count as remaining bytes.
+fn messages(snapshot: SnapshotStream) -> impl Stream<Item = Result<pb::SnapshotResponse, SnapshotError>> {
+    let (began, revision, total) = (
+        Instant::now(),
+        snapshot.revision,
+        snapshot.remaining_bytes - DIGEST_BYTES,
+    );
+    info!(
+        "total-bytes" = total,
+        revision, "sending database snapshot to client"
+    );
+    stream::try_unfold(
+        (snapshot, Bytes::new(), total),
+        move |(mut snapshot, mut block, remaining)| async move {
+            if block.is_empty() {
+                let Some(next) = snapshot.next().await? else {
+                    info!("total-bytes" = total, took = ?began.elapsed(), "successfully sent database snapshot to client");
+                    return Ok(None);
+                };
+                block = next;
+            }
+            let part = if remaining == 0 { DIGEST_BYTES } else { remaining };
+            let blob = block.split_to(block.len().min(part.min(BLOB_BYTES_MAX as u64) as usize));
+            let remaining = remaining.saturating_sub(blob.len() as u64);
+            let message = pb::SnapshotResponse {
+                header: None,
+                remaining_bytes: remaining,
+                blob,
+                version: STORAGE_VERSION.to_owned(),
+            };
+            Ok(Some((message, (snapshot, block, remaining))))
+        },
+    )
+}
