@@ -5,6 +5,7 @@
 //! looked for forever.
 
 mod commands;
+mod etcd_files;
 mod input;
 mod peers;
 mod requests;
@@ -41,6 +42,16 @@ pub const TARGETS: &[Target] = &[
         name: "snapshot_load",
         promise: "an image of any content is refused, or becomes a database that opens and closes",
         run: snapshots::load,
+    },
+    Target {
+        name: "etcd_database",
+        promise: "a corrupt etcd database is refused, or becomes a store that serves its history and can be exported",
+        run: etcd_files::database,
+    },
+    Target {
+        name: "etcd_wal",
+        promise: "an etcd WAL of any content is refused, or yields entries that continue the database",
+        run: etcd_files::wal,
     },
     Target {
         name: "command_codec",

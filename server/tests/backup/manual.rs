@@ -1,0 +1,142 @@
+//! Runs every shell block of `docs/backup.md` and `docs/migration.md`, in order, on a cluster of three.
+
+use std::collections::VecDeque;
+use std::path::Path;
+
+use crate::data::{Client, state};
+use crate::member::{Member, cluster, start_all};
+use crate::tools::{command, etcd, kelson, outcome};
+
+/// The shell blocks of a page that have yet to run.
+struct Page {
+    blocks: VecDeque<&'static str>,
+    /// The value of `$REVISION`.
+    revision: i64,
+}
+
+impl Page {
+    fn new(text: &'static str) -> Self {
+        let blocks = text
+            .split("```sh\n")
+            .skip(1)
+            .map(|rest| rest.split_once("```").expect("a closed block").0);
+        Self {
+            blocks: blocks.collect(),
+            revision: 0,
+        }
+    }
+
+    /// Runs the next block, which must contain `words`, for each of `members`. Returns the output.
+    fn run(&mut self, words: &str, members: &[Member]) -> String {
+        let block = self.blocks.pop_front().expect("another block");
+        assert!(block.contains(words), "{block}");
+        let directories =
+            [kelson(), etcd("etcd")].map(|path| path.parent().expect("a file").display().to_string());
+        let path = format!(
+            "{}:{}",
+            directories.join(":"),
+            std::env::var("PATH").expect("PATH")
+        );
+        let run = |member: &Member| {
+            let mut shell = command(Path::new("sh"), &member.scratch);
+            shell
+                .args(["-euc", block])
+                .env("DATA_DIR", &member.data_dir)
+                .envs([
+                    ("PATH", &path),
+                    ("ETCDCTL_ENDPOINTS", &member.client_url),
+                    ("NAME", &member.name),
+                    ("PEER_URL", &member.peer_url),
+                    ("CLUSTER", &member.initial_cluster),
+                    ("REVISION", &self.revision.to_string()),
+                ]);
+            outcome(&mut shell).unwrap_or_else(|error| panic!("{block}{error}"))
+        };
+        members.iter().map(run).collect()
+    }
+}
+
+async fn stop_all(members: &mut [Member]) {
+    for member in members {
+        member.stop().await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn back_up_and_restore() {
+    let mut page = Page::new(include_str!("../../../docs/backup.md"));
+    let scratch = tempfile::tempdir().unwrap();
+    let mut members = cluster::<3>(scratch.path(), "m");
+    start_all(&mut members, &kelson(), &[]).await;
+    let client = Client::of(&members[0]).await;
+    client.fill(1).await;
+    let saved = client.keys_at(0).await;
+    assert!(page.run("snapshot save", &members[1..2]).contains("TOTAL KEYS"));
+    client.put("after", b"the backup", 0).await;
+    stop_all(&mut members).await;
+    page.run("snapshot restore", &members);
+    start_all(&mut members, &kelson(), &[]).await;
+    let client = Client::of(&members[0]).await;
+    assert_eq!(client.keys_at(0).await, saved);
+
+    page.revision = client.put("/registry/namespaces/shop", b"active", 0).await;
+    let wanted = client.keys_at(0).await;
+    let deleted = client.delete_prefix("/registry/").await;
+    assert!(
+        page.run("snapshot history", &members[..1])
+            .contains(&format!("{deleted}\tDELETE"))
+    );
+    stop_all(&mut members).await;
+    page.run("--to-revision", &members);
+    start_all(&mut members, &kelson(), &[]).await;
+    let restored = state(&members[2]).await;
+    assert_eq!(restored.keys, wanted);
+
+    stop_all(&mut members).await;
+    assert!(
+        page.run("snapshot export", &members[..1])
+            .contains(&format!("revision {}", restored.revision))
+    );
+    assert!(page.blocks.is_empty());
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn move_from_etcd_and_back() {
+    let mut page = Page::new(include_str!("../../../docs/migration.md"));
+    let scratch = tempfile::tempdir().unwrap();
+    let mut members = cluster::<3>(scratch.path(), "m");
+    start_all(&mut members, &etcd("etcd"), &[]).await;
+    Client::of(&members[0]).await.fill(1).await;
+    let original = state(&members[0]).await;
+    page.revision = original.revision;
+    let hash = original.hash_kv.to_string();
+    assert!(page.run("snapshot save", &members[..1]).contains(&hash));
+    stop_all(&mut members).await;
+    start_all(&mut members, &kelson(), &[]).await;
+    Client::of(&members[1])
+        .await
+        .put("written", b"to Kelson", 0)
+        .await;
+    assert_eq!(
+        page.run("endpoint health", &members[..1]).matches(&hash).count(),
+        3
+    );
+
+    let latest = state(&members[0]).await;
+    page.run("snapshot save", &members[..1]);
+    stop_all(&mut members).await;
+    page.run("etcdutl snapshot restore", &members);
+    start_all(&mut members, &etcd("etcd"), &[]).await;
+    assert_eq!(state(&members[0]).await, latest);
+
+    for member in &mut members {
+        member.kill();
+        member.data_dir.set_extension("kelson");
+    }
+    page.run("member.etcd", &members);
+    start_all(&mut members, &etcd("etcd"), &[]).await;
+    assert_eq!(state(&members[0]).await, original);
+    assert!(page.blocks.is_empty());
+}

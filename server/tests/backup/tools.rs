@@ -1,0 +1,80 @@
+//! The programs under test and their command lines, and what they leave on disk.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use kelson_storage::instrument::failpoint::POINTS;
+
+pub fn kelson() -> PathBuf {
+    env!("CARGO_BIN_EXE_kelson").into()
+}
+
+/// One of etcd's programs.
+pub fn etcd(program: &str) -> PathBuf {
+    let directory = std::env::var_os("KELSON_ETCD_DIR").expect("KELSON_ETCD_DIR names etcd's programs");
+    Path::new(&directory).join(program)
+}
+
+/// etcd's offline tool, which is `etcdctl` in 3.4.
+pub fn etcdutl() -> PathBuf {
+    Some(etcd("etcdutl"))
+        .filter(|path| path.exists())
+        .unwrap_or_else(|| etcd("etcdctl"))
+}
+
+/// The fail points of a restore and an adoption.
+pub fn import_points() -> impl Iterator<Item = &'static str> {
+    POINTS
+        .iter()
+        .map(|(point, _)| *point)
+        .filter(|point| point.starts_with("import"))
+}
+
+/// A command that runs in `directory`, without the settings of the environment.
+pub fn command(program: &Path, directory: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(directory).stdin(Stdio::null());
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ETCD")) {
+        command.env_remove(name);
+    }
+    command
+}
+
+/// Runs `command`. Returns its standard output if it succeeds, and otherwise its status and standard error.
+pub fn outcome(command: &mut Command) -> Result<String, String> {
+    let output = command.output().expect("the program starts");
+    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+    if output.status.success() {
+        Ok(text(&output.stdout))
+    } else {
+        Err(format!("{}: {}", output.status, text(&output.stderr)))
+    }
+}
+
+/// Runs `program` in `directory` with the words of `line`.
+pub fn run(program: &Path, directory: &Path, line: &str) -> Result<String, String> {
+    outcome(command(program, directory).args(line.split_whitespace()))
+}
+
+/// The relative path of everything below `directory`, with the checksum of each file.
+pub fn tree(directory: &Path) -> BTreeMap<PathBuf, Option<u32>> {
+    let (mut found, mut pending) = (BTreeMap::new(), vec![directory.to_owned()]);
+    while let Some(next) = pending.pop() {
+        for path in fs::read_dir(next)
+            .expect("a directory")
+            .map(|entry| entry.expect("an entry").path())
+        {
+            let checksum = path
+                .is_file()
+                .then(|| crc32fast::hash(&fs::read(&path).expect("readable")));
+            found.insert(
+                path.strip_prefix(directory).expect("below it").to_owned(),
+                checksum,
+            );
+            pending.extend(checksum.is_none().then_some(path));
+        }
+    }
+    found
+}

@@ -1,0 +1,99 @@
+#!/usr/bin/env bash
+# Moves three etcd members to Kelson under a running kube-apiserver, over mutual TLS and while a client creates
+# objects. No acknowledged object may be lost, and a watch that was opened on etcd must get each one once, in order.
+#
+#   KUBE_APISERVER=<binary> ETCD=<binary> KELSON=<binary> from-etcd.sh
+#
+#   KUBE_APISERVER   build-kube-apiserver.sh beside this file makes one
+#   ETCD             etcd 3.6 or newer
+#   STOP=kill        end etcd with SIGKILL instead of SIGTERM
+#   ARTIFACTS        optional directory that keeps the logs
+#
+# Everything listens on loopback. Exit 0: every step is ok. 1: some step failed. 2: the steps could not be run.
+
+# The sourced files use variables of this one, and `check` calls its functions.
+# shellcheck disable=SC2034,SC2317
+set -u -o pipefail
+export LC_ALL=C
+HERE=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd) || exit 2
+
+# shellcheck source=steps.sh
+. "$HERE/steps.sh"
+need_tools curl jq openssl
+need_binaries KUBE_APISERVER ETCD KELSON
+make_scratch
+# shellcheck source=certificates.sh
+. "$HERE/certificates.sh"
+# shellcheck source=members.sh
+. "$HERE/members.sh"
+# shellcheck source=apiserver.sh
+. "$HERE/apiserver.sh"
+
+readonly MAPS=/api/v1/namespaces/default/configmaps
+
+finish() {
+  echo "from-etcd: $STEPS steps, $FAILURES failed; apiserver $("$KUBE_APISERVER" --version)"
+  [ "$FAILURES" = 0 ] && exit 0
+  tell_logs
+  exit 1
+}
+
+# Creates ConfigMaps until it is told to stop, and records the name of each acknowledged one.
+write() {
+  local number=0 name
+  while [ ! -e "$SCRATCH/stop" ]; do
+    printf -v name 'map-%06d' $((number++))
+    call POST "$MAPS" "{\"metadata\":{\"name\":\"$name\"},\"data\":{\"name\":\"$name\"}}"
+    if [ "$CODE" = 201 ]; then echo "$name" >> "$SCRATCH/acknowledged"; else sleep 0.1; fi
+  done
+}
+
+acknowledged() { wc -l < "$SCRATCH/acknowledged"; }
+has_acknowledged() { [ "$(acknowledged)" -ge "$1" ]; }
+has_namespace() { call GET /api/v1/namespaces/default && [ "$CODE" = 200 ]; }
+watched() { jq -r '"\(.type) \(.object.metadata.name)"' "$SCRATCH/watch"; }
+watch_is_complete() { cmp -s <(watched) <(sed 's/^/ADDED /' "$SCRATCH/listed"); }
+nothing_is_lost() { [ -z "$(comm -23 "$SCRATCH/acknowledged" "$SCRATCH/listed")" ]; }
+all_adopted() { [ "$(grep -l "adopted etcd's data" "$ARTIFACTS"/member-?.log | wc -l)" = 3 ]; }
+never_relisted() { ! grep -E 'Terminating all watchers|unexpected ListAndWatch error' "$ARTIFACTS/kube-apiserver.log"; }
+
+read -r -a ports <<< "$(free_ports 10)"
+choose_member_ports "${ports[@]:0:9}"
+if ! { make_authority && make_certificates && make_apiserver_secrets; }; then cannot_run "openssl makes no certificates"; fi
+for name in "${MEMBERS[@]}"; do KELSON=$ETCD start_member "$name"; done
+check_soon 60 "three etcd members are healthy" all_healthy
+start_apiserver "${ports[9]}" --advertise-address=127.0.0.1 --endpoint-reconciler-type=none
+check_soon 180 "the apiserver is ready" apiserver_is_ready
+check_soon 60 "the default namespace exists" has_namespace
+[ "$FAILURES" = 0 ] || finish
+
+call GET "$MAPS"
+curl -s -k -N -H "Authorization: Bearer $TOKEN" -o "$SCRATCH/watch" \
+  "$(api_url "$MAPS?watch=1&resourceVersion=$(json .metadata.resourceVersion)")" &
+watcher=$!
+touch "$SCRATCH/acknowledged"
+write &
+writer=$!
+STARTED+=("$watcher" "$writer")
+check_soon 120 "200 objects are created on etcd" has_acknowledged 200
+
+for name in "${MEMBERS[@]}"; do
+  if [ "${STOP:-}" = kill ]; then kill_member "$name"; else stop_member "$name"; fi
+done
+on_etcd=$(acknowledged)
+for name in "${MEMBERS[@]}"; do start_member "$name"; done
+check_soon 60 "three Kelson members are healthy" all_healthy
+check "each has adopted etcd's directory" all_adopted
+check_soon 180 "200 more objects are created on Kelson" has_acknowledged $((on_etcd + 200))
+touch "$SCRATCH/stop"
+wait "$writer"
+
+call GET "$MAPS"
+json '.items[].metadata.name' > "$SCRATCH/listed"
+check "all $(acknowledged) acknowledged objects are listed, $on_etcd of them from etcd" nothing_is_lost
+check "the watch is still open" kill -0 "$watcher"
+check_soon 30 "it has delivered each of the $(wc -l < "$SCRATCH/listed") objects once, in order" watch_is_complete
+check_soon 60 "the same apiserver process is ready" apiserver_is_ready
+check "its caches have not listed again" never_relisted
+check "its log shows no inconsistency" log_is_clean
+finish
