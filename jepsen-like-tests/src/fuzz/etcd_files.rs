@@ -101,7 +101,13 @@ fn import(file: &[u8], rewrite: Option<Rewrite>) -> Result<Store, Fault> {
         removed_members: Vec::new(),
         rewrite,
     };
-    etcd::import(&source, &disk, Path::new(DATABASE), start, &mut |_| ())?;
+    etcd::import(
+        &source,
+        Arc::new(disk.clone()),
+        Path::new(DATABASE),
+        start,
+        &mut |_| (),
+    )?;
     status.expect("what can be imported has a status");
     Ok(open_store(disk))
 }

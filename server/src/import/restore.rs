@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use kelson_raft::import::{LogStart, encode_membership};
 use kelson_storage::disk::os::RealDisk;
@@ -80,7 +81,7 @@ impl Restore {
         let database = self.staging.database();
         let imported = std::thread::scope(|scope| {
             let digest = verifies.then(|| scope.spawn(|| source.verify_digest(&mut |_| ())));
-            let imported = etcd::import(source, &RealDisk::new(), &database, import, progress);
+            let imported = etcd::import(source, Arc::new(RealDisk::new()), &database, import, progress);
             // A wrong digest explains any error of the import.
             digest.map_or(Ok(()), |digest| digest.join().expect("the check does not panic"))?;
             imported

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -63,7 +64,7 @@ pub struct Imported {
     pub rolled_back_leases: u64,
 }
 
-/// Builds a durable database at `path` from `source`, and reports the bytes read so far to `progress`. The result
+/// Builds a durable database and its index file at `path` from `source`, and reports the bytes read so far to `progress`. The result
 /// depends only on the arguments, so members that import the same file have the same rolling hash.
 ///
 /// # Errors
@@ -71,7 +72,7 @@ pub struct Imported {
 /// is inconsistent, and those of writing. The caller removes the file then.
 pub fn import(
     source: &Database,
-    disk: &dyn Disk,
+    disk: Arc<dyn Disk>,
     path: &Path,
     import: Import,
     progress: &mut dyn FnMut(u64),

@@ -137,9 +137,19 @@ fn restore(file: &[u8], rewrite: Option<Rewrite>) -> Result<(Store, Imported), F
         rewrite,
     };
     let disk = new_disk();
-    let imported = import(&open(file)?, &disk, Path::new(DATABASE), start, &mut |_| ())?;
+    let imported = import(
+        &open(file)?,
+        Arc::new(disk.clone()),
+        Path::new(DATABASE),
+        start,
+        &mut |_| (),
+    )?;
     disk.sync_directory(Path::new("/d")).unwrap();
-    Ok((open_store(disk.crash(0)), imported))
+    let store = open_store(disk.crash(0));
+    assert!(store.opening().from_index_file, "{:?}", store.opening());
+    disk.remove(Path::new("/d/db.index")).unwrap();
+    assert_same(&store, &open_store(disk), 0);
+    Ok((store, imported))
 }
 
 fn keys_at(store: &Store, revision: u64) -> Vec<Bytes> {
@@ -149,7 +159,16 @@ fn keys_at(store: &Store, revision: u64) -> Vec<Bytes> {
         revision: revision as i64,
         ..Range::default()
     };
-    store.reader().view().range(&all).unwrap().kvs
+    let view = store.reader().view();
+    let kvs = view.range(&all).unwrap().kvs;
+    let counted = view
+        .range(&Range {
+            count_only: true,
+            ..all
+        })
+        .unwrap();
+    assert_eq!(counted.count, kvs.len() as u64);
+    kvs
 }
 
 fn assert_same(one: &Store, other: &Store, seed: u64) {

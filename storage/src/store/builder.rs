@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::hash::rolling::RollingHash;
+use super::index_file::{self, Moment};
 use super::leases::Leases;
 use super::recovery::{FIRST_REVISION, add_the_rest};
 use super::sessions::Sessions;
@@ -19,7 +20,9 @@ use crate::disk::Disk;
 use crate::error::Fault;
 use crate::feature_level::FeatureLevel;
 use crate::key_value::KeyValue;
+use crate::mvcc::history::History;
 use crate::mvcc::index::{Index, KeyMeta};
+use crate::mvcc::live_changes::LiveChanges;
 use crate::revision::Revision;
 use crate::tables::{LeaseRow, Meta, Row, Tables, WriteBatch};
 
@@ -30,10 +33,14 @@ const BATCH_ROWS_MAX: usize = 8 * 1024;
 /// A database file under construction. It needs the memory of the key index, 24 bytes per row and one batch. The file is
 /// not a valid checkpoint before [`Builder::finish`]; the caller removes it after an error.
 pub(crate) struct Builder {
+    disk: Arc<dyn Disk>,
     tables: Tables,
     batch: WriteBatch,
     batch_bytes: usize,
     index: Index,
+    /// With `index`, the content of the index file. They cover the rows above the compact revision.
+    history: History,
+    live_changes: LiveChanges,
     hash: RollingHash,
     /// The checksum of each row, in revision order.
     checksums: Vec<(Revision, u32)>,
@@ -48,16 +55,19 @@ pub(crate) struct Builder {
 impl Builder {
     /// Creates the file at `path`, for rows with the given compact revisions.
     pub fn create(
-        disk: &dyn Disk,
+        disk: Arc<dyn Disk>,
         path: &Path,
         compacted: Option<u64>,
         compact_finished: Option<u64>,
     ) -> Result<Self, Fault> {
         Ok(Self {
-            tables: Tables::create(disk, path)?,
+            tables: Tables::create(&*disk, path)?,
+            disk,
             batch: WriteBatch::default(),
             batch_bytes: 0,
             index: Index::new(),
+            history: History::new(compacted.unwrap_or(0) + 1),
+            live_changes: LiveChanges::new(compacted.unwrap_or(0)),
             hash: RollingHash::default(),
             checksums: Vec::new(),
             compacted,
@@ -87,6 +97,7 @@ impl Builder {
         };
         let former = self.index.insert(kv.key, meta);
         let live = former.filter(|former| former.live);
+        let previous = former.map(|former| former.modified);
         if Some(revision.main) > self.compacted {
             if !self.is_next(revision) {
                 return Ok(Err("follows a gap in the history"));
@@ -95,6 +106,14 @@ impl Builder {
                 return Ok(Err("does not continue the history of its key"));
             }
             self.newest = Some(revision);
+            if meta.live {
+                self.history.push(revision, previous);
+            } else {
+                self.history.push_deletion(revision, previous);
+            }
+            if live.is_some() != meta.live {
+                self.live_changes.push(revision.main, kv.key, meta.live);
+            }
         }
         let is_dead_tombstone = !meta.live && Some(revision.main) < self.compact_finished;
         if is_dead_tombstone || (former.is_some() && Some(revision.main) <= self.compact_finished) {
@@ -106,7 +125,7 @@ impl Builder {
         self.batch_bytes += encoded.len();
         let row = Row {
             tombstone: !meta.live,
-            previous: former.map(|former| former.modified),
+            previous,
             kv: encoded,
         };
         self.batch.rows.push((revision, Arc::new(row)));
@@ -129,6 +148,8 @@ impl Builder {
         assert!(revision > self.revision(), "the revision must rise");
         self.compacted = Some(revision);
         self.newest = None;
+        self.history = History::new(revision + 1);
+        self.live_changes = LiveChanges::new(revision);
     }
 
     /// The number of live keys.
@@ -152,7 +173,7 @@ impl Builder {
         });
     }
 
-    /// Writes the leases (TTL by id) and the state record, and makes the file durable. `leases` must include
+    /// Writes the leases (TTL by id), the state record and the index file, durably. `leases` must include
     /// those of all keys. `meta` supplies the log position, the members and the alarms.
     pub fn finish(
         mut self,
@@ -176,6 +197,14 @@ impl Builder {
         self.batch.leases_put = leases.map(|(id, ttl)| LeaseRow { id, ttl }).collect();
         self.batch.meta = meta;
         self.tables.write(&self.batch, true)?;
+        // Without it the first startup would read all rows again, and need about twice the memory.
+        let moment = Moment {
+            revision: self.batch.meta.revision,
+            root: self.index.root(),
+            live_changes: self.live_changes,
+        };
+        let mut index_file = index_file::Writer::begin(self.disk, self.tables.path(), moment)?;
+        while !index_file.step(&mut |visit| visit(&self.history))? {}
         self.tables.close()
     }
 

@@ -133,7 +133,13 @@ impl Conversion {
             removed_members: source.removed_members.clone(),
             rewrite: None,
         };
-        let imported = etcd::import(&source.database, &RealDisk::new(), &database, import, &mut |_| ())?;
+        let imported = etcd::import(
+            &source.database,
+            Arc::new(RealDisk::new()),
+            &database,
+            import,
+            &mut |_| (),
+        )?;
         if imported.missing_leases > 0 {
             warn!(
                 leases = imported.missing_leases,
