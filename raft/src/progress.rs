@@ -55,7 +55,7 @@ impl Report {
     /// Returns the remaining time as a log field.
     pub(crate) fn time_left(&self) -> String {
         self.time_left
-            .map_or_else(|| "unknown".to_owned(), |left| format!("{left:?}"))
+            .map_or_else(|| "unknown".to_owned(), |left| format!("{}s", left.as_secs()))
     }
 }
 

@@ -105,7 +105,6 @@ mod tests {
     fn content() -> peer::IncarnationFile {
         let progress = Some(peer::LogId { term: 2, index: 9 });
         peer::IncarnationFile {
-            was_empty: true,
             own: vec![peer::Incarnation {
                 number: 3,
                 nonce: 4,
@@ -118,6 +117,7 @@ mod tests {
                 progress,
             }],
             refusal: "no".to_owned(),
+            was_empty: false,
         }
     }
 
