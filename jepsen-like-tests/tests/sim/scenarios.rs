@@ -109,6 +109,8 @@ fn long_links_serve_reads_and_writes_under_one_leader() {
                 members,
                 clock_rates: vec![100; members as usize],
                 duration: Duration::from_secs(40),
+                // The default. Without it, a member whose connections are still being established may depose the leader.
+                pre_vote: true,
                 ..calm(delayed(one_way, 5))
             };
             let report = sim::run(&plan, false);
