@@ -1,5 +1,5 @@
-//! The Maintenance service: Status, Alarm, Hash, HashKV, MoveLeader, Defragment and Downgrade. Snapshot
-//! is not implemented.
+//! The Maintenance service: Status, Alarm, Hash, HashKV, MoveLeader, Defragment and Downgrade. Snapshot is in
+//! `snapshot.rs`.
 
 use std::time::Duration;
 

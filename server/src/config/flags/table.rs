@@ -666,7 +666,7 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 "downgrade-check-time",
                 Duration,
                 "5s",
-                WithoutEffect("downgrades are not implemented"),
+                WithoutEffect("a downgrade lasts until it is cancelled"),
                 "",
             ),
             flag(
