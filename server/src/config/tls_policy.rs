@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::{CipherSuite, SupportedProtocolVersion, version};
 
 use super::tls::{PolicySettings, TlsVersion};
@@ -74,7 +74,7 @@ pub struct Policy {
 impl Policy {
     /// The policy that `settings` ask for, and the suites among them that had to be left out.
     pub fn new(settings: &PolicySettings) -> Result<(Self, Vec<String>), String> {
-        let mut provider = ring::default_provider();
+        let mut provider = aws_lc_rs::default_provider();
         let mut left_out = Vec::new();
         if !settings.cipher_suites.is_empty() {
             let mut wanted = Vec::new();

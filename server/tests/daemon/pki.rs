@@ -135,7 +135,7 @@ impl Certificate {
 
     fn resolver(&self) -> Arc<SingleCertAndKey> {
         let key = PrivateKeyDer::Pkcs8(self.key.serialize_der().into());
-        let key = rustls::crypto::ring::sign::any_supported_type(&key).expect("a supported key");
+        let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&key).expect("a supported key");
         Arc::new(CertifiedKey::new(self.chain.clone(), key).into())
     }
 

@@ -130,7 +130,7 @@ pub fn connector(authority: &Authority, pair: Option<&Pair>) -> TlsConnector {
     roots
         .add(CertificateDer::from_pem_file(&authority.certificate).expect("well made"))
         .expect("well made");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("well made")
