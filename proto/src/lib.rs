@@ -46,6 +46,15 @@ pub mod health {
     tonic::include_proto!("grpc.health.v1");
 }
 
+/// The standard gRPC reflection service (package `grpc.reflection.v1`).
+pub mod reflection {
+    tonic::include_proto!("grpc.reflection.v1");
+}
+
+/// The client API as an encoded `google.protobuf.FileDescriptorSet`. Key-value pairs and events have their
+/// message types here, as in etcd.
+pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
 /// Messages between members (package `kelson.peer`).
 pub mod peer {
     tonic::include_proto!("kelson.peer");
