@@ -11,7 +11,9 @@
 //! | modules | role |
 //! |---|---|
 //! | [`server`], [`offline`] | the process: startup, wiring and shutdown; the `snapshot`, `wal-dump` and `db-hash` tools |
-//! | [`net`], [`router`] | listeners and connections; dispatch of a gRPC request to its handler |
+//! | [`net`] | listeners and connections |
+//! | [`gateway`] | the JSON gateway under `/v3/` |
+//! | [`router`] | dispatch of a gRPC request to its handler |
 //! | [`mod@http`] | `/health`, `/livez`, `/readyz`, `/version` and `/metrics` |
 //! | [`metrics`] | the Prometheus exposition |
 //! | [`services`], [`tls`] | the RPC handlers; TLS for clients and peers |
@@ -53,6 +55,7 @@ pub mod config;
 pub mod convert;
 pub mod data_dir;
 pub mod descriptors;
+pub mod gateway;
 pub mod grpc;
 pub mod http;
 mod import;

@@ -11,6 +11,7 @@ pub mod bootstrap;
 pub mod diagnostics;
 pub mod feature_gates;
 pub mod flags;
+pub mod http;
 pub mod ids;
 #[cfg(test)]
 mod tests;
@@ -28,6 +29,7 @@ use kelson_storage::disk::os::RealDisk;
 use self::diagnostics::Note;
 use self::feature_gates::FeatureGates;
 use self::flags::merge::Values;
+use self::http::HttpSettings;
 use self::tls::Security;
 use self::urls::Url;
 
@@ -60,6 +62,8 @@ pub struct Config {
     pub limits: Limits,
     /// HTTP/2 pings to clients.
     pub keepalive: Keepalive,
+    /// The JSON gateway, CORS and the host whitelist.
+    pub http: HttpSettings,
     /// `--snapshot-count`: applied entries between checkpoints.
     pub snapshot_count: u64,
     /// `--snapshot-catchup-entries`: log entries kept behind a checkpoint.

@@ -10,6 +10,7 @@ use kelson_storage::limits::CACHE_BYTES_DEFAULT;
 use super::diagnostics::Note;
 use super::flags::go_value::parse_duration;
 use super::flags::merge::Values;
+use super::http::HttpSettings;
 use super::tls::Security;
 use super::urls::Url;
 use super::{
@@ -88,6 +89,7 @@ pub(super) fn config(
             interval: non_zero(values.duration("grpc-keepalive-interval").length()),
             timeout: non_zero(values.duration("grpc-keepalive-timeout").length()),
         },
+        http: HttpSettings::new(values),
         snapshot_count: or_default(values.uint("snapshot-count"), SNAPSHOT_COUNT_DEFAULT),
         snapshot_catchup_entries: or_default(
             values.uint("snapshot-catchup-entries"),

@@ -1,20 +1,23 @@
 //! [`Messages`]: splits a request body into gRPC messages and decodes them.
 //!
 //! A message within one HTTP/2 frame is a zero-copy slice of it; a longer one is copied once. No more than
-//! the receive limit is buffered, whatever the length prefix claims.
+//! the receive limit is buffered, whatever the length prefix claims. The limit applies to a compressed message
+//! both before and after decompression.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures::Stream;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use hyper::body::Body;
 use prost::Message;
 
-use super::PREFIX_BYTES;
 use super::metrics::Tally;
+use super::{PREFIX_BYTES, gzip};
 use crate::status::{ClientError, Code};
+
+const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
 /// Cuts a request body into messages, still encoded.
 pub struct Messages<B> {
@@ -25,6 +28,8 @@ pub struct Messages<B> {
     partial: BytesMut,
     /// Largest message, in bytes.
     limit: usize,
+    /// Whether messages may be compressed with gzip.
+    accepts_gzip: bool,
     /// Counts what comes in.
     tally: Option<Tally>,
 }
@@ -37,8 +42,17 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
             chunk: Bytes::new(),
             partial: BytesMut::new(),
             limit,
+            accepts_gzip: false,
             tally,
         }
+    }
+
+    /// Decompresses messages as `grpc-encoding` in the request's `headers` specifies.
+    pub(crate) fn with_encoding(mut self, headers: &HeaderMap) -> Self {
+        self.accepts_gzip = headers
+            .get(GRPC_ENCODING)
+            .is_some_and(|encoding| encoding == "gzip");
+        self
     }
 
     /// The next message; none at the end of the request.
@@ -117,8 +131,8 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
             if let Some(length) = length
                 && self.chunk.len() >= PREFIX_BYTES + length
             {
-                self.chunk.advance(PREFIX_BYTES);
-                return Ok(Some(self.chunk.split_to(length)));
+                let framed = self.chunk.split_to(PREFIX_BYTES + length);
+                return self.unframe(framed).map(Some);
             }
         }
         loop {
@@ -126,9 +140,8 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
             let wanted = PREFIX_BYTES + length.unwrap_or(0);
             let missing = wanted.saturating_sub(self.partial.len());
             if missing == 0 && length.is_some() {
-                let mut message = std::mem::take(&mut self.partial).freeze();
-                message.advance(PREFIX_BYTES);
-                return Ok(Some(message));
+                let framed = std::mem::take(&mut self.partial).freeze();
+                return self.unframe(framed).map(Some);
             }
             if self.chunk.is_empty() {
                 return Ok(None);
@@ -138,6 +151,19 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
             self.partial.extend_from_slice(&taken);
         }
     }
+
+    /// Removes the prefix of a complete message, and decompresses the message if the prefix says so.
+    fn unframe(&self, mut framed: Bytes) -> Result<Bytes, ClientError> {
+        let format = framed[0];
+        framed.advance(PREFIX_BYTES);
+        let text = match format {
+            0 => return Ok(framed),
+            1 if self.accepts_gzip => return gzip::decompress(&framed, self.limit),
+            1 => "grpc: compressed flag set with identity or empty encoding".to_owned(),
+            _ => format!("grpc: received unexpected payload format {format}"),
+        };
+        Err(ClientError::other(Code::Internal, text))
+    }
 }
 
 /// The length that the prefix at the start of `bytes` announces; none while the prefix is incomplete.
@@ -145,17 +171,18 @@ fn message_length(bytes: &[u8], limit: usize) -> Result<Option<usize>, ClientErr
     let Some((prefix, _)) = bytes.split_first_chunk::<PREFIX_BYTES>() else {
         return Ok(None);
     };
-    let [compressed, length @ ..] = *prefix;
-    if compressed != 0 {
-        let text = "grpc: compressed flag set with identity or empty encoding";
-        return Err(ClientError::other(Code::Internal, text));
-    }
+    let [_format, length @ ..] = *prefix;
     let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
     if length > limit {
-        let text = format!("grpc: received message larger than max ({length} vs. {limit})");
-        return Err(ClientError::other(Code::ResourceExhausted, text));
+        return Err(too_large(length, limit));
     }
     Ok(Some(length))
+}
+
+/// grpc-go's refusal of a message of `length` bytes, where `limit` bytes are allowed.
+pub(crate) fn too_large(length: usize, limit: usize) -> ClientError {
+    let text = format!("grpc: received message larger than max ({length} vs. {limit})");
+    ClientError::other(Code::ResourceExhausted, text)
 }
 
 /// Go's words for bytes that are no such message.
@@ -177,13 +204,15 @@ fn decode_streamed<M: Message + Default>(message: Bytes) -> Result<M, ClientErro
     })
 }
 
-/// Refuses a request that is compressed.
+/// Refuses a request whose compression is not gzip.
 pub fn check_encoding(headers: &HeaderMap) -> Result<(), ClientError> {
-    match headers.get("grpc-encoding") {
-        Some(encoding) if encoding != "identity" => Err(ClientError::other(
-            Code::Unimplemented,
-            format!("grpc: Decompressor is not installed for grpc-encoding {encoding:?}"),
-        )),
+    match headers.get(GRPC_ENCODING) {
+        Some(encoding) if !matches!(encoding.as_bytes(), b"" | b"identity" | b"gzip") => {
+            Err(ClientError::other(
+                Code::Unimplemented,
+                format!("grpc: Decompressor is not installed for grpc-encoding {encoding:?}"),
+            ))
+        }
         _ => Ok(()),
     }
 }

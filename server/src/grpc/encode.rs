@@ -31,8 +31,8 @@ const REPLY_BYTES_MAX: usize = i32::MAX as usize;
 /// Bytes that hyper buffers for one stream before it stops taking frames. Source: its `DEFAULT_MAX_SEND_BUF_SIZE`.
 pub(crate) const SEND_BUFFER_BYTES: usize = 400 * 1024;
 
-const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
-const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
+pub(crate) const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+pub(crate) const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 const CONTENT_TYPE_GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const STATUS_OK: HeaderValue = HeaderValue::from_static("0");
 

@@ -2,11 +2,13 @@
 //!
 //! [`Endpoints`] maps a path to a response. It queries the member through the trait [`member::Member`], so
 //! every response can be tested without a running member. The sockets are in [`crate::net`], and the metric
-//! families in [`crate::metrics`].
+//! families in [`crate::metrics`]. `access.rs` and `path.rs` hold the rules that precede every endpoint.
 
+pub(crate) mod access;
 mod counters;
 pub mod health;
 pub mod member;
+pub(crate) mod path;
 pub mod query;
 #[cfg(test)]
 mod tests;
@@ -149,7 +151,7 @@ fn reply(status: StatusCode, content_type: HeaderValue, body: impl Into<Bytes>) 
 }
 
 /// Plain text that browsers must not take for anything else, as Go's `http.Error` sends it.
-fn plain_text(status: StatusCode, body: impl Into<Bytes>) -> Reply {
+pub(crate) fn plain_text(status: StatusCode, body: impl Into<Bytes>) -> Reply {
     let mut reply = reply(status, TEXT_PLAIN, body);
     reply.headers_mut().insert(
         header::X_CONTENT_TYPE_OPTIONS,

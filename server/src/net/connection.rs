@@ -14,45 +14,48 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
-use http_body_util::Full;
+use http_body_util::{Either as EitherBody, Full};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::Service;
 
-use super::authority::Lenient;
 use super::coalesce::CoalescingWriter;
+use super::inbound::InboundFilter;
 use super::listener::{Accepted, Listener};
+use super::request_body::RequestBody;
+use super::stream::Stream;
+use super::web::{self, Web};
 use crate::config::Keepalive;
+use crate::gateway::{GatewayBody, Session};
+use crate::grpc::is_endless;
 use crate::http::{Endpoints, Surface};
 
 /// Bytes a client may send on one stream before we take them. Larger than the largest default request, so that a put
 /// never waits for a window update.
 const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
-/// Bytes a client may send on all streams of a connection before we take them.
-const CONNECTION_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
+/// Bytes that a client may send on all streams of a connection before the server takes them.
+///
+/// h2 closes a connection whose unread small DATA frames, at about 250 bytes each, exceed half of this window. This
+/// value admits 500,000 of them, which is more than a stream's window holds, so flow control slows a burst of
+/// keepalives before that limit ends it. The stream windows are what bounds the buffered requests.
+const CONNECTION_WINDOW_BYTES: u32 = 256 * 1024 * 1024;
 /// Largest header list of a request. Source: grpc-go's `defaultServerMaxHeaderListSize` is 16 MiB; metadata of etcd
 /// clients is a token and little else.
 const HEADER_LIST_BYTES_MAX: u32 = 64 * 1024;
-/// Streams a client may have opened and reset before we have looked at them. hyper's 20 would hang up on a client that
-/// cancels many calls at once; without a bound, resets cost us and nothing to the client (CVE-2023-44487).
-const PENDING_RESETS_MAX: usize = 1024;
+/// Streams that a client may have opened and reset before hyper has accepted them. [`InboundFilter`] keeps them to
+/// those of about one read, at 13 bytes per reset.
+const PENDING_RESETS_MAX: usize = 16 * 1024;
+/// Streams that h2 may reset for protocol errors during the life of a connection. They include DATA for a stream that
+/// was refused long before, so hyper's 1,024 can end an old connection of a correct client.
+const ERROR_RESETS_MAX: usize = 64 * 1024;
 /// Time for an HTTP/1.1 client to send its headers. Source: etcd sets 5 minutes (`grpc` mux `http.Server`).
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(300);
 /// Ping timeout that stands for "no limit".
 const PING_TIMEOUT_NEVER: Duration = Duration::from_secs(u32::MAX as u64);
-
-/// Calls that end only when their client wants it.
-const ENDLESS_CALLS: [&str; 6] = [
-    "/etcdserverpb.Watch/Watch",
-    "/etcdserverpb.Lease/LeaseKeepAlive",
-    "/v3electionpb.Election/Observe",
-    "/v3electionpb.Election/Campaign",
-    "/v3lockpb.Lock/Lock",
-    "/grpc.health.v1.Health/Watch",
-];
 
 /// The two steps of stopping.
 #[derive(Clone, Debug, Default)]
@@ -112,9 +115,25 @@ pub struct Site<G> {
     pub tasks: TaskTracker,
 }
 
+/// The state of one connection that its plain HTTP requests need.
+struct HttpContext {
+    web: Option<Arc<Web>>,
+    is_secure: bool,
+    /// The WebSocket session that takes over once hyper has upgraded the connection.
+    session: Mutex<Option<Session>>,
+}
+
+/// The body of any response.
+type ResponseBody<B> = EitherBody<SiteBody<B>, GatewayBody>;
+
 impl<G: Grpc> Site<G> {
     /// Serves `listener` until the drain begins. Connections live on in `tasks`.
     pub async fn serve(self, listener: Listener) {
+        self.serve_with(listener, None).await;
+    }
+
+    /// As [`serve`](Self::serve). With `web`, plain HTTP requests pass its access rules and can reach its gateway.
+    pub(crate) async fn serve_with(self, listener: Listener, web: Option<Arc<Web>>) {
         let builder = Arc::new(builder(self.http2));
         let site = Arc::new(self);
         loop {
@@ -124,32 +143,48 @@ impl<G: Grpc> Site<G> {
                 accepted = listener.accept() => accepted,
             };
             site.tasks
-                .spawn(connection(accepted, builder.clone(), site.clone()));
+                .spawn(connection(accepted, builder.clone(), site.clone(), web.clone()));
         }
     }
 
     /// hyper moves this future several times for each request: that of a call that ends by itself is no larger than the service's.
     fn answer(
         self: &Arc<Self>,
+        context: &Arc<HttpContext>,
         request: Request<Incoming>,
-    ) -> impl Future<Output = Response<SiteBody<G::ReplyBody>>> + use<G> {
+    ) -> impl Future<Output = Response<ResponseBody<G::ReplyBody>>> + use<G> {
         let is_call = self.endpoints.is_none() || is_grpc(request.headers());
         match self.grpc.clone().filter(|_| is_call) {
-            Some(mut grpc) if !ENDLESS_CALLS.contains(&request.uri().path()) => Either::Left(
+            Some(mut grpc) if !is_endless(request.uri().path()) => Either::Left(
                 grpc.call(request)
-                    .map(|Ok(response)| response.map(SiteBody::Call)),
+                    .map(|Ok(response)| response.map(|body| EitherBody::Left(SiteBody::Call(body)))),
             ),
-            Some(grpc) => Either::Right(self.clone().endless_call(grpc, request).boxed()),
-            None => Either::Right(self.clone().plain(request).boxed()),
+            Some(grpc) => {
+                let call = self.clone().endless_call(grpc, request);
+                Either::Right(call.map(|response| response.map(EitherBody::Left)).boxed())
+            }
+            None => Either::Right(self.clone().plain(context.clone(), request).boxed()),
         }
     }
 
-    async fn plain(self: Arc<Self>, request: Request<Incoming>) -> Response<SiteBody<G::ReplyBody>> {
-        let response = match &self.endpoints {
-            Some((surface, endpoints)) => endpoints.answer(*surface, &request).await,
-            None => crate::http::not_found(),
+    async fn plain(
+        self: Arc<Self>,
+        context: Arc<HttpContext>,
+        request: Request<Incoming>,
+    ) -> Response<ResponseBody<G::ReplyBody>> {
+        let request = request.map(|body| RequestBody::new(body, self.tasks.clone(), self.stop.drain.clone()));
+        let reply = match (&self.endpoints, &context.web) {
+            (Some((_, endpoints)), Some(web)) => {
+                let (response, session) = web.answer(endpoints, context.is_secure, request).await;
+                if session.is_some() {
+                    *context.session.lock() = session;
+                }
+                return response.map(EitherBody::Right);
+            }
+            (Some((surface, endpoints)), None) => web::answer_endpoint(endpoints, *surface, &request).await,
+            (None, _) => crate::http::not_found(),
         };
-        response.map(SiteBody::Plain)
+        reply.map(|body| EitherBody::Left(SiteBody::Plain(body)))
     }
 
     async fn endless_call(
@@ -190,6 +225,7 @@ fn builder(settings: Http2Settings) -> Builder<TokioExecutor> {
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_header_list_size(HEADER_LIST_BYTES_MAX)
         .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
+        .max_local_error_reset_streams(ERROR_RESETS_MAX)
         .max_concurrent_streams(settings.max_concurrent_streams)
         .keep_alive_interval(settings.keepalive.interval)
         .keep_alive_timeout(settings.keepalive.timeout.unwrap_or(PING_TIMEOUT_NEVER));
@@ -201,6 +237,7 @@ async fn connection<G: Grpc>(
     mut accepted: Accepted,
     builder: Arc<Builder<TokioExecutor>>,
     site: Arc<Site<G>>,
+    web: Option<Arc<Web>>,
 ) {
     // Declared first, so that it is dropped after the socket.
     let _permit = accepted.take_permit();
@@ -211,9 +248,17 @@ async fn connection<G: Grpc>(
         shaken = accepted.handshake() => shaken,
     };
     let Some(stream) = shaken else { return };
-    let service = hyper::service::service_fn(move |request| site.answer(request).map(Ok::<_, Infallible>));
-    let stream = TokioIo::new(Lenient::new(CoalescingWriter::new(stream)));
-    let mut connection = pin!(builder.serve_connection(stream, service));
+    let context = Arc::new(HttpContext {
+        web,
+        is_secure: matches!(stream, Stream::Tls(_)),
+        session: Mutex::new(None),
+    });
+    let service = hyper::service::service_fn({
+        let context = context.clone();
+        move |request| site.answer(&context, request).map(Ok::<_, Infallible>)
+    });
+    let stream = TokioIo::new(InboundFilter::new(CoalescingWriter::new(stream)));
+    let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));
     let ended = tokio::select! {
         ended = connection.as_mut() => Some(ended),
         () = stop.drain.cancelled() => None,
@@ -231,6 +276,12 @@ async fn connection<G: Grpc>(
     if let Err(error) = ended {
         // Clients go away in many ways; none is this member's concern.
         tracing::debug!(error, "connection closed with an error");
+        return;
+    }
+    // In this task, so that a WebSocket keeps the connection's permit and shutdown waits for it.
+    let session = context.session.lock().take();
+    if let Some(session) = session {
+        stop.cut.run_until_cancelled(session).await;
     }
 }
 

@@ -1,12 +1,17 @@
 //! Sockets and connections for clients and for metrics. The peer protocol is in [`kelson_raft`].
 //!
 //! [`listener`] binds and accepts, and yields a [`stream::Stream`]. [`connection`] detects the HTTP version
-//! and passes each request to the gRPC router or to the [HTTP endpoints](crate::http). Two adapters wrap an
-//! HTTP/2 connection: `authority/` repairs a malformed header from etcd 3.4 clients, and `coalesce/` merges
-//! the frames of a response into one write.
+//! and passes each request to the gRPC router or to `web.rs`, which selects the [JSON gateway](crate::gateway)
+//! or the [HTTP endpoints](crate::http). Two adapters wrap an HTTP/2 connection: `inbound/` removes the
+//! `:authority` header and paces stream resets, and `coalesce/` merges a response's frames into one write.
 
-mod authority;
 mod coalesce;
 pub mod connection;
+mod inbound;
 pub mod listener;
+mod request_body;
 pub mod stream;
+pub(crate) mod web;
+
+#[cfg(any(test, feature = "testing"))]
+pub use self::inbound::testing;

@@ -27,7 +27,9 @@ use crate::grpc::encode::{ReplyBody, chunked_stream_reply, encode, failure, repl
 use crate::response_budget::Reservation;
 use crate::services::concurrency::{election, lock};
 use crate::services::kv::Reply;
-use crate::services::{ServiceContext, auth, cluster, health, kv, lease, maintenance, snapshot, watch};
+use crate::services::{
+    ServiceContext, auth, cluster, health, kv, lease, maintenance, reflection, snapshot, watch,
+};
 use crate::status::ClientError;
 
 /// The gRPC service of a member, for any number of connections. Clones share all state.
@@ -88,7 +90,7 @@ where
     let meter = context.grpc.begin(parts.uri.path(), &parts.headers);
     let tally = meter.as_ref().map(|meter| meter.tally().clone());
     let call = Call {
-        messages: Messages::new(body, context.receive_limit_bytes(), tally),
+        messages: Messages::new(body, context.receive_limit_bytes(), tally).with_encoding(&parts.headers),
         context,
         headers: parts.headers,
     };
@@ -262,6 +264,12 @@ where
 
         "/grpc.health.v1.Health/Check" => unary!(call, health::check),
         "/grpc.health.v1.Health/Watch" => server_stream!(call, health::watch),
+
+        "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
+        | "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo" => {
+            precheck::admit(&call.context, &call.headers, Learner::Serves)?;
+            Ok(stream_reply(reflection::info(call.messages.decoded())))
+        }
 
         _ => Err(unknown_path(path)),
     }

@@ -38,6 +38,7 @@ use crate::config::Config;
 use crate::config::tls_policy::Policy;
 use crate::config::urls;
 use crate::data_dir::DataDir;
+use crate::gateway::Gateway;
 use crate::http::member::Running;
 use crate::http::{Endpoints, Surface};
 use crate::import::{adoption, restore};
@@ -46,6 +47,7 @@ use crate::logging::FATAL;
 use crate::metrics::Facts;
 use crate::net::connection::{Http2Settings, Site, Stop};
 use crate::net::listener::Listener;
+use crate::net::web::Web;
 use crate::router::Router;
 use crate::services::{Limits, ServiceContext, quota};
 use crate::tls::Rejections;
@@ -302,6 +304,12 @@ impl Server {
         info!("ready to serve client requests");
         let endpoints = Some((Surface::Client, endpoints));
         let separate_http = !client_http.is_empty();
+        let gateway = Gateway::new(
+            front.clone(),
+            self.config.limits.max_request_bytes,
+            self.stop.drain.clone(),
+        );
+        let web = Arc::new(Web::new(self.config.http.clone(), gateway));
         let grpc_site = Site {
             grpc: Some(front),
             endpoints: endpoints.clone().filter(|_| !separate_http),
@@ -329,7 +337,8 @@ impl Server {
                         address, "serving client traffic insecurely; this is strongly discouraged!"
                     );
                 }
-                self.accepting.spawn(site.clone().serve(listener));
+                self.accepting
+                    .spawn(site.clone().serve_with(listener, Some(web.clone())));
             }
         }
         if let Some(settings) = self.config.cluster.auto_compaction {

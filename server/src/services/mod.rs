@@ -15,6 +15,7 @@ pub mod lease;
 pub mod maintenance;
 pub mod metrics;
 pub mod quota;
+pub(crate) mod reflection;
 pub(crate) mod snapshot;
 pub mod watch;
 

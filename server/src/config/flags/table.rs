@@ -27,7 +27,7 @@ const OWN_LOG: Support =
 const OWN_CHECKPOINT: Support =
     WithoutEffect("the database is written back asynchronously, on its own schedule");
 const NO_COMPACT_PACE: Support = WithoutEffect("compaction chooses its own batch size and pauses");
-const NO_GATEWAY: Support = WithoutEffect("the JSON gateway is not implemented");
+const NO_GATEWAY_DIAL: Support = WithoutEffect("the JSON gateway opens no connection to its member");
 const NO_TRACING: Support = WithoutEffect("distributed tracing is not implemented");
 const LEGACY: Support = WithoutEffect("the flag has been ignored since etcd 2");
 
@@ -253,7 +253,7 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 "enable-grpc-gateway",
                 Bool,
                 "true",
-                NO_GATEWAY,
+                Served,
                 "Serve the JSON gateway under /v3/.",
             ),
             flag(
@@ -415,8 +415,8 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 Served,
                 "CA bundle (PEM) for client certificates. If set, every TLS client must present one.",
             ),
-            flag("client-cert-file", Text, "", NO_GATEWAY, ""),
-            flag("client-key-file", Text, "", NO_GATEWAY, ""),
+            flag("client-cert-file", Text, "", NO_GATEWAY_DIAL, ""),
+            flag("client-key-file", Text, "", NO_GATEWAY_DIAL, ""),
             flag(
                 "client-crl-file",
                 Text,
@@ -543,8 +543,20 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 Served,
                 "Maximum TLS version: 'TLS1.2' or 'TLS1.3'; empty: the newest.",
             ),
-            flag("cors", Text, "*", NotServed, ""),
-            flag("host-whitelist", Text, "*", NotServed, ""),
+            flag(
+                "cors",
+                Text,
+                "*",
+                Served,
+                "Origins whose pages may read HTTP responses (CORS), comma-separated; '*' or empty: all.",
+            ),
+            flag(
+                "host-whitelist",
+                Text,
+                "*",
+                Served,
+                "Host names accepted in HTTP requests without TLS, comma-separated; '*' or empty: all.",
+            ),
             flag("auth-token", Text, "simple", NotServed, ""),
             flag(
                 "bcrypt-cost",

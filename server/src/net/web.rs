@@ -1,0 +1,63 @@
+//! [`Web`]: dispatches the plain HTTP requests of a client listener, in the order of etcd's
+//! `server/embed/serve.go`: host whitelist, CORS, `OPTIONS`, and then the gateway or an endpoint.
+
+use http::{Method, Request, Response};
+
+use super::request_body::RequestBody;
+use crate::config::http::HttpSettings;
+use crate::gateway::{self, Gateway, GatewayBody, Session};
+use crate::http::{Endpoints, Reply, Surface, access, path};
+
+/// What a member's client listeners serve besides gRPC and the endpoints.
+pub(crate) struct Web {
+    settings: HttpSettings,
+    gateway: Gateway,
+}
+
+impl Web {
+    /// Serves `gateway` if `settings` enable it.
+    pub fn new(settings: HttpSettings, gateway: Gateway) -> Self {
+        Self { settings, gateway }
+    }
+
+    /// Responds to one request. If the response accepts a WebSocket, the caller must run the session.
+    pub(super) async fn answer(
+        &self,
+        endpoints: &Endpoints,
+        is_secure: bool,
+        request: Request<RequestBody>,
+    ) -> (Response<GatewayBody>, Option<Session>) {
+        if !is_secure && let Some(refusal) = access::refuse_host(&self.settings.hosts, &request) {
+            return (refusal.map(gateway::boxed), None);
+        }
+        let origin = access::allowed_origin(&self.settings.origins, request.headers());
+        let (mut response, session) = if request.method() == Method::OPTIONS {
+            (Reply::default().map(gateway::boxed), None)
+        } else if let Some(redirect) = path::redirect(request.uri()) {
+            (redirect.map(gateway::boxed), None)
+        } else if self.settings.gateway && gateway::owns(request.uri().path()) {
+            self.gateway.answer(request).await
+        } else {
+            let reply = endpoints.answer(Surface::Client, &request).await;
+            (reply.map(gateway::boxed), None)
+        };
+        access::add_cors_headers(&self.settings.origins, origin, response.headers_mut());
+        (response, session)
+    }
+}
+
+/// Responds to a request on a listener that has only the endpoints.
+pub(super) async fn answer_endpoint(
+    endpoints: &Endpoints,
+    surface: Surface,
+    request: &Request<RequestBody>,
+) -> Reply {
+    // Go's HTTP server responds to this itself.
+    if request.method() == Method::OPTIONS && request.uri() == "*" {
+        return Reply::default();
+    }
+    match path::redirect(request.uri()) {
+        Some(redirect) => redirect,
+        None => endpoints.answer(surface, request).await,
+    }
+}
