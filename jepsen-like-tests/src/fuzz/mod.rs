@@ -4,6 +4,7 @@
 //! `fuzz/corpus/TARGET` and runs as an ordinary test here, so that a target cannot rot and a bug that was found once is
 //! looked for forever.
 
+mod clients;
 mod commands;
 mod etcd_files;
 mod input;
@@ -77,6 +78,21 @@ pub const TARGETS: &[Target] = &[
         name: "watch_hub",
         promise: "whatever happens to a watch hub in whatever order, every watcher gets all it asked for, once, in order",
         run: watch::play,
+    },
+    Target {
+        name: "gateway_json",
+        promise: "any body is refused, or becomes a request that survives the round trip through JSON",
+        run: clients::gateway_json,
+    },
+    Target {
+        name: "http2_frames",
+        promise: "any bytes from an HTTP/2 client are filtered alike however they are split, and never grow",
+        run: clients::http2_frames,
+    },
+    Target {
+        name: "http2_headers",
+        promise: "valid header blocks decode to the same fields after the filter, without :authority",
+        run: clients::http2_headers,
     },
 ];
 

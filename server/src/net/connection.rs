@@ -30,7 +30,7 @@ use super::request_body::RequestBody;
 use super::stream::Stream;
 use super::web::{self, Web};
 use crate::config::Keepalive;
-use crate::gateway::{GatewayBody, Session};
+use crate::gateway::{self, GatewayBody, Session};
 use crate::grpc::is_endless;
 use crate::http::{Endpoints, Surface};
 
@@ -153,7 +153,7 @@ impl<G: Grpc> Site<G> {
         context: &Arc<HttpContext>,
         request: Request<Incoming>,
     ) -> impl Future<Output = Response<ResponseBody<G::ReplyBody>>> + use<G> {
-        let is_call = self.endpoints.is_none() || is_grpc(request.headers());
+        let is_call = self.endpoints.is_none() || is_grpc(&request);
         match self.grpc.clone().filter(|_| is_call) {
             Some(mut grpc) if !is_endless(request.uri().path()) => Either::Left(
                 grpc.call(request)
@@ -204,10 +204,11 @@ impl<G: Grpc> Site<G> {
     }
 }
 
-fn is_grpc(headers: &HeaderMap) -> bool {
-    headers
-        .get(header::CONTENT_TYPE)
-        .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+/// Whether `request` is a gRPC call. The gateway ignores the content type, so its paths never are.
+fn is_grpc(request: &Request<Incoming>) -> bool {
+    let content_type = request.headers().get(header::CONTENT_TYPE);
+    content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+        && !gateway::owns(request.uri().path())
 }
 
 fn builder(settings: Http2Settings) -> Builder<TokioExecutor> {

@@ -37,6 +37,13 @@ pub enum Difference {
     SpaceReclamation,
     /// What bad input and unread responses may cost: Kelson's bound on memory, and what it logs of it, are promises of its own.
     BoundedMemory,
+    /// Kelson serves gRPC reflection.
+    Reflection,
+    /// Kelson's gateway refuses a body that is announced as too long without reading it, and a stream whose first request
+    /// is invalid JSON. etcd reads any body, and leaves such a stream open.
+    GatewayRefusesEarly,
+    /// A unary call over WebSocket. etcd waits for the end of its request body, which never comes.
+    UnaryOverWebSocket,
     /// The port and the protocol of members among themselves.
     PeerProtocol,
 }

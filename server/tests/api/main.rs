@@ -1,4 +1,4 @@
-//! Black-box tests of the client API over gRPC.
+//! Black-box tests of the client API over gRPC and JSON.
 //!
 //! They know nothing of the server but its flags and its wire, so the same tests run against a real etcd:
 //!
@@ -13,10 +13,12 @@ mod differences;
 mod downgrade;
 mod election;
 mod failover;
+mod gateway;
 mod harness;
 mod headers;
 mod health;
 mod http;
+mod http2;
 mod kv;
 mod lease;
 mod lock;
@@ -26,6 +28,7 @@ mod membership;
 mod metrics;
 mod range;
 mod range_stream;
+mod reflection;
 mod response_memory;
 mod txn;
 mod txn_checks;

@@ -3,6 +3,7 @@
 mod chains;
 mod command_line;
 mod descriptors;
+mod gateway;
 mod kubeadm;
 mod life;
 mod pki;

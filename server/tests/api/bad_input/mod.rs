@@ -10,7 +10,7 @@ mod conditions;
 mod connections;
 mod member_changes;
 mod peers;
-mod raw_http2;
+pub mod raw_http2;
 mod rows;
 mod state;
 mod streams;

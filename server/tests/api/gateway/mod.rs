@@ -1,0 +1,8 @@
+//! The JSON gateway and the rules for plain HTTP on the client port.
+
+mod access;
+mod client;
+mod limits;
+mod streams;
+mod transcript;
+mod websocket;

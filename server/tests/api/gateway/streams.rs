@@ -1,0 +1,79 @@
+//! Calls that last: what they deliver later, and how they end.
+
+use serde_json::json;
+
+use super::client::{Connection, base64, json, unbase64};
+use crate::harness::client::between;
+use crate::harness::{Cluster, eventually};
+
+#[tokio::test]
+async fn a_watch_outlives_its_request_body_and_sends_each_response_as_one_chunk() {
+    let cluster = Cluster::single().await;
+    let mut connection = Connection::open(&cluster).await;
+    let create = json!({"create_request": {"key": base64("k"), "prev_kv": true}});
+    connection.send("POST /v3/watch", &[], &create.to_string()).await;
+    assert!(connection.head().await.is_chunked());
+    assert_eq!(connection.result().await["result"]["created"], true);
+    let (client, value) = (cluster.client(0), "v".repeat(1_000_000));
+    client.put("k", &value).await;
+    let put = &connection.result().await["result"]["events"][0];
+    assert!(put.get("type").is_none() && unbase64(&put["kv"]["value"]) == value.as_bytes());
+    client.delete("k").await;
+    let delete = &connection.result().await["result"]["events"][0];
+    assert!(delete["type"] == "DELETE" && delete["prev_kv"] == put["kv"]);
+}
+
+#[tokio::test]
+async fn a_deadline_ends_a_stream_with_an_error_line() {
+    let cluster = Cluster::single().await;
+    let mut connection = Connection::open(&cluster).await;
+    let create = r#"{"create_request":{"key":"aw=="}}"#;
+    let (_, body) = connection
+        .exchange("POST /v3/watch", &["Grpc-Timeout: 300m"], create)
+        .await;
+    let last = json(body.lines().last().expect("a line"));
+    // On a slow machine the deadline may pass before the call starts.
+    assert_eq!(last.get("error").unwrap_or(&last)["code"], 4, "{body}");
+}
+
+#[tokio::test]
+async fn a_client_that_leaves_gives_up_its_place_in_the_queue_of_a_lock() {
+    let cluster = Cluster::single().await;
+    let client = cluster.client(0);
+    let (mut holder, mut waiter) = (Connection::open(&cluster).await, Connection::open(&cluster).await);
+    let request = |lease: i64| json!({"name": base64("m"), "lease": lease});
+    holder
+        .call("/v3/lock/lock", request(client.grant(600).await))
+        .await;
+    waiter
+        .send(
+            "POST /v3/lock/lock",
+            &[],
+            &request(client.grant(600).await).to_string(),
+        )
+        .await;
+    let queue_has =
+        async |count| (client.range(between("m/", "m0")).await.ok()?.count == count).then_some(());
+    eventually("the second key", || queue_has(2)).await;
+    drop(waiter);
+    eventually("the second key to go", || queue_has(1)).await;
+}
+
+#[tokio::test]
+async fn a_snapshot_is_a_stream_of_blobs() {
+    let cluster = Cluster::single().await;
+    cluster.client(0).put("k", &"needle".repeat(100_000)).await;
+    // etcd copies its database without committing the writes that it has buffered. Hash commits them.
+    let mut connection = Connection::open(&cluster).await;
+    connection.call("/v3/maintenance/hash", json!({})).await;
+    let (_, body) = connection
+        .exchange("POST /v3/maintenance/snapshot", &[], "")
+        .await;
+    let file: Vec<u8> = body
+        .lines()
+        .flat_map(|line| unbase64(&json(line)["result"]["blob"]))
+        .collect();
+    // Whole pages and a SHA-256 digest.
+    assert_eq!(file.len() % 4096, 32);
+    assert!(String::from_utf8_lossy(&file).contains(&"needle".repeat(100_000)));
+}

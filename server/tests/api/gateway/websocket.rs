@@ -1,0 +1,123 @@
+//! The gateway over WebSocket.
+
+use futures::{SinkExt, StreamExt};
+use serde_json::{Value, json};
+use tokio::io::BufReader;
+use tokio::net::TcpStream;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::protocol::Role;
+
+use super::client::{Connection, Head, base64, json, unbase64};
+use crate::differences::Difference;
+use crate::harness::{Cluster, in_time};
+
+struct Socket(WebSocketStream<BufReader<TcpStream>>);
+
+impl Socket {
+    /// Opens a socket with the example key of RFC 6455, section 1.3.
+    async fn open(cluster: &Cluster, path: &str, headers: &[&str]) -> (Self, Head) {
+        let handshake = [
+            "Connection: keep-alive, Upgrade",
+            "Upgrade: WebSocket",
+            "Sec-WebSocket-Version: 13",
+            "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==",
+        ];
+        let mut connection = Connection::open(cluster).await;
+        connection
+            .send(&format!("GET {path}"), &[&handshake, headers].concat(), "")
+            .await;
+        let head = connection.head().await;
+        assert_eq!(
+            (head.status, head.header("sec-websocket-accept")),
+            (101, Some("s3pPLMBiTxaQ9kYGzzhZRbK+xOo="))
+        );
+        (
+            Self(WebSocketStream::from_raw_socket(connection.stream, Role::Client, None).await),
+            head,
+        )
+    }
+
+    async fn send(&mut self, message: impl Into<Message>) {
+        self.0.send(message.into()).await.expect("the socket is open");
+    }
+
+    async fn message(&mut self) -> Message {
+        let message = in_time("a message", self.0.next()).await;
+        message.expect("the socket is open").expect("a valid message")
+    }
+
+    async fn receive(&mut self) -> Value {
+        match self.message().await {
+            Message::Text(text) if !text.ends_with('\n') => json(&text),
+            other => panic!("not a line of JSON: {other:?}"),
+        }
+    }
+
+    async fn exchange(&mut self, request: Value) -> Value {
+        self.send(request.to_string()).await;
+        self.receive().await
+    }
+}
+
+#[tokio::test]
+async fn a_watch_takes_requests_while_it_sends_events() {
+    let cluster = Cluster::single().await;
+    let (mut socket, head) = Socket::open(&cluster, "/v3/watch", &[]).await;
+    assert_eq!(head.header("sec-websocket-protocol"), None);
+    let created = socket
+        .exchange(json!({"create_request": {"key": base64("k"), "watch_id": 7}}))
+        .await;
+    assert_eq!(created["result"]["created"], true);
+    cluster.client(0).put("k", "v").await;
+    assert_eq!(
+        socket.receive().await["result"]["events"][0]["kv"]["value"],
+        base64("v")
+    );
+    socket.send(Message::Ping("p".into())).await;
+    assert_eq!(socket.message().await, Message::Pong("p".into()));
+    // A request may span messages, and these may be binary.
+    socket.send(r#"{"cancel_request":"#).await;
+    socket.send(&br#"{"watch_id":7}}"#[..]).await;
+    let canceled = &socket.receive().await["result"];
+    assert_eq!(
+        (&canceled["watch_id"], &canceled["canceled"]),
+        (&json!("7"), &json!(true))
+    );
+}
+
+#[tokio::test]
+async fn each_keepalive_gets_its_response() {
+    let cluster = Cluster::single().await;
+    let lease = cluster.client(0).grant(600).await;
+    let (mut socket, _) = Socket::open(&cluster, "/v3beta/lease/keepalive", &[]).await;
+    for _ in 0..3 {
+        assert_eq!(
+            socket.exchange(json!({"ID": lease})).await["result"]["TTL"],
+            "600"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_unary_call_sends_one_message_and_closes() {
+    if !Difference::UnaryOverWebSocket.applies() {
+        return;
+    }
+    let cluster = Cluster::single().await;
+    let value = "v".repeat(100_000);
+    for key in ["k1", "k2"] {
+        cluster.client(0).put(key, &value).await;
+    }
+    let (mut socket, _) = Socket::open(&cluster, "/v3/kv/range", &[]).await;
+    let range = socket
+        .exchange(json!({"key": base64("k"), "range_end": base64("l")}))
+        .await;
+    assert!(unbase64(&range["kvs"][1]["value"]) == value.as_bytes());
+    assert!(socket.message().await.is_close());
+    let (mut socket, _) = Socket::open(&cluster, "/v3/kv/range", &[]).await;
+    assert_eq!(
+        socket.exchange(json!({})).await,
+        json!({"code": 3, "message": "etcdserver: key is not provided"})
+    );
+}

@@ -1,0 +1,309 @@
+//! What correct HTTP/2 clients do that is rare: odd authorities, compression and bursts.
+
+use std::io::Write;
+
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use h2::SendStream;
+use h2::client::{ResponseFuture, SendRequest};
+use kelson_proto::etcdserverpb as pb;
+use prost::Message;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+
+use crate::bad_input::raw_http2::{self as raw, frame, literal, opening};
+use crate::harness::client::{put, single};
+use crate::harness::{Cluster, in_time};
+
+const RANGE: &str = "/etcdserverpb.KV/Range";
+
+/// Returns `message` with its gRPC prefix.
+fn framed(format: u8, message: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(message.len()).expect("a short message");
+    [&[format][..], &length.to_be_bytes(), message].concat()
+}
+
+/// The frames of a Range call with the header block `block`.
+fn range_call(stream: u32, block: &[u8]) -> Vec<u8> {
+    let message = framed(0, &single("k").encode_to_vec());
+    [
+        frame(raw::HEADERS, raw::END_HEADERS, stream, block),
+        frame(raw::DATA, raw::END_STREAM, stream, &message),
+    ]
+    .concat()
+}
+
+/// Reads frames until stream `id` delivers a message, which only a successful call does.
+async fn expect_message(connection: &mut (impl AsyncReadExt + Unpin), id: u32, what: &str) {
+    loop {
+        let mut header = [0; 9];
+        in_time("a frame", connection.read_exact(&mut header))
+            .await
+            .expect(what);
+        let [high, middle, low, kind, flags, stream @ ..] = header;
+        let mut payload = vec![0; u32::from_be_bytes([0, high, middle, low]) as usize];
+        in_time("its payload", connection.read_exact(&mut payload))
+            .await
+            .expect(what);
+        assert_ne!(kind, raw::GOAWAY, "{what}: {}", payload.escape_ascii());
+        if u32::from_be_bytes(stream) == id {
+            assert!(
+                kind != raw::RST_STREAM && flags & raw::END_STREAM == 0,
+                "{what}: the call failed"
+            );
+            if kind == raw::DATA {
+                return;
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn any_authority_is_accepted_and_can_be_referred_to_later() {
+    let cluster = Cluster::single().await;
+    let mut connection = TcpStream::connect(cluster.endpoint(0))
+        .await
+        .expect("the port is open");
+    connection.set_nodelay(true).expect("a TCP socket");
+    connection
+        .write_all(&opening())
+        .await
+        .expect("the connection is open");
+    let plain = [
+        "localhost:2379",
+        "run%2Fetcd.sock",
+        "a:1,b:2",
+        "#initially=[a:1;b:2]",
+        "unix:///a",
+        "::1:2379",
+        "",
+        "é ü",
+    ];
+    let mut fields: Vec<(&str, Vec<u8>)> = Vec::new();
+    // Enough to evict the first ones from the table, with the name as an index and as a literal.
+    for (authority, name) in plain
+        .repeat(3)
+        .into_iter()
+        .zip([&b"\x41"[..], b"\x40\x0a:authority", b"\x41"].repeat(8))
+    {
+        let mut field = Vec::new();
+        literal(&mut field, name, authority);
+        fields.push((authority, field));
+    }
+    // The name, and the value `https://www.example.com` of RFC 7541, appendix C.6.1.
+    let huffman = b"\x40\x88\xb8\x3b\x53\x39\xec\x32\x7d\x7f\x91\x9d\x29\xad\x17\x18\x63\xc7\x8f\x0b\x97\xc8\xe9\xae\x82\xae\x43\xd3";
+    fields.push(("Huffman-coded", huffman.to_vec()));
+    for ((authority, field), id) in fields.into_iter().zip((1..).step_by(4)) {
+        let mut block = vec![0x83, 0x86];
+        literal(&mut block, b"\x44", RANGE);
+        block.extend(field);
+        literal(&mut block, b"\x5f", "application/grpc");
+        literal(&mut block, b"\x40\x02te", "trailers");
+        let indexed = [0x83, 0x86, 0x80 | 65, 0x80 | 64, 0x80 | 63, 0x80 | 62];
+        for (id, block) in [(id, &block[..]), (id + 2, &indexed)] {
+            connection
+                .write_all(&range_call(id, block))
+                .await
+                .expect("the connection is open");
+            expect_message(&mut connection, id, authority).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn calls_that_are_cancelled_together_leave_the_connection_open() {
+    // More than the server lets wait for it at any one time.
+    const CALLS: u32 = 20_000;
+    let cluster = Cluster::single().await;
+    let mut first = vec![0x83, 0x86];
+    literal(&mut first, b"\x44", RANGE);
+    literal(&mut first, b"\x41", "localhost");
+    literal(&mut first, b"\x5f", "application/grpc");
+    let indexed = [0x83, 0x86, 0x80 | 64, 0x80 | 63, 0x80 | 62];
+    let mut burst = [opening(), range_call(1, &first)].concat();
+    for id in (1..=CALLS).map(|call| 2 * call + 1) {
+        const CANCEL: [u8; 4] = [0, 0, 0, 8];
+        burst.extend(frame(raw::HEADERS, raw::END_HEADERS, id, &indexed));
+        burst.extend(frame(raw::RST_STREAM, 0, id, &CANCEL));
+    }
+    let last = 2 * CALLS + 3;
+    burst.extend(range_call(last, &indexed));
+    let mut connection = TcpStream::connect(cluster.endpoint(0))
+        .await
+        .expect("the port is open");
+    let (mut reader, mut writer) = connection.split();
+    let (written, ()) = tokio::join!(
+        writer.write_all(&burst),
+        expect_message(&mut reader, last, "the call after the burst")
+    );
+    written.expect("the connection is open");
+}
+
+/// A client that sends each message in a frame of its own, as Go's does. tonic would merge them.
+struct Connection {
+    requests: SendRequest<Bytes>,
+    _driver: JoinSet<Result<(), h2::Error>>,
+}
+
+impl Connection {
+    async fn open(cluster: &Cluster) -> Self {
+        let stream = TcpStream::connect(cluster.endpoint(0))
+            .await
+            .expect("the port is open");
+        stream.set_nodelay(true).expect("a TCP socket");
+        let handshake = h2::client::Builder::new()
+            .data_frame_budget(usize::MAX)
+            .handshake(stream);
+        let (requests, connection) = handshake.await.expect("an HTTP/2 server");
+        let mut driver = JoinSet::new();
+        driver.spawn(connection);
+        Self {
+            requests,
+            _driver: driver,
+        }
+    }
+
+    async fn begin(&self, path: &str, encoding: &str) -> (ResponseFuture, SendStream<Bytes>) {
+        let request = http::Request::post(format!("http://localhost{path}"))
+            .header("content-type", "application/grpc")
+            .header("grpc-encoding", encoding);
+        let mut requests = self
+            .requests
+            .clone()
+            .ready()
+            .await
+            .expect("the connection is open");
+        requests
+            .send_request(request.body(()).expect("valid headers"), false)
+            .expect("the connection is open")
+    }
+
+    /// Sends one framed message, and returns the status as `code message`.
+    async fn put(&self, encoding: &str, message: Vec<u8>) -> String {
+        let (response, mut body) = self.begin("/etcdserverpb.KV/Put", encoding).await;
+        body.send_data(message.into(), true).expect("the stream is open");
+        finish(response).await.1
+    }
+}
+
+/// Returns the body of a response, and its status as `code message`.
+async fn finish(response: ResponseFuture) -> (Vec<u8>, String) {
+    let (head, mut body) = in_time("the response", response)
+        .await
+        .expect("a response")
+        .into_parts();
+    let (mut data, mut status) = (Vec::new(), head.headers);
+    if !status.contains_key("grpc-status") {
+        while let Some(chunk) = in_time("more of the response", body.data()).await {
+            let chunk = chunk.expect("the connection is open");
+            body.flow_control()
+                .release_capacity(chunk.len())
+                .expect("it was received");
+            data.extend(chunk);
+        }
+        status = body
+            .trailers()
+            .await
+            .expect("the connection is open")
+            .expect("trailers");
+    }
+    let text = |name| {
+        status
+            .get(name)
+            .map_or("", |value| value.to_str().expect("ASCII"))
+    };
+    (data, format!("{} {}", text("grpc-status"), text("grpc-message")))
+}
+
+#[tokio::test]
+async fn a_burst_of_keepalives_on_one_stream_is_answered() {
+    const KEEPALIVES: usize = 40_000;
+    let cluster = Cluster::single().await;
+    let id = cluster.client(0).grant(600).await;
+    let connection = Connection::open(&cluster).await;
+    let (response, mut body) = connection
+        .begin("/etcdserverpb.Lease/LeaseKeepAlive", "identity")
+        .await;
+    let request = Bytes::from(framed(0, &pb::LeaseKeepAliveRequest { id }.encode_to_vec()));
+    for sent in 1..=KEEPALIVES {
+        body.send_data(request.clone(), sent == KEEPALIVES)
+            .expect("the stream is open");
+    }
+    let (data, status) = finish(response).await;
+    assert_eq!(status, "0 ");
+    let (mut rest, mut count) = (&data[..], 0);
+    while let Some(([0, 0, 0, 0, length], messages)) = rest.split_first_chunk() {
+        let (message, after) = messages.split_at(usize::from(*length));
+        assert_eq!(
+            pb::LeaseKeepAliveResponse::decode(message)
+                .expect("a response")
+                .ttl,
+            600
+        );
+        (rest, count) = (after, count + 1);
+    }
+    assert_eq!(count, KEEPALIVES);
+}
+
+#[tokio::test]
+async fn gzip_is_accepted_and_the_size_limit_applies_after_it() {
+    let gzip = |bytes: &[u8]| {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+        encoder.write_all(bytes).expect("a vector takes everything");
+        encoder.finish().expect("a vector takes everything")
+    };
+    let cluster = Cluster::single().await;
+    let connection = Connection::open(&cluster).await;
+    let value = "v".repeat(100_000);
+    let request = put("k", &value).encode_to_vec();
+    let compressed = gzip(&request);
+    let two_members = [gzip(&request[..10]), gzip(&request[10..])].concat();
+    let bomb = gzip(&vec![0; 2 * 1024 * 1024 + 1]);
+    for (encoding, format, message, status) in [
+        ("gzip", 0, &request[..], "0 "),
+        ("gzip", 1, &compressed, "0 "),
+        ("gzip", 1, &two_members, "0 "),
+        (
+            "gzip",
+            1,
+            &bomb,
+            "8 grpc: received message after decompression larger than max 2097152",
+        ),
+        (
+            "gzip",
+            1,
+            &compressed[..100],
+            "13 grpc: failed to read decompressed data: unexpected EOF",
+        ),
+        (
+            "gzip",
+            1,
+            &request[..100],
+            "13 grpc: failed to decompress the message: gzip: invalid header",
+        ),
+        (
+            "gzip",
+            2,
+            &compressed,
+            "13 grpc: received unexpected payload format 2",
+        ),
+        (
+            "identity",
+            1,
+            &compressed,
+            "13 grpc: compressed flag set with identity or empty encoding",
+        ),
+        (
+            "br",
+            1,
+            &compressed,
+            "12 grpc: Decompressor is not installed for grpc-encoding \"br\"",
+        ),
+    ] {
+        assert_eq!(connection.put(encoding, framed(format, message)).await, status);
+    }
+    let stored = cluster.client(0).get("k").await.expect("the key exists");
+    assert!(stored.value == value && stored.version == 3);
+}
