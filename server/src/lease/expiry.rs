@@ -9,14 +9,12 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use kelson_storage::cover;
+use kelson_storage::limits::LEASE_TTL_SECONDS_MAX;
 use kelson_storage::mutant;
 use tokio::time::Instant;
 
 /// How long to wait before an expiry is proposed again that was refused or whose fate is unknown.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-
-/// A deadline further away than this is not told from one that never comes.
-const FAR_AWAY: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
 /// The deadlines of all leases while this member leads, and the expiries that it has proposed.
 #[derive(Default)]
@@ -215,8 +213,8 @@ fn deadline(now: Instant, ttl: i64) -> Instant {
     } else {
         now
     };
-    let ttl = Duration::from_secs(u64::try_from(ttl).unwrap_or(0));
-    now + ttl.min(FAR_AWAY)
+    // Imported data may hold a TTL that no grant would accept, and the sum must not overflow.
+    now + Duration::from_secs(ttl.clamp(0, LEASE_TTL_SECONDS_MAX).unsigned_abs())
 }
 
 /// `now` as the wall clock has it, given that both agreed when this was first asked.

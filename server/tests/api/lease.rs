@@ -97,10 +97,9 @@ async fn short_lives_are_raised_and_endless_ones_refused() {
         let reply = client.grant_request(ttl, 0).await.expect("grant succeeds");
         assert_eq!(reply.ttl, MIN_TTL, "asked for {ttl}");
     }
-    client
-        .grant_request(9_000_000_000, 0)
-        .await
-        .expect("the longest life is accepted");
+    let longest = client.grant(9_000_000_000).await;
+    let left = client.time_to_live(longest).await.expect("a live lease").ttl;
+    assert!((8_999_990_000..=9_000_000_000).contains(&left), "{left}");
     let refused = client.grant_request(9_000_000_001, 0).await;
     assert_refused(refused, Code::OutOfRange, "etcdserver: too large lease TTL");
 }
