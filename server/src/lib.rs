@@ -23,6 +23,7 @@
 //! | [`convert`], [`response_budget`] | wire messages to commands and back; the bound on response memory |
 //! | [`status`] | every error that a client can receive |
 //! | [`watch`], [`lease`], [`descriptors`], [`version`] | the watch hub; lease expiry; the descriptor budget |
+//! | `socket` | binding, dialing and reverse name lookups |
 //!
 //! # A put
 //!
@@ -68,6 +69,7 @@ pub mod response_budget;
 pub mod router;
 pub mod server;
 pub mod services;
+mod socket;
 pub mod status;
 pub mod tls;
 pub mod version;

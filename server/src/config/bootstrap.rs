@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use kelson_raft::config::BootstrapMember;
 
-use super::urls::{self, Url};
+use super::urls::{self, Unresolved, Url};
 use super::{ClusterSettings, ids};
 
 /// A cluster to be founded, as one of its members sees it. All members compute the same ids.
@@ -27,13 +27,36 @@ type UrlsByName = BTreeMap<String, Vec<Url>>;
 #[doc(hidden)]
 pub type Founding = Bootstrap;
 
+/// Why the flags describe no cluster.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BootstrapError {
+    #[error("{0}")]
+    Invalid(String),
+    /// The flags differ as the text says, but may agree once a name resolves.
+    #[error("{0} ({1})")]
+    Unresolved(String, Unresolved),
+}
+
+impl From<String> for BootstrapError {
+    fn from(text: String) -> Self {
+        Self::Invalid(text)
+    }
+}
+
 impl Bootstrap {
     /// Reads the flags of the member called `name`. Errors are etcd's texts.
     pub fn new(name: &str, cluster: &ClusterSettings) -> Result<Self, String> {
+        Self::attempt(name, cluster).map_err(|error| error.to_string())
+    }
+
+    /// As [`Self::new`], with an error that says whether another attempt may succeed. Blocks on name resolution.
+    pub(crate) fn attempt(name: &str, cluster: &ClusterSettings) -> Result<Self, BootstrapError> {
         let by_name = parse(&cluster.initial_cluster)
             .map_err(|cause| format!("error setting up initial cluster: {cause}"))?;
         if by_name.is_empty() {
-            return Err("initial cluster unset and no discovery endpoints found".into());
+            return Err("initial cluster unset and no discovery endpoints found"
+                .to_owned()
+                .into());
         }
         let own = by_name.get(name).ok_or_else(|| {
             format!("couldn't find local name {name:?} in the initial cluster configuration")
@@ -42,11 +65,6 @@ impl Bootstrap {
         // etcd compares them only for a founding member.
         if !cluster.joins_existing {
             check_own(name, own, &cluster.advertise_peer_urls)?;
-        }
-        if let Some(url) = by_name.values().flatten().find(|url| !url.is_tcp()) {
-            return Err(format!(
-                "peer URLs cannot be Unix sockets: --initial-cluster has {url}"
-            ));
         }
         let mut members: Vec<BootstrapMember> = by_name
             .values()
@@ -96,11 +114,16 @@ fn check_duplicates(by_name: &UrlsByName) -> Result<(), String> {
 }
 
 /// What the cluster says of this member must be what it says of itself, as text or once names are resolved.
-fn check_own(name: &str, in_cluster: &[Url], advertised: &[Url]) -> Result<(), String> {
-    if in_cluster == advertised || resolved(in_cluster).is_some_and(|some| resolved(advertised) == Some(some))
-    {
-        return Ok(());
+fn check_own(name: &str, in_cluster: &[Url], advertised: &[Url]) -> Result<(), BootstrapError> {
+    let difference = || difference(name, in_cluster, advertised);
+    match urls::same_endpoints(in_cluster, advertised) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(difference().into()),
+        Err(cause) => Err(BootstrapError::Unresolved(difference(), cause)),
     }
+}
+
+fn difference(name: &str, in_cluster: &[Url], advertised: &[Url]) -> String {
     let pairs = |urls: &[&Url]| -> String {
         let pairs: Vec<String> = urls.iter().map(|url| format!("{name}={url}")).collect();
         pairs.join(",")
@@ -110,32 +133,22 @@ fn check_own(name: &str, in_cluster: &[Url], advertised: &[Url]) -> Result<(), S
         .filter(|url| !advertised.contains(url))
         .collect();
     if !missing.is_empty() {
-        return Err(format!(
+        return format!(
             "--initial-cluster has {} but missing from --initial-advertise-peer-urls={}",
             pairs(&missing),
             urls::join(advertised)
-        ));
+        );
     }
     let missing: Vec<&str> = advertised
         .iter()
         .filter(|url| !in_cluster.contains(url))
         .map(Url::as_str)
         .collect();
-    Err(format!(
+    format!(
         "--initial-advertise-peer-urls has {} but missing from --initial-cluster={}",
         missing.join(","),
         pairs(&in_cluster.iter().collect::<Vec<_>>())
-    ))
-}
-
-/// All addresses behind `urls`; none when a name does not resolve.
-pub(crate) fn resolved(urls: &[Url]) -> Option<Vec<std::net::SocketAddr>> {
-    let mut addresses = Vec::new();
-    for url in urls {
-        addresses.extend(url.resolve().ok()?);
-    }
-    addresses.sort();
-    Some(addresses)
+    )
 }
 
 #[cfg(test)]
@@ -226,7 +239,9 @@ mod tests {
 
     #[test]
     fn names_that_resolve_to_the_same_address_agree() {
-        let settings = settings("a=http://127.0.0.1:1", "http://127.0.0.1:01");
-        assert!(Bootstrap::new("a", &settings).is_ok());
+        for advertised in ["http://127.0.0.1:01", "http://[::ffff:127.0.0.1]:1"] {
+            let settings = settings("a=http://127.0.0.1:1", advertised);
+            assert!(Bootstrap::new("a", &settings).is_ok(), "{advertised}");
+        }
     }
 }

@@ -18,7 +18,7 @@ pub struct Gate {
     pub stage: Stage,
     /// Its value when nobody sets it.
     pub default: bool,
-    /// What a value other than the default does here; none: such a value is refused.
+    /// Why a value other than the default has no effect; `None`: the gate is served.
     pub without_effect: Option<&'static str>,
     /// The boolean flag of etcd 3.5 that the gate replaced, without `experimental-`; empty if there was none.
     pub former_flag: &'static str,
@@ -167,18 +167,13 @@ impl FeatureGates {
         GATES.iter().zip(self.values.iter().copied())
     }
 
-    /// Refuses combinations that etcd refuses, and gates that change something this server does not do.
+    /// Refuses the combinations that etcd refuses.
     pub fn validate(&self) -> Result<(), String> {
         if self.enabled("LeaseCheckpointPersist") && !self.enabled("LeaseCheckpoint") {
             return Err(
                 "enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint"
                     .into(),
             );
-        }
-        for (gate, value) in self.iter() {
-            if value != gate.default && gate.without_effect.is_none() {
-                return Err(format!("feature gate {}={value} is not served yet", gate.name));
-            }
         }
         Ok(())
     }
@@ -221,14 +216,9 @@ mod tests {
     }
 
     #[test]
-    fn persisted_checkpoints_need_checkpoints_and_unserved_gates_are_refused() {
+    fn persisted_checkpoints_need_checkpoints() {
         let judge = |text| FeatureGates::parse(text).expect("readable").validate();
         assert!(judge("LeaseCheckpointPersist=true").is_err());
         assert_eq!(judge("LeaseCheckpointPersist=true,LeaseCheckpoint=true"), Ok(()));
-        assert_eq!(
-            judge("SetMemberLocalAddr=true"),
-            Err("feature gate SetMemberLocalAddr=true is not served yet".into())
-        );
-        assert_eq!(judge("SetMemberLocalAddr=false"), Ok(()));
     }
 }

@@ -32,6 +32,7 @@ use self::flags::merge::Values;
 use self::http::HttpSettings;
 use self::tls::Security;
 use self::urls::Url;
+use crate::socket::Address;
 
 // Paths of release 6d19d9b.
 #[doc(hidden)]
@@ -159,6 +160,16 @@ pub struct Listen {
     pub metrics: Vec<Url>,
     /// `--socket-reuse-port`.
     pub reuse_port: bool,
+}
+
+impl Listen {
+    /// The addresses for the peer transport to listen on, in the order in which to bind them.
+    pub(crate) fn peer_addresses(&self) -> Result<Vec<String>, String> {
+        let addresses = self.peer.iter().map(Url::listen_address);
+        let mut addresses = addresses.collect::<Result<Vec<_>, _>>()?;
+        addresses.sort_by_key(Address::is_wildcard);
+        Ok(addresses.iter().map(Address::to_string).collect())
+    }
 }
 
 /// The settings of scheduled backups.

@@ -219,7 +219,6 @@ fn what_is_not_served_ends_the_start_and_is_named() {
     for line in [
         "--discovery-token=t",
         "--discovery-srv example.com",
-        "--feature-gates SetMemberLocalAddr=true",
         "gateway start",
     ] {
         assert!(refused(line).contains("not served"), "{line}");
@@ -309,8 +308,8 @@ fn tls_settings_that_cannot_be_meant_are_refused_in_etcds_words() {
             "cipher suites cannot be configured when only TLS1.3 is enabled",
         ),
         (
-            "--cipher-suites TLS_RSA_WITH_RC4_128_SHA".to_owned(),
-            "none of the cipher suites TLS_RSA_WITH_RC4_128_SHA is supported by this server",
+            "--tls-max-version TLS1.2 --cipher-suites TLS_RSA_WITH_RC4_128_SHA".to_owned(),
+            "none of the cipher suites TLS_RSA_WITH_RC4_128_SHA is supported by this server for TLS1.2",
         ),
     ] {
         assert_eq!(refused(&line), message, "{line}");

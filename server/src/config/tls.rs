@@ -102,7 +102,7 @@ impl Security {
             allowed_cns: Vec::new(),
             allowed_hostnames: list(values, "client-cert-allowed-hostname"),
             self_signed: values.bool("auto-tls"),
-            skip_client_san_verification: true,
+            skip_client_san_verification: false,
         };
         let peer = TlsSettings {
             key_pair: pair(values, "peer-cert-file", "peer-key-file")?,

@@ -64,6 +64,13 @@ const SUITES_NOT_SPOKEN: [&str; 16] = [
     "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
 ];
 
+/// The suites of TLS 1.3. As in Go, they may be listed, and all of them are offered whatever the list says.
+const TLS13_SUITES: [&str; 3] = [
+    "TLS_AES_128_GCM_SHA256",
+    "TLS_AES_256_GCM_SHA384",
+    "TLS_CHACHA20_POLY1305_SHA256",
+];
+
 /// The TLS versions and cipher suites that all connections of this member may use.
 #[derive(Clone, Debug)]
 pub struct Policy {
@@ -76,6 +83,7 @@ impl Policy {
     pub fn new(settings: &PolicySettings) -> Result<(Self, Vec<String>), String> {
         let mut provider = aws_lc_rs::default_provider();
         let mut left_out = Vec::new();
+        let mut min = settings.min;
         if !settings.cipher_suites.is_empty() {
             let mut wanted = Vec::new();
             for name in &settings.cipher_suites {
@@ -83,15 +91,18 @@ impl Policy {
                     wanted.push(*suite);
                 } else if SUITES_NOT_SPOKEN.contains(&name.as_str()) {
                     left_out.push(name.clone());
-                } else {
+                } else if !TLS13_SUITES.contains(&name.as_str()) {
                     return Err(format!("unexpected TLS cipher suite {name:?}"));
                 }
             }
             if wanted.is_empty() {
-                return Err(format!(
-                    "none of the cipher suites {} is supported by this server",
-                    left_out.join(", ")
-                ));
+                if settings.max == Some(TlsVersion::Tls12) {
+                    return Err(format!(
+                        "none of the cipher suites {} is supported by this server for TLS1.2",
+                        settings.cipher_suites.join(", ")
+                    ));
+                }
+                min = TlsVersion::Tls13;
             }
             // The list concerns TLS 1.2 alone, as in Go.
             provider
@@ -103,7 +114,7 @@ impl Policy {
             (TlsVersion::Tls13, &version::TLS13),
         ]
         .into_iter()
-        .filter(|(version, _)| settings.min <= *version && settings.max.is_none_or(|max| *version <= max))
+        .filter(|(version, _)| min <= *version && settings.max.is_none_or(|max| *version <= max))
         .map(|(_, version)| version)
         .collect();
         let policy = Self {

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
+use crate::socket::Address;
+
 /// How a listener speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scheme {
@@ -38,12 +40,12 @@ impl Url {
     /// Reads one URL; white space around it does not count. The error is etcd's.
     pub fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        let Some((scheme, rest)) = text.split_once("://") else {
-            return Err(format!("URL scheme must be http, https, unix, or unixs: {text}"));
-        };
-        match scheme {
+        let (scheme, after_scheme) = text.split_once(':').unwrap_or_default();
+        let scheme = scheme.to_ascii_lowercase();
+        match scheme.as_str() {
             "unix" | "unixs" => {}
             "http" | "https" => {
+                let rest = after_scheme.strip_prefix("//").unwrap_or_default();
                 let authority_end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
                 let (authority, path) = rest.split_at(authority_end);
                 if split_host_port(authority).is_none() {
@@ -58,7 +60,7 @@ impl Url {
             _ => return Err(format!("URL scheme must be http, https, unix, or unixs: {text}")),
         }
         Ok(Self {
-            text: text.to_owned(),
+            text: format!("{scheme}:{after_scheme}"),
         })
     }
 
@@ -70,14 +72,14 @@ impl Url {
         Ok(urls)
     }
 
-    /// The URL as it was written.
+    /// The URL as it was written, with its scheme in lower case.
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
     /// How to speak there.
     pub fn scheme(&self) -> Scheme {
-        match self.text.split_once("://") {
+        match self.text.split_once(':') {
             Some(("https", _)) => Scheme::Https,
             Some(("unix", _)) => Scheme::Unix,
             Some(("unixs", _)) => Scheme::Unixs,
@@ -95,12 +97,13 @@ impl Url {
         matches!(self.scheme(), Scheme::Http | Scheme::Https)
     }
 
-    /// What follows `://`: `host:port`, or the path of a Unix socket.
+    /// `host:port`, or the path of a Unix socket, which may be written as `unix:///path` or `unix:/path`.
     pub fn authority(&self) -> &str {
-        self.text.split_once("://").map_or("", |(_, rest)| rest)
+        let (_, rest) = self.text.split_once(':').unwrap_or_default();
+        rest.strip_prefix("//").unwrap_or(rest)
     }
 
-    /// Host without brackets; empty for Unix sockets.
+    /// Host without brackets; empty for a Unix socket whose path is not of the form `host:port`.
     pub fn host(&self) -> &str {
         split_host_port(self.authority()).map_or("", |(host, _)| host)
     }
@@ -137,9 +140,21 @@ impl Url {
         Ok(SocketAddr::new(host, port))
     }
 
+    /// Where a listener for this URL binds.
+    pub(crate) fn listen_address(&self) -> Result<Address, String> {
+        match self.authority() {
+            _ if self.is_tcp() => self.bind_address().map(Address::Tcp),
+            "" => Err(format!("expected a path in URL for binding ({self})")),
+            path => Ok(Address::Unix(path.into())),
+        }
+    }
+
     /// Every address the host resolves to, sorted; asks the name service.
     pub fn resolve(&self) -> std::io::Result<Vec<SocketAddr>> {
         let mut addresses: Vec<_> = self.authority().to_socket_addrs()?.collect();
+        for address in &mut addresses {
+            address.set_ip(address.ip().to_canonical());
+        }
         addresses.sort();
         addresses.dedup();
         Ok(addresses)
@@ -150,6 +165,48 @@ impl fmt::Display for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
     }
+}
+
+/// A URL whose host did not resolve.
+#[derive(Debug, thiserror::Error)]
+#[error("failed to resolve {:?}: {error}", url.as_str())]
+pub(crate) struct Unresolved {
+    pub(crate) url: Url,
+    pub(crate) error: std::io::Error,
+}
+
+/// Whether each URL of either list has a counterpart in the other: the same text or, for TCP, a common address.
+/// Blocks on name resolution if the texts differ.
+pub(crate) fn same_endpoints(ours: &[Url], theirs: &[Url]) -> Result<bool, Unresolved> {
+    let resolve = |url: &Url| {
+        url.resolve().map_err(|error| Unresolved {
+            url: url.clone(),
+            error,
+        })
+    };
+    let has_counterpart = |url: &Url, others: &[Url]| {
+        if others.contains(url) || !url.is_tcp() {
+            return Ok(others.contains(url));
+        }
+        let addresses = resolve(url)?;
+        let mut found = Ok(false);
+        for other in others.iter().filter(|other| other.is_tcp()) {
+            match resolve(other) {
+                Ok(known) if known.iter().any(|address| addresses.contains(address)) => return Ok(true),
+                Ok(_) => {}
+                Err(cause) => found = Err(cause),
+            }
+        }
+        found
+    };
+    for (urls, others) in [(ours, theirs), (theirs, ours)] {
+        for url in urls {
+            if !has_counterpart(url, others)? {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
 }
 
 /// The URLs with commas between them.
@@ -187,8 +244,11 @@ mod tests {
             (url.host(), url.port(), url.scheme()),
             ("::1", "2379", Scheme::Https)
         );
-        let url = Url::parse("unix:///run/k.sock").expect("valid");
-        assert_eq!((url.authority(), url.scheme()), ("/run/k.sock", Scheme::Unix));
+        for text in ["unix:///run/k.sock", "unix:/run/k.sock", "UNIX:///run/k.sock"] {
+            let url = Url::parse(text).expect("valid");
+            assert_eq!((url.authority(), url.scheme()), ("/run/k.sock", Scheme::Unix));
+        }
+        assert_eq!(Url::parse("HTTP://A:1").expect("valid").as_str(), "http://A:1");
     }
 
     #[test]

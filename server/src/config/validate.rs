@@ -180,21 +180,24 @@ fn limits(values: &Values) -> Limits {
 fn listen(values: &Values) -> Result<Listen, String> {
     let bindable = |flag: &str| -> Result<Vec<Url>, String> {
         let urls = values.urls(flag);
-        for url in urls.iter().filter(|url| url.is_tcp()) {
-            url.bind_address()?;
+        for url in &urls {
+            url.listen_address()?;
         }
         Ok(urls)
     };
-    let peer = bindable("listen-peer-urls")?;
-    require_tcp("listen-peer-urls", &peer)?;
     let listen = Listen {
-        peer,
+        peer: bindable("listen-peer-urls")?,
         client: bindable("listen-client-urls")?,
         client_http: bindable("listen-client-http-urls")?,
         metrics: bindable("listen-metrics-urls")?,
         reuse_port: values.bool("socket-reuse-port"),
     };
-    if let Some(url) = listen.client_http.iter().find(|url| listen.client.contains(url)) {
+    let grpc: Vec<_> = listen.client.iter().map(Url::listen_address).collect();
+    if let Some(url) = listen
+        .client_http
+        .iter()
+        .find(|url| grpc.contains(&url.listen_address()))
+    {
         return Err(format!(
             "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {url}"
         ));
@@ -203,14 +206,6 @@ fn listen(values: &Values) -> Result<Listen, String> {
         return Err("--advertise-client-urls is required when --listen-client-urls is set explicitly".into());
     }
     Ok(listen)
-}
-
-/// Members reach each other over TCP.
-fn require_tcp(flag: &str, urls: &[Url]) -> Result<(), String> {
-    match urls.iter().find(|url| !url.is_tcp()) {
-        None => Ok(()),
-        Some(url) => Err(format!("peer URLs cannot be Unix sockets: --{flag} has {url}")),
-    }
 }
 
 /// What this member says about itself.
@@ -234,7 +229,6 @@ impl Advertise {
             Ok(urls)
         };
         let peer = advertise("initial-advertise-peer-urls", r#""host:port""#)?;
-        require_tcp("initial-advertise-peer-urls", &peer)?;
         let forms = r#"in the format "host:port", "unix:/path/to/socket" or "unixs:/path/to/socket""#;
         let client = advertise("advertise-client-urls", forms)?;
         Ok(Self {

@@ -17,7 +17,7 @@ use std::sync::OnceLock;
 pub(crate) use self::limit::soft_limit;
 pub(crate) use self::peer_listener::{PeerConnection, PeerListener};
 pub(crate) use self::peer_slots::{PeerSlots, Slot};
-pub(crate) use self::pool::{Permit, Pool, configure};
+pub(crate) use self::pool::{Permit, Pool};
 use self::shares::Shares;
 
 static BUDGET: OnceLock<Budget> = OnceLock::new();

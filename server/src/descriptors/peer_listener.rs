@@ -1,14 +1,14 @@
-//! [`PeerListener`]: a TCP listener whose connections count against the peer pool.
+//! [`PeerListener`]: a listener whose connections count against the peer pool.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Slot, budget, configure};
+use super::{Slot, budget};
+use crate::socket::{Address, Listening, Socket};
 
 /// How long a new connection waits for an evicted one to close before another is evicted. An evicted connection closes
 /// immediately unless its task is waiting for something else, such as the disk.
@@ -16,25 +16,26 @@ const EVICTION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A bound peer port.
 pub(crate) struct PeerListener {
-    socket: TcpListener,
+    socket: Listening,
     /// An accepted connection that has no slot yet. Kept here so that `accept` is cancel safe.
-    waiting: Option<(TcpStream, SocketAddr)>,
+    waiting: Option<(Socket, Option<IpAddr>)>,
     /// When the next connection may be evicted for the one in `waiting`.
     evict_at: Instant,
 }
 
 /// An accepted connection that nothing has been read from.
 pub(crate) struct PeerConnection {
-    pub(crate) stream: TcpStream,
-    pub(crate) remote: IpAddr,
+    pub(crate) stream: Socket,
+    /// `None` on a Unix socket.
+    pub(crate) remote: Option<IpAddr>,
     pub(crate) slot: Arc<Slot>,
 }
 
 impl PeerListener {
-    /// Listens on `host:port`.
-    pub(crate) async fn bind(address: &str) -> io::Result<Self> {
+    /// Listens on `host:port` or `unix://path`. `reuse_port` sets `SO_REUSEPORT`.
+    pub(crate) async fn bind(address: &str, reuse_port: bool) -> io::Result<Self> {
         Ok(Self {
-            socket: TcpListener::bind(address).await?,
+            socket: Listening::bind(&Address::resolve(address).await?, reuse_port)?,
             waiting: None,
             evict_at: Instant::now(),
         })
@@ -64,10 +65,9 @@ impl PeerListener {
             .waiting
             .take()
             .expect("the first loop ends with a connection");
-        configure(&stream);
         PeerConnection {
             stream,
-            remote: remote.ip(),
+            remote,
             slot: slots.admit(permit),
         }
     }

@@ -5,8 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use socket2::{SockRef, TcpKeepalive};
-use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -15,8 +13,6 @@ use tokio::time::Instant;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Shortest time between two log lines about the same trouble of one pool.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// Idle time before the first TCP keepalive probe, and the time between probes.
-const KEEPALIVE_PERIOD: Duration = Duration::from_secs(30);
 
 /// The right to keep one accepted connection open. Drop it after the socket.
 pub(crate) type Permit = OwnedSemaphorePermit;
@@ -101,17 +97,6 @@ impl Pool {
     pub(crate) fn accept_errors_total(&self) -> u64 {
         self.accept_errors.lock().total
     }
-}
-
-/// Sets the options of an accepted connection: no Nagle delay, and TCP keepalive, so that a connection whose remote host
-/// has vanished returns its permit.
-pub(crate) fn configure(stream: &TcpStream) {
-    let keepalive = TcpKeepalive::new()
-        .with_time(KEEPALIVE_PERIOD)
-        .with_interval(KEEPALIVE_PERIOD);
-    // These fail only on a connection that is already broken, which its first read reports.
-    let _ = stream.set_nodelay(true);
-    let _ = SockRef::from(stream).set_tcp_keepalive(&keepalive);
 }
 
 /// A counter of events that are logged at most once per [`LOG_INTERVAL`].

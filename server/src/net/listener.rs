@@ -1,38 +1,28 @@
 //! TCP and Unix listeners, with or without TLS. They are bound early, so that a port in use fails startup
 //! immediately, and accept only once the member can serve.
 
-use std::fs;
 use std::io;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-use tokio::net::{TcpListener, TcpSocket, UnixListener};
 
 use super::stream::{Socket, Stream};
 use crate::config::urls::Url;
-use crate::descriptors::{self, Permit, Pool, budget};
-use crate::tls::{self, Acceptor, Endpoint, Rejected, Rejections};
+use crate::descriptors::{Permit, Pool, budget};
+use crate::socket::{Address, Listening};
+use crate::tls::{Acceptor, Endpoint, HANDSHAKE_TIMEOUT, Rejections};
 
-/// Connections the kernel may hold before they are accepted. Source: Linux `net.core.somaxconn`, as Go uses it.
-const BACKLOG: u32 = 4096;
+/// The first byte of a TLS connection: the type of a handshake record. No HTTP request starts with it.
+const TLS_HANDSHAKE_RECORD: u8 = 0x16;
 
 /// A bound socket.
 pub struct Listener {
     socket: Listening,
     address: String,
     security: Option<Arc<TlsSite>>,
+    /// Whether clients may choose between plaintext and TLS.
+    is_mixed: bool,
     /// Where its connections take their permits first.
     pool: &'static Pool,
-}
-
-enum Listening {
-    Tcp(TcpListener),
-    Unix {
-        listener: UnixListener,
-        /// Goes with the listener.
-        _file: SocketFile,
-    },
 }
 
 /// TLS as one kind of listener speaks it.
@@ -47,37 +37,47 @@ pub struct TlsSite {
     pub endpoint: Endpoint,
 }
 
-struct SocketFile(PathBuf);
-
-impl Drop for SocketFile {
-    fn drop(&mut self) {
-        // A file that is gone already is what we want.
-        let _ = fs::remove_file(&self.0);
-    }
-}
-
 impl Listener {
     /// Binds the address of `url`. The error is what Go's `net.Listen` says.
     pub fn bind(url: &Url, reuse_port: bool, security: Option<Arc<TlsSite>>) -> Result<Self, String> {
-        if url.is_tcp() {
-            let socket = bind_tcp(url, reuse_port)?;
-            let address = socket
-                .local_addr()
-                .map_or_else(|_| url.authority().to_owned(), |address| address.to_string());
-            return Ok(Self {
-                socket: Listening::Tcp(socket),
-                address,
-                security,
-                pool: &budget().client,
-            });
-        }
-        let path = Path::new(url.authority());
+        let address = url.listen_address()?;
+        let failed = |error: io::Error| match &address {
+            Address::Tcp(address) => format!("listen tcp {address}: bind: {}", cause(&error)),
+            Address::Unix(path) => format!("listen unix {}: bind: {}", path.display(), cause(&error)),
+        };
+        let socket = Listening::bind(&address, reuse_port).map_err(failed)?;
         Ok(Self {
-            socket: bind_unix(path)?,
-            address: path.display().to_string(),
+            address: socket.local_address().map_err(failed)?,
+            socket,
             security,
+            is_mixed: false,
             pool: &budget().client,
         })
+    }
+
+    /// Binds each address of `urls` once. An address that is listed with and without TLS serves both.
+    pub(crate) fn bind_all(
+        urls: &[Url],
+        reuse_port: bool,
+        security: Option<&Arc<TlsSite>>,
+    ) -> Result<Vec<Self>, String> {
+        let mut groups: Vec<(Address, Vec<&Url>)> = Vec::new();
+        for url in urls {
+            let address = url.listen_address()?;
+            match groups.iter_mut().find(|(known, _)| *known == address) {
+                Some((_, urls)) => urls.push(url),
+                None => groups.push((address, vec![url])),
+            }
+        }
+        groups.sort_by_key(|(address, _)| address.is_wildcard());
+        let bind = |(_, urls): &(Address, Vec<&Url>)| {
+            let security = security.filter(|_| urls.iter().any(|url| url.is_tls()));
+            Ok(Self {
+                is_mixed: security.is_some() && urls.iter().any(|url| !url.is_tls()),
+                ..Self::bind(urls[0], reuse_port, security.cloned())?
+            })
+        };
+        groups.iter().map(bind).collect()
     }
 
     /// Makes this a metrics listener: it has a pool of its own, and uses the clients' pool when that is full.
@@ -98,6 +98,11 @@ impl Listener {
         self.security.is_some()
     }
 
+    /// Whether connections without TLS are served.
+    pub(crate) fn serves_plaintext(&self) -> bool {
+        self.security.is_none() || self.is_mixed
+    }
+
     /// The next connection. Never fails: what is wrong with one connection, or for a while with all, is no reason to
     /// stop listening.
     ///
@@ -113,6 +118,7 @@ impl Listener {
                                 socket,
                                 remote,
                                 security: self.security.clone(),
+                                is_mixed: self.is_mixed,
                                 permit: Some(permit),
                             };
                         }
@@ -125,25 +131,12 @@ impl Listener {
     }
 }
 
-impl Listening {
-    /// The address is that of a TCP client.
-    async fn accept(&self) -> io::Result<(Socket, Option<IpAddr>)> {
-        match self {
-            Self::Tcp(listener) => {
-                let (stream, remote) = listener.accept().await?;
-                descriptors::configure(&stream);
-                Ok((Socket::Tcp(stream), Some(remote.ip())))
-            }
-            Self::Unix { listener, .. } => Ok((Socket::Unix(listener.accept().await?.0), None)),
-        }
-    }
-}
-
 /// A connection that nothing has been read from.
 pub struct Accepted {
     socket: Socket,
     remote: Option<IpAddr>,
     security: Option<Arc<TlsSite>>,
+    is_mixed: bool,
     permit: Option<Permit>,
 }
 
@@ -158,66 +151,21 @@ impl Accepted {
         let Some(site) = self.security else {
             return Some(Stream::Clear(self.socket));
         };
-        let rejected = match site.acceptor.accept(self.socket).await {
-            Ok(stream) => match check_address(&site, &stream, self.remote).await {
-                Ok(()) => return Some(Stream::Tls(Box::new(stream))),
-                Err(cause) => Rejected {
-                    server_name: stream.get_ref().1.server_name().unwrap_or_default().to_owned(),
-                    error: io::Error::other(cause),
-                },
-            },
-            Err(rejected) => rejected,
-        };
-        site.rejections.note(site.endpoint, self.remote, &rejected);
-        None
-    }
-}
-
-async fn check_address(
-    site: &TlsSite,
-    stream: &tokio_rustls::server::TlsStream<Socket>,
-    remote: Option<IpAddr>,
-) -> Result<(), String> {
-    let (Some(remote), true) = (remote, site.checks_address) else {
-        return Ok(());
-    };
-    match stream.get_ref().1.peer_certificates().and_then(<[_]>::first) {
-        Some(certificate) => tls::belongs_to(certificate, remote).await,
-        None => Ok(()),
-    }
-}
-
-fn bind_tcp(url: &Url, reuse_port: bool) -> Result<TcpListener, String> {
-    let address = url.bind_address()?;
-    let bound = || -> io::Result<TcpListener> {
-        let socket = if address.is_ipv4() {
-            TcpSocket::new_v4()?
-        } else {
-            TcpSocket::new_v6()?
-        };
-        // As Go does: a restart must not wait for connections of the former process to time out.
-        socket.set_reuseaddr(true)?;
-        if reuse_port {
-            socket.set_reuseport(true)?;
+        if self.is_mixed {
+            let first = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.socket.peek()).await;
+            if first.ok()?.ok()? != TLS_HANDSHAKE_RECORD {
+                return Some(Stream::Clear(self.socket));
+            }
         }
-        socket.bind(address)?;
-        socket.listen(BACKLOG)
-    };
-    bound().map_err(|error| format!("listen tcp {address}: bind: {}", cause(&error)))
-}
-
-/// A file left by a former process does not stand in the way.
-fn bind_unix(path: &Path) -> Result<Listening, String> {
-    let failed = |error: &io::Error| format!("listen unix {}: bind: {}", path.display(), cause(error));
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(&error)),
-        _ => {}
+        let must_name = self.remote.filter(|_| site.checks_address);
+        match site.acceptor.accept_from(self.socket, must_name).await {
+            Ok(stream) => Some(Stream::Tls(Box::new(stream))),
+            Err(rejected) => {
+                site.rejections.note(site.endpoint, self.remote, &rejected);
+                None
+            }
+        }
     }
-    let listener = UnixListener::bind(path).map_err(|error| failed(&error))?;
-    Ok(Listening::Unix {
-        listener,
-        _file: SocketFile(path.to_owned()),
-    })
 }
 
 /// Go's words for what went wrong.

@@ -1,6 +1,7 @@
 //! Binds the client and metrics listeners, and builds the TLS configuration for them and for the peer
 //! transport.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::config::Config;
@@ -48,20 +49,20 @@ impl Listeners {
                 })
             })
         };
-        let bind = |urls: &[Url], site: Option<Arc<TlsSite>>| -> Result<Vec<Listener>, String> {
-            let bound = urls
-                .iter()
-                .map(|url| Listener::bind(url, listen.reuse_port, site.clone().filter(|_| url.is_tls())));
-            bound.collect()
+        let bind = |urls: &[Url], site: Option<Arc<TlsSite>>| {
+            Listener::bind_all(urls, listen.reuse_port, site.as_ref())
         };
         Ok(Self {
             client: bind(&listen.client, site(false))?,
             client_http: bind(&listen.client_http, site(false))?,
             // As in etcd, where the metrics listener is made like one for members.
-            metrics: bind(&listen.metrics, site(true))?
-                .into_iter()
-                .map(Listener::for_metrics)
-                .collect(),
+            metrics: bind(
+                &listen.metrics,
+                site(!config.security.client.skip_client_san_verification),
+            )?
+            .into_iter()
+            .map(Listener::for_metrics)
+            .collect(),
         })
     }
 }
@@ -75,11 +76,36 @@ pub(super) fn peers(
     let secure: Vec<&Url> = config.listen.peer.iter().filter(|url| url.is_tls()).collect();
     let addresses = secure
         .iter()
-        .map(|url| url.bind_address().map(|address| address.to_string()));
+        .map(|url| url.listen_address().map(|address| address.to_string()));
     let addresses = addresses.collect::<Result<_, _>>()?;
     let hosts = hosts(secure.iter().copied().chain(&config.cluster.advertise_peer_urls));
     let settings = with_key_pair(&config.security.peer, "peer", config, &hosts)?;
-    PeerTransport::new(&settings, policy, rejections, addresses)
+    let transport = PeerTransport::new(&settings, policy, rejections, addresses)?;
+    Ok(transport.with_socket_options(config.listen.reuse_port, source_address(config)))
+}
+
+/// The address that connections to peers come from under the feature gate `SetMemberLocalAddr`: as in etcd, the
+/// first advertised IP address that is neither loopback nor unspecified.
+fn source_address(config: &Config) -> Option<IpAddr> {
+    if !config.feature_gates.enabled("SetMemberLocalAddr") {
+        return None;
+    }
+    let urls = config
+        .cluster
+        .advertise_peer_urls
+        .iter()
+        .filter(|url| url.is_tcp());
+    let source = urls
+        .filter_map(|url| url.host().parse().ok())
+        .map(|address: IpAddr| address.to_canonical())
+        .find(|address| !address.is_loopback() && !address.is_unspecified());
+    match source {
+        Some(address) => tracing::info!(LocalAddr = %address, "setting member local address"),
+        None => {
+            tracing::warn!("unable to set a member local address due to lack of suitable local addresses")
+        }
+    }
+    source
 }
 
 /// The settings with a certificate of our own making where that was asked for.

@@ -331,7 +331,8 @@ impl Server {
                 let address = listener.address();
                 if listener.is_secure() {
                     info!(traffic, address, "serving client traffic securely");
-                } else {
+                }
+                if listener.serves_plaintext() {
                     warn!(
                         traffic,
                         address, "serving client traffic insecurely; this is strongly discouraged!"

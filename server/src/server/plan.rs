@@ -2,17 +2,22 @@
 //! only until there is data.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use kelson_raft::config::{BootstrapMember, MembershipOptions, NodeConfig};
 use kelson_raft::network::transport::Transport;
 use kelson_raft::offline::was_refused_empty;
+use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::join::{self, Entry};
+use super::join::{self, Entry, RESOLVE_TIMEOUT};
 use crate::config::Config;
-use crate::config::bootstrap::Bootstrap;
+use crate::config::bootstrap::{Bootstrap, BootstrapError};
 use crate::data_dir::{DataDir, Identity};
 use crate::import::adoption::adopted_position;
+
+/// Pause between two attempts to resolve a name. Source: `retryInterval` in etcd's `netutil`.
+const RESOLVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The ids and the settings with which the node starts.
 pub(super) struct Plan {
@@ -44,7 +49,7 @@ pub(super) async fn plan(
     let (identity, bootstrap) = match data_dir.recorded() {
         Some(recorded) if recorded.started => (recorded.identity, Vec::new()),
         unstarted => {
-            let initial = Bootstrap::new(&config.name, &config.cluster)?;
+            let initial = initial_cluster(config).await?;
             let entry = if may_start_over(config) {
                 let may_found = !config.cluster.joins_existing && !is_refused;
                 join::find_entry(config, &initial, transport, may_found).await?
@@ -91,24 +96,37 @@ pub(super) async fn plan(
     })
 }
 
+/// Reads `--initial-cluster`, and waits for the names of this member that do not resolve yet.
+async fn initial_cluster(config: &Config) -> Result<Bootstrap, String> {
+    let deadline = Instant::now() + RESOLVE_TIMEOUT;
+    loop {
+        let (name, cluster) = (config.name.clone(), config.cluster.clone());
+        let attempt = tokio::task::spawn_blocking(move || Bootstrap::attempt(&name, &cluster)).await;
+        match attempt.map_err(|error| error.to_string())? {
+            Err(BootstrapError::Unresolved(_, cause)) if Instant::now() < deadline => warn!(
+                url = cause.url.as_str(),
+                "retry-interval" = ?RESOLVE_RETRY_INTERVAL,
+                error = %cause.error,
+                "failed to resolve URL Host"
+            ),
+            outcome => return outcome.map_err(|error| error.to_string()),
+        }
+        tokio::time::sleep(RESOLVE_RETRY_INTERVAL).await;
+    }
+}
+
 fn node_config(
     config: &Config,
     identity: Identity,
     bootstrap: Vec<BootstrapMember>,
 ) -> Result<NodeConfig, String> {
-    let listen_peer = config
-        .listen
-        .peer
-        .iter()
-        .map(|url| url.bind_address().map(|address| address.to_string()))
-        .collect::<Result<Vec<_>, _>>()?;
     Ok(NodeConfig {
         id: identity.member_id,
         cluster_id: identity.cluster_id,
         data_dir: config.data_dir.clone(),
         wal_dir: config.wal_dir.clone(),
         bootstrap,
-        listen_peer,
+        listen_peer: config.listen.peer_addresses()?,
         heartbeat: config.cluster.heartbeat,
         election_timeout: config.cluster.election_timeout,
         snapshot_count: config.snapshot_count,

@@ -94,10 +94,12 @@ async fn change(context: &ServiceContext, change: MemberChange) -> Result<Vec<pb
 /// Validates peer URLs, and returns them sorted and without repeats, as the flags yield them.
 fn peer_urls(texts: &[String]) -> Result<Vec<String>, ClientError> {
     let is_plain = |url: &Url| {
-        !url.as_str()
-            .contains(|c: char| c.is_control() || c.is_whitespace() || c == ',')
+        !url.authority().is_empty()
+            && !url
+                .as_str()
+                .contains(|c: char| c.is_control() || c.is_whitespace() || c == ',')
     };
-    let parse = |text: &String| Url::parse(text).ok().filter(|url| url.is_tcp() && is_plain(url));
+    let parse = |text: &String| Url::parse(text).ok().filter(is_plain);
     if texts.is_empty() || texts.iter().map(String::len).sum::<usize>() > PEER_URLS_BYTES_MAX {
         return Err(ClientError::MemberBadUrls);
     }
@@ -121,8 +123,8 @@ mod tests {
         let check =
             |texts: &[&str]| peer_urls(&texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>());
         assert_eq!(
-            check(&["https://b:1", " http://a:1", "https://b:1"]).unwrap(),
-            ["http://a:1", "https://b:1"]
+            check(&["https://b:1", " http://a:1", "unix://c:1", "https://b:1"]).unwrap(),
+            ["http://a:1", "https://b:1", "unix://c:1"]
         );
         let long = format!("http://{}:1", "a".repeat(PEER_URLS_BYTES_MAX));
         assert_eq!(check(&[]), Err(ClientError::MemberBadUrls));
@@ -133,7 +135,7 @@ mod tests {
             "http://a:1/",
             "http://a\nb:1",
             "http://a,b:1",
-            "unix://a",
+            "unix://",
             &long,
         ] {
             assert_eq!(

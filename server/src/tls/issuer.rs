@@ -7,6 +7,7 @@
 use rustls_pki_types::UnixTime;
 use x509_parser::prelude::{ParsedExtension, X509Certificate, X509Extension, X509Version};
 
+use super::certificate::name_of;
 use super::refusal::Defect;
 
 /// The side of the handshake that a chain authenticates.
@@ -23,15 +24,35 @@ pub(super) fn check_anchor(
     role: Role,
     now: UnixTime,
 ) -> Result<(), Defect> {
-    check_validity(anchor, now)?;
+    check_trusted(anchor, role, now)?;
     check_basic_constraints(anchor, intermediates)?;
-    check_key_usage(anchor)?;
-    check_purpose(anchor, role)?;
-    let mut extensions = anchor.extensions().iter();
-    match extensions.find(|extension| extension.critical && !is_handled(extension)) {
-        Some(extension) => Err(Defect::CriticalExtension(extension.oid.to_id_string())),
+    check_key_usage(anchor)
+}
+
+/// Checks a certificate of the CA bundle in any use. For one that is presented as the leaf, this is all that Go
+/// checks: it need not be a CA, and its signature does not matter.
+pub(super) fn check_trusted(trusted: &X509Certificate<'_>, role: Role, now: UnixTime) -> Result<(), Defect> {
+    check_validity(trusted, now)?;
+    check_purpose(trusted, role)?;
+    let mut extensions = trusted.extensions().iter();
+    // Go does not apply the policy constraints of a trusted certificate.
+    let is_policy = |extension: &X509Extension<'_>| {
+        matches!(
+            extension.parsed_extension(),
+            ParsedExtension::PolicyConstraints(_)
+        )
+    };
+    match extensions.find(|extension| extension.critical && !is_handled(extension) && !is_policy(extension)) {
+        Some(extension) => Err(Defect::CriticalExtension(name_of(&extension.oid))),
         None => Ok(()),
     }
+}
+
+/// The name of a critical extension of `certificate` that is not enforced, if it has one.
+pub(super) fn unhandled_extension(certificate: &X509Certificate<'_>) -> Option<String> {
+    let mut extensions = certificate.extensions().iter();
+    let unhandled = extensions.find(|extension| extension.critical && !is_handled(extension))?;
+    Some(name_of(&unhandled.oid))
 }
 
 /// Checks that the key usage of `issuer`, if it has one, allows signing certificates.
@@ -81,19 +102,20 @@ fn check_purpose(anchor: &X509Certificate<'_>, role: Role) -> Result<(), Defect>
     }
 }
 
-/// Whether a trusted certificate may mark this extension as critical: those that Go's parser handles.
+/// Whether a certificate may mark this extension as critical: those that Go's parser handles, unless they require
+/// an explicit policy, which is not evaluated.
 fn is_handled(extension: &X509Extension<'_>) -> bool {
-    matches!(
-        extension.parsed_extension(),
+    match extension.parsed_extension() {
+        ParsedExtension::PolicyConstraints(constraints) => constraints.require_explicit_policy.is_none(),
         ParsedExtension::BasicConstraints(_)
-            | ParsedExtension::KeyUsage(_)
-            | ParsedExtension::ExtendedKeyUsage(_)
-            | ParsedExtension::SubjectAlternativeName(_)
-            | ParsedExtension::NameConstraints(_)
-            | ParsedExtension::CRLDistributionPoints(_)
-            | ParsedExtension::CertificatePolicies(_)
-            | ParsedExtension::PolicyMappings(_)
-            | ParsedExtension::PolicyConstraints(_)
-            | ParsedExtension::InhibitAnyPolicy(_)
-    )
+        | ParsedExtension::KeyUsage(_)
+        | ParsedExtension::ExtendedKeyUsage(_)
+        | ParsedExtension::SubjectAlternativeName(_)
+        | ParsedExtension::NameConstraints(_)
+        | ParsedExtension::CRLDistributionPoints(_)
+        | ParsedExtension::CertificatePolicies(_)
+        | ParsedExtension::PolicyMappings(_)
+        | ParsedExtension::InhibitAnyPolicy(_) => true,
+        _ => false,
+    }
 }

@@ -1,17 +1,21 @@
 //! TLS for client listeners ([`Acceptor`]) and for connections between members ([`peers`]).
 //!
-//! Key pairs are reloaded when their files change, so certificates can be rotated under load. If the
-//! certificate and the key do not match, as in the middle of a rotation, the previous pair stays in use. The
-//! CA bundle is read once; the certificate revocation list is reloaded when it changes.
+//! Key pairs, CA bundles and revocation lists are reloaded when their files change (`reload.rs`), so they can be
+//! rotated under load.
 //!
-//! Every handshake verifies the whole chain at the current time. `trust.rs` decides, with the additional
-//! checks of `issuer.rs` and `revocation.rs`; `san.rs` matches a certificate to the remote address.
+//! Every handshake verifies the whole chain at the current time. `trust.rs` decides: it gives webpki the copies
+//! that `normalize.rs` makes, and adds the checks of `issuer.rs` and `revocation.rs`. `san.rs` matches a
+//! certificate to a host name or to the remote address.
 
+mod bundle;
+mod certificate;
 mod issuer;
 mod key_pair;
+mod normalize;
 pub mod peers;
 mod refusal;
 mod rejections;
+mod reload;
 mod revocation;
 mod san;
 mod self_signed;
@@ -19,6 +23,7 @@ mod trust;
 mod verifiers;
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +37,7 @@ use tokio_rustls::server::TlsStream;
 use self::key_pair::ReloadedPair;
 // Also the path of release 6d19d9b.
 pub use self::rejections::{Endpoint, Rejections};
+use self::reload::Reloaded;
 pub use self::san::belongs_to;
 pub use self::self_signed::self_signed;
 use self::verifiers::ClientVerifier;
@@ -40,14 +46,15 @@ use crate::config::tls::TlsSettings;
 pub use crate::config::tls_policy::Policy;
 
 /// Time for a client to finish its handshake. Source: etcd's `handshakeTimeout`.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// What a client may ask for, best first.
 const CLIENT_PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
 /// Makes TLS connections of accepted ones.
 #[derive(Clone)]
 pub struct Acceptor {
-    config: Arc<ServerConfig>,
+    /// Built again for each new CA bundle, because a verifier lends out the bundle's subjects.
+    config: Arc<Reloaded<ServerConfig>>,
 }
 
 /// A handshake that did not succeed.
@@ -70,31 +77,38 @@ impl Acceptor {
         Self::new(settings, policy, &[])
     }
 
-    fn new(settings: &TlsSettings, policy: &Policy, protocols: &[&[u8]]) -> Result<Self, String> {
+    fn new(settings: &TlsSettings, policy: &Policy, protocols: &'static [&[u8]]) -> Result<Self, String> {
         let pair = settings
             .key_pair
             .as_ref()
             .ok_or("TLS needs a certificate and a key")?;
         let pair = Arc::new(ReloadedPair::open(pair, policy.provider())?);
-        let builder = ServerConfig::builder_with_provider(policy.provider())
-            .with_protocol_versions(policy.versions())
-            .map_err(|error| error.to_string())?;
-        let verifier: Arc<dyn ClientCertVerifier> = match &settings.trusted_ca_file {
-            Some(_) => Arc::new(ClientVerifier::new(settings, policy)?),
-            None => Arc::new(NoClientAuth),
-        };
-        let mut config = builder
-            .with_client_cert_verifier(verifier)
-            .with_cert_resolver(pair);
-        config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
-        if settings.trusted_ca_file.is_some() {
-            // Whoever resumes a session shows no certificate: one that has expired or was revoked since would be let in.
-            config.session_storage = Arc::new(NoServerSessionStorage {});
-            config.send_tls13_tickets = 0;
-        }
+        let bundle = settings.trusted_ca_file.iter().cloned().collect();
+        let (settings, policy) = (settings.clone(), policy.clone());
+        let load = move || server_config(&settings, &policy, pair.clone(), protocols);
         Ok(Self {
-            config: Arc::new(config),
+            config: Arc::new(Reloaded::open("CA bundle", bundle, load)?),
         })
+    }
+
+    /// As [`Self::accept`]. If the client presents a certificate, it must also name `address`.
+    pub(crate) async fn accept_from<S>(
+        &self,
+        stream: S,
+        address: Option<IpAddr>,
+    ) -> Result<TlsStream<S>, Rejected>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let stream = self.accept(stream).await?;
+        let (_, session) = stream.get_ref();
+        if let (Some([leaf, ..]), Some(address)) = (session.peer_certificates(), address) {
+            belongs_to(leaf, address).await.map_err(|cause| Rejected {
+                server_name: session.server_name().unwrap_or_default().to_owned(),
+                error: io::Error::other(cause),
+            })?;
+        }
+        Ok(stream)
     }
 
     /// Shakes hands with the client of `stream`.
@@ -108,7 +122,7 @@ impl Acceptor {
             if let Some(name) = start.client_hello().server_name() {
                 name.clone_into(&mut server_name);
             }
-            start.into_stream(self.config.clone()).await
+            start.into_stream(self.config.current()).await
         };
         let outcome = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake)
             .await
@@ -118,6 +132,31 @@ impl Acceptor {
             error: in_plain_words(error),
         })
     }
+}
+
+fn server_config(
+    settings: &TlsSettings,
+    policy: &Policy,
+    pair: Arc<ReloadedPair>,
+    protocols: &[&[u8]],
+) -> Result<ServerConfig, String> {
+    let builder = ServerConfig::builder_with_provider(policy.provider())
+        .with_protocol_versions(policy.versions())
+        .map_err(|error| error.to_string())?;
+    let verifier: Arc<dyn ClientCertVerifier> = match &settings.trusted_ca_file {
+        Some(bundle) => Arc::new(ClientVerifier::new(bundle, settings, policy)?),
+        None => Arc::new(NoClientAuth),
+    };
+    let mut config = builder
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(pair);
+    config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
+    if settings.trusted_ca_file.is_some() {
+        // A resumed session presents no certificate, so it would outlive the expiry or revocation of its chain.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+    }
+    Ok(config)
 }
 
 /// Our own reasons for turning a certificate down, without the wrappings they come in.

@@ -1,4 +1,5 @@
-//! [`PeerTransport`]: connections between members, plaintext or TLS according to each URL's scheme.
+//! [`PeerTransport`]: connections between members, over TCP or Unix sockets, plaintext or TLS according
+//! to each URL's scheme.
 
 use std::collections::HashSet;
 use std::io;
@@ -6,27 +7,34 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kelson_raft::network::transport::{Listener, Reader, TcpTransport, Transport, Writer};
+use kelson_raft::network::transport::{Listener, Reader, Transport, Writer};
 use rustls::ClientConfig;
 use rustls::client::Resumption;
 use rustls_pki_types::ServerName;
-use tokio::net::TcpStream;
+use tokio::net::UnixStream;
 use tokio::task::JoinSet;
-use tokio_rustls::{TlsConnector, TlsStream};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::server::TlsStream;
 
 use super::key_pair::ReloadedPair;
+use super::reload::Reloaded;
 use super::verifiers::ServerVerifier;
-use super::{Acceptor, Endpoint, Rejected, Rejections, belongs_to, in_plain_words};
+use super::{Acceptor, Endpoint, Rejections, in_plain_words};
 use crate::config::tls::TlsSettings;
 use crate::config::tls_policy::Policy;
+use crate::config::urls::Url;
 use crate::descriptors::{PeerConnection, PeerListener, Slot};
+use crate::socket::{self, Socket};
 
-/// The Raft node's transport: dials and accepts peer connections, with TLS for `https` URLs.
+/// The Raft node's transport: dials and accepts peer connections, with TLS for `https` and `unixs` URLs.
 pub struct PeerTransport {
-    connector: TlsConnector,
+    dialing: Reloaded<ClientConfig>,
     site: Option<Arc<PeerSite>>,
     /// Addresses to listen on under TLS.
     secure: HashSet<String>,
+    reuse_port: bool,
+    /// The local address of outgoing TCP connections; `None`: the kernel chooses.
+    source: Option<IpAddr>,
 }
 
 /// How this member answers under TLS.
@@ -37,7 +45,7 @@ struct PeerSite {
 }
 
 impl PeerTransport {
-    /// Reads the certificates. `secure`: the addresses (`host:port`) to listen on under TLS.
+    /// Reads the certificates. `secure`: the addresses (`host:port` or `unix://path`) to listen on under TLS.
     pub fn new(
         settings: &TlsSettings,
         policy: &Policy,
@@ -53,25 +61,43 @@ impl PeerTransport {
                 rejections,
             }))
         };
+        let pair = settings.client_key_pair.as_ref().or(settings.key_pair.as_ref());
+        let pair = pair.map(|pair| ReloadedPair::open(pair, policy.provider()).map(Arc::new));
+        let (pair, settings, policy) = (pair.transpose()?, settings.clone(), policy.clone());
+        let bundle = settings.trusted_ca_file.iter().cloned().collect();
+        let load = move || client_config(&settings, &policy, pair.clone());
         Ok(Self {
-            connector: TlsConnector::from(Arc::new(client_config(settings, policy)?)),
+            dialing: Reloaded::open("CA bundle", bundle, load)?,
             site,
             secure,
+            reuse_port: false,
+            source: None,
         })
+    }
+
+    /// Sets `SO_REUSEPORT` on listeners if `reuse_port` is true, and dials from `source` if there is one.
+    pub(crate) fn with_socket_options(self, reuse_port: bool, source: Option<IpAddr>) -> Self {
+        Self {
+            reuse_port,
+            source,
+            ..self
+        }
     }
 }
 
-fn client_config(settings: &TlsSettings, policy: &Policy) -> Result<ClientConfig, String> {
+fn client_config(
+    settings: &TlsSettings,
+    policy: &Policy,
+    pair: Option<Arc<ReloadedPair>>,
+) -> Result<ClientConfig, String> {
     let builder = ClientConfig::builder_with_provider(policy.provider())
         .with_protocol_versions(policy.versions())
         .map_err(|error| error.to_string())?;
     let builder = builder
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(ServerVerifier::new(settings, policy)?));
-    let mut config = match settings.client_key_pair.as_ref().or(settings.key_pair.as_ref()) {
-        Some(pair) => {
-            builder.with_client_cert_resolver(Arc::new(ReloadedPair::open(pair, policy.provider())?))
-        }
+    let mut config = match pair {
+        Some(pair) => builder.with_client_cert_resolver(pair),
         None => builder.with_no_client_auth(),
     };
     // A resumed session skips verification, so it would outlive the expiry or revocation of the peer's chain.
@@ -81,26 +107,27 @@ fn client_config(settings: &TlsSettings, policy: &Policy) -> Result<ClientConfig
 
 impl Transport for PeerTransport {
     fn connect<'a>(&'a self, url: &'a str) -> BoxFuture<'a, io::Result<(Reader, Writer)>> {
-        let Some(authority) = url.strip_prefix("https://") else {
-            return TcpTransport.connect(url);
-        };
         Box::pin(async move {
-            let authority = authority.trim_end_matches('/');
-            let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
-            let host = host.trim_start_matches('[').trim_end_matches(']');
-            let name = ServerName::try_from(host.to_owned())
-                .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, format!("{url}: {error}")))?;
-            let stream = TcpStream::connect(authority).await?;
-            stream.set_nodelay(true)?;
-            let stream = self.connector.connect(name, stream).await;
-            Ok(halves(stream.map_err(in_plain_words)?.into()))
+            let url = Url::parse(url).map_err(|cause| io::Error::new(io::ErrorKind::InvalidInput, cause))?;
+            let socket = if url.is_tcp() {
+                Socket::Tcp(socket::dial(url.authority(), self.source).await?)
+            } else {
+                Socket::Unix(UnixStream::connect(url.authority()).await?)
+            };
+            if !url.is_tls() {
+                return Ok(halves(socket));
+            }
+            let connector = TlsConnector::from(self.dialing.current());
+            let stream = connector.connect(server_name(&url)?, socket).await;
+            let (reader, writer) = tokio::io::split(stream.map_err(in_plain_words)?);
+            Ok((Box::new(reader) as Reader, Box::new(writer) as Writer))
         })
     }
 
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         let site = self.site.clone().filter(|_| self.secure.contains(address));
         Box::pin(async move {
-            let socket = PeerListener::bind(address).await?;
+            let socket = PeerListener::bind(address, self.reuse_port).await?;
             Ok(match site {
                 None => Box::new(ClearListener(socket)) as Box<dyn Listener>,
                 Some(site) => Box::new(SecureListener {
@@ -120,7 +147,7 @@ impl Listener for ClearListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Reader, Writer)>> {
         Box::pin(async move {
             let connection = self.0.accept().await;
-            let (reader, writer) = connection.stream.into_split();
+            let (reader, writer) = halves(connection.stream);
             Ok(connection.slot.attach(reader, writer))
         })
     }
@@ -131,7 +158,7 @@ struct SecureListener {
     socket: PeerListener,
     site: Arc<PeerSite>,
     /// Each holds a slot of the peer pool, which bounds their number.
-    handshakes: JoinSet<Option<(TlsStream<TcpStream>, Arc<Slot>)>>,
+    handshakes: JoinSet<Option<(TlsStream<Socket>, Arc<Slot>)>>,
 }
 
 impl Listener for SecureListener {
@@ -159,7 +186,7 @@ impl PeerSite {
     async fn handshake_unless_evicted(
         self: Arc<Self>,
         PeerConnection { stream, remote, slot }: PeerConnection,
-    ) -> Option<(TlsStream<TcpStream>, Arc<Slot>)> {
+    ) -> Option<(TlsStream<Socket>, Arc<Slot>)> {
         let stream = tokio::select! {
             biased;
             () = slot.evicted() => None,
@@ -168,29 +195,36 @@ impl PeerSite {
         Some((stream?, slot))
     }
 
-    async fn handshake(&self, stream: TcpStream, remote: IpAddr) -> Option<TlsStream<TcpStream>> {
-        let shaken = async {
-            let stream = self.acceptor.accept(stream).await?;
-            let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-            if let (Some(certificate), true) = (certificate, self.checks_address) {
-                belongs_to(certificate, remote).await.map_err(|cause| Rejected {
-                    server_name: stream.get_ref().1.server_name().unwrap_or_default().to_owned(),
-                    error: io::Error::other(cause),
-                })?;
-            }
-            Ok(stream)
-        };
-        match shaken.await {
-            Ok(stream) => Some(stream.into()),
-            Err(rejected) => {
-                self.rejections.note(Endpoint::Peer, Some(remote), &rejected);
-                None
-            }
-        }
+    async fn handshake(&self, stream: Socket, remote: Option<IpAddr>) -> Option<TlsStream<Socket>> {
+        let must_name = remote.filter(|_| self.checks_address);
+        let stream = self.acceptor.accept_from(stream, must_name).await;
+        stream
+            .inspect_err(|rejected| self.rejections.note(Endpoint::Peer, remote, rejected))
+            .ok()
     }
 }
 
-fn halves(stream: TlsStream<TcpStream>) -> (Reader, Writer) {
-    let (reader, writer) = tokio::io::split(stream);
-    (Box::new(reader), Box::new(writer))
+/// The name that the certificate of the peer at `url` must have. For a Unix socket whose path is not of the form
+/// `host:port`, that is `localhost`.
+fn server_name(url: &Url) -> io::Result<ServerName<'static>> {
+    let without_zone = url.host().split('%').next().unwrap_or_default();
+    match ServerName::try_from(without_zone.to_owned()) {
+        Err(_) if !url.is_tcp() => ServerName::try_from("localhost"),
+        name => name,
+    }
+    .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, format!("{url}: {error}")))
+}
+
+/// Splits a socket into halves that share no lock.
+fn halves(socket: Socket) -> (Reader, Writer) {
+    match socket {
+        Socket::Tcp(stream) => {
+            let (reader, writer) = stream.into_split();
+            (Box::new(reader), Box::new(writer))
+        }
+        Socket::Unix(stream) => {
+            let (reader, writer) = stream.into_split();
+            (Box::new(reader), Box::new(writer))
+        }
+    }
 }

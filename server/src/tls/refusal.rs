@@ -17,6 +17,20 @@ pub(super) enum Refusal {
     Unreadable(String),
     #[error("x509: CA certificate {subject:?} {defect}")]
     Issuer { subject: String, defect: Defect },
+    #[error(
+        "x509: certificate {subject:?} has {key}; supported are RSA of 2048 to 8192 bits, ECDSA on P-256, P-384 or \
+         P-521, and Ed25519"
+    )]
+    Key { subject: String, key: String },
+    #[error(
+        "x509: certificate {subject:?} is signed with {algorithm}, which is insecure or not supported; sign it \
+         with SHA-256, SHA-384, SHA-512 or Ed25519"
+    )]
+    Signature { subject: String, algorithm: String },
+    #[error("x509: certificate {subject:?} has the unhandled critical extension {extension}")]
+    CriticalExtension { subject: String, extension: String },
+    #[error("x509: certificate is valid for {names}, not {host}")]
+    WrongHost { names: String, host: String },
 }
 
 /// Why a certificate cannot act as a CA of a chain.

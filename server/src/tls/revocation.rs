@@ -6,12 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use rustls_pki_types::CertificateRevocationListDer;
+use rustls_pki_types::pem::PemObject;
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
-use super::key_pair::FileSign;
 use super::refusal::Refusal;
+use super::reload::FileSign;
 
-/// A CRL file in DER, read again when it has changed. As in etcd, its signature and dates are not checked, and every
+/// A CRL file in DER or PEM, read again when it has changed. As in etcd, its signature and dates are not checked, and every
 /// handshake fails while it cannot be read.
 #[derive(Debug)]
 pub(super) struct CrlFile {
@@ -54,6 +56,7 @@ pub(super) struct Crl {
 impl Crl {
     fn read(path: &Path) -> Result<Self, String> {
         let bytes = fs::read(path).map_err(|error| error.to_string())?;
+        let bytes = CertificateRevocationListDer::from_pem_slice(&bytes).unwrap_or_else(|_| bytes.into());
         let (_, list) = CertificateRevocationList::from_der(&bytes).map_err(|error| error.to_string())?;
         let revoked = list.iter_revoked_certificates();
         Ok(Self {

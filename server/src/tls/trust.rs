@@ -2,67 +2,47 @@
 
 use std::cell::Cell;
 use std::iter::once;
-use std::path::Path;
 use std::sync::Arc;
 
-use rustls::client::verify_server_name;
 use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, DistinguishedName, Error, OtherError, RootCertStore};
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{CertificateError, Error, OtherError};
+use rustls_pki_types::{CertificateDer, SignatureVerificationAlgorithm, UnixTime};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
-use x509_parser::prelude::{FromDer, X509Certificate};
+use x509_parser::prelude::X509Certificate;
 
+use super::bundle::Bundle;
+use super::certificate::{check_key, name_of, parse};
 use super::issuer::{self, Role};
+use super::normalize::{Normalized, OverOriginal, Position};
 use super::refusal::{Defect, Refusal};
 use super::revocation::{Crl, CrlFile};
+use super::san::Names;
 use crate::config::tls::TlsSettings;
 
-/// The CA bundle, the revocation list and the allowed names of one kind of endpoint.
+/// The revocation list, the allowed names and the signature algorithms of one kind of endpoint.
 #[derive(Debug)]
 pub(super) struct Trust {
-    anchors: RootCertStore,
-    /// The certificate of each of `anchors`, in the same order.
-    certificates: Vec<CertificateDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
     revoked: Option<CrlFile>,
     allowed: Allowed,
 }
 
+/// A chain as the other side presented it.
+#[derive(Clone, Copy)]
+pub(super) struct Presented<'a> {
+    pub(super) leaf: &'a CertificateDer<'a>,
+    pub(super) intermediates: &'a [CertificateDer<'a>],
+    pub(super) role: Role,
+    pub(super) now: UnixTime,
+}
+
 impl Trust {
-    /// Reads the CA bundle that `settings` name. Without one, no chain is accepted.
-    pub(super) fn new(settings: &TlsSettings, algorithms: WebPkiSupportedAlgorithms) -> Result<Self, String> {
-        let mut trust = Self {
-            anchors: RootCertStore::empty(),
-            certificates: Vec::new(),
+    pub(super) fn new(settings: &TlsSettings, algorithms: WebPkiSupportedAlgorithms) -> Self {
+        Self {
             algorithms,
             revoked: settings.revoked_file.clone().map(CrlFile::new),
-            allowed: Allowed::new(settings)?,
-        };
-        if let Some(file) = &settings.trusted_ca_file {
-            trust
-                .read_bundle(file)
-                .map_err(|cause| format!("{}: {cause}", file.display()))?;
+            allowed: Allowed::new(settings),
         }
-        Ok(trust)
-    }
-
-    fn read_bundle(&mut self, file: &Path) -> Result<(), Box<dyn std::error::Error>> {
-        for certificate in CertificateDer::pem_file_iter(file)? {
-            let certificate = certificate?;
-            self.anchors.add(certificate.clone())?;
-            self.certificates.push(certificate);
-        }
-        if self.certificates.is_empty() {
-            return Err("the CA bundle has no certificate".into());
-        }
-        Ok(())
-    }
-
-    /// The subjects of the bundle, which help a client choose its certificate.
-    pub(super) fn subjects(&self) -> Vec<DistinguishedName> {
-        self.anchors.subjects()
     }
 
     /// The signature algorithms that are accepted in certificates and handshakes.
@@ -70,91 +50,127 @@ impl Trust {
         &self.algorithms
     }
 
-    /// Accepts `leaf` if it has a valid chain to the bundle at `now`, nothing presented is revoked, and its name is
-    /// allowed.
-    pub(super) fn verify(
-        &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        role: Role,
-        now: UnixTime,
-    ) -> Result<(), Error> {
+    /// Accepts a leaf that is in `bundle` or has a valid chain to it, if nothing presented is revoked and its name
+    /// is allowed.
+    pub(super) fn verify(&self, bundle: &Bundle, presented: Presented<'_>) -> Result<(), Error> {
         let revoked = self.revoked.as_ref().map(CrlFile::current).transpose()?;
-        self.find_chain(leaf, intermediates, revoked.as_deref(), role, now)?;
-        if !self.allowed.contains(leaf)? {
+        let leaf = parse(presented.leaf)?;
+        check_key(&leaf)?;
+        if bundle.certificates.contains(presented.leaf) {
+            issuer::check_trusted(&leaf, presented.role, presented.now)
+                .map_err(|defect| blame(&leaf, defect))?;
+        } else {
+            self.find_chain(bundle, presented, revoked.as_deref())?;
+        }
+        if !self.allowed.contains(&leaf)? {
             return Err(Refusal::NotAllowed.into());
         }
         if let Some(revoked) = revoked {
-            for certificate in once(leaf).chain(intermediates) {
+            for certificate in once(presented.leaf).chain(presented.intermediates) {
                 revoked.check_presented(&parse(certificate)?)?;
             }
         }
         Ok(())
     }
 
-    /// Searches for a chain that passes both webpki's checks and [`Self::check_chain`]. The search continues past a
+    /// Searches for a chain that passes both webpki's checks and [`check_chain`]. The search continues past a
     /// rejected candidate, so an expired copy of a CA does not hide a renewed one.
     fn find_chain(
         &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
+        bundle: &Bundle,
+        presented: Presented<'_>,
         revoked: Option<&Crl>,
-        role: Role,
-        now: UnixTime,
     ) -> Result<(), Error> {
+        let mut chain = vec![Normalized::new(presented.leaf, Position::Leaf)?];
+        let issuers = presented.intermediates.iter();
+        chain.extend(issuers.filter_map(|der| Normalized::new(der, Position::Issuer).ok()));
+        let intermediates: Vec<_> = chain[1..].iter().map(|copy| copy.der.clone()).collect();
+        let algorithms = self.algorithms.all.iter().map(|&algorithm| OverOriginal {
+            algorithm,
+            chain: &chain,
+        });
+        let algorithms: Vec<_> = algorithms.collect();
+        let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
+            algorithms.iter().map(|algorithm| algorithm as _).collect();
         // The callback can return only webpki's errors, so the reason is kept here.
         let refusal = Cell::new(None);
-        let check = |chain: &VerifiedPath<'_>| {
-            self.check_chain(chain, revoked, role, now).map_err(|reason| {
+        let check = |path: &VerifiedPath<'_>| {
+            check_chain(bundle, path, revoked, presented).map_err(|reason| {
                 refusal.set(Some(reason));
                 webpki::Error::UnknownIssuer
             })
         };
-        let usage = match role {
+        let usage = match presented.role {
             Role::Client => KeyUsage::client_auth(),
             Role::Server => KeyUsage::server_auth(),
         };
-        EndEntityCert::try_from(leaf)
-            .map_err(rustls_error)?
-            .verify_for_usage(
-                self.algorithms.all,
-                &self.anchors.roots,
-                intermediates,
-                now,
-                usage,
-                None,
-                Some(&check),
-            )
-            .map(drop)
-            .map_err(|error| refusal.take().map_or_else(|| rustls_error(error), Error::from))
+        let (roots, now) = (&bundle.anchors.roots, presented.now);
+        let found = EndEntityCert::try_from(&chain[0].der).and_then(|leaf| {
+            leaf.verify_for_usage(&algorithms, roots, &intermediates, now, usage, None, Some(&check))
+                .map(drop)
+        });
+        found.map_err(|error| {
+            let reason = refusal.take().or_else(|| explain(&error, bundle, presented));
+            reason.map_or_else(|| rustls_error(error), Error::from)
+        })
     }
+}
 
-    /// Checks the CAs of a chain whose signatures webpki has verified.
-    fn check_chain(
-        &self,
-        chain: &VerifiedPath<'_>,
-        revoked: Option<&Crl>,
-        role: Role,
-        now: UnixTime,
-    ) -> Result<(), Refusal> {
-        for intermediate in chain.intermediate_certificates() {
-            let der = intermediate.der();
-            let intermediate = parse(&der)?;
-            issuer::check_key_usage(&intermediate).map_err(|defect| blame(&intermediate, defect))?;
+/// Checks the CAs of a chain whose signatures webpki has verified.
+fn check_chain(
+    bundle: &Bundle,
+    chain: &VerifiedPath<'_>,
+    revoked: Option<&Crl>,
+    Presented { role, now, .. }: Presented<'_>,
+) -> Result<(), Refusal> {
+    for intermediate in chain.intermediate_certificates() {
+        let der = intermediate.der();
+        let intermediate = parse(&der)?;
+        issuer::check_key_usage(&intermediate).map_err(|defect| blame(&intermediate, defect))?;
+    }
+    // By address: copies of a CA that differ only in their dates are equal as anchors.
+    let mut anchors = bundle.anchors.roots.iter().zip(&bundle.certificates);
+    let (_, der) = anchors
+        .find(|(anchor, _)| std::ptr::eq(*anchor, chain.anchor()))
+        .ok_or_else(|| Refusal::unreadable("its CA is not in the bundle"))?;
+    let anchor = parse(der)?;
+    issuer::check_anchor(&anchor, chain.intermediate_certificates().count(), role, now)
+        .map_err(|defect| blame(&anchor, defect))?;
+    revoked.map_or(Ok(()), |revoked| revoked.check_anchor(&anchor))
+}
+
+/// Finds the key, signature algorithm or extension behind an `error` of webpki that does not name it.
+fn explain(error: &webpki::Error, bundle: &Bundle, presented: Presented<'_>) -> Option<Refusal> {
+    use webpki::Error as Pki;
+    let chain = once(presented.leaf).chain(presented.intermediates);
+    let chain: Vec<_> = chain.filter_map(|der| parse(der).ok()).collect();
+    match error {
+        Pki::InvalidSignatureForPublicKey | Pki::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
+            let trusted = bundle.certificates.iter().filter_map(|der| parse(der).ok());
+            let issuers = trusted.filter(|ca| chain.iter().any(|issued| issued.issuer() == ca.subject()));
+            issuers
+                .chain(chain.iter().cloned())
+                .find_map(|ca| check_key(&ca).err())
         }
-        // By address: copies of a CA that differ only in their dates are equal as anchors.
-        let mut bundle = self.anchors.roots.iter().zip(&self.certificates);
-        let (_, der) = bundle
-            .find(|(anchor, _)| std::ptr::eq(*anchor, chain.anchor()))
-            .ok_or_else(|| Refusal::unreadable("its CA is not in the bundle"))?;
-        // A self-signed leaf that is itself in the bundle need not be a CA. webpki has checked it as a leaf.
-        if *der == chain.end_entity().der() {
-            return Ok(());
-        }
-        let anchor = parse(der)?;
-        issuer::check_anchor(&anchor, chain.intermediate_certificates().count(), role, now)
-            .map_err(|defect| blame(&anchor, defect))?;
-        revoked.map_or(Ok(()), |revoked| revoked.check_anchor(&anchor))
+        Pki::UnsupportedSignatureAlgorithmContext(context) => chain.iter().find_map(|certificate| {
+            let algorithm = &certificate.signature_algorithm.algorithm;
+            // The identifier starts with the tag and the length of the algorithm's number.
+            let is_meant = context
+                .signature_algorithm_id
+                .get(2..)?
+                .starts_with(algorithm.as_bytes());
+            is_meant.then(|| Refusal::Signature {
+                subject: certificate.subject().to_string(),
+                algorithm: name_of(algorithm),
+            })
+        }),
+        Pki::UnsupportedCriticalExtension => chain.iter().find_map(|certificate| {
+            Some(Refusal::CriticalExtension {
+                extension: issuer::unhandled_extension(certificate)?,
+                subject: certificate.subject().to_string(),
+            })
+        }),
+        _ => None,
     }
 }
 
@@ -163,41 +179,33 @@ impl Trust {
 enum Allowed {
     Everyone,
     CommonNames(Vec<String>),
-    Hostnames(Vec<ServerName<'static>>),
+    Hostnames(Vec<String>),
 }
 
 impl Allowed {
-    fn new(settings: &TlsSettings) -> Result<Self, String> {
-        let hostnames = settings.allowed_hostnames.iter().map(|name| {
-            ServerName::try_from(name.clone()).map_err(|error| format!("allowed hostname {name:?}: {error}"))
-        });
-        let hostnames = hostnames.collect::<Result<Vec<_>, _>>()?;
-        Ok(match (settings.allowed_cns.as_slice(), hostnames) {
-            ([], hostnames) if hostnames.is_empty() => Self::Everyone,
-            ([], hostnames) => Self::Hostnames(hostnames),
+    fn new(settings: &TlsSettings) -> Self {
+        match (&settings.allowed_cns[..], &settings.allowed_hostnames[..]) {
+            ([], []) => Self::Everyone,
+            ([], hostnames) => Self::Hostnames(hostnames.to_vec()),
             (names, _) => Self::CommonNames(names.to_vec()),
-        })
+        }
     }
 
-    fn contains(&self, leaf: &CertificateDer<'_>) -> Result<bool, Refusal> {
+    fn contains(&self, leaf: &X509Certificate<'_>) -> Result<bool, Refusal> {
         Ok(match self {
             Self::Everyone => true,
             Self::CommonNames(names) => {
-                let leaf = parse(leaf)?;
                 // Of several common names, Go keeps the last.
                 let name = leaf.subject().iter_common_name().last();
                 let name = name.and_then(|name| name.as_str().ok());
                 name.is_some_and(|name| names.iter().any(|allowed| allowed == name))
             }
-            Self::Hostnames(names) => ParsedCertificate::try_from(leaf)
-                .is_ok_and(|leaf| names.iter().any(|name| verify_server_name(&leaf, name).is_ok())),
+            Self::Hostnames(hosts) => {
+                let names = Names::of(leaf)?;
+                hosts.iter().any(|host| names.cover(host))
+            }
         })
     }
-}
-
-fn parse<'a>(der: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Refusal> {
-    let (_, certificate) = X509Certificate::from_der(der).map_err(Refusal::unreadable)?;
-    Ok(certificate)
 }
 
 fn blame(issuer: &X509Certificate<'_>, defect: Defect) -> Refusal {

@@ -1,15 +1,19 @@
 //! Adapters from [`Trust`] to the verifier traits of rustls.
 
+use std::path::Path;
+
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_name;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
-use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
+use super::bundle::{self, Bundle};
+use super::certificate::parse;
 use super::issuer::Role;
-use super::trust::Trust;
+use super::normalize::{Normalized, Position};
+use super::san::Names;
+use super::trust::{Presented, Trust};
 use crate::config::tls::TlsSettings;
 use crate::config::tls_policy::Policy;
 
@@ -17,15 +21,18 @@ use crate::config::tls_policy::Policy;
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
     trust: Trust,
+    bundle: Bundle,
+    /// The subjects of the bundle, which help a client choose its certificate.
     subjects: Vec<DistinguishedName>,
 }
 
 impl ClientVerifier {
-    pub(super) fn new(settings: &TlsSettings, policy: &Policy) -> Result<Self, String> {
-        let trust = Trust::new(settings, policy.provider().signature_verification_algorithms)?;
+    pub(super) fn new(bundle: &Path, settings: &TlsSettings, policy: &Policy) -> Result<Self, String> {
+        let bundle = Bundle::read(bundle)?;
         Ok(Self {
-            subjects: trust.subjects(),
-            trust,
+            trust: Trust::new(settings, policy.provider().signature_verification_algorithms),
+            subjects: bundle.anchors.subjects(),
+            bundle,
         })
     }
 }
@@ -41,7 +48,16 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.trust.verify(leaf, intermediates, Role::Client, now)?;
+        let role = Role::Client;
+        self.trust.verify(
+            &self.bundle,
+            Presented {
+                leaf,
+                intermediates,
+                role,
+                now,
+            },
+        )?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -51,7 +67,7 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, self.trust.algorithms())
+        verify_tls12_signature(message, &key_of(certificate)?, signature, self.trust.algorithms())
     }
 
     fn verify_tls13_signature(
@@ -60,7 +76,7 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, self.trust.algorithms())
+        verify_tls13_signature(message, &key_of(certificate)?, signature, self.trust.algorithms())
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -74,15 +90,21 @@ pub(super) struct ServerVerifier {
     /// `None` under `--peer-auto-tls`. Every member then signs its own certificate, so any certificate is accepted from
     /// the holder of its key, as in etcd.
     trust: Option<Trust>,
+    /// `None`: the system's root CAs.
+    bundle: Option<Bundle>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ServerVerifier {
     pub(super) fn new(settings: &TlsSettings, policy: &Policy) -> Result<Self, String> {
         let algorithms = policy.provider().signature_verification_algorithms;
-        let trust = (!settings.self_signed).then(|| Trust::new(settings, algorithms));
+        let bundle = settings
+            .trusted_ca_file
+            .as_deref()
+            .filter(|_| !settings.self_signed);
         Ok(Self {
-            trust: trust.transpose()?,
+            trust: (!settings.self_signed).then(|| Trust::new(settings, algorithms)),
+            bundle: bundle.map(Bundle::read).transpose()?,
             algorithms,
         })
     }
@@ -98,8 +120,18 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if let Some(trust) = &self.trust {
-            trust.verify(leaf, intermediates, Role::Server, now)?;
-            verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
+            let bundle = self.bundle.as_ref().unwrap_or_else(|| &bundle::SYSTEM);
+            let role = Role::Server;
+            trust.verify(
+                bundle,
+                Presented {
+                    leaf,
+                    intermediates,
+                    role,
+                    now,
+                },
+            )?;
+            Names::of(&parse(leaf)?)?.check_host(&name.to_str())?;
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -110,7 +142,7 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        verify_tls12_signature(message, &key_of(certificate)?, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -119,10 +151,15 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        verify_tls13_signature(message, &key_of(certificate)?, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
     }
+}
+
+/// A copy of `leaf` from which rustls can read the key that signs the handshake.
+fn key_of(leaf: &CertificateDer<'_>) -> Result<CertificateDer<'static>, Error> {
+    Ok(Normalized::new(leaf, Position::Leaf)?.der)
 }

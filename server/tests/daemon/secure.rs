@@ -626,7 +626,7 @@ async fn a_start_without_usable_certificates_says_what_is_missing() {
         ),
         (
             vec![cert.clone(), format!("--key-file={}", other.key.display())],
-            "keys may not be consistent",
+            "private key does not match public key",
         ),
         (
             vec![

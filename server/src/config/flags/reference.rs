@@ -56,7 +56,7 @@ fn flag_row(flag: &Flag) -> String {
 fn gate_row(gate: &Gate) -> String {
     let (status, description) = match gate.without_effect {
         Some(reason) => ("no effect", sentence(reason)),
-        None => ("refused", String::new()),
+        None => ("served", "As in etcd.".to_owned()),
     };
     let (name, default) = (gate.name, gate.default);
     let former = code("--experimental-", gate.former_flag);

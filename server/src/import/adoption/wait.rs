@@ -45,11 +45,8 @@ pub(super) async fn for_peers<F: Future<Output = Result<(), Fault>>>(
     // A connection, a TLS handshake, a hello and a request take up to six round trips.
     let timeout = Duration::from_secs(1) + 4 * config.cluster.election_timeout;
     let mut responders = Vec::new();
-    for url in &config.listen.peer {
-        let address = url
-            .bind_address()
-            .map_err(|what| unusable(&config.data_dir, what))?
-            .to_string();
+    let addresses = config.listen.peer_addresses();
+    for address in addresses.map_err(|what| unusable(&config.data_dir, what))? {
         let listener = transport.listen(&address).await;
         let listener = listener.map_err(|error| Fault::io("listen tcp", Path::new(&address), error))?;
         responders.push(exchange::respond(listener, &own, timeout));

@@ -4,8 +4,7 @@ use kelson_proto::peer::{ClusterMember, ClusterReply};
 use kelson_raft::error::replacement_steps;
 use kelson_storage::feature_level::FeatureLevel;
 
-use crate::config::bootstrap::resolved;
-use crate::config::urls::Url;
+use crate::config::urls::{Unresolved, Url, same_endpoints};
 use crate::data_dir::Identity;
 
 /// A member without data, as its flags describe it.
@@ -32,6 +31,8 @@ pub(super) enum Step {
     Replace(u64),
     /// Ask again; the text says why.
     Wait(String),
+    /// Ask again, because a name that may be this member's does not resolve yet; the text says which.
+    Resolve(String),
     /// Give up with this error.
     Refuse(String),
 }
@@ -57,8 +58,10 @@ impl Applicant {
                 Step::Wait(reason)
             }
         };
-        let Some(member) = self.find_self(&cluster.members) else {
-            return objection(self.not_a_member(cluster));
+        let member = match self.find_self(&cluster.members) {
+            Ok(Some(member)) => member,
+            Ok(None) => return objection(self.not_a_member(cluster)),
+            Err(cause) => return Step::Resolve(format!("{} ({cause})", self.not_a_member(cluster))),
         };
         let (id, cluster_id) = (member.id, cluster.cluster_id);
         match (member.has_run, cluster.is_current) {
@@ -87,23 +90,30 @@ impl Applicant {
         }
     }
 
-    /// Finds this member by its peer URLs or, if it heals itself, by a name that no other member has.
-    fn find_self<'c>(&self, members: &'c [ClusterMember]) -> Option<&'c ClusterMember> {
-        let addresses = |urls: &[String]| resolved(&Url::parse_list(&urls.join(",")).ok()?);
-        let by_name = || {
-            let mut named = members
-                .iter()
-                .filter(|member| self.self_heal && member.name == self.name && member.has_run);
-            named.next().filter(|_| named.next().is_none())
-        };
-        let by_address = || {
-            let own = addresses(&self.peer_urls)?;
-            members
-                .iter()
-                .find(|member| addresses(&member.urls).as_ref() == Some(&own))
-        };
-        let by_text = members.iter().find(|member| member.urls == self.peer_urls);
-        by_text.or_else(by_address).or_else(by_name)
+    /// Finds this member by its peer URLs or, if it heals itself, by a name that no other member has. Fails if it
+    /// finds none and a URL did not resolve.
+    fn find_self<'c>(&self, members: &'c [ClusterMember]) -> Result<Option<&'c ClusterMember>, Unresolved> {
+        if let Some(member) = members.iter().find(|member| member.urls == self.peer_urls) {
+            return Ok(Some(member));
+        }
+        let parse = |urls: &[String]| Url::parse_list(&urls.join(",")).unwrap_or_default();
+        let own = parse(&self.peer_urls);
+        let (mut by_address, mut unresolved) = (Vec::new(), None);
+        for member in members {
+            match same_endpoints(&own, &parse(&member.urls)) {
+                Ok(true) => by_address.push(member),
+                Ok(false) => {}
+                Err(cause) => unresolved = Some(cause),
+            }
+        }
+        let by_name: Vec<_> = members
+            .iter()
+            .filter(|member| self.self_heal && member.name == self.name && member.has_run)
+            .collect();
+        match (&by_address[..], &by_name[..]) {
+            ([member], _) | (_, [member]) => Ok(Some(member)),
+            _ => unresolved.map_or(Ok(None), Err),
+        }
     }
 
     fn not_a_member(&self, cluster: &ClusterReply) -> String {

@@ -23,6 +23,10 @@ use crate::data_dir::Identity;
 /// Time for which a joiner without `--self-heal` keeps asking. Source: etcd's timeout for one peer.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Time for which a member without data waits for its own peer URLs to resolve. Source: etcd's
+/// `advertiseMatchesCluster`.
+pub(super) const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Pause between two rounds of requests.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -74,7 +78,8 @@ pub(super) async fn find_entry(
     };
     // A dial, a TLS handshake and the peer's read barrier; a replacement also takes the peer's request timeout.
     let timeout = 4 * config.cluster.election_timeout + Duration::from_secs(1);
-    let deadline = Instant::now() + JOIN_TIMEOUT;
+    let started = Instant::now();
+    let mut deadline = started + JOIN_TIMEOUT;
     let mut logged: Option<(String, Instant)> = None;
     loop {
         let reason = match ask(transport, &peers, timeout).await {
@@ -97,6 +102,10 @@ pub(super) async fn find_entry(
                     }
                     Step::Refuse(reason) => return Err(reason),
                     Step::Wait(reason) => reason,
+                    Step::Resolve(reason) => {
+                        deadline = started + RESOLVE_TIMEOUT;
+                        reason
+                    }
                     Step::Replace(old) => {
                         let member_id = rand::random_range(1..=u64::MAX);
                         let replacing = replace(

@@ -1,0 +1,107 @@
+//! TCP and Unix sockets that behave as those of Go's `net` package, for clients and peers alike.
+//!
+//! `listen.rs` binds and accepts, `dial.rs` connects, and `reverse.rs` finds the names of an address.
+
+mod dial;
+mod listen;
+mod reverse;
+
+use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use socket2::SockRef;
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use tokio::net::{TcpStream, UnixStream};
+
+pub(crate) use self::dial::dial;
+pub(crate) use self::listen::{Address, Listening};
+pub(crate) use self::reverse::has_name;
+
+/// A connection's socket.
+#[derive(Debug)]
+pub enum Socket {
+    /// TCP.
+    Tcp(TcpStream),
+    /// Unix.
+    Unix(UnixStream),
+}
+
+impl Socket {
+    /// Waits for the next byte and returns it without consuming it. Fails at the end of the stream.
+    pub(crate) async fn peek(&self) -> io::Result<u8> {
+        let peek = |socket: SockRef<'_>| {
+            let mut byte = [MaybeUninit::new(0)];
+            match socket.peek(&mut byte)? {
+                0 => Err(io::ErrorKind::UnexpectedEof.into()),
+                // SAFETY: the byte was initialized, and the kernel writes only initialized bytes.
+                _ => Ok(unsafe { byte[0].assume_init() }),
+            }
+        };
+        match self {
+            Self::Tcp(stream) => stream.async_io(Interest::READABLE, || peek(stream.into())).await,
+            Self::Unix(stream) => stream.async_io(Interest::READABLE, || peek(stream.into())).await,
+        }
+    }
+}
+
+/// Implements `AsyncRead` and `AsyncWrite` for an enum by delegating to its variants.
+macro_rules! passed_on {
+    ($name:ident { $($variant:ident),+ }) => {
+        impl AsyncRead for $name {
+            fn poll_read(
+                self: Pin<&mut Self>,
+                cx: &mut Context<'_>,
+                buffer: &mut ReadBuf<'_>,
+            ) -> Poll<io::Result<()>> {
+                match self.get_mut() {
+                    $(Self::$variant(stream) => Pin::new(stream).poll_read(cx, buffer),)+
+                }
+            }
+        }
+
+        impl AsyncWrite for $name {
+            fn poll_write(
+                self: Pin<&mut Self>,
+                cx: &mut Context<'_>,
+                bytes: &[u8],
+            ) -> Poll<io::Result<usize>> {
+                match self.get_mut() {
+                    $(Self::$variant(stream) => Pin::new(stream).poll_write(cx, bytes),)+
+                }
+            }
+
+            fn poll_write_vectored(
+                self: Pin<&mut Self>,
+                cx: &mut Context<'_>,
+                slices: &[IoSlice<'_>],
+            ) -> Poll<io::Result<usize>> {
+                match self.get_mut() {
+                    $(Self::$variant(stream) => Pin::new(stream).poll_write_vectored(cx, slices),)+
+                }
+            }
+
+            fn is_write_vectored(&self) -> bool {
+                match self {
+                    $(Self::$variant(stream) => stream.is_write_vectored(),)+
+                }
+            }
+
+            fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+                match self.get_mut() {
+                    $(Self::$variant(stream) => Pin::new(stream).poll_flush(cx),)+
+                }
+            }
+
+            fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+                match self.get_mut() {
+                    $(Self::$variant(stream) => Pin::new(stream).poll_shutdown(cx),)+
+                }
+            }
+        }
+    };
+}
+pub(crate) use passed_on;
+
+passed_on!(Socket { Tcp, Unix });

@@ -1,0 +1,61 @@
+//! Parses a certificate, and names the key or signature for which it is refused.
+//!
+//! The crypto provider enforces these limits by itself, but reports only a bad signature.
+
+use x509_parser::objects::{oid_registry, oid2sn};
+use x509_parser::oid_registry::{
+    OID_EC_P256, OID_KEY_TYPE_EC_PUBLIC_KEY, OID_NIST_EC_P384, OID_NIST_EC_P521, OID_PKCS1_RSAENCRYPTION,
+    OID_SIG_ED25519, Oid,
+};
+use x509_parser::prelude::{FromDer, X509Certificate};
+use x509_parser::public_key::PublicKey;
+
+use super::refusal::Refusal;
+
+/// The sizes of RSA keys that the crypto provider accepts.
+const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
+
+/// Parses one certificate in DER.
+pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Refusal> {
+    match X509Certificate::from_der(der).map_err(Refusal::unreadable)? {
+        ([], certificate) => Ok(certificate),
+        _ => Err(Refusal::unreadable("trailing data")),
+    }
+}
+
+/// Checks that the key of `certificate` has a supported type and size.
+pub(super) fn check_key(certificate: &X509Certificate<'_>) -> Result<(), Refusal> {
+    let key = certificate.public_key();
+    let kind = &key.algorithm.algorithm;
+    let described = if *kind == OID_PKCS1_RSAENCRYPTION {
+        let Ok(PublicKey::RSA(key)) = key.parsed() else {
+            return Err(Refusal::unreadable("malformed RSA key"));
+        };
+        let bits = x509_parser::num_bigint::BigUint::from_bytes_be(key.modulus).bits();
+        if usize::try_from(bits).is_ok_and(|bits| RSA_BITS.contains(&bits)) {
+            return Ok(());
+        }
+        format!("an RSA key of {bits} bits")
+    } else if *kind == OID_KEY_TYPE_EC_PUBLIC_KEY {
+        match key.algorithm.parameters.as_ref().map(|curve| curve.as_oid()) {
+            Some(Ok(curve)) if [OID_EC_P256, OID_NIST_EC_P384, OID_NIST_EC_P521].contains(&curve) => {
+                return Ok(());
+            }
+            Some(Ok(curve)) => format!("a key on the curve {}", name_of(&curve)),
+            _ => "a key on an unnamed curve".to_owned(),
+        }
+    } else if *kind == OID_SIG_ED25519 {
+        return Ok(());
+    } else {
+        format!("a key of type {}", name_of(kind))
+    };
+    Err(Refusal::Key {
+        subject: certificate.subject().to_string(),
+        key: described,
+    })
+}
+
+/// The short name of an algorithm or extension, or else its number.
+pub(super) fn name_of(oid: &Oid<'_>) -> String {
+    oid2sn(oid, oid_registry()).map_or_else(|_| oid.to_id_string(), str::to_owned)
+}

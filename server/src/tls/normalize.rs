@@ -1,0 +1,167 @@
+//! [`Normalized`]: a certificate in the form that webpki accepts, for the forms that Go accepts.
+//!
+//! webpki follows the rules of the public web and refuses what plain `openssl` commands make. So it is given a
+//! copy of each certificate that differs only in this:
+//!
+//! * The copy is version 3 and has no unique identifiers.
+//! * A leaf has no basic constraints, so a CA may authenticate as itself. An issuer keeps its own, so a leaf or a
+//!   version 1 certificate still cannot issue.
+//! * Extensions that restrict nothing are left out: an extended key usage with `anyExtendedKeyUsage`, and the
+//!   policy extensions unless they require an explicit policy.
+//!
+//! webpki still builds the chain and checks dates, purposes, constraints and signatures. [`OverOriginal`] makes it
+//! verify each signature over the bytes that the issuer signed.
+
+use rustls_pki_types::{
+    AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
+};
+use x509_parser::asn1_rs::Any;
+use x509_parser::prelude::{FromDer, ParsedExtension, X509Extension, X509Version};
+
+use super::certificate::parse;
+use super::refusal::Refusal;
+
+const SEQUENCE: u8 = 0x30;
+const OBJECT_IDENTIFIER: u8 = 0x06;
+const OCTET_STRING: u8 = 0x04;
+const TRUE: &[u8] = &[0x01, 0x01, 0xff];
+/// The tags and the version field of a `TBSCertificate` (RFC 5280, 4.1).
+const VERSION_TAG: u8 = 0xa0;
+const EXTENSIONS_TAG: u8 = 0xa3;
+const VERSION_3: &[u8] = &[VERSION_TAG, 0x03, 0x02, 0x01, 0x02];
+/// The fields that are copied: serial number, signature algorithm, issuer, validity, subject and key.
+const COPIED_FIELDS: usize = 6;
+
+/// The place of a certificate in a chain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Position {
+    Leaf,
+    Issuer,
+}
+
+/// The copy of a certificate that webpki is given.
+#[derive(Debug)]
+pub(super) struct Normalized {
+    pub(super) der: CertificateDer<'static>,
+    /// The `TBSCertificate` of the copy.
+    body: Vec<u8>,
+    /// The `TBSCertificate` of the original, which the signature covers.
+    signed: Vec<u8>,
+}
+
+impl Normalized {
+    pub(super) fn new(original: &[u8], position: Position) -> Result<Self, Refusal> {
+        let certificate = parse(original)?;
+        let [signed, algorithm, signature] = elements(original)?[..] else {
+            return Err(Refusal::unreadable("it does not have three parts"));
+        };
+        let fields = elements(signed)?.into_iter();
+        let fields = fields.skip_while(|field| field.starts_with(&[VERSION_TAG]));
+        let mut body: Vec<&[u8]> = [VERSION_3]
+            .into_iter()
+            .chain(fields.take(COPIED_FIELDS))
+            .collect();
+
+        let mut extensions = Vec::new();
+        if certificate.version() != X509Version::V3 && !certificate.extensions().is_empty() {
+            return Err(Refusal::unreadable("it has extensions, but is not version 3"));
+        }
+        for extension in certificate
+            .extensions()
+            .iter()
+            .filter(|extension| is_kept(extension, position))
+        {
+            let id = encode(OBJECT_IDENTIFIER, &[extension.oid.as_bytes()]);
+            let critical = if extension.critical { TRUE } else { &[] };
+            let value = encode(OCTET_STRING, &[extension.value]);
+            extensions.extend(encode(SEQUENCE, &[&id, critical, &value]));
+        }
+        let extensions = encode(EXTENSIONS_TAG, &[&encode(SEQUENCE, &[&extensions])]);
+        body.push(&extensions);
+
+        let body = encode(SEQUENCE, &body);
+        Ok(Self {
+            der: encode(SEQUENCE, &[&body, algorithm, signature]).into(),
+            body,
+            signed: signed.to_vec(),
+        })
+    }
+}
+
+fn is_kept(extension: &X509Extension<'_>, position: Position) -> bool {
+    match extension.parsed_extension() {
+        ParsedExtension::BasicConstraints(_) => position == Position::Issuer,
+        ParsedExtension::ExtendedKeyUsage(usage) => !usage.any,
+        ParsedExtension::PolicyConstraints(constraints) => constraints.require_explicit_policy.is_some(),
+        ParsedExtension::CertificatePolicies(_)
+        | ParsedExtension::PolicyMappings(_)
+        | ParsedExtension::InhibitAnyPolicy(_) => false,
+        _ => true,
+    }
+}
+
+/// The encoded elements of a DER sequence.
+fn elements(sequence: &[u8]) -> Result<Vec<&[u8]>, Refusal> {
+    let mut rest = Any::from_der(sequence).map_err(Refusal::unreadable)?.1.data;
+    let mut elements = Vec::new();
+    while !rest.is_empty() {
+        let (after, _) = Any::from_der(rest).map_err(Refusal::unreadable)?;
+        elements.push(&rest[..rest.len() - after.len()]);
+        rest = after;
+    }
+    Ok(elements)
+}
+
+/// The DER element with this tag whose contents are `parts`.
+fn encode(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
+    let contents = parts.concat();
+    let length = contents.len().to_be_bytes();
+    let length = &length[contents.len().leading_zeros() as usize / 8..];
+    match length {
+        [] => vec![tag, 0],
+        [0..0x80] => [&[tag], length, &contents].concat(),
+        _ => [&[tag, 0x80 | length.len() as u8], length, &contents].concat(),
+    }
+}
+
+/// A signature algorithm that, given the body of a copy in `chain`, verifies the signature over its original.
+#[derive(Debug)]
+pub(super) struct OverOriginal<'a> {
+    pub(super) algorithm: &'a dyn SignatureVerificationAlgorithm,
+    /// The leaf comes first, so that its signature is never checked against another certificate's original.
+    pub(super) chain: &'a [Normalized],
+}
+
+impl SignatureVerificationAlgorithm for OverOriginal<'_> {
+    fn verify_signature(&self, key: &[u8], body: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
+        let copy = self.chain.iter().find(|copy| copy.body == body);
+        let signed = &copy.ok_or(InvalidSignature)?.signed;
+        self.algorithm.verify_signature(key, signed, signature)
+    }
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        self.algorithm.public_key_alg_id()
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        self.algorithm.signature_alg_id()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lengths_are_encoded_in_the_fewest_bytes() {
+        for (length, header) in [
+            (0, &[4, 0][..]),
+            (127, &[4, 127]),
+            (128, &[4, 0x81, 128]),
+            (256, &[4, 0x82, 1, 0]),
+        ] {
+            let contents = vec![7; length];
+            assert_eq!(encode(OCTET_STRING, &[&contents]), [header, &contents].concat());
+        }
+    }
+}
