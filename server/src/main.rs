@@ -38,14 +38,14 @@ fn main() -> ExitCode {
 }
 
 fn run(Loaded { config, notes }: Loaded, arguments: &[String]) -> ExitCode {
-    if let Err(cause) = logging::start(&config.log) {
+    if let Err(cause) = logging::start_with_rotation(&config.log, config.log_rotation.as_ref()) {
         return end(Ending::Invalid(cause));
     }
     logging::die_of_panics();
     for note in &notes {
         note.log();
     }
-    tracing::info!(args = ?arguments, "Running: ");
+    tracing::info!(args = ?config::flags::redacted(arguments), "Running: ");
     #[cfg(debug_assertions)]
     if let Err(cause) = server::fail_points::start() {
         return end(Ending::Invalid(cause));

@@ -13,6 +13,7 @@ pub mod feature_gates;
 pub mod flags;
 pub mod http;
 pub mod ids;
+mod log;
 #[cfg(test)]
 mod tests;
 pub mod tls;
@@ -30,6 +31,7 @@ use self::diagnostics::Note;
 use self::feature_gates::FeatureGates;
 use self::flags::merge::Values;
 use self::http::HttpSettings;
+pub use self::log::LogRotation;
 use self::tls::Security;
 use self::urls::Url;
 use crate::socket::Address;
@@ -89,6 +91,8 @@ pub struct Config {
     pub unsafe_no_fsync: bool,
     /// Where and how to log.
     pub log: LogSettings,
+    /// `--enable-log-rotation` and its settings; `None`: the log file is not rotated.
+    pub log_rotation: Option<LogRotation>,
     /// `--feature-gates`.
     pub feature_gates: FeatureGates,
 }

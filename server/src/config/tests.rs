@@ -210,15 +210,15 @@ fn contradictions_are_refused_in_etcds_words() {
 
 #[test]
 fn what_is_not_served_ends_the_start_and_is_named() {
-    let message = refused("--discovery-token=t --corrupt-check-time 1h --cors=*");
+    let message = refused("--discovery-token=t --enable-distributed-tracing --cors=*");
     assert!(
-        message.contains("--discovery-token, --corrupt-check-time;")
-            || message.contains("--corrupt-check-time, --discovery-token;"),
+        message.contains("--discovery-token, --enable-distributed-tracing;"),
         "{message}"
     );
     for line in [
         "--discovery-token=t",
         "--discovery-srv example.com",
+        "--discovery-endpoints 127.0.0.1:1",
         "gateway start",
     ] {
         assert!(refused(line).contains("not served"), "{line}");
@@ -518,7 +518,7 @@ fn a_file_that_spells_out_what_is_usual_starts_a_member() {
          election-timeout: 1000\nquota-backend-bytes: 0\nlisten-peer-urls: http://localhost:2380\n\
          listen-client-urls: http://localhost:2379\nmax-snapshots: 5\nmax-wals: 5\ncors:\n\
          initial-advertise-peer-urls: http://localhost:2380\nadvertise-client-urls: http://localhost:2379\n\
-         discovery:\ndiscovery-srv:\ninitial-cluster:\ninitial-cluster-token: 'etcd-cluster'\n\
+         discovery:\ndiscovery-fallback: 'proxy'\ndiscovery-srv:\ninitial-cluster:\ninitial-cluster-token: 'etcd-cluster'\n\
          initial-cluster-state: 'new'\nproxy: 'off'\nproxy-dial-timeout: 1000\nclient-transport-security:\n\
          \x20 cert-file:\n  client-cert-auth: false\n  auto-tls: false\nself-signed-cert-validity: 1\nlog-level: debug\n\
          logger: zap\nlog-outputs: [stderr]\nforce-new-cluster: false\nauto-compaction-mode: periodic\n\
@@ -539,9 +539,206 @@ fn a_file_that_cannot_be_used_ends_the_start_and_is_named() {
         ("max-txn-ops: many\n", "invalid value \"many\" for max-txn-ops"),
         ("name: [\n", "kelson.yaml: "),
         ("discovery-srv: example.com\n", "not served"),
+        (
+            "discovery-config:\n  client:\n    endpoints: [a]\n",
+            "--discovery-endpoints",
+        ),
+        ("pre-vote: 'no'\n", "invalid value \"no\" for pre-vote"),
+        (&"#".repeat((1 << 20) + 1), "larger than"),
     ] {
         let (_directory, line) = file(text);
         let message = refused(&line);
         assert!(message.contains(cause), "{message}");
     }
+}
+
+/// The settings that `notes` report as having no effect.
+fn without_effect(notes: &[Note]) -> Vec<&str> {
+    let settings = notes.iter().filter_map(|note| match note {
+        Note::WithoutEffect { setting, .. } => Some(setting.as_str()),
+        _ => None,
+    });
+    settings.collect()
+}
+
+#[test]
+fn every_value_of_the_file_that_is_not_used_is_logged() {
+    let (_directory, line) = file(
+        "data-dir: of-the-file\nname: a\nname: b\nmax-learners: 2\nexperimental-max-learners: 3\n\
+         experimental-set-member-localaddr: true\npeer-transport-security:\n  auto-tls: true\n---\nname: c\n",
+    );
+    let line = format!("{line} --peer-auto-tls=false --experimental-set-member-localaddr=false");
+    let Loaded { config, notes } = read(&line, &[("ETCD_DATA_DIR", "of-the-unit")]).unwrap();
+    assert_eq!(config.data_dir, PathBuf::from("of-the-unit"));
+    assert_eq!((config.name.as_str(), config.membership.max_learners), ("b", 3));
+    assert!(!config.feature_gates.enabled("SetMemberLocalAddr"));
+    let expected = [
+        "everything after the first YAML document",
+        "name: a",
+        "data-dir: of-the-file",
+        "max-learners: 2",
+        "experimental-set-member-localaddr: true",
+        "peer-transport-security.auto-tls: true",
+    ];
+    assert_eq!(
+        without_effect(&notes),
+        expected.map(|text| format!("{text} (configuration file)"))
+    );
+}
+
+#[test]
+fn forms_of_a_file_that_etcd_takes_are_accepted() {
+    for text in [
+        "pre-vote: yes",
+        "enable-pprof: off",
+        "cors: \"\"",
+        "host-whitelist: \"\"",
+        "auth-token: \"\"",
+        "log-format: \"\"",
+        "metrics: \"\"",
+        "initial-cluster-state: \"\"",
+        "log-outputs: []",
+        "log-level:\tINFO",
+        "---",
+        "x-notes:\n  owner: me",
+        "version: {major: 3}",
+        "listen-client-urls: http://127.0.0.1:1",
+        "client-transport-security: &t\n  auto-tls: false\npeer-transport-security:\n  <<: *t",
+    ] {
+        let (_directory, line) = file(&format!("name: a\n{text}\n"));
+        let Loaded { config, notes } = read(&line, &[]).expect(text);
+        assert_eq!(
+            (config.name.as_str(), &config.log),
+            ("a", &LogSettings::default()),
+            "{text}"
+        );
+        assert_eq!(urls::join(&config.advertise_client_urls), "http://localhost:2379");
+        assert_eq!(without_effect(&notes), [""; 0], "{text}");
+    }
+}
+
+#[test]
+fn nested_keys_take_effect() {
+    let (_directory, line) = file(
+        "socket-options:\n  reuse-address: true\n  reuse-port: true\n\
+         client-transport-security:\n  allowed-cn: ['Acme, Inc.', admin]\n  skip-client-san-verification: true\n\
+         PeerTLSInfo:\n  CRLFile: peers.crl\n",
+    );
+    let config = loaded(&line).config;
+    assert!(config.listen.reuse_port);
+    assert_eq!(config.security.client.allowed_cns, ["Acme, Inc.", "admin"]);
+    assert!(config.security.client.skip_client_san_verification);
+    assert_eq!(config.security.peer.revoked_file, Some("peers.crl".into()));
+}
+
+#[test]
+fn harmless_settings_are_logged_instead_of_refused() {
+    for (flag, setting) in [
+        ("--experimental-corrupt-check-time=240m", "--corrupt-check-time"),
+        ("--discovery-fallback=proxy", "--discovery-fallback"),
+        ("--discovery-dial-timeout=9s", "--discovery-dial-timeout"),
+        ("--v2-deprecation=write-only-skip-check", "--v2-deprecation"),
+        ("--metrics=detailed", "--metrics=detailed"),
+        ("--log-outputs=systemd/journal", "--log-outputs=systemd/journal"),
+        ("--peer-client-cert-auth", "--peer-client-cert-auth"),
+    ] {
+        assert_eq!(without_effect(&loaded(flag).notes), [setting]);
+    }
+}
+
+#[test]
+fn zero_stands_for_the_default_where_it_does_in_etcd() {
+    let flags = "--max-concurrent-streams=0 --warning-unary-request-duration=0 --self-signed-cert-validity=0";
+    let config = loaded(flags).config;
+    assert_eq!(config.limits.max_concurrent_streams, u32::MAX);
+    assert_eq!(config.warning_unary_request_duration, Duration::from_millis(300));
+    assert_eq!(config.security.self_signed_years, 1);
+}
+
+#[test]
+fn credentials_of_discovery_are_not_logged() {
+    let (_directory, line) = file(
+        "discovery-config: {client: {auth: {password: top-secret, password: top-secret, username: top-secret}}}",
+    );
+    let notes = read(&line, &[("ETCD_DISCOVERY_USER", "root:top-secret")])
+        .unwrap()
+        .notes;
+    let notes = format!("{notes:?}");
+    assert!(
+        notes.contains("<redacted>") && !notes.contains("top-secret"),
+        "{notes}"
+    );
+    assert_eq!(
+        flags::redacted(&words(
+            "--discovery-user a=b -discovery-password=c=d --name=e=f --data-dir g"
+        )),
+        words("--discovery-user <redacted> -discovery-password=<redacted> --name=e=f --data-dir g")
+    );
+}
+
+#[test]
+fn log_rotation_needs_one_file_and_sound_settings() {
+    assert_eq!(
+        loaded("--log-outputs=a --log-rotation-config-json=x")
+            .config
+            .log_rotation,
+        None
+    );
+    let rotating = "--enable-log-rotation --log-outputs=stderr,a";
+    let default = loaded(rotating).config.log_rotation.unwrap();
+    assert_eq!(
+        (default.file_bytes_max, default.age_max, default.old_files_max),
+        (100 << 20, None, None)
+    );
+    let json = r#"{"maxsize":2,"maxAge":1,"maxbackups":3,"localtime":true,"compress":true}"#;
+    assert_eq!(
+        loaded(&format!("{rotating} --log-rotation-config-json={json}"))
+            .config
+            .log_rotation,
+        Some(LogRotation {
+            file_bytes_max: 2 << 20,
+            age_max: Some(Duration::from_secs(86_400)),
+            old_files_max: Some(3),
+            local_time: true,
+            compress: true,
+        })
+    );
+    for (more, message) in [
+        (
+            "--log-outputs=stderr",
+            "--log-outputs requires a single file path",
+        ),
+        ("--log-outputs=a,b", "--log-outputs requires a single file path"),
+        (
+            "--log-rotation-config-json={",
+            "improperly formatted log rotation config",
+        ),
+        (
+            r#"--log-rotation-config-json={"maxsize":"1"}"#,
+            "invalid log rotation config: maxsize",
+        ),
+    ] {
+        assert!(
+            refused(&format!("{rotating} {more}")).starts_with(message),
+            "{more}"
+        );
+    }
+}
+
+#[test]
+fn tls13_suites_may_be_listed_and_leave_tls12_to_the_others() {
+    let versions = |suites: &str| {
+        let config = loaded(&format!("--cipher-suites={suites}")).config;
+        tls_policy::Policy::new(&config.security.policy)
+            .unwrap()
+            .0
+            .versions()
+            .len()
+    };
+    assert_eq!(
+        versions("TLS_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"),
+        2
+    );
+    assert_eq!(versions("TLS_AES_256_GCM_SHA384,TLS_CHACHA20_POLY1305_SHA256"), 1);
+    assert_eq!(versions("TLS_RSA_WITH_AES_128_GCM_SHA256"), 1);
 }

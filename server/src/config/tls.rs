@@ -26,7 +26,7 @@ pub struct TlsSettings {
     pub client_key_pair: Option<KeyPairFiles>,
     /// `--trusted-ca-file`. When set, everyone must show a certificate.
     pub trusted_ca_file: Option<PathBuf>,
-    /// `--client-crl-file`: list of revoked certificates, in DER.
+    /// `--client-crl-file`: list of revoked certificates, in DER or PEM.
     pub revoked_file: Option<PathBuf>,
     /// `--peer-cert-allowed-cn`; empty: any name.
     pub allowed_cns: Vec<String>,
@@ -34,7 +34,7 @@ pub struct TlsSettings {
     pub allowed_hostnames: Vec<String>,
     /// `--auto-tls` when no pair was given: make a certificate, and trust any.
     pub self_signed: bool,
-    /// `--peer-skip-client-san-verification`.
+    /// `--peer-skip-client-san-verification`, or for clients `--metrics-skip-client-san-verification`.
     pub skip_client_san_verification: bool,
 }
 
@@ -99,43 +99,65 @@ impl Security {
             client_key_pair: None,
             trusted_ca_file: path(values, "trusted-ca-file"),
             revoked_file: path(values, "client-crl-file"),
-            allowed_cns: Vec::new(),
-            allowed_hostnames: list(values, "client-cert-allowed-hostname"),
+            allowed_cns: allowed(values, "client-cert-allowed-cn"),
+            allowed_hostnames: allowed(values, "client-cert-allowed-hostname"),
             self_signed: values.bool("auto-tls"),
-            skip_client_san_verification: false,
+            skip_client_san_verification: values.bool("metrics-skip-client-san-verification"),
         };
         let peer = TlsSettings {
             key_pair: pair(values, "peer-cert-file", "peer-key-file")?,
             client_key_pair: pair(values, "peer-client-cert-file", "peer-client-key-file")?,
             trusted_ca_file: path(values, "peer-trusted-ca-file"),
             revoked_file: path(values, "peer-crl-file"),
-            allowed_cns: list(values, "peer-cert-allowed-cn"),
-            allowed_hostnames: list(values, "peer-cert-allowed-hostname"),
+            allowed_cns: allowed(values, "peer-cert-allowed-cn"),
+            allowed_hostnames: allowed(values, "peer-cert-allowed-hostname"),
             self_signed: values.bool("peer-auto-tls"),
             skip_client_san_verification: values.bool("peer-skip-client-san-verification"),
         };
-        if !peer.allowed_cns.is_empty() && !peer.allowed_hostnames.is_empty() {
-            return Err(
-                "AllowedCN and AllowedHostname are mutually exclusive (--peer-cert-allowed-cn, \
-                        --peer-cert-allowed-hostname)"
-                    .into(),
-            );
+        for (settings, side) in [(&client, "client"), (&peer, "peer")] {
+            if !settings.allowed_cns.is_empty() && !settings.allowed_hostnames.is_empty() {
+                return Err(format!(
+                    "AllowedCN and AllowedHostname are mutually exclusive (--{side}-cert-allowed-cn, \
+                     --{side}-cert-allowed-hostname)"
+                ));
+            }
         }
         let security = Self {
             client: without_needless_certificate(client, "client", notes),
             peer: without_needless_certificate(peer, "peer", notes),
             policy: policy(values, notes)?,
-            self_signed_years: values.uint("self-signed-cert-validity"),
+            self_signed_years: values.uint("self-signed-cert-validity").max(1),
         };
-        for (settings, flag, prefix) in [
-            (&security.client, "client-cert-auth", ""),
-            (&security.peer, "peer-client-cert-auth", "peer-"),
+        let client_urls = [
+            "listen-client-urls",
+            "listen-client-http-urls",
+            "listen-metrics-urls",
+        ];
+        for (settings, flag, prefix, listeners) in [
+            (&security.client, "client-cert-auth", "", &client_urls[..]),
+            (
+                &security.peer,
+                "peer-client-cert-auth",
+                "peer-",
+                &["listen-peer-urls"],
+            ),
         ] {
-            if values.bool(flag) && settings.trusted_ca_file.is_none() && !settings.self_signed {
+            if !values.bool(flag) || settings.trusted_ca_file.is_some() {
+                continue;
+            }
+            let has_tls = listeners
+                .iter()
+                .any(|flag| values.urls(flag).iter().any(Url::is_tls));
+            if has_tls && !settings.self_signed {
                 return Err(format!(
-                    "--{flag} needs --{prefix}trusted-ca-file: the system's root CAs are not used"
+                    "--{flag} needs --{prefix}trusted-ca-file: the system's root CAs would admit anyone with a \
+                     public certificate"
                 ));
             }
+            notes.push(Note::WithoutEffect {
+                setting: format!("--{flag}"),
+                reason: "certificates are required only on TLS listeners that have a CA bundle",
+            });
         }
         Ok(security)
     }
@@ -222,6 +244,13 @@ fn path(values: &Values, flag: &str) -> Option<PathBuf> {
     Some(values.text(flag))
         .filter(|text| !text.is_empty())
         .map(PathBuf::from)
+}
+
+/// A list of allowed names. The items of a YAML list count as they were written, commas included.
+fn allowed(values: &Values, flag: &str) -> Vec<String> {
+    values
+        .items(flag)
+        .map_or_else(|| list(values, flag), <[_]>::to_vec)
 }
 
 fn list(values: &Values, flag: &str) -> Vec<String> {

@@ -13,10 +13,7 @@ use super::flags::merge::Values;
 use super::http::HttpSettings;
 use super::tls::Security;
 use super::urls::Url;
-use super::{
-    AutoCompaction, ClusterSettings, Config, Keepalive, Limits, Listen, LogFormat, LogLevel, LogOutput,
-    LogSettings, MembershipSettings,
-};
+use super::{AutoCompaction, ClusterSettings, Config, Keepalive, Limits, Listen, MembershipSettings, log};
 use crate::response_budget::{RESPONSE_MEMORY_BYTES_DEFAULT, RESPONSE_MEMORY_BYTES_MIN};
 
 /// Longest election timeout, in milliseconds. Source: etcd `maxElectionMs`.
@@ -29,6 +26,8 @@ const QUOTA_BYTES_DEFAULT: u64 = 2 * 1024 * 1024 * 1024;
 const WATCH_PROGRESS_INTERVAL_DEFAULT: Duration = Duration::from_secs(600);
 /// Shortest time between progress notifications. Source: etcd `minWatchProgressInterval`.
 const WATCH_PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// `--warning-unary-request-duration` when set to 0. Source: etcd `DefaultWarningUnaryRequestDuration`.
+const WARNING_UNARY_DURATION_DEFAULT: Duration = Duration::from_millis(300);
 /// `--snapshot-count` and `--snapshot-catchup-entries` when set to 0. Source: etcd's defaults.
 const SNAPSHOT_COUNT_DEFAULT: u64 = 10_000;
 const SNAPSHOT_CATCHUP_ENTRIES_DEFAULT: u64 = 5_000;
@@ -39,7 +38,8 @@ pub(super) fn config(
     notes: &mut Vec<Note>,
     default_host: impl FnOnce() -> Option<IpAddr>,
 ) -> Result<Config, String> {
-    let log = log(values)?;
+    let log = log::settings(values, notes)?;
+    let log_rotation = log::rotation(values, &log.outputs, notes)?;
     let name = values.text("name");
     if name == "default" {
         notes.push(Note::NameIsDefault);
@@ -103,10 +103,12 @@ pub(super) fn config(
             .unwrap_or(WATCH_PROGRESS_INTERVAL_DEFAULT)
             .max(WATCH_PROGRESS_INTERVAL_MIN),
         warning_apply_duration: values.duration("warning-apply-duration").length(),
-        warning_unary_request_duration: values.duration("warning-unary-request-duration").length(),
-        extensive_metrics: values.text("metrics") == "extensive",
+        warning_unary_request_duration: non_zero(values.duration("warning-unary-request-duration").length())
+            .unwrap_or(WARNING_UNARY_DURATION_DEFAULT),
+        extensive_metrics: extensive_metrics(values, notes),
         unsafe_no_fsync: values.bool("unsafe-no-fsync"),
         log,
+        log_rotation,
         feature_gates,
         name,
     })
@@ -118,6 +120,18 @@ fn or_default(value: u64, default: u64) -> u64 {
 
 fn non_zero(length: Duration) -> Option<Duration> {
     (!length.is_zero()).then_some(length)
+}
+
+/// As in etcd, any word but `extensive` stands for `basic`.
+fn extensive_metrics(values: &Values, notes: &mut Vec<Note>) -> bool {
+    let level = values.text("metrics");
+    if !matches!(level.as_str(), "" | "basic" | "extensive") {
+        notes.push(Note::WithoutEffect {
+            setting: format!("--metrics={level}"),
+            reason: "the levels are basic and extensive",
+        });
+    }
+    level == "extensive"
 }
 
 fn data_dir(values: &Values, name: &str, notes: &mut Vec<Note>) -> PathBuf {
@@ -173,7 +187,9 @@ fn limits(values: &Values) -> Limits {
     Limits {
         max_txn_ops: size("max-txn-ops"),
         max_request_bytes: size("max-request-bytes"),
-        max_concurrent_streams: u32::try_from(values.uint("max-concurrent-streams")).unwrap_or(u32::MAX),
+        // As in gRPC for Go, 0 means no limit.
+        max_concurrent_streams: u32::try_from(or_default(values.uint("max-concurrent-streams"), u64::MAX))
+            .unwrap_or(u32::MAX),
     }
 }
 
@@ -202,7 +218,8 @@ fn listen(values: &Values) -> Result<Listen, String> {
             "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {url}"
         ));
     }
-    if values.is_given("listen-client-urls") && !values.is_given("advertise-client-urls") {
+    // etcd does not apply this rule to its file.
+    if values.is_given_outside_file("listen-client-urls") && !values.is_given("advertise-client-urls") {
         return Err("--advertise-client-urls is required when --listen-client-urls is set explicitly".into());
     }
     Ok(listen)
@@ -345,55 +362,4 @@ fn check_intervals(heartbeat_ms: u64, election_ms: u64) -> Result<(), String> {
         ));
     }
     Ok(())
-}
-
-fn log(values: &Values) -> Result<LogSettings, String> {
-    match values.text("logger").as_str() {
-        "zap" => {}
-        "capnslog" => return Err("--logger=capnslog is removed in v3.5".into()),
-        other => return Err(format!("unknown logger option {other:?}")),
-    }
-    let level = match values.text("log-level").as_str() {
-        "debug" => LogLevel::Debug,
-        "info" | "" => LogLevel::Info,
-        "warn" => LogLevel::Warn,
-        "error" => LogLevel::Error,
-        "dpanic" | "panic" | "fatal" => LogLevel::Fatal,
-        other => return Err(format!("unrecognized level: {other:?}")),
-    };
-    let format = match values.text("log-format").as_str() {
-        "json" => LogFormat::Json,
-        "console" => LogFormat::Console,
-        other => {
-            return Err(format!(
-                "unknown log format: {other}, supported values json, console"
-            ));
-        }
-    };
-    let named = values.text("log-outputs");
-    let mut outputs: Vec<LogOutput> = Vec::new();
-    for name in named.split(',').map(str::trim) {
-        let output = match name {
-            "default" if named != "default" => {
-                return Err("multi logoutput for \"default\" is not supported yet".into());
-            }
-            "systemd/journal" => {
-                return Err("--log-outputs=systemd/journal is not served yet; \
-                            under systemd, standard error goes to the journal"
-                    .into());
-            }
-            "" => return Err("--log-outputs has an empty entry".into()),
-            "default" | "stderr" => LogOutput::Stderr,
-            "stdout" => LogOutput::Stdout,
-            path => LogOutput::File(path.into()),
-        };
-        if !outputs.contains(&output) {
-            outputs.push(output);
-        }
-    }
-    Ok(LogSettings {
-        level,
-        format,
-        outputs,
-    })
 }

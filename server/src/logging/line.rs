@@ -223,7 +223,7 @@ impl fmt::Display for Stamp {
     }
 }
 
-fn local_time(at: Duration) -> libc::tm {
+pub(super) fn local_time(at: Duration) -> libc::tm {
     let seconds = libc::time_t::try_from(at.as_secs()).unwrap_or_default();
     // SAFETY: an all-zero `tm` is a valid value of that plain C struct.
     let mut local: libc::tm = unsafe { std::mem::zeroed() };

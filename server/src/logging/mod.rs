@@ -9,6 +9,7 @@
 mod line;
 mod output;
 mod queue;
+pub(crate) mod rotation;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -21,7 +22,7 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
 use self::output::Output;
 use self::queue::Queue;
-use crate::config::{LogFormat, LogLevel, LogSettings};
+use crate::config::{LogFormat, LogLevel, LogRotation, LogSettings};
 
 /// Target of an `error!` after which the process ends: written with etcd's level `fatal`, at every `--log-level`.
 pub const FATAL: &str = "fatal";
@@ -47,10 +48,15 @@ static QUEUES: OnceLock<Vec<Arc<Queue>>> = OnceLock::new();
 ///
 /// Lines are written asynchronously: call [`flush`] before the process exits.
 pub fn start(settings: &LogSettings) -> Result<(), String> {
+    start_with_rotation(settings, None)
+}
+
+/// As [`start`]. With a `rotation`, the outputs that are files are rotated.
+pub fn start_with_rotation(settings: &LogSettings, rotation: Option<&LogRotation>) -> Result<(), String> {
     if QUEUES.get().is_some() {
         return Ok(());
     }
-    let writer = Writer::open(settings)?;
+    let writer = Writer::open(settings, rotation)?;
     let queues = writer.queues.clone();
     let subscriber = tracing_subscriber::registry()
         .with(filter(settings.level))
@@ -140,11 +146,11 @@ struct Writer {
 }
 
 impl Writer {
-    fn open(settings: &LogSettings) -> Result<Self, String> {
+    fn open(settings: &LogSettings, rotation: Option<&LogRotation>) -> Result<Self, String> {
         let format = settings.format;
         let start = |output| {
             let report = move |lines| line::drop_report(format, wall_clock(), lines);
-            Queue::start(Output::open(output)?, report)
+            Queue::start(Output::open(output, rotation)?, report)
                 .map_err(|error| format!("cannot start the logging thread: {error}"))
         };
         Ok(Self {
@@ -233,7 +239,7 @@ mod tests {
             format,
             outputs: vec![LogOutput::File(file.path().to_owned())],
         };
-        let writer = Writer::open(&settings).expect("the file opens");
+        let writer = Writer::open(&settings, None).expect("the file opens");
         let queue = writer.queues[0].clone();
         let subscriber = tracing_subscriber::registry().with(filter(level)).with(writer);
         tracing::subscriber::with_default(subscriber, act);

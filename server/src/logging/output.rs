@@ -5,42 +5,56 @@ use std::io::{self, Write};
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::OpenOptionsExt;
 
-use crate::config::LogOutput;
+use super::rotation::RotatingFile;
+use crate::config::{LogOutput, LogRotation};
 
 /// Mode of a log file: its owner only.
-const FILE_MODE: u32 = 0o600;
+pub(super) const FILE_MODE: u32 = 0o600;
 
 /// One destination of `--log-outputs`.
 pub(super) struct Output {
-    file: File,
+    sink: Sink,
     /// Whether a failed write left part of a line behind.
     is_mid_line: bool,
 }
 
+enum Sink {
+    File(File),
+    Rotating(RotatingFile),
+}
+
 impl Output {
+    #[cfg(test)]
     pub(super) fn new(file: File) -> Self {
         Self {
-            file,
+            sink: Sink::File(file),
             is_mid_line: false,
         }
     }
 
-    /// Opens `output`. The standard streams are duplicated, so a blocked write holds none of the standard library's locks.
-    pub(super) fn open(output: &LogOutput) -> Result<Self, String> {
-        let (name, file) = match output {
-            LogOutput::Stderr => ("stderr".into(), duplicate(io::stderr())),
-            LogOutput::Stdout => ("stdout".into(), duplicate(io::stdout())),
-            LogOutput::File(path) => (
+    /// Opens `output`, which `rotation` applies to if it is a file. The standard streams are duplicated, so a blocked
+    /// write holds none of the standard library's locks.
+    pub(super) fn open(output: &LogOutput, rotation: Option<&LogRotation>) -> Result<Self, String> {
+        let (name, sink) = match (output, rotation) {
+            (LogOutput::Stderr, _) => ("stderr".into(), duplicate(io::stderr())),
+            (LogOutput::Stdout, _) => ("stdout".into(), duplicate(io::stdout())),
+            (LogOutput::File(path), Some(rotation)) => (
                 path.to_string_lossy(),
-                OpenOptions::new()
+                RotatingFile::open(path, *rotation).map(Sink::Rotating),
+            ),
+            (LogOutput::File(path), None) => {
+                let file = OpenOptions::new()
                     .append(true)
                     .create(true)
                     .mode(FILE_MODE)
-                    .open(path),
-            ),
+                    .open(path);
+                (path.to_string_lossy(), file.map(Sink::File))
+            }
         };
-        file.map(Self::new)
-            .map_err(|error| format!("cannot open log output {name}: {error}"))
+        Ok(Self {
+            sink: sink.map_err(|error| format!("cannot open log output {name}: {error}"))?,
+            is_mid_line: false,
+        })
     }
 
     /// Writes `line`, which ends in a newline, and blocks for as long as that takes. One `write` per line keeps lines
@@ -54,7 +68,11 @@ impl Output {
 
     fn write_all(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            match self.file.write(bytes) {
+            let written = match &mut self.sink {
+                Sink::File(file) => file.write(bytes),
+                Sink::Rotating(file) => file.write(bytes),
+            };
+            match written {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => {
                     bytes = &bytes[written..];
@@ -70,8 +88,11 @@ impl Output {
     }
 
     fn wait_until_writable(&self) -> io::Result<()> {
+        let Sink::File(file) = &self.sink else {
+            return Err(io::ErrorKind::WouldBlock.into());
+        };
         let mut request = libc::pollfd {
-            fd: self.file.as_raw_fd(),
+            fd: file.as_raw_fd(),
             events: libc::POLLOUT,
             revents: 0,
         };
@@ -86,6 +107,6 @@ impl Output {
     }
 }
 
-fn duplicate(stream: impl AsFd) -> io::Result<File> {
-    stream.as_fd().try_clone_to_owned().map(File::from)
+fn duplicate(stream: impl AsFd) -> io::Result<Sink> {
+    Ok(Sink::File(stream.as_fd().try_clone_to_owned()?.into()))
 }

@@ -16,7 +16,8 @@ use super::Socket;
 /// Connections the kernel may hold before they are accepted. Source: Linux `net.core.somaxconn`, as Go uses it.
 const BACKLOG: u32 = 4096;
 
-/// Idle time before the first TCP keepalive probe, and the time between probes.
+/// Idle time before the first TCP keepalive probe, and the time between probes. With them, a connection
+/// whose remote host has vanished returns its file descriptor.
 const KEEPALIVE_PERIOD: Duration = Duration::from_secs(30);
 
 /// What precedes the path of a Unix socket in the text of an [`Address`].

@@ -34,7 +34,11 @@ async fn refused_settings_are_a_fatal_line_of_json() {
     for (arguments, environment, words) in [
         (&["stray"][..], &[][..], "\"stray\" is not a valid flag"),
         (&["--discovery-token=t"], &[], "--discovery-token"),
-        (&["--corrupt-check-time=1h"], &[], "--corrupt-check-time"),
+        (
+            &["--enable-distributed-tracing"],
+            &[],
+            "--enable-distributed-tracing",
+        ),
         (
             &["--heartbeat-interval=0"],
             &[],

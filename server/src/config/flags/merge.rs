@@ -1,68 +1,32 @@
 //! Merges the command line, the environment and the YAML file into typed values under the flags' current
 //! names.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
-use super::file::{self, Setting};
+use super::file::{self, Entry, Setting};
 use super::go_value::{self, GoDuration};
-use super::parse::{self, Arity, GrammarError};
+use super::meaning::{Meaning, meaning};
+use super::parse::{self, GrammarError};
 use crate::config::Ending;
 use crate::config::diagnostics::Note;
-use crate::config::feature_gates::{FeatureGates, GATES};
-use crate::config::flags::{self, Flag, Support, Value};
+use crate::config::feature_gates::FeatureGates;
+use crate::config::flags::{self, Support, Value, loggable};
 use crate::config::urls::Url;
 
 /// What every variable that concerns this program starts with.
 const VARIABLE_PREFIX: &str = "ETCD_";
 
-/// Flags that make no sense as settings of a file.
-const NOT_IN_FILES: [&str; 2] = ["config-file", "version"];
-
 /// The settings that were given, and the defaults of all others.
 #[derive(Debug, Default)]
 pub struct Values {
     given: BTreeMap<&'static str, Value>,
+    /// The flags and gates that the file has set.
+    from_file: BTreeSet<&'static str>,
+    /// The items of the flags that the file gave as lists, which may contain commas.
+    lists: BTreeMap<&'static str, Vec<String>>,
     gates_by_former_flag: Vec<(&'static str, bool)>,
     notes: Vec<Note>,
-}
-
-/// What a name on the command line or in the environment stands for.
-#[derive(Clone, Copy)]
-enum Meaning {
-    Flag(&'static Flag),
-    Renamed(&'static Flag),
-    /// A switch of etcd 3.5 that has become this feature gate.
-    Gate(&'static str),
-}
-
-fn meaning(name: &str) -> Option<Meaning> {
-    if let Some(flag) = flags::find(name) {
-        return Some(Meaning::Flag(flag));
-    }
-    if let Some(flag) = flags::renamed(name) {
-        return Some(Meaning::Renamed(flag));
-    }
-    let former = name.strip_prefix("experimental-")?;
-    let gate = GATES
-        .iter()
-        .find(|gate| !gate.former_flag.is_empty() && gate.former_flag == former)?;
-    Some(Meaning::Gate(gate.name))
-}
-
-impl Meaning {
-    fn arity(self) -> Arity {
-        match self {
-            Self::Flag(flag) | Self::Renamed(flag) => flag.arity(),
-            Self::Gate(_) => Arity::Boolean,
-        }
-    }
-
-    fn check(self, text: &str) -> Result<(), String> {
-        match self {
-            Self::Flag(flag) | Self::Renamed(flag) => flag.read(text).map(|_| ()),
-            Self::Gate(_) => go_value::parse_bool(text).map(|_| ()),
-        }
-    }
 }
 
 impl Values {
@@ -129,7 +93,7 @@ impl Values {
             })?;
             self.notes.push(Note::VariableUsed {
                 name: variable.clone(),
-                value: text.clone(),
+                value: loggable(&name, text).to_owned(),
             });
         }
         Ok(())
@@ -143,27 +107,49 @@ impl Values {
         }
         let wrong =
             |cause: String| Ending::Invalid(format!("cannot use the configuration file {path}: {cause}"));
-        let text = std::fs::read_to_string(&path).map_err(|error| wrong(error.to_string()))?;
-        let before = self.given.clone();
-        for Setting { key, flag, text } in file::parse(&text).map_err(wrong)? {
-            let known = flag
-                .filter(|name| !NOT_IN_FILES.contains(&name.as_str()))
-                .and_then(|name| Some((meaning(&name)?, name)));
-            let Some((meaning, name)) = known else {
+        let contents = file::read(Path::new(&path)).map_err(wrong)?;
+        self.notes.extend(contents.notes);
+        let known = |entry: &Entry| entry.setting.flag.as_deref().and_then(file::meaning_in_file);
+        // Two keys may stand for one flag, such as its current and its former name.
+        let entries = contents.entries.iter().enumerate();
+        let last: BTreeMap<_, _> = entries
+            .filter_map(|(at, entry)| Some((known(entry)?.name(), at)))
+            .collect();
+        for (at, entry) in contents.entries.into_iter().enumerate() {
+            let meaning = known(&entry);
+            let Setting { key, flag, text } = entry.setting;
+            let (Some(meaning), Some(name)) = (meaning, flag) else {
                 self.notes.push(Note::FileKeyUnknown { key });
                 continue;
             };
-            let goes_before = match meaning {
-                Meaning::Flag(flag) | Meaning::Renamed(flag) => before.contains_key(flag.name),
-                Meaning::Gate(_) => false,
-            };
-            if !goes_before {
+            let value = loggable(meaning.name(), &text).to_owned();
+            if self.is_overridden(meaning) {
+                let reason =
+                    "a flag or an environment variable overrides it; etcd would use the file's value";
+                self.notes.push(file::overridden(&key, &value, reason));
+            } else if last[meaning.name()] != at {
+                self.notes.push(file::overridden(&key, &value, file::REPEATED));
+            } else {
                 self.take(meaning, &name, &text)
-                    .map_err(|cause| wrong(format!("invalid value {text:?} for {key}: {cause}")))?;
-                self.notes.push(Note::FileSettingUsed { key, value: text });
+                    .map_err(|cause| wrong(format!("invalid value {value:?} for {key}: {cause}")))?;
+                self.from_file.insert(meaning.name());
+                self.lists
+                    .extend(entry.items.map(|items| (meaning.name(), items)));
+                self.notes.push(Note::FileSettingUsed { key, value });
             }
         }
         Ok(())
+    }
+
+    /// Whether the command line or the environment has set what `meaning` stands for.
+    fn is_overridden(&self, meaning: Meaning) -> bool {
+        let Meaning::Gate(gate) = meaning else {
+            return self.is_given_outside_file(meaning.name());
+        };
+        let by_list = self.is_given_outside_file("feature-gates")
+            && self.feature_gates().enabled(gate) != FeatureGates::default().enabled(gate);
+        let by_switch = self.gates_by_former_flag.iter().any(|(name, _)| *name == gate);
+        by_list || (by_switch && !self.from_file.contains(gate))
     }
 
     fn take(&mut self, meaning: Meaning, name: &str, text: &str) -> Result<(), String> {
@@ -225,9 +211,19 @@ impl Values {
         std::mem::take(&mut self.notes)
     }
 
-    /// Whether the flag was given, by line or variable.
+    /// Whether the flag was given: on the command line, by a variable or in the file.
     pub fn is_given(&self, name: &str) -> bool {
         self.given.contains_key(name)
+    }
+
+    /// Whether the flag was given on the command line or by a variable.
+    pub(crate) fn is_given_outside_file(&self, name: &str) -> bool {
+        self.is_given(name) && !self.from_file.contains(name)
+    }
+
+    /// The items of a text flag that the file gave as a list, as they were written.
+    pub(crate) fn items(&self, name: &str) -> Option<&[String]> {
+        self.lists.get(name).map(Vec::as_slice)
     }
 
     fn value(&self, name: &str) -> Value {

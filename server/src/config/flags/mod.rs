@@ -6,12 +6,14 @@
 
 pub mod file;
 pub mod go_value;
+mod meaning;
 pub mod merge;
 pub mod parse;
 #[cfg(test)]
 mod reference;
 mod table;
 pub mod usage;
+mod yaml;
 
 use self::go_value::GoDuration;
 use self::parse::Arity;
@@ -145,6 +147,39 @@ pub fn all() -> impl Iterator<Item = &'static Flag> {
 pub fn renamed(former: &str) -> Option<&'static Flag> {
     let name = former.strip_prefix("experimental-")?;
     FORMER_NAMES.contains(&name).then(|| find(name)).flatten()
+}
+
+/// Flags whose values are credentials.
+const SECRETS: [&str; 3] = ["discovery-password", "discovery-token", "discovery-user"];
+
+/// The value of the flag `name` as it may be logged.
+fn loggable<'a>(name: &str, value: &'a str) -> &'a str {
+    if SECRETS.contains(&name) {
+        "<redacted>"
+    } else {
+        value
+    }
+}
+
+/// A command line as it may be logged: without the values of flags that are credentials.
+pub fn redacted(arguments: &[String]) -> Vec<String> {
+    let mut previous = "";
+    let mut redacted = Vec::new();
+    for argument in arguments {
+        let value = loggable(
+            previous
+                .strip_prefix('-')
+                .unwrap_or_default()
+                .trim_start_matches('-'),
+            argument,
+        );
+        redacted.push(match value.split_once('=') {
+            Some((flag, value)) => format!("{flag}={}", loggable(flag.trim_start_matches('-'), value)),
+            None => value.to_owned(),
+        });
+        previous = argument;
+    }
+    redacted
 }
 
 /// Flags that were `--experimental-<name>` before etcd 3.7.

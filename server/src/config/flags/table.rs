@@ -28,6 +28,7 @@ const OWN_CHECKPOINT: Support =
     WithoutEffect("the database is written back asynchronously, on its own schedule");
 const NO_COMPACT_PACE: Support = WithoutEffect("compaction chooses its own batch size and pauses");
 const NO_GATEWAY_DIAL: Support = WithoutEffect("the JSON gateway opens no connection to its member");
+const NO_DISCOVERY: Support = WithoutEffect("it matters only to discovery, which is not in use");
 const NO_TRACING: Support = WithoutEffect("distributed tracing is not implemented");
 const LEGACY: Support = WithoutEffect("the flag has been ignored since etcd 2");
 
@@ -240,7 +241,7 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 Bool,
                 "false",
                 Served,
-                "Set SO_REUSEPORT on client and metrics listeners.",
+                "Set SO_REUSEPORT on TCP listeners.",
             ),
             flag(
                 "socket-reuse-address",
@@ -361,29 +362,41 @@ pub const TABLE: &[(&str, &[Flag])] = &[
             ),
             flag("discovery-endpoints", Text, "", NotServed, ""),
             flag("discovery-token", Text, "", NotServed, ""),
-            flag("discovery-dial-timeout", Duration, "2s", NotServed, ""),
-            flag("discovery-request-timeout", Duration, "5s", NotServed, ""),
-            flag("discovery-keepalive-time", Duration, "2s", NotServed, ""),
-            flag("discovery-keepalive-timeout", Duration, "6s", NotServed, ""),
-            flag("discovery-insecure-transport", Bool, "true", NotServed, ""),
-            flag("discovery-insecure-skip-tls-verify", Bool, "false", NotServed, ""),
-            flag("discovery-cert", Text, "", NotServed, ""),
-            flag("discovery-key", Text, "", NotServed, ""),
-            flag("discovery-cacert", Text, "", NotServed, ""),
-            flag("discovery-user", Text, "", NotServed, ""),
-            flag("discovery-password", Text, "", NotServed, ""),
+            flag("discovery-dial-timeout", Duration, "2s", NO_DISCOVERY, ""),
+            flag("discovery-request-timeout", Duration, "5s", NO_DISCOVERY, ""),
+            flag("discovery-keepalive-time", Duration, "2s", NO_DISCOVERY, ""),
+            flag("discovery-keepalive-timeout", Duration, "6s", NO_DISCOVERY, ""),
+            flag("discovery-insecure-transport", Bool, "true", NO_DISCOVERY, ""),
+            flag(
+                "discovery-insecure-skip-tls-verify",
+                Bool,
+                "false",
+                NO_DISCOVERY,
+                "",
+            ),
+            flag("discovery-cert", Text, "", NO_DISCOVERY, ""),
+            flag("discovery-key", Text, "", NO_DISCOVERY, ""),
+            flag("discovery-cacert", Text, "", NO_DISCOVERY, ""),
+            flag("discovery-user", Text, "", NO_DISCOVERY, ""),
+            flag("discovery-password", Text, "", NO_DISCOVERY, ""),
             flag(
                 "discovery-fallback",
                 OneOf(&["exit", "proxy"]),
                 "exit",
-                NotServed,
+                NO_DISCOVERY,
                 "",
             ),
             flag("discovery-srv", Text, "", NotServed, ""),
-            flag("discovery-srv-name", Text, "", NotServed, ""),
+            flag("discovery-srv-name", Text, "", NO_DISCOVERY, ""),
             flag(
                 "v2-deprecation",
-                OneOf(&["not-yet", "write-only", "write-only-drop-data", "gone"]),
+                OneOf(&[
+                    "not-yet",
+                    "write-only",
+                    "write-only-skip-check",
+                    "write-only-drop-data",
+                    "gone",
+                ]),
                 "write-only",
                 WithoutEffect("there is no v2 store"),
                 "",
@@ -422,7 +435,7 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 Text,
                 "",
                 Served,
-                "Certificate revocation list (DER) for clients.",
+                "Certificate revocation list (DER or PEM) for clients.",
             ),
             flag(
                 "client-cert-allowed-hostname",
@@ -430,6 +443,20 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 "",
                 Served,
                 "Comma-separated host names; a client certificate must match one.",
+            ),
+            flag(
+                "client-cert-allowed-cn",
+                Text,
+                "",
+                Served,
+                "Comma-separated common names; a client certificate must match one. In etcd, only a key of the file.",
+            ),
+            flag(
+                "metrics-skip-client-san-verification",
+                Bool,
+                "false",
+                Served,
+                "Do not check a metrics client's address against its certificate. In etcd, only a key of the file.",
             ),
             flag(
                 "auto-tls",
@@ -485,7 +512,7 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 Text,
                 "",
                 Served,
-                "Certificate revocation list (DER) for peers.",
+                "Certificate revocation list (DER or PEM) for peers.",
             ),
             flag(
                 "peer-cert-allowed-cn",
@@ -527,7 +554,7 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 Text,
                 "",
                 Served,
-                "Comma-separated TLS 1.2 cipher suites, by Go's names; empty: all supported suites.",
+                "Comma-separated TLS 1.2 cipher suites, by Go's names; empty: all supported. TLS 1.3 names have no effect.",
             ),
             flag(
                 "tls-min-version",
@@ -586,7 +613,7 @@ pub const TABLE: &[(&str, &[Flag])] = &[
             ),
             flag(
                 "metrics",
-                OneOf(&["basic", "extensive"]),
+                Text,
                 "basic",
                 Served,
                 "'basic', or 'extensive' to add histograms of gRPC latency.",
@@ -619,13 +646,19 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 Served,
                 "Line format: 'json' or 'console'.",
             ),
-            flag("enable-log-rotation", Bool, "false", NotServed, ""),
+            flag(
+                "enable-log-rotation",
+                Bool,
+                "false",
+                Served,
+                "Rotate the one file of --log-outputs.",
+            ),
             flag(
                 "log-rotation-config-json",
                 Text,
-                "",
-                WithoutEffect("log rotation is not implemented"),
-                "",
+                r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#,
+                Served,
+                "When to rotate (MiB), and how long (days) and how many old files to keep; 0: no limit.",
             ),
             flag(
                 "warning-apply-duration",
@@ -657,7 +690,15 @@ pub const TABLE: &[(&str, &[Flag])] = &[
     (
         "Other flags",
         &[
-            flag("corrupt-check-time", Duration, "0s", NotServed, ""),
+            flag(
+                "corrupt-check-time",
+                Duration,
+                "0s",
+                WithoutEffect(
+                    "members compare state hashes every second, and every read verifies checksums",
+                ),
+                "",
+            ),
             flag(
                 "compact-hash-check-time",
                 Duration,
