@@ -43,7 +43,9 @@ fn read(files: &KeyPairFiles, provider: &CryptoProvider) -> Result<CertifiedKey,
     check_key(&leaf).map_err(|refusal| in_certificate(&refusal))?;
     let key = read_key(&files.key).map_err(|cause| format!("{key_file}: {cause}"))?;
     let key = provider.key_provider.load_private_key(key);
-    let key = key.map_err(|error| format!("{key_file}: {error}"))?;
+    let key = key.map_err(|_| {
+        format!("{key_file}: the key is malformed, or is not RSA with two primes, ECDSA or Ed25519")
+    })?;
     if key.public_key().as_deref() != Some(leaf.public_key().raw) {
         return Err(format!(
             "{certificate_file} and {key_file}: tls: private key does not match public key"

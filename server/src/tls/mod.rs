@@ -4,11 +4,12 @@
 //! rotated under load.
 //!
 //! Every handshake verifies the whole chain at the current time. `trust.rs` decides: it gives webpki the copies
-//! that `normalize.rs` makes, and adds the checks of `issuer.rs` and `revocation.rs`. `san.rs` matches a
-//! certificate to a host name or to the remote address.
+//! that `normalize.rs` makes, and adds the checks of `issuer.rs`, `constraints.rs` and `revocation.rs`. `san.rs`
+//! matches a certificate to a host name or to the remote address.
 
 mod bundle;
 mod certificate;
+mod constraints;
 mod issuer;
 mod key_pair;
 mod normalize;

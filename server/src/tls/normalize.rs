@@ -8,6 +8,7 @@
 //!   version 1 certificate still cannot issue.
 //! * Extensions that restrict nothing are left out: an extended key usage with `anyExtendedKeyUsage`, and the
 //!   policy extensions unless they require an explicit policy.
+//! * URIs and email addresses are left out of the alternative names. `constraints.rs` checks those of the original.
 //!
 //! webpki still builds the chain and checks dates, purposes, constraints and signatures. [`OverOriginal`] makes it
 //! verify each signature over the bytes that the issuer signed.
@@ -16,6 +17,7 @@ use rustls_pki_types::{
     AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
 };
 use x509_parser::asn1_rs::Any;
+use x509_parser::oid_registry::OID_X509_EXT_SUBJECT_ALT_NAME;
 use x509_parser::prelude::{FromDer, ParsedExtension, X509Extension, X509Version};
 
 use super::certificate::parse;
@@ -29,6 +31,8 @@ const TRUE: &[u8] = &[0x01, 0x01, 0xff];
 const VERSION_TAG: u8 = 0xa0;
 const EXTENSIONS_TAG: u8 = 0xa3;
 const VERSION_3: &[u8] = &[VERSION_TAG, 0x03, 0x02, 0x01, 0x02];
+/// The tags of an email address and of a URI in a `GeneralName` (RFC 5280, 4.2.1.6).
+const HIDDEN_NAME_TAGS: [u8; 2] = [0x81, 0x86];
 /// The fields that are copied: serial number, signature algorithm, issuer, validity, subject and key.
 const COPIED_FIELDS: usize = 6;
 
@@ -41,16 +45,17 @@ pub(super) enum Position {
 
 /// The copy of a certificate that webpki is given.
 #[derive(Debug)]
-pub(super) struct Normalized {
+pub(super) struct Normalized<'a> {
+    pub(super) original: &'a [u8],
     pub(super) der: CertificateDer<'static>,
     /// The `TBSCertificate` of the copy.
     body: Vec<u8>,
     /// The `TBSCertificate` of the original, which the signature covers.
-    signed: Vec<u8>,
+    signed: &'a [u8],
 }
 
-impl Normalized {
-    pub(super) fn new(original: &[u8], position: Position) -> Result<Self, Refusal> {
+impl<'a> Normalized<'a> {
+    pub(super) fn new(original: &'a [u8], position: Position) -> Result<Self, Refusal> {
         let certificate = parse(original)?;
         let [signed, algorithm, signature] = elements(original)?[..] else {
             return Err(Refusal::unreadable("it does not have three parts"));
@@ -73,7 +78,13 @@ impl Normalized {
         {
             let id = encode(OBJECT_IDENTIFIER, &[extension.oid.as_bytes()]);
             let critical = if extension.critical { TRUE } else { &[] };
-            let value = encode(OCTET_STRING, &[extension.value]);
+            let value = if extension.oid == OID_X509_EXT_SUBJECT_ALT_NAME {
+                let mut names = elements(extension.value)?;
+                names.retain(|name| !HIDDEN_NAME_TAGS.iter().any(|tag| name.starts_with(&[*tag])));
+                encode(OCTET_STRING, &[&encode(SEQUENCE, &names)])
+            } else {
+                encode(OCTET_STRING, &[extension.value])
+            };
             extensions.extend(encode(SEQUENCE, &[&id, critical, &value]));
         }
         let extensions = encode(EXTENSIONS_TAG, &[&encode(SEQUENCE, &[&extensions])]);
@@ -83,8 +94,27 @@ impl Normalized {
         Ok(Self {
             der: encode(SEQUENCE, &[&body, algorithm, signature]).into(),
             body,
-            signed: signed.to_vec(),
+            signed,
+            original,
         })
+    }
+
+    /// The copies of a presented chain, the leaf first. Unreadable intermediates are left out, and so is one whose
+    /// copy repeats an earlier one: each copy then has exactly one original.
+    pub(super) fn chain(
+        leaf: &'a [u8],
+        intermediates: &'a [CertificateDer<'a>],
+    ) -> Result<Vec<Self>, Refusal> {
+        let mut chain = vec![Self::new(leaf, Position::Leaf)?];
+        for copy in intermediates
+            .iter()
+            .filter_map(|der| Self::new(der, Position::Issuer).ok())
+        {
+            if chain.iter().all(|earlier| earlier.body != copy.body) {
+                chain.push(copy);
+            }
+        }
+        Ok(chain)
     }
 }
 
@@ -128,14 +158,14 @@ fn encode(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
 #[derive(Debug)]
 pub(super) struct OverOriginal<'a> {
     pub(super) algorithm: &'a dyn SignatureVerificationAlgorithm,
-    /// The leaf comes first, so that its signature is never checked against another certificate's original.
-    pub(super) chain: &'a [Normalized],
+    /// From [`Normalized::chain`].
+    pub(super) chain: &'a [Normalized<'a>],
 }
 
 impl SignatureVerificationAlgorithm for OverOriginal<'_> {
     fn verify_signature(&self, key: &[u8], body: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
         let copy = self.chain.iter().find(|copy| copy.body == body);
-        let signed = &copy.ok_or(InvalidSignature)?.signed;
+        let signed = copy.ok_or(InvalidSignature)?.signed;
         self.algorithm.verify_signature(key, signed, signature)
     }
 

@@ -48,6 +48,8 @@ pub(super) enum Defect {
     WrongPurpose(&'static str),
     #[error("has the unhandled critical extension {0}")]
     CriticalExtension(String),
+    #[error("has name constraints that do not permit {0:?}")]
+    NameNotPermitted(String),
     #[error("has a malformed extension: {0}")]
     Malformed(#[from] x509_parser::error::X509Error),
 }

@@ -12,8 +12,9 @@ use x509_parser::prelude::X509Certificate;
 
 use super::bundle::Bundle;
 use super::certificate::{check_key, name_of, parse};
+use super::constraints;
 use super::issuer::{self, Role};
-use super::normalize::{Normalized, OverOriginal, Position};
+use super::normalize::{Normalized, OverOriginal};
 use super::refusal::{Defect, Refusal};
 use super::revocation::{Crl, CrlFile};
 use super::san::Names;
@@ -81,9 +82,7 @@ impl Trust {
         presented: Presented<'_>,
         revoked: Option<&Crl>,
     ) -> Result<(), Error> {
-        let mut chain = vec![Normalized::new(presented.leaf, Position::Leaf)?];
-        let issuers = presented.intermediates.iter();
-        chain.extend(issuers.filter_map(|der| Normalized::new(der, Position::Issuer).ok()));
+        let chain = Normalized::chain(presented.leaf, presented.intermediates)?;
         let intermediates: Vec<_> = chain[1..].iter().map(|copy| copy.der.clone()).collect();
         let algorithms = self.algorithms.all.iter().map(|&algorithm| OverOriginal {
             algorithm,
@@ -95,7 +94,7 @@ impl Trust {
         // The callback can return only webpki's errors, so the reason is kept here.
         let refusal = Cell::new(None);
         let check = |path: &VerifiedPath<'_>| {
-            check_chain(bundle, path, revoked, presented).map_err(|reason| {
+            check_chain(bundle, path, &chain, revoked, presented).map_err(|reason| {
                 refusal.set(Some(reason));
                 webpki::Error::UnknownIssuer
             })
@@ -120,13 +119,19 @@ impl Trust {
 fn check_chain(
     bundle: &Bundle,
     chain: &VerifiedPath<'_>,
+    copies: &[Normalized<'_>],
     revoked: Option<&Crl>,
-    Presented { role, now, .. }: Presented<'_>,
+    Presented { leaf, role, now, .. }: Presented<'_>,
 ) -> Result<(), Refusal> {
+    let mut below = vec![parse(leaf)?];
     for intermediate in chain.intermediate_certificates() {
-        let der = intermediate.der();
-        let intermediate = parse(&der)?;
-        issuer::check_key_usage(&intermediate).map_err(|defect| blame(&intermediate, defect))?;
+        let copy = copies.iter().find(|copy| copy.der == intermediate.der());
+        let copy = copy.ok_or_else(|| Refusal::unreadable("its CA was not presented"))?;
+        let intermediate = parse(copy.original)?;
+        issuer::check_key_usage(&intermediate)
+            .and_then(|()| constraints::check(&intermediate, &below))
+            .map_err(|defect| blame(&intermediate, defect))?;
+        below.push(intermediate);
     }
     // By address: copies of a CA that differ only in their dates are equal as anchors.
     let mut anchors = bundle.anchors.roots.iter().zip(&bundle.certificates);
@@ -135,6 +140,7 @@ fn check_chain(
         .ok_or_else(|| Refusal::unreadable("its CA is not in the bundle"))?;
     let anchor = parse(der)?;
     issuer::check_anchor(&anchor, chain.intermediate_certificates().count(), role, now)
+        .and_then(|()| constraints::check(&anchor, &below))
         .map_err(|defect| blame(&anchor, defect))?;
     revoked.map_or(Ok(()), |revoked| revoked.check_anchor(&anchor))
 }

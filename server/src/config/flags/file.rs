@@ -173,7 +173,9 @@ impl Contents {
         match &document.root {
             Node::Null => {}
             Node::Map(entries) => contents.add_map("", entries)?,
-            _ => return Err("it is not a map of settings".to_owned()),
+            _ => {
+                return Err("it is not a map of settings: write `key: value`, with a plain space".to_owned());
+            }
         }
         Ok(contents)
     }
@@ -442,6 +444,7 @@ peer-transport-security:
             ("socket-options: [a]", "not a map"),
             ("[1]: a", "line 1: a key is not a string"),
             ("\nname: 'a", "line 2"),
+            ("a:\n\tb: c", "not tabs"),
             ("name: *a", "unknown anchor"),
             ("x: &a [*a]", "unknown anchor"),
             ("<<: a", "needs a map"),

@@ -694,9 +694,7 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 "corrupt-check-time",
                 Duration,
                 "0s",
-                WithoutEffect(
-                    "members compare state hashes every second, and every read verifies checksums",
-                ),
+                WithoutEffect("members compare state hashes every second, and every read verifies checksums"),
                 "",
             ),
             flag(

@@ -87,7 +87,12 @@ impl<'a> Parser<'a> {
                 parser.problem_offset
             );
         }
-        format!("line {}: {problem}", parser.problem_mark.line + 1)
+        let hint = if problem.contains("cannot start any token") {
+            "; indent with spaces, not tabs, and quote a value that starts with @, ` or %"
+        } else {
+            ""
+        };
+        format!("line {}: {problem}{hint}", parser.problem_mark.line + 1)
     }
 }
 
