@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use rcgen::{
-    BasicConstraints, CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, IsCa,
-    KeyUsagePurpose, date_time_ymd,
+    BasicConstraints, CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, GeneralSubtree,
+    IsCa, KeyUsagePurpose, NameConstraints, date_time_ymd,
 };
 use rustls_pki_types::{ServerName, UnixTime};
 use tempfile::TempDir;
@@ -14,8 +14,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::pki::{Certificate, Change, LEAF_NAME, sound, tls_flags, use_https};
-use crate::process::{Daemon, PATIENCE, Ports, eventually, healthy};
+use crate::pki::{Certificate, Change, LEAF_NAME, pem_bundle, sound, tls_flags, use_https};
+use crate::process::{Daemon, PATIENCE, Ports, eventually, healthy, replace};
 
 /// The serial numbers on the CRL. The high bit of the first makes DER pad it with a zero byte.
 const REVOKED: [u64; 3] = [0x81, 2, 3];
@@ -58,6 +58,17 @@ fn unknown_extension(critical: bool) -> impl Change {
     move |params: &mut CertificateParams| params.custom_extensions.push(extension)
 }
 
+fn ca(params: &mut CertificateParams) {
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+}
+
+/// Adds the critical extension 2.5.29.`number`.
+fn critical(number: u64, value: &[u8]) -> impl Change + use<> {
+    let mut extension = CustomExtension::from_oid_content(&[2, 5, 29, number], value.to_vec());
+    extension.set_criticality(true);
+    move |params: &mut CertificateParams| params.custom_extensions.push(extension)
+}
+
 /// A CA bundle and the chains to try against it.
 struct Cases {
     /// Issues the member's own certificate and the CRL.
@@ -82,6 +93,10 @@ impl Cases {
         cases.add_roots(place);
         cases.add_intermediates();
         cases.add_leaves(place);
+        cases.add_version_1(place);
+        cases.add_cas_as_leaves();
+        cases.add_extensions(place);
+        cases.add_uri_constraints();
         cases
     }
 
@@ -182,7 +197,7 @@ impl Cases {
 
     fn add_leaves(&mut self, place: Place) {
         let root = &self.root;
-        let pinned = Certificate::self_signed_leaf();
+        let pinned = Certificate::self_signed_leaf(sound);
         let other_name = root.leaf(|params| params.distinguished_name.push(DnType::CommonName, "other"));
         let common_name = DnType::CustomDnType(vec![2, 5, 4, 3]);
         let two_names = root.leaf(|params| params.distinguished_name.push(common_name, "other"));
@@ -206,6 +221,168 @@ impl Cases {
         ]);
         self.bundle.push(pinned);
     }
+
+    fn add_version_1(&mut self, place: Place) {
+        let (root, impostor) = (&self.root, Certificate::root("root", sound));
+        let v1 = |leaf: Certificate| leaf.as_v1(Some(root));
+        self.chains.extend([
+            // It names no host, so it cannot be a server's.
+            ("v1 leaf", v1(root.leaf(sound)), place != Place::Dialling),
+            ("expired v1 leaf", v1(root.leaf(expired)), false),
+            ("revoked v1 leaf", v1(root.leaf(serial(REVOKED[2]))), false),
+            ("v1 leaf without its key", v1(root.leaf(sound)).stolen(), false),
+            (
+                "v1 leaf signed by another key",
+                root.leaf(sound).as_v1(Some(&impostor)),
+                false,
+            ),
+            (
+                "v1 leaf with its v3 signature",
+                root.leaf(sound).as_v1(None),
+                false,
+            ),
+            (
+                "v1 leaf as an issuer",
+                v1(root.intermediate("v1", sound)).leaf(sound),
+                false,
+            ),
+        ]);
+    }
+
+    fn add_cas_as_leaves(&mut self) {
+        let (root, impostor) = (&self.root, Certificate::root("root", sound));
+        let all_in_one = Certificate::self_signed_leaf(ca);
+        let outdated = Certificate::self_signed_leaf(|params| {
+            ca(params);
+            expired(params);
+        });
+        let pinned = Certificate::root("absent", sound).leaf(sound);
+        let no_ca = |is_ca| {
+            root.intermediate("no CA", |params| params.is_ca = is_ca)
+                .leaf(sound)
+        };
+        self.chains.extend([
+            ("CA as a leaf", root.leaf(ca), true),
+            ("CA as a leaf, signed by another key", impostor.leaf(ca), false),
+            ("self-signed CA in the bundle", all_in_one.clone(), true),
+            ("that CA without its key", all_in_one.clone().stolen(), false),
+            (
+                "self-signed CA of the same name",
+                Certificate::self_signed_leaf(ca),
+                false,
+            ),
+            ("expired self-signed CA in the bundle", outdated.clone(), false),
+            ("leaf in the bundle without its CA", pinned.clone(), true),
+            ("issued by a leaf in the bundle", pinned.leaf(sound), false),
+            ("issued by a leaf", no_ca(IsCa::NoCa), false),
+            ("issued by a leaf with CA:FALSE", no_ca(IsCa::ExplicitNoCa), false),
+        ]);
+        self.bundle.extend([all_in_one, outdated, pinned]);
+    }
+
+    fn add_uri_constraints(&mut self) {
+        let permitting = || critical(30, b"\x30\x0c\xa0\x0a\x30\x08\x86\x06a.test");
+        let excluding = critical(30, b"\x30\x0c\xa1\x0a\x30\x08\x86\x06a.test");
+        let root = self.add_root("root for URIs in a.test", permitting(), true);
+        let only = self.root.intermediate("only a.test", permitting());
+        let except = self.root.intermediate("except a.test", excluding);
+        let leaf = |issuer: &Certificate, uri: &str| {
+            let uri = rcgen::SanType::URI(uri.try_into().expect("a URI"));
+            issuer.leaf(|params| params.subject_alt_names.push(uri))
+        };
+        self.chains.extend([
+            (
+                "URI that the root permits",
+                leaf(&root, "spiffe://a.test/x"),
+                true,
+            ),
+            (
+                "URI outside the root's",
+                leaf(&root.intermediate("free", sound), "spiffe://b.test/x"),
+                false,
+            ),
+            (
+                "URI that the intermediate permits",
+                leaf(&only, "spiffe://a.test/x"),
+                true,
+            ),
+            (
+                "URI outside the intermediate's",
+                leaf(&only, "spiffe://b.test/x"),
+                false,
+            ),
+            (
+                "URI that is not excluded",
+                leaf(&except, "spiffe://b.test/x"),
+                true,
+            ),
+            ("URI that is excluded", leaf(&except, "spiffe://a.test/x"), false),
+            ("URI without a host", leaf(&except, "urn:x"), false),
+        ]);
+    }
+
+    fn add_extensions(&mut self, place: Place) {
+        use ExtendedKeyUsagePurpose::{Any, ClientAuth, CodeSigning};
+        let root = &self.root;
+        let any_policy = || critical(32, b"\x30\x08\x30\x06\x06\x04\x55\x1d\x20\x00");
+        let inhibit_any_policy = critical(54, b"\x02\x01\x00");
+        let explicit_policy = critical(36, b"\x30\x03\x80\x01\x00");
+        let constrained = root.intermediate("constrained", |params| {
+            params.name_constraints = Some(NameConstraints {
+                permitted_subtrees: vec![GeneralSubtree::DnsName("inside.test".to_owned())],
+                excluded_subtrees: Vec::new(),
+            });
+        });
+        let named = |name: &'static str| {
+            constrained.leaf(|params| {
+                ca(params);
+                params
+                    .subject_alt_names
+                    .push(rcgen::SanType::DnsName(name.try_into().expect("a name")));
+            })
+        };
+        self.chains.extend([
+            ("leaf for any purpose", root.leaf(purpose(Any)), true),
+            (
+                "leaf for clients",
+                root.leaf(purpose(ClientAuth)),
+                place != Place::Dialling,
+            ),
+            ("leaf for signing code", root.leaf(purpose(CodeSigning)), false),
+            (
+                "intermediate for any purpose",
+                root.intermediate("any", purpose(Any)).leaf(sound),
+                true,
+            ),
+            (
+                "any purpose below a narrow one",
+                root.intermediate("code", purpose(CodeSigning)).leaf(purpose(Any)),
+                false,
+            ),
+            (
+                "critical policies",
+                root.intermediate("policies", any_policy()).leaf(any_policy()),
+                true,
+            ),
+            (
+                "inhibitAnyPolicy",
+                root.intermediate("inhibiting", inhibit_any_policy).leaf(sound),
+                true,
+            ),
+            (
+                "a required policy is missing",
+                root.intermediate("requiring", explicit_policy).leaf(sound),
+                false,
+            ),
+            (
+                "leaf with an unknown critical extension",
+                root.leaf(unknown_extension(true)),
+                false,
+            ),
+            ("within the name constraints", named("a.inside.test"), true),
+            ("outside the name constraints", named("outside.test"), false),
+        ]);
+    }
 }
 
 /// A member under mutual TLS, and one place at which chains are presented to it.
@@ -217,7 +394,7 @@ struct Member {
     crl: PathBuf,
     /// The peer port of the member's only peer, for [`Place::Dialling`].
     peer: TcpListener,
-    _scratch: TempDir,
+    scratch: TempDir,
 }
 
 /// Both ends of TLS for one chain. They keep their sessions.
@@ -225,6 +402,11 @@ struct Presenter(TlsConnector, TlsAcceptor);
 
 impl Member {
     async fn start(cases: &Cases, place: Place) -> Self {
+        Self::start_without(cases, place, None).await
+    }
+
+    /// Starts without the flag that begins with `omitted`. The system's root CAs are those of `cases`.
+    async fn start_without(cases: &Cases, place: Place, omitted: Option<&str>) -> Self {
         let scratch = tempfile::tempdir().expect("a scratch directory");
         let ports = Ports::free();
         let crl = scratch.path().join("crl");
@@ -251,7 +433,10 @@ impl Member {
             format!("--peer-crl-file={}", crl.display()),
             format!("--peer-cert-allowed-cn={LEAF_NAME}"),
         ]);
-        let daemon = Daemon::start(&flags, &[]);
+        flags.retain(|flag| omitted.is_none_or(|omitted| !flag.starts_with(omitted)));
+        let system_roots = scratch.path().join("system-roots");
+        replace(&system_roots, pem_bundle(&cases.bundle));
+        let daemon = Daemon::start(&flags, &[("SSL_CERT_FILE", system_roots)]);
         if place != Place::Dialling {
             healthy(ports.metrics).await;
         }
@@ -262,7 +447,7 @@ impl Member {
             root: cases.root.clone(),
             crl,
             peer,
-            _scratch: scratch,
+            scratch,
         }
     }
 
@@ -371,6 +556,112 @@ async fn revoking_an_intermediate_takes_effect_despite_earlier_sessions() {
         }
         cases.root.revoke(&[9], &member.crl);
         assert!(!member.accepts(&presenter).await);
+    }
+}
+
+#[tokio::test]
+async fn a_ca_is_replaced_without_a_restart() {
+    for place in [Place::ClientListener, Place::PeerListener, Place::Dialling] {
+        let (cases, next) = (Cases::none(), Certificate::root("next", sound));
+        let mut member = Member::start(&cases, place).await;
+        let [old, new] = [&cases.root, &next].map(|root| member.presenter(&root.leaf(sound)));
+        let prefix = if place == Place::ClientListener {
+            ""
+        } else {
+            "peer-"
+        };
+        let bundle = member.scratch.path().join(format!("{prefix}trusted-ca-file"));
+        assert!(!member.accepts(&new).await);
+
+        // A connection that the member has dialed already still has the former bundle.
+        replace(&bundle, pem_bundle(&[cases.root.clone(), next.clone()]));
+        eventually("trust in the new CA", async || member.accepts(&new).await).await;
+        assert!(member.accepts(&old).await);
+        replace(&bundle, pem_bundle(&[next]));
+        eventually("no trust in the old CA", async || !member.accepts(&old).await).await;
+
+        replace(&bundle, "-----BEGIN CERTIFICATE-----\nAAAA");
+        eventually("trust in the previous bundle", async || {
+            member.accepts(&new).await
+        })
+        .await;
+        let failure = "failed to reload the CA bundle; the previous one stays in use";
+        // The bundle is read at a handshake, and a member dials again only when its connections have ended.
+        let Member { daemon, peer, .. } = &mut member;
+        let closing = async {
+            loop {
+                drop(peer.accept().await);
+            }
+        };
+        tokio::select! {
+            _ = daemon.line(failure) => {}
+            () = closing => {}
+        }
+    }
+}
+
+#[tokio::test]
+async fn without_a_ca_bundle_dialled_peers_are_verified_with_the_systems_roots() {
+    let cases = Cases::none();
+    let member = Member::start_without(&cases, Place::Dialling, Some("--peer-trusted-ca-file")).await;
+    assert!(member.accepts(&member.presenter(&cases.root.leaf(sound))).await);
+    let stranger = Certificate::root("root", sound).leaf(sound);
+    assert!(!member.accepts(&member.presenter(&stranger)).await);
+}
+
+/// etcd did not check the list on its gRPC port when `--listen-client-http-urls` was set.
+#[tokio::test]
+async fn ghsa_3wh4_j44w_pg92_the_revocation_list_applies_on_every_tls_listener() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (root, crl) = (Certificate::root("root", sound), scratch.path().join("crl"));
+    root.revoke(&[1], &crl);
+    let (ports, more) = (Ports::free(), Ports::free());
+    let mut flags = ports.flags(&scratch.path().join("data"));
+    use_https(&mut flags, "-urls=");
+    for prefix in ["", "peer-"] {
+        flags.extend(tls_flags(
+            scratch.path(),
+            prefix,
+            &root.leaf(sound),
+            std::slice::from_ref(&root),
+        ));
+    }
+    let (grpc, http, mixed) = (ports.client, more.client, more.metrics);
+    flags.extend([
+        format!(
+            "--listen-client-urls=https://127.0.0.1:{grpc},http://127.0.0.1:{mixed},https://127.0.0.1:{mixed}"
+        ),
+        format!("--listen-client-http-urls=https://127.0.0.1:{http}"),
+        format!("--client-crl-file={}", crl.display()),
+        format!("--peer-crl-file={}", crl.display()),
+    ]);
+    let mut daemon = Daemon::start(&flags, &[]);
+    daemon.line("ready to serve client requests").await;
+
+    let http2 = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec();
+    let http1 = b"GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n".to_vec();
+    let listeners = [
+        ("client", grpc, &http2),
+        ("client", mixed, &http2),
+        ("client", http, &http1),
+        ("client", ports.metrics, &http1),
+        ("peer", ports.peer, &hello()),
+    ];
+    let [revoked, other] = [7, 8].map(|number| root.leaf(serial(number)).connector(&root));
+    for (_, port, request) in listeners {
+        exchange(port, &revoked, request).await.expect("not revoked yet");
+    }
+    root.revoke(&[1, 7], &crl);
+    for (at, (endpoint, port, request)) in listeners.into_iter().enumerate() {
+        exchange(port, &other, request).await.expect("not revoked");
+        assert!(exchange(port, &revoked, request).await.is_err(), "listener {at}");
+        let line = daemon
+            .line(&format!("rejected connection on {endpoint} endpoint"))
+            .await;
+        assert_eq!(
+            line["error"], "transport: certificate serial 07 revoked",
+            "listener {at}"
+        );
     }
 }
 

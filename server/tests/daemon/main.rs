@@ -2,12 +2,16 @@
 
 mod chains;
 mod command_line;
+mod config_file;
 mod descriptors;
 mod gateway;
 mod kubeadm;
 mod life;
+mod names;
+mod openssl;
 mod pki;
 mod process;
 mod refusals;
 mod secure;
+mod sockets;
 mod stalled_log;

@@ -6,12 +6,15 @@ use std::sync::Arc;
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, IsCa, Issuer, KeyIdMethod,
-    KeyPair, KeyUsagePurpose, RevokedCertParams, date_time_ymd,
+    KeyPair, KeyUsagePurpose, RevokedCertParams, SigningKey, date_time_ymd,
 };
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use crate::process::replace;
 
 /// The common name of every leaf, unless a test changes it.
 pub const LEAF_NAME: &str = "member";
@@ -61,8 +64,8 @@ impl Certificate {
     }
 
     /// A leaf for 127.0.0.1 that is its own issuer.
-    pub fn self_signed_leaf() -> Self {
-        Self::sign(leaf_params(sound), new_key(), None)
+    pub fn self_signed_leaf(change: impl Change) -> Self {
+        Self::sign(leaf_params(change), new_key(), None)
     }
 
     /// Another copy of this root, with the same name and key.
@@ -85,6 +88,36 @@ impl Certificate {
     /// This certificate, presented without its intermediates.
     pub fn alone(mut self) -> Self {
         self.chain.truncate(1);
+        self
+    }
+
+    /// This certificate as X.509 v1, without extensions, and signed by `signer`. Without a signer it keeps the
+    /// signature of the original. Only for presenting: it cannot be written to a file.
+    pub fn as_v1(&self, signer: Option<&Self>) -> Self {
+        const ECDSA_WITH_SHA256: &[u8] = b"\x30\x0a\x06\x08\x2a\x86\x48\xce\x3d\x04\x03\x02";
+        const VERSION_3: &[u8] = b"\xa0\x03\x02\x01\x02";
+        let (_, original) = X509Certificate::from_der(&self.chain[0]).expect("a certificate");
+        let (body, key) = (original.tbs_certificate.as_ref(), original.public_key().raw);
+        let after = |part: &[u8]| {
+            body.windows(part.len())
+                .position(|at| at == part)
+                .expect("a field")
+                + part.len()
+        };
+        let body = der(0x30, &body[after(VERSION_3)..after(key)]);
+        let signature = match signer {
+            Some(signer) => signer.key.sign(&body).expect("a signature"),
+            None => original.signature_value.data.to_vec(),
+        };
+        let signature = der(0x03, &[&[0][..], &signature].concat());
+        let mut changed = self.clone();
+        changed.chain[0] = der(0x30, &[&body, ECDSA_WITH_SHA256, &signature].concat()).into();
+        changed
+    }
+
+    /// This certificate, presented by someone who does not have its key.
+    pub fn stolen(mut self) -> Self {
+        self.key = new_key();
         self
     }
 
@@ -127,10 +160,10 @@ impl Certificate {
             revoked_certs: revoked.collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let staged = file.with_extension("new");
-        let list = list.signed_by(&self.as_issuer()).expect("a valid list");
-        fs::write(&staged, list.der()).expect("writable");
-        fs::rename(&staged, file).expect("writable");
+        replace(
+            file,
+            list.signed_by(&self.as_issuer()).expect("a valid list").der(),
+        );
     }
 
     fn resolver(&self) -> Arc<SingleCertAndKey> {
@@ -158,14 +191,28 @@ impl Certificate {
     }
 }
 
+/// A DER element of less than 64 KiB.
+fn der(tag: u8, contents: &[u8]) -> Vec<u8> {
+    let header = match u16::try_from(contents.len()).expect("short").to_be_bytes() {
+        [0, length @ ..0x80] => vec![tag, length],
+        [0, length] => vec![tag, 0x81, length],
+        [high, low] => vec![tag, 0x82, high, low],
+    };
+    [&header, contents].concat()
+}
+
+/// The text of a file with these CAs.
+pub fn pem_bundle(bundle: &[Certificate]) -> String {
+    bundle.iter().map(|ca| ca.pem.as_str()).collect()
+}
+
 /// Writes `own` and the CA `bundle` into `directory`. Returns the flags that use them for mutual TLS: those for clients
 /// if `prefix` is empty, those for peers if it is `peer-`.
 pub fn tls_flags(directory: &Path, prefix: &str, own: &Certificate, bundle: &[Certificate]) -> Vec<String> {
-    let bundle = bundle.iter().map(|ca| ca.pem.as_str()).collect();
     let files = [
         ("cert-file", own.pem.clone()),
         ("key-file", own.key.serialize_pem()),
-        ("trusted-ca-file", bundle),
+        ("trusted-ca-file", pem_bundle(bundle)),
     ];
     let flags = files.map(|(flag, content)| {
         let file = directory.join(format!("{prefix}{flag}"));

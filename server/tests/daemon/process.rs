@@ -279,3 +279,19 @@ pub fn set_soft_limit(pid: libc::pid_t, resource: libc::__rlimit_resource_t, sof
         );
     }
 }
+
+/// Reports that a test cannot run without `what`. That is a failure if `KELSON_REQUIRE_ALL` is set.
+pub fn skip(what: &str) {
+    assert!(
+        std::env::var_os("KELSON_REQUIRE_ALL").is_none(),
+        "this test needs {what}"
+    );
+    eprintln!("skipped: this test needs {what}");
+}
+
+/// Replaces `file` in one step, as tools that rotate certificates do.
+pub fn replace(file: &Path, contents: impl AsRef<[u8]>) {
+    let staged = file.with_extension("new");
+    std::fs::write(&staged, contents).expect("writable");
+    std::fs::rename(&staged, file).expect("writable");
+}

@@ -22,7 +22,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use crate::process::{Daemon, PATIENCE, Ports, get};
+use crate::process::{Daemon, PATIENCE, Ports, get, replace};
 
 /// A certificate authority and the directory where it puts what it issues.
 pub struct Authority {
@@ -74,10 +74,10 @@ impl Authority {
             key: self.directory.join(format!("{name}.key")),
         };
         // The certificate last and both anew, as tools that rotate certificates do.
-        replace(&pair.key, &key.serialize_pem());
+        replace(&pair.key, key.serialize_pem());
         replace(
             &pair.certificate,
-            &params.signed_by(&key, &self.issuer).expect("well made").pem(),
+            params.signed_by(&key, &self.issuer).expect("well made").pem(),
         );
         pair
     }
@@ -102,12 +102,6 @@ impl Authority {
         fs::write(&file, list.signed_by(&self.issuer).expect("well made").der()).expect("writable");
         file
     }
-}
-
-fn replace(file: &Path, text: &str) {
-    let fresh = file.with_extension("new");
-    fs::write(&fresh, text).expect("writable");
-    fs::rename(&fresh, file).expect("writable");
 }
 
 /// The flags of a client listener under mutual TLS, instead of those in the clear.
@@ -320,7 +314,7 @@ async fn certificates_rotate_while_clients_are_served() {
     let spare = ours.issue("spare");
     let key = scratch.path().join("server.key");
     let good_key = fs::read_to_string(&key).unwrap();
-    replace(&key, &fs::read_to_string(&spare.key).unwrap());
+    replace(&key, fs::read_to_string(&spare.key).unwrap());
     assert_eq!(
         certificate(ports.client, &connector).await,
         before,

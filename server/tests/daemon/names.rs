@@ -1,0 +1,163 @@
+//! Members whose peers have host names. They run in network and mount namespaces of their own, with their own
+//! `/etc/hosts`, so no lookup leaves the test.
+
+use std::fs;
+use std::process::Stdio;
+
+use rcgen::SanType;
+use tempfile::TempDir;
+use tokio::io::AsyncReadExt;
+use tokio::process::{Child, Command};
+
+use crate::pki::{Certificate, sound, tls_flags};
+use crate::process::{Daemon, Ports, skip};
+
+const READY: &str = "ready to serve client requests";
+
+/// A host with the addresses 127.0.0.0/8 and 10.0.0.0/24, all on its loopback interface.
+struct Host {
+    /// Keeps the namespaces until its standard input is closed.
+    holder: Child,
+    scratch: TempDir,
+}
+
+/// Anyone but root needs a user namespace to make the others.
+fn is_root() -> bool {
+    // SAFETY: the call has no arguments and cannot fail.
+    unsafe { libc::geteuid() == 0 }
+}
+
+impl Host {
+    async fn new(hosts: &str) -> Option<Self> {
+        let scratch = tempfile::tempdir().expect("a scratch directory");
+        fs::write(scratch.path().join("hosts"), hosts).expect("writable");
+        let script = "mount --bind hosts /etc/hosts && ip link set lo up && ip address add 10.0.0.1/24 dev lo \
+                      && nsenter --version > /dev/null && echo && exec cat";
+        let mut command = Command::new("unshare");
+        command.args([if is_root() { "-nm" } else { "-rnm" }, "sh", "-c", script]);
+        command
+            .current_dir(scratch.path())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
+        if let Ok(mut holder) = command.kill_on_drop(true).spawn()
+            && holder.stdout.as_mut().expect("piped").read_u8().await.is_ok()
+        {
+            return Some(Self { holder, scratch });
+        }
+        skip("unshare, nsenter, ip and the right to make namespaces");
+        None
+    }
+
+    /// Writes in place, because the mount holds the file and not its name.
+    fn add_hosts(&self, lines: &str) {
+        let file = fs::OpenOptions::new()
+            .append(true)
+            .open(self.scratch.path().join("hosts"));
+        std::io::Write::write_all(&mut file.expect("writable"), lines.as_bytes()).expect("writable");
+    }
+
+    /// Starts member `m<number>`, whose peer port is 238<number>.
+    fn start(&self, number: u16, more: &[String]) -> Daemon {
+        let ports = Ports {
+            client: 2370 + number,
+            peer: 2380 + number,
+            metrics: 2390 + number,
+        };
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--target={}", self.holder.id().expect("running")));
+        if !is_root() {
+            command.args(["--user", "--preserve-credentials"]);
+        }
+        command.args(["--net", "--mount", env!("CARGO_BIN_EXE_kelson")]);
+        command.args(ports.flags(&self.scratch.path().join(format!("m{number}"))));
+        command.arg(format!("--name=m{number}")).args(more);
+        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ETCD_")) {
+            command.env_remove(name);
+        }
+        command.kill_on_drop(true).stdin(Stdio::null());
+        Daemon::spawn(command)
+    }
+
+    /// Starts two members under mutual TLS at these hosts, each with a certificate for one name, and waits until
+    /// they have formed a cluster.
+    async fn form_cluster(&self, hosts: [&str; 2], names: [SanType; 2], more: &[&str]) {
+        let root = Certificate::root("root", sound);
+        let url = |number: u16| format!("https://{}:238{number}", hosts[usize::from(number)]);
+        let mut members = Vec::new();
+        for (number, name) in (0..).zip(names) {
+            let directory = self.scratch.path().join(format!("tls{number}"));
+            fs::create_dir(&directory).expect("writable");
+            let own = root.leaf(|params| params.subject_alt_names = vec![name]);
+            let mut flags = tls_flags(&directory, "peer-", &own, std::slice::from_ref(&root));
+            flags.extend([
+                format!("--listen-peer-urls=https://0.0.0.0:238{number}"),
+                format!("--initial-advertise-peer-urls={}", url(number)),
+                format!("--initial-cluster=m0={},m1={}", url(0), url(1)),
+            ]);
+            flags.extend(more.iter().map(|flag| (*flag).to_owned()));
+            members.push(self.start(number, &flags));
+        }
+        for member in &mut members {
+            member.line(READY).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_founding_member_waits_for_its_own_name() {
+    let Some(host) = Host::new("127.0.0.1 pod\n").await else {
+        return;
+    };
+    let flags = [
+        "--initial-advertise-peer-urls=http://pod:2380",
+        "--initial-cluster=m0=http://pod.service.test:2380",
+    ];
+    let mut member = host.start(0, &flags.map(str::to_owned));
+    let line = member.line("failed to resolve URL Host").await;
+    assert_eq!(line["url"], "http://pod.service.test:2380");
+    // The service's name has an address more than the pod's.
+    host.add_hosts("127.0.0.1 pod.service.test\n::1 pod.service.test\n");
+    member.line(READY).await;
+}
+
+#[tokio::test]
+async fn a_joiner_waits_for_the_name_under_which_the_cluster_knows_it() {
+    let Some(host) = Host::new("127.0.0.1 pod\n").await else {
+        return;
+    };
+    let cluster = |own: &str| format!("--initial-cluster=m0=http://127.0.0.1:2380,m1=http://{own}:2381");
+    let mut founder = host.start(0, &[cluster("pod.service.test")]);
+    founder.line("starting local member").await;
+    let mut joiner = host.start(
+        1,
+        &[cluster("pod"), "--initial-cluster-state=existing".to_owned()],
+    );
+    loop {
+        let line = joiner.line("waiting to join the cluster").await;
+        if line["reason"].as_str().unwrap().contains("failed to resolve") {
+            break;
+        }
+    }
+    host.add_hosts("127.0.0.1 pod.service.test\n");
+    joiner.line(READY).await;
+}
+
+#[tokio::test]
+async fn a_wildcard_certificate_matches_any_reverse_name_of_the_peer() {
+    let hosts = "127.0.0.1 127-0-0-1.clients.test\n127.0.0.1 m0.peers.test\n127.0.0.1 m1.peers.test\n";
+    let Some(host) = Host::new(hosts).await else {
+        return;
+    };
+    let names = [(); 2].map(|()| SanType::DnsName("*.peers.test".try_into().unwrap()));
+    host.form_cluster(["m0.peers.test", "m1.peers.test"], names, &[])
+        .await;
+}
+
+/// Without the gate, a connection to a local address comes from an address that the certificates do not name.
+#[tokio::test]
+async fn set_member_local_addr_dials_from_the_advertised_address() {
+    let Some(host) = Host::new("").await else { return };
+    let names = [2, 3].map(|last| SanType::IpAddress([10, 0, 0, last].into()));
+    let gate = "--feature-gates=SetMemberLocalAddr=true";
+    host.form_cluster(["10.0.0.2", "10.0.0.3"], names, &[gate]).await;
+}
