@@ -31,6 +31,10 @@ use crate::http::plain_text;
 const HANDSHAKE_GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// The read buffer of a socket, in bytes. Most sockets are idle watches, and tungstenite's default is 128 KiB.
 const READ_BUFFER_BYTES: usize = 8 * 1024;
+/// The longest frame that is sent, in bytes. tungstenite copies each frame into a buffer that never shrinks.
+const FRAME_BYTES_MAX: usize = 64 * 1024;
+/// The bound on that buffer, in bytes. Without one, pongs would fill the memory if a client pings and never reads.
+const WRITE_BUFFER_BYTES_MAX: usize = 2 * FRAME_BYTES_MAX;
 /// How long the closing handshake may take. Without it, unread input would reset the connection, and the client could
 /// lose the last results.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -129,6 +133,8 @@ async fn session(gateway: Gateway, rpc: &'static Rpc, headers: HeaderMap, upgrad
     let Ok(connection) = upgrade.await else { return };
     let config = WebSocketConfig::default()
         .read_buffer_size(READ_BUFFER_BYTES)
+        .write_buffer_size(0)
+        .max_write_buffer_size(WRITE_BUFFER_BYTES_MAX)
         .max_frame_size(Some(gateway.json_bytes_max))
         .max_message_size(Some(gateway.json_bytes_max));
     let socket = Socket::from_raw_socket(TokioIo::new(connection), Role::Server, Some(config)).await;
@@ -174,7 +180,7 @@ async fn read(source: &mut SplitStream<Socket>, requests: &mpsc::Sender<Bytes>) 
     }
 }
 
-/// Makes the call and sends its results, a long one as several frames. Returns the code to close the socket with.
+/// Makes the call and sends its results. Returns the code to close the socket with.
 async fn respond(
     gateway: &Gateway,
     rpc: &'static Rpc,
@@ -194,8 +200,7 @@ async fn respond(
             loop {
                 match call.next().await {
                     Ok(Some(piece)) => {
-                        sink.send(frame(piece.json, is_between_messages, piece.is_last))
-                            .await?;
+                        send(sink, piece.json, is_between_messages, piece.is_last).await?;
                         is_between_messages = piece.is_last;
                     }
                     Ok(None) => return Ok(CloseCode::Normal),
@@ -207,15 +212,26 @@ async fn respond(
         }
         Err(failure) => failure.to_json(),
     };
-    sink.send(frame(error.into(), true, true)).await?;
+    send(sink, error.into(), true, true).await?;
     Ok(CloseCode::Normal)
 }
 
-/// Returns one frame of a text message, without the newline that ends a line of a stream.
-fn frame(mut json: Bytes, is_first: bool, is_last: bool) -> Message {
+/// Sends a part of a text message, without the newline that ends a line of a stream.
+async fn send(
+    sink: &mut SplitSink<Socket, Message>,
+    mut json: Bytes,
+    is_first: bool,
+    is_last: bool,
+) -> Result<(), Error> {
     if json.ends_with(b"\n") {
         json.truncate(json.len() - 1);
     }
-    let kind = if is_first { Data::Text } else { Data::Continue };
-    Message::Frame(Frame::message(json, OpCode::Data(kind), is_last))
+    let mut kind = if is_first { Data::Text } else { Data::Continue };
+    while !json.is_empty() {
+        let payload = json.split_to(json.len().min(FRAME_BYTES_MAX));
+        let frame = Frame::message(payload, OpCode::Data(kind), is_last && json.is_empty());
+        sink.send(Message::Frame(frame)).await?;
+        kind = Data::Continue;
+    }
+    Ok(())
 }

@@ -30,9 +30,13 @@ pub struct Messages<B> {
     limit: usize,
     /// Whether messages may be compressed with gzip.
     accepts_gzip: bool,
+    /// The next message, while it is being decompressed.
+    decompressing: Option<Decompression>,
     /// Counts what comes in.
     tally: Option<Tally>,
 }
+
+type Decompression = Pin<Box<dyn Future<Output = Result<Bytes, ClientError>> + Send + Sync>>;
 
 impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
     /// The messages of `body`, none larger than `limit` bytes.
@@ -43,6 +47,7 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
             partial: BytesMut::new(),
             limit,
             accepts_gzip: false,
+            decompressing: None,
             tally,
         }
     }
@@ -70,9 +75,15 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
     pub async fn single_encoded(&mut self) -> Result<Bytes, ClientError> {
         // grpc-go's words for a call without a message.
         let none = || Err(ClientError::other(Code::Unknown, "EOF"));
-        let message = self.next().await.unwrap_or_else(none)?;
+        let framed = std::future::poll_fn(|cx| self.poll_framed(cx))
+            .await
+            .unwrap_or_else(none)?;
+        // First, so that a call that is left open holds no more than its client has sent.
         self.finish().await;
-        Ok(message)
+        match self.unframe(framed)? {
+            Some(message) => Ok(message),
+            None => self.next().await.unwrap_or_else(none),
+        }
     }
 
     /// Waits for the end of the request side. A reply before it makes our HTTP/2 library reset the stream, and after
@@ -98,13 +109,31 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
 
     fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, ClientError>>> {
         loop {
+            if let Some(decompressing) = &mut self.decompressing {
+                let message = ready!(decompressing.as_mut().poll(cx));
+                self.decompressing = None;
+                return Poll::Ready(Some(message.inspect(|message| self.count(message))));
+            }
+            let Some(framed) = ready!(self.poll_framed(cx)?) else {
+                return Poll::Ready(None);
+            };
+            if let Some(message) = self.unframe(framed)? {
+                return Poll::Ready(Some(Ok(message)));
+            }
+        }
+    }
+
+    fn count(&self, message: &Bytes) {
+        if let Some(tally) = &self.tally {
+            tally.received(message.len());
+        }
+    }
+
+    /// Polls for the next message as it was sent, with its prefix.
+    fn poll_framed(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, ClientError>>> {
+        loop {
             match self.cut() {
-                Ok(Some(message)) => {
-                    if let Some(tally) = &self.tally {
-                        tally.received(message.len());
-                    }
-                    return Poll::Ready(Some(Ok(message)));
-                }
+                Ok(Some(framed)) => return Poll::Ready(Some(Ok(framed))),
                 Ok(None) => {}
                 Err(error) => return Poll::Ready(Some(Err(error))),
             }
@@ -124,15 +153,14 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
         }
     }
 
-    /// Takes a whole message out of what has arrived; without one, `chunk` is empty afterwards.
+    /// Takes a whole message with its prefix out of what has arrived; without one, `chunk` is empty afterwards.
     fn cut(&mut self) -> Result<Option<Bytes>, ClientError> {
         if self.partial.is_empty() {
             let length = message_length(&self.chunk, self.limit)?;
             if let Some(length) = length
                 && self.chunk.len() >= PREFIX_BYTES + length
             {
-                let framed = self.chunk.split_to(PREFIX_BYTES + length);
-                return self.unframe(framed).map(Some);
+                return Ok(Some(self.chunk.split_to(PREFIX_BYTES + length)));
             }
         }
         loop {
@@ -140,8 +168,7 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
             let wanted = PREFIX_BYTES + length.unwrap_or(0);
             let missing = wanted.saturating_sub(self.partial.len());
             if missing == 0 && length.is_some() {
-                let framed = std::mem::take(&mut self.partial).freeze();
-                return self.unframe(framed).map(Some);
+                return Ok(Some(std::mem::take(&mut self.partial).freeze()));
             }
             if self.chunk.is_empty() {
                 return Ok(None);
@@ -152,13 +179,19 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
         }
     }
 
-    /// Removes the prefix of a complete message, and decompresses the message if the prefix says so.
-    fn unframe(&self, mut framed: Bytes) -> Result<Bytes, ClientError> {
+    /// Removes the prefix of a complete message. For a compressed one, sets `decompressing` and returns `None`.
+    fn unframe(&mut self, mut framed: Bytes) -> Result<Option<Bytes>, ClientError> {
         let format = framed[0];
         framed.advance(PREFIX_BYTES);
         let text = match format {
-            0 => return Ok(framed),
-            1 if self.accepts_gzip => return gzip::decompress(&framed, self.limit),
+            0 => {
+                self.count(&framed);
+                return Ok(Some(framed));
+            }
+            1 if self.accepts_gzip => {
+                self.decompressing = Some(Box::pin(gzip::decompress(framed, self.limit)));
+                return Ok(None);
+            }
             1 => "grpc: compressed flag set with identity or empty encoding".to_owned(),
             _ => format!("grpc: received unexpected payload format {format}"),
         };

@@ -1,14 +1,40 @@
 //! Decompression of a request message, with grpc-go's errors.
+//!
+//! A message can expand a thousandfold, so only short ones are decompressed on the runtime, which also runs Raft.
 
 use std::io::{ErrorKind, Read};
 
 use bytes::Bytes;
 use flate2::bufread::MultiGzDecoder;
+use tokio::sync::Semaphore;
 
 use crate::status::{ClientError, Code};
 
-/// Returns the decompressed `message`. Stops one byte after `limit` bytes, however far the input would expand.
-pub(super) fn decompress(message: &[u8], limit: usize) -> Result<Bytes, ClientError> {
+/// The longest message that is decompressed on the runtime, in bytes before and after.
+const INLINE_COMPRESSED_BYTES_MAX: usize = 4 * 1024;
+const INLINE_PLAIN_BYTES_MAX: usize = 32 * 1024;
+
+/// Two longer messages are decompressed at a time, on the blocking pool. The others wait, still compressed.
+static LONG_DECOMPRESSIONS: Semaphore = Semaphore::const_new(2);
+
+/// Returns the decompressed `message`, which may have up to `limit` bytes.
+pub(super) async fn decompress(message: Bytes, limit: usize) -> Result<Bytes, ClientError> {
+    if message.len() <= INLINE_COMPRESSED_BYTES_MAX {
+        match inflate(&message, limit.min(INLINE_PLAIN_BYTES_MAX)) {
+            Err(error) if error.code() == Code::ResourceExhausted => {}
+            result => return result,
+        }
+    }
+    let permit = LONG_DECOMPRESSIONS.acquire().await;
+    let inflating = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        inflate(&message, limit)
+    });
+    inflating.await.unwrap_or(Err(ClientError::Stopped))
+}
+
+/// Stops one byte after `limit` bytes, however far the input would expand.
+fn inflate(message: &[u8], limit: usize) -> Result<Bytes, ClientError> {
     let mut decoder = MultiGzDecoder::new(message);
     let has_header = decoder.header().is_some();
     let mut plain = Vec::new();

@@ -304,6 +304,15 @@ async fn gzip_is_accepted_and_the_size_limit_applies_after_it() {
     ] {
         assert_eq!(connection.put(encoding, framed(format, message)).await, status);
     }
+    let (response, mut body) = connection
+        .begin("/etcdserverpb.Lease/LeaseKeepAlive", "gzip")
+        .await;
+    let keepalive = framed(1, &gzip(&pb::LeaseKeepAliveRequest { id: 7 }.encode_to_vec()));
+    body.send_data(keepalive.repeat(2).into(), true)
+        .expect("the stream is open");
+    let (data, status) = finish(response).await;
+    let second = pb::LeaseKeepAliveResponse::decode(&data[data.len() / 2 + 5..]).expect("two responses");
+    assert_eq!((second.id, status.as_str()), (7, "0 "));
     let stored = cluster.client(0).get("k").await.expect("the key exists");
     assert!(stored.value == value && stored.version == 3);
 }

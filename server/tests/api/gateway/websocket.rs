@@ -2,7 +2,7 @@
 
 use futures::{SinkExt, StreamExt};
 use serde_json::{Value, json};
-use tokio::io::BufReader;
+use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
@@ -120,4 +120,26 @@ async fn a_unary_call_sends_one_message_and_closes() {
         socket.exchange(json!({})).await,
         json!({"code": 3, "message": "etcdserver: key is not provided"})
     );
+}
+
+#[tokio::test]
+async fn pings_whose_pongs_are_not_read_cost_no_memory() {
+    if !Difference::BoundedMemory.applies() {
+        return;
+    }
+    let cluster = Cluster::fresh(1, &[]).await;
+    let (mut socket, _) = Socket::open(&cluster, "/v3/lease/keepalive", &[]).await;
+    socket.exchange(json!({})).await;
+    let before = cluster.resident_bytes(0).expect("the member runs");
+    // The longest ping, with a mask of zero.
+    let pings = [&[0x89, 0x80 | 125][..], &[0; 4 + 125]].concat().repeat(8 * 1024);
+    for _ in 0..32 {
+        let written = in_time("a write", socket.0.get_mut().write_all(&pings)).await;
+        written.expect("the socket is open");
+    }
+    let growth = cluster
+        .resident_bytes(0)
+        .expect("the member runs")
+        .saturating_sub(before);
+    assert!(growth < 12 << 20, "grew by {growth} bytes");
 }
