@@ -18,9 +18,12 @@ async fn a_watch_outlives_its_request_body_and_sends_each_response_as_one_chunk(
     client.put("k", &value).await;
     let put = &connection.result().await["result"]["events"][0];
     assert!(put.get("type").is_none() && unbase64(&put["kv"]["value"]) == value.as_bytes());
+    client.put("k", &value).await;
+    let update = &connection.result().await["result"]["events"][0];
+    assert!(update["prev_kv"] == put["kv"]);
     client.delete("k").await;
     let delete = &connection.result().await["result"]["events"][0];
-    assert!(delete["type"] == "DELETE" && delete["prev_kv"] == put["kv"]);
+    assert!(delete["type"] == "DELETE" && delete["prev_kv"] == update["kv"]);
 }
 
 #[tokio::test]
