@@ -194,7 +194,7 @@ pub struct PeerMetrics {
     pub round_trip: Histogram,
     /// Number of open outbound connections to the peer.
     pub links: Gauge,
-    /// Number of times that the last open connection to the peer ended.
+    /// Number of times that the peer became unreachable.
     pub disconnections: Counter,
     /// Duration of the snapshot transfers that the peer completed.
     pub snapshots_sent: Histogram,
@@ -268,9 +268,7 @@ impl OpenConnection {
 
 impl Drop for OpenConnection {
     fn drop(&mut self) {
-        if self.0.links.add(-1) == 0 {
-            self.0.disconnections.add(1);
-        }
+        self.0.links.add(-1);
     }
 }
 
@@ -309,15 +307,12 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_link_to_break_is_a_disconnection() {
+    fn a_connection_counts_until_it_is_dropped() {
         let peer = Arc::new(PeerMetrics::default());
-        let (first, second) = (
-            OpenConnection::new(peer.clone()),
-            OpenConnection::new(peer.clone()),
-        );
+        let [first, second] = [(); 2].map(|()| OpenConnection::new(peer.clone()));
         drop(first);
-        assert_eq!((peer.links.get(), peer.disconnections.get()), (1, 0));
+        assert_eq!(peer.links.get(), 1);
         drop(second);
-        assert_eq!((peer.links.get(), peer.disconnections.get()), (0, 1));
+        assert_eq!(peer.links.get(), 0);
     }
 }

@@ -145,10 +145,10 @@ impl Directory {
         });
     }
 
-    /// Records that `peer` cannot be reached, or is not a member any more.
-    pub(crate) fn disconnected(&self, peer: u64) {
+    /// Records that `peer` cannot be reached, or is not a member any more. Returns whether it was connected.
+    pub(crate) fn disconnected(&self, peer: u64) -> bool {
         self.contacts
-            .send_if_modified(|contacts| contacts.remove(&peer).is_some());
+            .send_if_modified(|contacts| contacts.remove(&peer).is_some())
     }
 
     /// Returns a receiver of the connected peers.

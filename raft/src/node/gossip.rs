@@ -111,7 +111,9 @@ impl Gossip {
             let began = Instant::now();
             if let Err(error) = self.exchange_on_one_connection(peer).await {
                 guard.unreachable(peer);
-                self.context.directory.disconnected(peer);
+                if self.context.directory.disconnected(peer) {
+                    self.context.metrics.peer(peer).disconnections.add(1);
+                }
                 let peer = format!("{peer:x}");
                 if !guard.is_admitted() && !std::mem::replace(&mut is_logged, true) {
                     tracing::info!(
@@ -140,8 +142,6 @@ impl Gossip {
         if connection.feature_level_max == FeatureLevel::One.number() {
             return Ok(());
         }
-        // An idle connection is not a sign of life for the `active_peers` metric.
-        connection.stop_counting();
         let mut is_first = true;
         loop {
             // Nothing is due between two exchanges, so whatever the read returns ends the connection.

@@ -252,6 +252,12 @@ impl Node {
         others.map(|id| (id, self.inner.metrics.peer(id))).collect()
     }
 
+    /// Whether this member is connected to `peer`. It notices a closed connection immediately, also in an idle cluster.
+    pub fn is_connected_to(&self, peer: u64) -> bool {
+        let contacts = self.inner.changes.local.context.directory.contacts();
+        contacts.borrow().contains_key(&peer)
+    }
+
     /// Returns a receiver of `(leader, term)` that wakes when either changes.
     pub fn leader_changes(&self) -> watch::Receiver<(u64, u64)> {
         self.inner.leader_changes.clone()

@@ -256,7 +256,7 @@ fn peers(text: &mut Text, node: &Node) {
             }
         }
     }
-    reachable(text, &own, &peers);
+    reachable(text, node, &own);
     text.counter(
         "etcd_server_heartbeat_send_failures_total",
         "Heartbeats that could not be sent.",
@@ -267,32 +267,27 @@ fn peers(text: &mut Text, node: &Node) {
     );
 }
 
-fn reachable<P: AsRef<PeerMetrics>>(text: &mut Text, own: &str, peers: &[(String, P)]) {
-    let active = |peer: &PeerMetrics| u64::from(peer.links.get() > 0);
+fn reachable(text: &mut Text, node: &Node, own: &str) {
     let families = [
-        (
-            "etcd_network_known_peers",
-            "gauge",
-            "Members this one knows.",
-            (|_| 1) as fn(&PeerMetrics) -> u64,
-        ),
+        ("etcd_network_known_peers", "gauge", "Members this one knows."),
         (
             "etcd_network_active_peers",
             "gauge",
             "Members this one is connected to.",
-            active,
         ),
         (
             "etcd_network_disconnected_peers_total",
             "counter",
-            "Times the last connection to a member broke.",
-            |peer| peer.disconnections.get(),
+            "Times that a member became unreachable.",
         ),
     ];
-    for (name, kind, help, value) in families {
+    let peers = node.peer_metrics();
+    for (column, (name, kind, help)) in families.into_iter().enumerate() {
         text.family(name, kind, help);
-        for (id, meters) in peers {
-            text.sample(name, &[("Local", own), ("Remote", id)], value(meters.as_ref()));
+        for (id, meters) in &peers {
+            let values = [1, node.is_connected_to(*id).into(), meters.disconnections.get()];
+            let remote = format!("{id:x}");
+            text.sample(name, &[("Local", own), ("Remote", &remote)], values[column]);
         }
     }
 }

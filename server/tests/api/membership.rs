@@ -310,12 +310,22 @@ async fn with_one_of_three_down_only_that_one_may_be_removed() {
     );
     let client = cluster.client(leader);
     let before = client.member_list().await.members;
+    let series = format!(
+        "etcd_network_active_peers{{Local=\"{:x}\",Remote=\"{down_id:x}\"}}",
+        client.member_id().await
+    );
+    // The leader dials a new connection for appends, which nothing reads or writes while the cluster is idle.
+    cluster.kill(down);
+    cluster.restart(down).await;
+    client.put("k", "v").await;
+    eventually("the cluster to settle", || async {
+        let index = client.status().await.expect("status succeeds").raft_index;
+        tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+        (client.status().await.expect("status succeeds").raft_index == index).then_some(())
+    })
+    .await;
     cluster.kill(down);
     eventually("the leader to notice the loss", || async {
-        let series = format!(
-            "etcd_network_active_peers{{Local=\"{:x}\",Remote=\"{down_id:x}\"}}",
-            client.member_id().await
-        );
         (Scrape::of(&cluster, leader).await.value(&series) == 0.0).then_some(())
     })
     .await;
