@@ -44,9 +44,63 @@ pub enum Rejected {
     /// The command is an older copy of one that has been applied, or its session is over.
     #[error("duplicate of a command that has been applied")]
     Duplicate,
-    /// The feature level cannot rise during a downgrade, nor fall outside of one.
-    #[error("the feature level cannot change in that direction")]
+    /// The feature level cannot rise during a downgrade, nor fall outside of one; or the command needs a higher level.
+    #[error("the cluster's feature level does not allow this change")]
     FeatureLevel,
+    /// The caller lacks a permission, or a change to users and roles is invalid.
+    #[error(transparent)]
+    Denied(#[from] Denied),
+}
+
+/// Why auth rejected a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Denied {
+    /// The caller lacks a permission or the root role.
+    #[error("permission denied")]
+    Permission,
+    /// The caller has no credentials, or a new user has no name.
+    #[error("user name is empty")]
+    UserEmpty,
+    /// The credentials are older than the user's password.
+    #[error("revision of auth store is old")]
+    OldRevision,
+    /// No user has this name.
+    #[error("user name not found")]
+    UserNotFound,
+    /// A user has this name.
+    #[error("user name already exists")]
+    UserExists,
+    /// A new role has no name.
+    #[error("role name is empty")]
+    RoleEmpty,
+    /// No role has this name.
+    #[error("role name not found")]
+    RoleNotFound,
+    /// A role has this name.
+    #[error("role name already exists")]
+    RoleExists,
+    /// The user does not have the role.
+    #[error("role is not granted to the user")]
+    RoleNotGranted,
+    /// The role has no permission on exactly this range.
+    #[error("permission is not granted to the role")]
+    PermissionNotGranted,
+    /// Auth cannot be enabled without the user `root`.
+    #[error("root user does not exist")]
+    RootUserMissing,
+    /// Auth cannot be enabled unless the user `root` has the role `root`.
+    #[error("root user does not have root role")]
+    RootRoleMissing,
+    /// The change would lock everybody out, or a permission covers no key.
+    #[error("invalid auth management")]
+    InvalidManagement,
+    /// The name of a new user or role is too long.
+    #[error("user and role names are limited to 32 KiB")]
+    NameTooLong,
+    /// Users and roles together would be too large.
+    #[error("users, roles and permissions are limited to 8 MiB in total")]
+    TooLarge,
 }
 
 /// This member's own failure. It must stop: an answer it made up would drift from its peers.

@@ -17,7 +17,7 @@ pub enum FeatureLevel {
     /// Release 6d19d9b. An empty store is at this level, because a new member replays the log from its start.
     #[default]
     One = 1,
-    /// Membership changes, and state record 3.
+    /// Membership changes, auth, and state record 3.
     Two = 2,
 }
 

@@ -15,7 +15,7 @@
 //! |---|---|
 //! | [`etcd`] | Export to and import from etcd's database; etcd's WAL |
 //! | [`store`], [`snapshot`] | The state machine; a checkpoint as a stream of frames |
-//! | [`mvcc`] | In-memory key index, version history and range reads |
+//! | [`mvcc`], [`auth`] | In-memory key index, version history and range reads; users, roles and permissions |
 //! | [`tables`], [`wal`], [`bbolt`] | The checkpoint database, on redb; the Raft log; the file format of etcd's database |
 //! | [`command`], [`disk`] | Replicated commands and their encoding; the file system interface |
 //! | [`error`], [`feature_level`], [`key_value`], [`limits`], [`member`], [`revision`] | Shared types and constants |
@@ -49,6 +49,7 @@
 //!
 //! `docs/internals/file-format.md` specifies the files.
 
+pub mod auth;
 pub mod bbolt;
 pub mod command;
 pub mod disk;

@@ -66,7 +66,9 @@ impl LevelKeeper {
             let none_joins = Role::JoiningVoter
                 .members(self.membership.borrow().membership())
                 .is_empty();
-            (level > FeatureLevel::One && none_joins).then_some(FeatureLevel::One)
+            // A user or role that was added while the downgrade was being enabled blocks it too.
+            (level > FeatureLevel::One && none_joins && self.store.auth().is_empty())
+                .then_some(FeatureLevel::One)
         } else {
             (level < FeatureLevel::MAX && obstacle(&self.store, &self.context).is_none())
                 .then_some(FeatureLevel::MAX)

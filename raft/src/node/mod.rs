@@ -37,9 +37,9 @@ use crate::forward::Forwarder;
 use crate::leader::read_index::LeaderReads;
 use crate::leader::service::LeaderServiceSlot;
 use crate::log::LogThread;
-use crate::membership::MemberChange;
 use crate::membership::origin::ChangeOrigin;
 use crate::membership::rules::Role;
+use crate::membership::{MemberChange, level};
 use crate::metrics::{Metrics, PeerMetrics};
 use crate::pending::PendingProposals;
 use crate::runtime::executor::{Running, Tasks};
@@ -263,7 +263,7 @@ impl Node {
         self.inner.leader_changes.clone()
     }
 
-    /// Returns a receiver of the store's main revision that wakes when apply advances it.
+    /// Returns a receiver of the store's main revision that wakes when apply advances it or changes a permission.
     pub fn applied_revisions(&self) -> watch::Receiver<u64> {
         self.inner.applied_revisions.clone()
     }
@@ -351,6 +351,11 @@ impl Node {
     /// nothing that a peer relies on.
     pub fn is_empty(&self) -> bool {
         self.inner.changes.local.context.amnesia.is_empty()
+    }
+
+    /// Returns what keeps the cluster from feature level 2 and how to remove it, as far as this member can tell.
+    pub fn feature_level_obstacle(&self) -> Option<String> {
+        level::obstacle(self.reader(), &self.inner.changes.local.context)
     }
 
     /// Whether a downgrade is enabled and release 6d19d9b can open this member's files.

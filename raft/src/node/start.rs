@@ -152,7 +152,7 @@ pub(super) async fn start(
     let leader_changes = derive(&base.tasks, election.leadership.clone(), |now| {
         (now.leader, now.term)
     });
-    let applied_revisions = derive(&base.tasks, state.applied.clone(), |now| now.1);
+    let applied_revisions = follow_revisions(&base.tasks, state.applied.clone(), state.reader.clone());
 
     Ok(Inner {
         config: base.config,
@@ -694,6 +694,26 @@ async fn watch_core(raft: Raft, fault: FaultSignal, data_dir: std::path::PathBuf
             return;
         }
     }
+}
+
+/// A watch channel of the store's revision, which also wakes when permissions change.
+fn follow_revisions(
+    tasks: &Tasks,
+    mut applied: watch::Receiver<(Option<LogPosition>, u64)>,
+    store: StoreReader,
+) -> watch::Receiver<u64> {
+    let mut before = (applied.borrow_and_update().1, store.auth_version());
+    let (sender, receiver) = watch::channel(before.0);
+    tasks.spawn(async move {
+        while applied.changed().await.is_ok() {
+            let revision = applied.borrow_and_update().1;
+            let now = (revision, store.auth_version());
+            if std::mem::replace(&mut before, now) != now {
+                sender.send_replace(revision);
+            }
+        }
+    });
+    receiver
 }
 
 /// A watch channel that shows a part of another and wakes only when that part changes.

@@ -3,10 +3,12 @@
 //! A command carries every input that depends on time or randomness (lease ids, terms), because apply must be
 //! deterministic. The proposer has already done all validation that does not depend on the state.
 
+pub mod auth;
 pub mod codec;
 
 use bytes::Bytes;
 
+use self::auth::{Actor, AuthChange};
 use crate::feature_level::FeatureLevel;
 
 /// A replicated change, or a read that must be ordered with changes (a transaction).
@@ -66,6 +68,16 @@ pub enum Command {
         /// The new level.
         level: FeatureLevel,
     },
+    /// Changes users, roles or the auth switch. It needs feature level 2.
+    Auth(Box<AuthChange>),
+    /// A command of an identified user. Any other is anonymous, and apply rejects it if it needs a permission. It
+    /// needs feature level 2.
+    AsUser {
+        /// Who sent it.
+        actor: Actor,
+        /// What to do.
+        command: Box<Command>,
+    },
 }
 
 /// Which [`Command`] it is.
@@ -87,7 +99,7 @@ pub enum CommandKind {
     Alarm,
     /// [`Command::PublishMember`].
     PublishMember,
-    /// [`Command::ClusterVersion`] and [`Command::SetFeatureLevel`].
+    /// The cluster's settings: [`Command::ClusterVersion`], [`Command::SetFeatureLevel`] and [`Command::Auth`].
     ClusterVersion,
 }
 
@@ -118,14 +130,33 @@ impl Command {
             Self::LeaseRevoke { .. } => CommandKind::LeaseRevoke,
             Self::Alarm { .. } => CommandKind::Alarm,
             Self::PublishMember { .. } => CommandKind::PublishMember,
-            Self::ClusterVersion { .. } | Self::SetFeatureLevel { .. } => CommandKind::ClusterVersion,
+            Self::ClusterVersion { .. } | Self::SetFeatureLevel { .. } | Self::Auth(_) => {
+                CommandKind::ClusterVersion
+            }
+            Self::AsUser { command, .. } => command.kind(),
+        }
+    }
+
+    /// Returns the command without its [`Command::AsUser`] wrapper.
+    pub fn inner(&self) -> &Self {
+        match self {
+            Self::AsUser { command, .. } => command.inner(),
+            command => command,
+        }
+    }
+
+    /// Returns the user who sent the command.
+    pub fn actor(&self) -> Option<&Actor> {
+        match self {
+            Self::AsUser { actor, .. } => Some(actor),
+            _ => None,
         }
     }
 
     /// Returns the lowest feature level whose releases can decode this command.
     pub fn feature_level(&self) -> FeatureLevel {
         match self {
-            Self::SetFeatureLevel { .. } => FeatureLevel::Two,
+            Self::SetFeatureLevel { .. } | Self::Auth(_) | Self::AsUser { .. } => FeatureLevel::Two,
             _ => FeatureLevel::One,
         }
     }

@@ -12,10 +12,12 @@ use ring::digest;
 
 use super::export::DIGEST_BYTES;
 use super::schema::{self, STORAGE_VERSION};
+use crate::auth::record::{AuthRecord, RoleRecord, UserRecord};
+use crate::auth::{Auth, STATE_BYTES_MAX};
 use crate::bbolt::{Bucket, Cursor, Reader};
 use crate::command::AlarmKind;
 use crate::disk::{Disk, DiskFile};
-use crate::error::Fault;
+use crate::error::{Denied, Fault};
 use crate::key_value::KeyValue;
 use crate::limits::LEASE_TTL_SECONDS_MAX;
 use crate::revision::Revision;
@@ -48,8 +50,8 @@ pub struct Header {
     pub conf_state: Option<Vec<u8>>,
     /// The active alarms, ordered by member and kind.
     pub alarms: Vec<(u64, AlarmKind)>,
-    /// Whether auth is enabled, or any user or role exists.
-    pub has_auth: bool,
+    /// The users and roles, and whether auth is enabled.
+    pub auth: Auth,
 }
 
 /// An open etcd database.
@@ -146,17 +148,6 @@ impl Database {
         Ok(())
     }
 
-    /// Fails with [`Fault::Unusable`] if the data has auth, which an import would drop.
-    pub fn refuse_auth(&self) -> Result<(), Fault> {
-        if !self.header.has_auth {
-            return Ok(());
-        }
-        Err(self.unusable(
-            "the data has users or roles, and this release does not implement auth; to move it, disable auth in \
-             etcd and delete all users and roles first",
-        ))
-    }
-
     /// Returns the granted TTL of each lease by id, in seconds.
     pub fn leases(&self) -> Result<BTreeMap<i64, i64>, Fault> {
         let mut leases = BTreeMap::new();
@@ -244,17 +235,51 @@ impl Database {
                 .extend((kind != AlarmKind::None).then_some((alarm.member, kind)));
             Some(())
         })?;
-        for name in [schema::AUTH, schema::AUTH_ROLES, schema::AUTH_USERS] {
-            self.for_each(name, |key, value| {
-                header.has_auth |= name != schema::AUTH || (key == schema::AUTH_ENABLED && value != [0]);
-                Some(())
-            })?;
-        }
+        header.auth = self.read_auth()?;
         header.removed_members.sort_unstable();
         header.removed_members.dedup();
         header.alarms.sort_unstable();
         header.alarms.dedup();
         Ok(header)
+    }
+
+    fn read_auth(&self) -> Result<Auth, Fault> {
+        let mut record = AuthRecord::default();
+        self.for_each(schema::AUTH, |key, value| {
+            match (key, value) {
+                (schema::AUTH_ENABLED, [flag @ (0 | 1)]) => record.enabled = *flag == 1,
+                (schema::AUTH_ENABLED, _) => return None,
+                (schema::AUTH_REVISION, _) => record.revision = schema::decode_counter(value)?,
+                _ => {}
+            }
+            Some(())
+        })?;
+        let mut bytes = 0;
+        let mut fits = |value: &[u8]| {
+            bytes += value.len();
+            bytes <= STATE_BYTES_MAX
+        };
+        self.for_each(schema::AUTH_USERS, |key, value| {
+            let user = UserRecord::decode(value)
+                .ok()
+                .filter(|user| user.name.as_bytes() == key)?;
+            record.users.extend(fits(value).then_some(user));
+            Some(())
+        })?;
+        self.for_each(schema::AUTH_ROLES, |key, value| {
+            let role = RoleRecord::decode(value)
+                .ok()
+                .filter(|role| role.name.as_bytes() == key)?;
+            record.roles.extend(fits(value).then_some(role));
+            Some(())
+        })?;
+        if !fits(&[]) {
+            return Err(self.unusable(format!("{}; delete some in etcd first", Denied::TooLarge)));
+        }
+        Auth::from_record(record).ok_or_else(|| {
+            let what = "auth is enabled without a root user, or a name is invalid";
+            Fault::damaged(&self.path, 0, what)
+        })
     }
 }
 

@@ -11,7 +11,7 @@ use crate::bbolt::{Layout, Writer};
 use crate::error::Fault;
 use crate::key_value::KeyValue;
 use crate::revision::Revision;
-use crate::store::bump_row_of;
+use crate::store::Extras;
 use crate::tables::{Meta, ReadTxn, Tables};
 
 /// Bytes of the SHA-256 digest that ends a snapshot.
@@ -36,6 +36,7 @@ pub enum ExportError {
 pub struct Export {
     txn: Arc<ReadTxn>,
     meta: Meta,
+    extras: Extras,
     /// Keeps redb open if a snapshot from the leader replaces the member's database meanwhile.
     tables: Arc<Tables>,
 }
@@ -51,7 +52,13 @@ impl Export {
     pub fn pin(tables: Arc<Tables>) -> Result<Self, Fault> {
         let txn = tables.newest();
         let (meta, _) = txn.state()?;
-        Ok(Self { txn, meta, tables })
+        let extras = Extras::of(&meta, &tables)?;
+        Ok(Self {
+            txn,
+            meta,
+            extras,
+            tables,
+        })
     }
 
     /// The main revision of the checkpoint.
@@ -75,12 +82,9 @@ impl Export {
         progress: &mut dyn FnMut(u64) -> io::Result<()>,
     ) -> Result<Layout, ExportError> {
         self.write_alarms(&mut writer)?;
-        writer.put(schema::AUTH_REVISION, &1_u64.to_be_bytes())?;
-        writer.end_bucket(schema::AUTH)?;
+        self.write_auth(&mut writer)?;
         // `cluster` has no version, because an older etcd panics on a newer one.
-        for empty in [schema::AUTH_ROLES, schema::AUTH_USERS, schema::CLUSTER] {
-            writer.end_bucket(empty)?;
-        }
+        writer.end_bucket(schema::CLUSTER)?;
         self.write_rows(&mut writer, progress)?;
         self.write_leases(&mut writer)?;
         // Every restore sets new members, and that of etcd 3.4 would leave the old ones behind.
@@ -105,12 +109,30 @@ impl Export {
         writer.end_bucket(schema::ALARM)
     }
 
+    /// Writes the three auth buckets. The key of simple tokens stays behind, so a snapshot cannot be used to forge one.
+    fn write_auth(&self, writer: &mut Writer<impl Write>) -> io::Result<()> {
+        let record = self.extras.auth.to_record();
+        if record.enabled {
+            writer.put(schema::AUTH_ENABLED, &[1])?;
+        }
+        writer.put(schema::AUTH_REVISION, &record.revision.to_be_bytes())?;
+        writer.end_bucket(schema::AUTH)?;
+        for role in &record.roles {
+            writer.put(role.name.as_bytes(), &role.encode_to_vec())?;
+        }
+        writer.end_bucket(schema::AUTH_ROLES)?;
+        for user in &record.users {
+            writer.put(user.name.as_bytes(), &user.encode_to_vec())?;
+        }
+        writer.end_bucket(schema::AUTH_USERS)
+    }
+
     fn write_rows(
         &self,
         writer: &mut Writer<impl Write>,
         progress: &mut dyn FnMut(u64) -> io::Result<()>,
     ) -> Result<(), ExportError> {
-        let mut bump_row = bump_row_of(&self.meta);
+        let mut bump_row = self.extras.bump_row;
         let mut rows = self.txn.rows(Revision::default())?;
         let mut key = Vec::new();
         let (mut bytes, mut reported) = (0, 0);

@@ -68,7 +68,7 @@ pub struct Imported {
 /// depends only on the arguments, so members that import the same file have the same rolling hash.
 ///
 /// # Errors
-/// [`Fault::Unusable`] if `source` has auth or lacks the requested revision, [`Fault::Damaged`] if its content
+/// [`Fault::Unusable`] if `source` lacks the requested revision, [`Fault::Damaged`] if its content
 /// is inconsistent, and those of writing. The caller removes the file then.
 pub fn import(
     source: &Database,
@@ -77,7 +77,6 @@ pub fn import(
     import: Import,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Imported, Fault> {
-    source.refuse_auth()?;
     let header = source.header();
     let to_revision = import.rewrite.and_then(|rewrite| rewrite.to_revision);
     let oldest = header.compacted.unwrap_or(0).max(1);
@@ -137,7 +136,7 @@ pub fn import(
         alarms: header.alarms.clone(),
         ..Meta::default()
     };
-    builder.finish(meta, &leases, bump_row)?;
+    builder.finish(meta, &leases, bump_row, &header.auth)?;
     Ok(imported)
 }
 

@@ -446,15 +446,15 @@ fn invalid_content_is_named() {
         ),
         (
             before_key(schema::AUTH_USERS, pair(b"root", b"")),
-            "users or roles",
+            "authUsers bucket has an invalid record",
         ),
         (
             before_key(schema::AUTH_ROLES, pair(b"root", b"")),
-            "users or roles",
+            "authRoles bucket has an invalid record",
         ),
         (
             before_key(schema::AUTH, pair(schema::AUTH_ENABLED, &[1])),
-            "users or roles",
+            "without a root user",
         ),
         (file_of(&[(b"other", Vec::new())]), "not etcd's"),
     ] {

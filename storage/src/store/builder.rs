@@ -16,6 +16,7 @@ use super::leases::Leases;
 use super::recovery::{FIRST_REVISION, add_the_rest};
 use super::sessions::Sessions;
 use super::state::encode_extras;
+use crate::auth::Auth;
 use crate::disk::Disk;
 use crate::error::Fault;
 use crate::feature_level::FeatureLevel;
@@ -180,6 +181,7 @@ impl Builder {
         mut meta: Meta,
         leases: &BTreeMap<i64, i64>,
         bump_row: Option<u64>,
+        auth: &Auth,
     ) -> Result<(), Fault> {
         assert!(bump_row <= self.compacted, "the bump row is not compacted");
         self.hash_values();
@@ -190,7 +192,14 @@ impl Builder {
         meta.compact_scheduled = self.compacted;
         meta.compact_finished = self.compact_finished;
         // No member replays this state from the log, so it need not start at level 1.
-        meta.sessions = encode_extras(FeatureLevel::Two, &Sessions::default(), &self.hash, bump_row);
+        meta.sessions = encode_extras(
+            FeatureLevel::Two,
+            &Sessions::default(),
+            &self.hash,
+            bump_row,
+            auth,
+        );
+        self.hash.replace_auth(&[], auth.encoded());
         let leases = leases.iter().map(|(id, ttl)| (*id, *ttl));
         add_the_rest(&mut self.hash, &Leases::restore(leases.clone()), &meta);
         meta.hash = self.hash.value();

@@ -74,6 +74,11 @@ impl Leases {
         Some(self.by_id.get(&id)?.keys.iter().cloned().collect())
     }
 
+    /// Iterates over the keys of a lease, in no order. A lease that does not exist has none.
+    pub(super) fn attached(&self, id: i64) -> impl Iterator<Item = &Bytes> {
+        self.by_id.get(&id).into_iter().flat_map(|lease| &lease.keys)
+    }
+
     /// Attached keys in order; none if there is no such lease.
     pub fn keys(&self, id: i64) -> Option<Vec<Bytes>> {
         let mut keys = self.keys_unordered(id)?;

@@ -65,7 +65,7 @@ pub use query::{RangeCursor, RangeQuery};
 pub use reader::{ReadView, StoreReader};
 pub use recovery::Opening;
 pub use response::{DeferredResponse, ResponseReads};
-pub(crate) use state::bump_row_of;
+pub(crate) use state::Extras;
 
 #[doc(hidden)]
 pub use crate::{member::MemberRecord, tables::DatabaseSize};

@@ -16,7 +16,8 @@ use super::query::{Basis, RangeQuery, named_revision};
 use super::response::DeferredResponse;
 use super::state::row_missing;
 use super::{HashKv, HistoryBatch, Operations, ReadError, Shared, hash};
-use crate::command::{AlarmKind, Range, Txn};
+use crate::auth::{Actor, Auth};
+use crate::command::{AlarmKind, Command, Range, Txn};
 use crate::error::{Fault, Rejected};
 use crate::feature_level::FeatureLevel;
 use crate::key_value::{KeyValue, key_of};
@@ -46,6 +47,7 @@ impl StoreReader {
         ReadView {
             root: state.index.root(),
             revision: state.revision,
+            auth: state.auth.is_enabled().then(|| Arc::clone(&state.auth)),
             shared: Arc::clone(&self.shared),
             _pin: None,
         }
@@ -58,6 +60,7 @@ impl StoreReader {
         ReadView {
             root: state.index.root(),
             revision: state.revision,
+            auth: state.auth.is_enabled().then(|| Arc::clone(&state.auth)),
             shared: Arc::clone(&self.shared),
             _pin: Some(Arc::new(self.shared.pins.pin(state.revision))),
         }
@@ -98,6 +101,31 @@ impl StoreReader {
     /// All leases with their granted TTL, by id.
     pub fn leases(&self) -> Vec<(i64, i64)> {
         self.shared.state.lock().leases.iter().collect()
+    }
+
+    /// The users and roles, and whether auth is enabled.
+    pub fn auth(&self) -> Arc<Auth> {
+        Arc::clone(&self.shared.state.lock().auth)
+    }
+
+    /// [`Auth::version`] of the present users and roles.
+    pub fn auth_version(&self) -> u64 {
+        self.shared.state.lock().auth.version()
+    }
+
+    /// Whether requests need credentials.
+    pub fn is_auth_enabled(&self) -> bool {
+        self.shared.state.lock().auth.is_enabled()
+    }
+
+    /// Returns the decision that apply would make if `actor` sent `command` now.
+    pub fn authorize(&self, actor: Option<&Actor>, command: &Command) -> Result<(), Rejected> {
+        self.shared.state.lock().authorize(actor, command)
+    }
+
+    /// Decides whether `actor` may renew lease `id`, which takes WRITE on all its keys.
+    pub fn authorize_lease(&self, actor: Option<&Actor>, id: i64) -> Result<(), Rejected> {
+        self.shared.state.lock().authorize_lease(actor, id)
     }
 
     /// Active alarms, by member and kind.
@@ -188,6 +216,16 @@ impl StoreReader {
     /// whole history, so it must not run on an async runtime's thread.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
         hash::kv::hash_kv(&self.shared, revision)
+    }
+
+    /// Returns the HashKV of `revision` from just before it was compacted, if this process remembers it.
+    pub fn hash_before_compaction(&self, revision: i64) -> Option<HashKv> {
+        let state = self.shared.state.lock();
+        let hash = state.compaction_hashes.get(u64::try_from(revision).ok()?)?;
+        Some(HashKv {
+            revision: state.revision,
+            ..hash
+        })
     }
 
     /// The encoded `mvccpb.KeyValue` of one record; none if compaction has removed it.
@@ -383,6 +421,8 @@ pub struct ReadView {
     shared: Arc<Shared>,
     root: IndexRoot,
     revision: u64,
+    /// `None` while auth is disabled.
+    auth: Option<Arc<Auth>>,
     /// Keeps records of this view from being deleted.
     _pin: Option<Arc<Pin>>,
 }
@@ -391,6 +431,12 @@ impl ReadView {
     /// The main revision of this view.
     pub fn revision(&self) -> u64 {
         self.revision
+    }
+
+    /// The users and roles that were in force when the view was taken; `None` if auth was disabled. The view's reads
+    /// do not check them.
+    pub fn auth(&self) -> Option<&Auth> {
+        self.auth.as_deref()
     }
 
     /// Returns the total size in bytes of the live records in `range`, ignoring its limit. Takes two index

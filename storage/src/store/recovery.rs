@@ -16,7 +16,7 @@ use super::apply::key_hints::KeyHints;
 use super::hash::rolling::RollingHash;
 use super::index_file::{Entry, Reader, Unfit};
 use super::leases::Leases;
-use super::state::{State, decode_extras};
+use super::state::{Extras, State};
 use crate::error::Fault;
 use crate::feature_level::FeatureLevel;
 use crate::key_value::{KeyValue, RecordArena};
@@ -92,8 +92,14 @@ pub(super) fn recover(
 ) -> Result<(State, Opening), Fault> {
     let meta = tables.meta()?;
     let damaged = |what: String| Fault::damaged(tables.path(), 0, what);
-    let (feature_level, sessions, log_hash, bump_row) = decode_extras(&meta.sessions)
-        .ok_or_else(|| damaged("the command deduplication table cannot be decoded".into()))?;
+    let Extras {
+        level: feature_level,
+        sessions,
+        hash: mut log_hash,
+        bump_row,
+        auth,
+    } = Extras::of(&meta, &tables)?;
+    log_hash.replace_auth(&[], auth.encoded());
     let checkpoint = Checkpoint {
         tables: &tables,
         meta: &meta,
@@ -163,8 +169,11 @@ pub(super) fn recover(
         cluster_version: meta.cluster_version,
         feature_level,
         bump_row,
+        auth: Arc::new(auth),
+        lease_writers: Default::default(),
         sessions,
         hash: rebuilt.hash,
+        compaction_hashes: Default::default(),
         operations: Operations::default(),
         newest_level_2_entry: None,
         index_file: file_revision,

@@ -6,12 +6,15 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::Operations;
+use super::apply::auth::LeaseWriters;
 use super::apply::key_hints::KeyHints;
+use super::hash::compactions::CompactionHashes;
 use super::hash::rolling::RollingHash;
 use super::index_file::Moment;
 use super::leases::Leases;
 use super::outcome::Event;
 use super::sessions::Sessions;
+use crate::auth::Auth;
 use crate::command::codec::DecodeError;
 use crate::command::{AlarmKind, Command};
 use crate::error::Fault;
@@ -58,8 +61,12 @@ pub(super) struct State {
     /// The revision of etcd's bump row: a row without a key that a restore with `--bump-revision` leaves. It is
     /// in no table, but counts in HashKV and in exports. It is at most `compacted`, and needs level 2.
     pub bump_row: Option<u64>,
+    /// Users and roles. Anything but the default needs level 2.
+    pub auth: Arc<Auth>,
+    pub lease_writers: LeaseWriters,
     pub sessions: Sessions,
     pub hash: RollingHash,
+    pub compaction_hashes: CompactionHashes,
     /// Operation counts since the process started; not replicated.
     pub operations: Operations,
     /// Index of the newest entry applied by this process that has a command of level 2; not replicated.
@@ -167,7 +174,13 @@ impl State {
             revision: self.revision,
             compact_scheduled: self.compacted,
             compact_finished,
-            sessions: encode_extras(self.feature_level, &self.sessions, &self.hash, self.bump_row),
+            sessions: encode_extras(
+                self.feature_level,
+                &self.sessions,
+                &self.hash,
+                self.bump_row,
+                &self.auth,
+            ),
             hash: self.hash.value(),
             members: self.members.values().cloned().collect(),
             removed_members: self.removed_members.iter().copied().collect(),
@@ -226,36 +239,59 @@ pub(super) fn row_missing(tables: &Tables, revision: Revision) -> Fault {
 }
 
 /// Encodes the bytes of [`Meta::sessions`]: `feature level u8 | log part of the rolling hash u64 | sessions |
-/// [bump row u64]`, big-endian.
+/// [bump row u64 | [auth]]`, big-endian. A bump row of 0 is none.
 pub(super) fn encode_extras(
     level: FeatureLevel,
     sessions: &Sessions,
     hash: &RollingHash,
     bump_row: Option<u64>,
+    auth: &Auth,
 ) -> Bytes {
     let mut bytes = BytesMut::new();
     bytes.put_u8(level as u8);
     bytes.put_u64(hash.log());
     sessions.encode(&mut bytes);
-    if let Some(revision) = bump_row {
-        bytes.put_u64(revision);
+    if bump_row.is_some() || !auth.encoded().is_empty() {
+        bytes.put_u64(bump_row.unwrap_or(0));
+        bytes.put_slice(auth.encoded());
     }
     bytes.freeze()
 }
 
-/// Decodes the output of [`encode_extras`]. Empty input is the state before the first checkpoint.
-pub(super) fn decode_extras(mut bytes: &[u8]) -> Option<(FeatureLevel, Sessions, RollingHash, Option<u64>)> {
-    if bytes.is_empty() {
-        return Some(Default::default());
-    }
-    let level = FeatureLevel::of(bytes.try_get_u8().ok()?.into())?;
-    let hash = RollingHash::restore(bytes.try_get_u64().ok()?);
-    let sessions = Sessions::decode(&mut bytes)?;
-    let bump_row = bytes.try_get_u64().ok();
-    bytes.is_empty().then_some((level, sessions, hash, bump_row))
+/// The content of [`Meta::sessions`].
+#[derive(Default)]
+pub(crate) struct Extras {
+    pub(super) level: FeatureLevel,
+    pub(super) sessions: Sessions,
+    pub(super) hash: RollingHash,
+    pub(crate) bump_row: Option<u64>,
+    pub(crate) auth: Auth,
 }
 
-/// Returns the revision of the bump row that a checkpoint records.
-pub(crate) fn bump_row_of(meta: &Meta) -> Option<u64> {
-    decode_extras(&meta.sessions).and_then(|(.., bump_row)| bump_row)
+impl Extras {
+    /// Decodes those of a checkpoint of `tables`.
+    pub(crate) fn of(meta: &Meta, tables: &Tables) -> Result<Self, Fault> {
+        Self::decode(&meta.sessions).ok_or_else(|| {
+            let what = "the command deduplication table or the users and roles cannot be decoded";
+            Fault::damaged(tables.path(), 0, what)
+        })
+    }
+
+    /// Decodes the output of [`encode_extras`]. Empty input is the state before the first checkpoint.
+    fn decode(mut bytes: &[u8]) -> Option<Self> {
+        if bytes.is_empty() {
+            return Some(Self::default());
+        }
+        let mut extras = Self {
+            level: FeatureLevel::of(bytes.try_get_u8().ok()?.into())?,
+            hash: RollingHash::restore(bytes.try_get_u64().ok()?),
+            sessions: Sessions::decode(&mut bytes)?,
+            ..Self::default()
+        };
+        if !bytes.is_empty() {
+            extras.bump_row = Some(bytes.try_get_u64().ok()?).filter(|revision| *revision != 0);
+            extras.auth = Auth::decode(bytes)?;
+        }
+        Some(extras)
+    }
 }

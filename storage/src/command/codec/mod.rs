@@ -15,8 +15,11 @@
 //! An unknown kind or flag is an error and is never skipped: a member that cannot decode a committed command
 //! must not report it as applied.
 
+mod auth;
+
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::command::auth::Actor;
 use crate::command::{
     AlarmAction, AlarmKind, Command, CommandId, CommandKind, Compare, CompareOperand, CompareResult,
     DeleteRange, Proposal, Put, Range, SortOrder, SortTarget, Txn, TxnOp,
@@ -74,6 +77,7 @@ fn bytes_guessed(command: &Command) -> usize {
         _ => OTHER_BYTES,
     };
     match command {
+        Command::AsUser { actor, command } => PUT_BYTES + actor.name.len() + bytes_guessed(command),
         Command::Put(put) => of_put(put),
         Command::Txn(txn) => {
             OTHER_BYTES
@@ -139,7 +143,11 @@ impl Iterator for Kinds<'_> {
         let (origin, frame) = frame.split_first_chunk()?;
         let (session, frame) = frame.split_first_chunk()?;
         let (seq, frame) = frame.split_first_chunk()?;
-        let (_low, command) = frame.split_first_chunk::<8>()?;
+        let (_low, mut command) = frame.split_first_chunk::<8>()?;
+        if let [kind::AS_USER, actor @ ..] = command {
+            let (name_bytes, actor) = actor.split_first_chunk()?;
+            command = actor.get(u32::from_le_bytes(*name_bytes) as usize + size_of::<u64>()..)?;
+        }
         let kind = kind::of(*command.first()?)?;
         self.rest = rest;
         let id = CommandId {
@@ -166,6 +174,8 @@ mod kind {
     /// Only as an operation of a transaction.
     pub const RANGE: u8 = 10;
     pub const SET_FEATURE_LEVEL: u8 = 11;
+    pub const AUTH: u8 = 12;
+    pub const AS_USER: u8 = 13;
 
     pub fn of(byte: u8) -> Option<CommandKind> {
         Some(match byte {
@@ -177,7 +187,7 @@ mod kind {
             LEASE_REVOKE => CommandKind::LeaseRevoke,
             ALARM => CommandKind::Alarm,
             PUBLISH_MEMBER => CommandKind::PublishMember,
-            CLUSTER_VERSION | SET_FEATURE_LEVEL => CommandKind::ClusterVersion,
+            CLUSTER_VERSION | SET_FEATURE_LEVEL | AUTH => CommandKind::ClusterVersion,
             _ => return None,
         })
     }
@@ -243,6 +253,17 @@ fn put_command(out: &mut BytesMut, command: &Command) {
         Command::SetFeatureLevel { level } => {
             out.put_u8(kind::SET_FEATURE_LEVEL);
             out.put_u32_le(level.number());
+        }
+        Command::Auth(change) => {
+            out.put_u8(kind::AUTH);
+            auth::put_change(out, change);
+        }
+        Command::AsUser { actor, command } => {
+            out.put_u8(kind::AS_USER);
+            put_bytes(out, actor.name.as_bytes());
+            out.put_u64_le(actor.revision);
+            // The decoder refuses a nested wrapper, and apply ignores all but the outermost.
+            put_command(out, command.inner());
         }
     }
 }
@@ -485,8 +506,24 @@ impl Input {
             kind::SET_FEATURE_LEVEL => Command::SetFeatureLevel {
                 level: FeatureLevel::of(self.u32()?).ok_or(DecodeError("unknown feature level"))?,
             },
+            kind::AUTH => Command::Auth(Box::new(self.auth_change()?)),
+            kind::AS_USER => self.user_command()?,
             _ => return Err(DecodeError("unknown command kind")),
         })
+    }
+
+    fn user_command(&mut self) -> Decoded<Command> {
+        let name = self.slice()?;
+        let name = std::str::from_utf8(&name).map_err(|_| DecodeError("invalid UTF-8"))?;
+        let actor = Actor {
+            name: name.into(),
+            revision: self.u64()?,
+        };
+        if self.bytes.get(self.at) == Some(&kind::AS_USER) {
+            return Err(DecodeError("a command has two users"));
+        }
+        let command = Box::new(self.command()?);
+        Ok(Command::AsUser { actor, command })
     }
 
     fn alarm(&mut self) -> Decoded<Command> {

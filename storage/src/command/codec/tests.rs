@@ -215,3 +215,81 @@ fn nesting_without_end_is_an_error() {
     };
     assert!(decode_batch(&encode_batch(&[proposal])).next().unwrap().is_err());
 }
+
+#[test]
+fn auth_commands_read_back_and_report_the_kind_inside_the_wrapper() {
+    use crate::command::auth::{Access, AuthChange, Permission, Secret};
+    let (name, secret) = (|| "n".to_owned(), || Secret::new(b"s"));
+    let permission = Permission {
+        access: Access::Write,
+        key: vec![1],
+        range_end: vec![2],
+    };
+    let changes = [
+        AuthChange::Enable {
+            token_key: Some(secret()),
+        },
+        AuthChange::Disable,
+        AuthChange::SetTokenKey { token_key: secret() },
+        AuthChange::UserAdd {
+            user: name(),
+            hash: None,
+        },
+        AuthChange::UserDelete { user: name() },
+        AuthChange::UserChangePassword {
+            user: name(),
+            hash: secret(),
+        },
+        AuthChange::UserGrantRole {
+            user: name(),
+            role: "r".into(),
+        },
+        AuthChange::UserRevokeRole {
+            user: name(),
+            role: "r".into(),
+        },
+        AuthChange::RoleAdd { role: name() },
+        AuthChange::RoleDelete { role: name() },
+        AuthChange::RoleGrantPermission {
+            role: name(),
+            permission,
+        },
+        AuthChange::RoleRevokePermission {
+            role: name(),
+            key: vec![1],
+            range_end: vec![2],
+        },
+    ];
+    let commands = changes.map(|change| Command::Auth(Box::new(change)));
+    for (number, command) in (1..).zip(commands.into_iter().chain([Command::Put(Put::default())])) {
+        let (kind, is_change) = (command.kind(), matches!(command, Command::Auth(_)));
+        let (actor, command) = (
+            Actor {
+                name: "u".into(),
+                revision: 7,
+            },
+            Box::new(command),
+        );
+        let id = CommandId {
+            origin: 1,
+            session: 2,
+            seq: 3,
+        };
+        let proposal = Proposal {
+            id,
+            low: 3,
+            command: Command::AsUser { actor, command },
+        };
+        let batch = encode_batch([&proposal]);
+        let (wrapper, inner) = batch[FRAME_OVERHEAD_BYTES..].split_at(14);
+        assert_eq!(wrapper, b"\x0d\x01\0\0\0u\x07\0\0\0\0\0\0\0");
+        assert!(!is_change || inner.starts_with(&[12, number]));
+        assert_eq!(decode_batch(&batch).collect::<Vec<_>>(), [Ok(proposal)]);
+        assert_eq!(kinds(&batch).collect::<Vec<_>>(), [(id, kind)]);
+        let nested = Bytes::from([wrapper, wrapper, inner].concat());
+        assert_eq!(
+            Input::new(nested).command(),
+            Err(DecodeError("a command has two users"))
+        );
+    }
+}

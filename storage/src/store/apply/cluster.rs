@@ -1,5 +1,6 @@
 //! Applies the commands about the cluster: alarms, a member's name and client URLs, and the feature level.
 
+use crate::auth::Auth;
 use crate::command::{AlarmAction, AlarmKind};
 use crate::error::Rejected;
 use crate::feature_level::FeatureLevel;
@@ -55,8 +56,12 @@ impl State {
         if level != self.feature_level && (level < self.feature_level) != self.is_downgrading() {
             return Err(Rejected::FeatureLevel);
         }
-        if level < FeatureLevel::Two && self.bump_row.is_some() {
-            return Err(Rejected::FeatureLevel);
+        if level < FeatureLevel::Two {
+            if self.bump_row.is_some() || !self.auth.is_empty() {
+                return Err(Rejected::FeatureLevel);
+            }
+            // Level 1 has no place for the auth revision.
+            self.set_auth(Auth::default());
         }
         self.hash.replace_feature_level(self.feature_level, level);
         self.feature_level = level;

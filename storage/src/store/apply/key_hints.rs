@@ -21,7 +21,7 @@ impl KeyHints {
     pub fn of<'c>(index: &IndexRoot, commands: impl Iterator<Item = &'c Command>) -> Self {
         let mut keys: Vec<&[u8]> = Vec::new();
         for command in commands {
-            match command {
+            match command.inner() {
                 Command::Put(put) => keys.push(&put.key),
                 Command::Txn(txn) => {
                     let puts = txn.success.iter().filter_map(|op| match op {

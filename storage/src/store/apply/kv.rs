@@ -142,6 +142,7 @@ impl State {
         }
         crate::fail_point!("compactBeforeCommitScheduledCompact");
         self.hash.replace_compacted(self.compacted, Some(revision));
+        self.compaction_hashes.scheduled(self.compacted, revision);
         self.compacted = Some(revision);
         crate::fail_point!("compactAfterCommitScheduledCompact");
         Ok(Applied::Compact)

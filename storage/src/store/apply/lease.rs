@@ -45,6 +45,7 @@ impl State {
         }
         let ttl = self.leases.remove(id).expect("it was there");
         self.hash.remove_lease(id, ttl);
+        self.lease_writers.forget(id);
         effects.push(Effect::LeaseRevoked { id });
         Ok(Ok(Applied::LeaseRevoke))
     }

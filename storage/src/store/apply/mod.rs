@@ -1,10 +1,13 @@
 //! Command execution: how each command changes the [`State`].
 //!
 //! Apply is deterministic: it uses no clock, no randomness, and not the identity of this member. This file
-//! drops duplicates, enforces alarms, dispatches the command and closes its revision. The commands are in
-//! `kv`, `txn`, `lease` and `cluster`. `compare` chooses a transaction's branches, and `key_hints` batches
+//! drops duplicates, enforces alarms, dispatches the command and closes its revision. `auth` checks its permissions.
+//! The commands are in `kv`, `txn`, `lease`, `cluster` and `auth`. `compare` chooses a transaction's branches, and `key_hints` batches
 //! the index lookups of consecutive puts.
 
+pub(super) mod auth;
+#[cfg(test)]
+mod auth_tests;
 mod cluster;
 pub mod compare;
 pub(super) mod key_hints;
@@ -59,7 +62,10 @@ impl State {
             return Ok(());
         }
         let before = self.revision;
-        let result = match self.refused_by_alarm(&command) {
+        let refusal = self
+            .refused_by_alarm(&command)
+            .or_else(|| self.authorize(command.actor(), &command).err());
+        let result = match refusal {
             Some(rejected) => Err(rejected),
             None => self.execute(command, term, &mut responder, effects)?,
         };
@@ -126,6 +132,8 @@ impl State {
                 Ok(Ok(Applied::Done))
             }
             Command::SetFeatureLevel { level } => Ok(self.set_feature_level(level)),
+            Command::Auth(change) => Ok(self.change_auth(*change)),
+            Command::AsUser { command, .. } => self.execute(*command, term, responder, effects),
         }
     }
 
@@ -142,7 +150,9 @@ impl State {
             Command::Alarm { .. }
             | Command::PublishMember { .. }
             | Command::ClusterVersion { .. }
-            | Command::SetFeatureLevel { .. } => (false, false),
+            | Command::SetFeatureLevel { .. }
+            | Command::Auth(_) => (false, false),
+            Command::AsUser { command, .. } => return self.refused_by_alarm(command),
         };
         let active = |kind| self.alarms.iter().any(|(_, active)| *active == kind);
         if changes && active(AlarmKind::Corrupt) {

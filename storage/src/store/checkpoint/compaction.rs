@@ -19,6 +19,7 @@ use crate::limits::{COMPACTION_DEFERRALS_MAX, COMPACTION_ROWS_PER_BATCH};
 use crate::mvcc::history::History;
 use crate::revision::Revision;
 use crate::store::Shared;
+use crate::store::hash::compactions;
 use crate::store::recovery::FIRST_REVISION;
 use crate::tables::Tables;
 
@@ -60,8 +61,9 @@ impl Checkpointer {
     pub(super) fn compaction_step(&mut self, captured: &Captured) -> Result<DeleteBatch, Fault> {
         let mut dead = DeleteBatch::default();
         let scheduled = captured.batch.meta.compact_scheduled;
-        if self.compaction.is_none() && self.finished < scheduled {
-            self.compaction = scheduled.map(|target| Compaction::new(self.finished, target));
+        if let Some(target) = scheduled.filter(|_| self.compaction.is_none() && self.finished < scheduled) {
+            compactions::remember(&self.shared, &captured.tables, target)?;
+            self.compaction = Some(Compaction::new(self.finished, target));
         }
         let Some(compaction) = &mut self.compaction else {
             return Ok(dead);

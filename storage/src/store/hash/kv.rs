@@ -3,9 +3,6 @@
 //!
 //! It is a CRC-32C over the bucket name and, in revision order, each row's revision key and value as etcd
 //! stores them.
-//!
-//! One difference from etcd: the hash at the target of a recent compaction is computed like any other. etcd
-//! caches the hash from that compaction and reports it with the previous compact revision.
 
 use std::collections::HashSet;
 
@@ -40,21 +37,34 @@ pub(in crate::store) fn hash_kv(shared: &Shared, revision: i64) -> Result<HashKv
         if compacted > Some(at) {
             return Err(Rejected::Compacted.into());
         }
-        let mut forgotten = Forgotten::find(shared, at, compacted)?;
-        // etcd indexes the bump row as a live key, so every compaction keeps it.
-        forgotten.keeps_any |= bump_row.is_some();
-        let hash = hash_rows(shared, at, &forgotten, bump_row)?;
+        let hash = hash_between(shared, compacted, at, bump_row)?;
         // A new compaction, or a snapshot in place of the state, may have deleted rows between the passes: then it decides anew.
         let state = shared.state.lock();
         if (state.compacted, state.generation) == (compacted, generation) {
             return Ok(HashKv {
-                hash,
-                compact_revision: compacted.map_or(-1, |compacted| compacted as i64),
-                hash_revision: at,
                 revision: present,
+                ..hash
             });
         }
     }
+}
+
+/// Computes the hash at revision `at` for the compact revision `compacted`. No later compaction may delete rows meanwhile.
+pub(super) fn hash_between(
+    shared: &Shared,
+    compacted: Option<u64>,
+    at: u64,
+    bump_row: Option<u64>,
+) -> Result<HashKv, Fault> {
+    let mut forgotten = Forgotten::find(shared, at, compacted)?;
+    // etcd indexes the bump row as a live key, so every compaction keeps it.
+    forgotten.keeps_any |= bump_row.is_some();
+    Ok(HashKv {
+        hash: hash_rows(shared, at, &forgotten, bump_row)?,
+        compact_revision: compacted.map_or(-1, |compacted| compacted as i64),
+        hash_revision: at,
+        revision: at,
+    })
 }
 
 /// Which rows the hash leaves out, among those at or below the compact revision.

@@ -4,7 +4,7 @@
 //! It has two parts:
 //!
 //! * `live` is a sum over the current state: each live key with its revisions, version, lease and size;
-//!   leases; alarms; members; the cluster version; the feature level; the compact revision. A sum is
+//!   leases; alarms; members; the cluster version; the feature level; users and roles; the compact revision. A sum is
 //!   order-independent and supports removal, so startup can recompute it from the index and detect rows that
 //!   the database has lost. It excludes values, because removing an old value would require reading it.
 //! * `log` covers the values. It is folded over the bytes of every record, and over every command id and
@@ -100,6 +100,15 @@ impl RollingHash {
         self.replace(part(old), part(new));
     }
 
+    /// Replaces the encoded users and roles. Those of a new cluster are empty and contribute nothing.
+    pub fn replace_auth(&mut self, old: &[u8], new: &[u8]) {
+        let part = |encoded: &[u8]| match encoded {
+            [] => 0,
+            encoded => hash_bytes(Kind::Auth, encoded),
+        };
+        self.replace(part(old), part(new));
+    }
+
     /// Replaces the compact revision.
     pub fn replace_compacted(&mut self, old: Option<u64>, new: Option<u64>) {
         let part = |compacted: Option<u64>| {
@@ -144,6 +153,7 @@ enum Kind {
     Compacted,
     Command,
     FeatureLevel,
+    Auth,
 }
 
 /// An odd number without pattern: 2^64 divided by the golden ratio.

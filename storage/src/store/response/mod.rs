@@ -88,7 +88,7 @@ fn fill(txn: &mut TxnApplied, next: &mut dyn FnMut() -> Option<RangeResult>) {
 
 /// Whether the response to `command` may contain records.
 pub(super) fn may_read(command: &Command) -> bool {
-    match command {
+    match command.inner() {
         Command::Put(put) => put.prev_kv,
         Command::DeleteRange(delete) => delete.prev_kv,
         Command::Txn(_) => true,

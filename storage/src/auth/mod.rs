@@ -1,0 +1,165 @@
+//! [`Auth`]: the users, roles and permissions of a cluster, and the decisions that follow from them.
+//!
+//! The value is replicated state. It is immutable: a change produces a new one, so that a reader can keep the one that
+//! belongs to its view. It holds password hashes and the key of simple tokens, but computes neither.
+//!
+//! `change.rs` applies an [`AuthChange`], `check.rs` decides whether an [`Actor`] may do something, `ranges.rs` merges
+//! a role's key ranges, and `record.rs` is the stored form.
+
+mod change;
+mod check;
+mod ranges;
+pub(crate) mod record;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+pub use self::check::Rights;
+use self::ranges::Ranges;
+pub use crate::command::auth::{Access, Actor, AuthChange, Permission, Secret};
+
+/// The user that must exist while auth is enabled, and the role that may do everything.
+pub const ROOT: &str = "root";
+
+/// Longest name of a user or role, in bytes. Source: bbolt's limit for keys, which these names are in a snapshot.
+pub const NAME_BYTES_MAX: usize = 32 * 1024;
+
+/// Largest encoded [`Auth`], in bytes: about 30,000 users with a role each. Every checkpoint rewrites it.
+pub const STATE_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// The auth revision of a new cluster. Source: etcd.
+const FIRST_REVISION: u64 = 1;
+
+/// A user.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct User {
+    /// The bcrypt hash; `None` for a user without a password, who is identified by a client certificate.
+    pub hash: Option<Secret>,
+    /// The sorted names of the user's roles.
+    pub roles: Vec<String>,
+    /// Credentials of an earlier auth revision are void. It is the revision at which the user was added, its password
+    /// was changed or auth was enabled, whichever came last.
+    pub valid_from: u64,
+}
+
+impl User {
+    /// Whether the user has been granted `role`.
+    pub fn has_role(&self, role: &str) -> bool {
+        self.roles
+            .binary_search_by(|held| held.as_str().cmp(role))
+            .is_ok()
+    }
+}
+
+/// A role.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Role {
+    permissions: Vec<Permission>,
+    readable: Ranges,
+    writable: Ranges,
+}
+
+impl Role {
+    fn new(permissions: Vec<Permission>) -> Self {
+        let without = |access| Ranges::of(permissions.iter().filter(move |held| held.access != access));
+        Self {
+            readable: without(Access::Write),
+            writable: without(Access::Read),
+            permissions,
+        }
+    }
+
+    /// The permissions as they were granted, ordered by key.
+    pub fn permissions(&self) -> &[Permission] {
+        &self.permissions
+    }
+}
+
+/// The users and roles at one auth revision, and whether they are enforced.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Auth {
+    enabled: bool,
+    revision: u64,
+    token_key: Option<Secret>,
+    users: BTreeMap<String, Arc<User>>,
+    roles: BTreeMap<String, Arc<Role>>,
+    /// The stored form of the other fields; empty for the default.
+    encoded: Bytes,
+}
+
+impl Default for Auth {
+    fn default() -> Self {
+        Self {
+            enabled: false,
+            revision: FIRST_REVISION,
+            token_key: None,
+            users: BTreeMap::new(),
+            roles: BTreeMap::new(),
+            encoded: Bytes::new(),
+        }
+    }
+}
+
+impl Auth {
+    /// Whether requests need credentials.
+    pub fn is_enabled(&self) -> bool {
+        self.enabled
+    }
+
+    /// etcd's auth revision, which counts the changes other than enabling.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// A number that changes whenever a decision may change.
+    pub fn version(&self) -> u64 {
+        self.revision * 2 + u64::from(self.enabled)
+    }
+
+    /// Whether there is neither a user nor a role, which implies that auth is disabled.
+    pub fn is_empty(&self) -> bool {
+        self.users.is_empty() && self.roles.is_empty()
+    }
+
+    /// The key that authenticates simple tokens. Imported data has none until the first login.
+    pub fn token_key(&self) -> Option<&Secret> {
+        self.token_key.as_ref()
+    }
+
+    /// Looks up a user.
+    pub fn user(&self, name: &str) -> Option<&User> {
+        self.users.get(name).map(Arc::as_ref)
+    }
+
+    /// Looks up a role.
+    pub fn role(&self, name: &str) -> Option<&Role> {
+        self.roles.get(name).map(Arc::as_ref)
+    }
+
+    /// The names of all users, in byte order.
+    pub fn user_names(&self) -> impl Iterator<Item = &str> {
+        self.users.keys().map(String::as_str)
+    }
+
+    /// The names of all roles, in byte order.
+    pub fn role_names(&self) -> impl Iterator<Item = &str> {
+        self.roles.keys().map(String::as_str)
+    }
+}
+
+impl fmt::Debug for Auth {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Auth")
+            .field("enabled", &self.enabled)
+            .field("revision", &self.revision)
+            .field("users", &self.users)
+            .field("roles", &self.roles)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,50 @@
+//! [`Ranges`]: the keys that a role may read, or write, as sorted and disjoint intervals.
+
+use super::Permission;
+
+/// A half-open interval of keys.
+#[derive(Debug, PartialEq, Eq)]
+struct Interval {
+    start: Vec<u8>,
+    /// `None`: all keys from `start` on.
+    end: Option<Vec<u8>>,
+}
+
+/// Intervals that neither overlap nor touch, ordered by key.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Ranges(Vec<Interval>);
+
+impl Ranges {
+    /// Merges the ranges of `permissions`. Invalid ones, which old releases of etcd have stored, cover nothing.
+    pub fn of<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Self {
+        let interval = |permission: &Permission| Interval {
+            start: permission.key.clone(),
+            end: match &permission.range_end[..] {
+                [] => Some([&permission.key[..], &[0]].concat()),
+                [0] => None,
+                end => Some(end.to_vec()),
+            },
+        };
+        let mut intervals: Vec<_> = permissions.filter(|held| held.is_valid()).map(interval).collect();
+        intervals.sort_by(|one, other| one.start.cmp(&other.start));
+        intervals.dedup_by(|next, kept| {
+            let touches = kept.end.as_ref().is_none_or(|end| next.start <= *end);
+            if touches {
+                kept.end = kept
+                    .end
+                    .take()
+                    .zip(next.end.take())
+                    .map(|(one, other)| one.max(other));
+            }
+            touches
+        });
+        Self(intervals)
+    }
+
+    /// Returns the end of the interval that contains `key`, which is `Some(None)` if it has no end.
+    pub fn end_from(&self, key: &[u8]) -> Option<Option<&[u8]>> {
+        let after = self.0.partition_point(|interval| &interval.start[..] <= key);
+        let end = self.0[..after].last()?.end.as_deref();
+        end.is_none_or(|end| key < end).then_some(end)
+    }
+}

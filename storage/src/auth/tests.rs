@@ -1,0 +1,131 @@
+//! Changes, their errors, and the stored form. `store/apply/auth_tests.rs` compares decisions with a model.
+
+use super::*;
+use crate::error::{Denied, Rejected};
+
+fn add_user(user: &str) -> AuthChange {
+    AuthChange::UserAdd {
+        user: user.into(),
+        hash: Some(Secret::new(b"hash")),
+    }
+}
+
+fn add_role(role: &str) -> AuthChange {
+    AuthChange::RoleAdd { role: role.into() }
+}
+
+fn grant_role(user: &str, role: &str) -> AuthChange {
+    let (user, role) = (user.into(), role.into());
+    AuthChange::UserGrantRole { user, role }
+}
+
+fn grant(access: Access, key: &str, range_end: &str) -> AuthChange {
+    let (key, range_end) = (key.into(), range_end.into());
+    AuthChange::RoleGrantPermission {
+        role: "r".into(),
+        permission: Permission {
+            access,
+            key,
+            range_end,
+        },
+    }
+}
+
+fn enable() -> AuthChange {
+    let token_key = Some(Secret::new(b"key"));
+    AuthChange::Enable { token_key }
+}
+
+fn after(auth: Auth, changes: impl IntoIterator<Item = AuthChange>) -> Auth {
+    let changed = |auth: Auth, change| auth.with(change).unwrap();
+    changes.into_iter().fold(auth, changed)
+}
+
+fn enabled() -> Auth {
+    let changes = [
+        add_user(ROOT),
+        grant_role(ROOT, ROOT),
+        add_role("r"),
+        grant(Access::Write, "a", "c"),
+        enable(),
+        add_user("u"),
+        grant_role("u", "r"),
+    ];
+    after(Auth::default(), changes)
+}
+
+#[test]
+fn the_stored_form_is_fixed_and_reads_back() {
+    let stored = b"\x08\x01\x10\x07\x1a\x03key\
+        \x22\x14\x0a\x04root\x12\x04hash\x1a\x04root\x22\x00\
+        \x22\x0e\x0a\x01u\x12\x04hash\x1a\x01r\x22\x00\
+        \x2a\x0d\x0a\x01r\x12\x08\x08\x01\x12\x01a\x1a\x01c\
+        \x32\x02\x05\x06";
+    assert_eq!(enabled().encoded()[..], stored[..]);
+    assert_eq!(Auth::decode(stored), Some(enabled()));
+    assert_eq!(Auth::decode(&[]), Some(Auth::default()));
+}
+
+#[test]
+fn debug_output_has_no_secret() {
+    let text = format!("{:?} {:?} {:?}", enabled(), add_user("u"), enable());
+    assert!(text.contains("<secret>"), "{text}");
+    for bytes in ["\"hash\"", "104, 97, 115, 104", "\"key\"", "107, 101, 121"] {
+        assert!(!text.contains(bytes), "{text}");
+    }
+}
+
+#[test]
+fn credentials_end_with_the_password_the_user_or_the_switch() {
+    let actor = Actor {
+        name: "u".into(),
+        revision: enabled().user("u").unwrap().valid_from,
+    };
+    let decide = |changes: Vec<_>| after(enabled(), changes).rights(Some(&actor)).map(drop);
+    let old = Err(Rejected::Denied(Denied::OldRevision));
+    assert_eq!(
+        decide(vec![add_role("other"), grant(Access::Read, "x", "")]),
+        Ok(())
+    );
+    let (user, hash) = ("u".to_owned(), Secret::new(b"new"));
+    assert_eq!(decide(vec![AuthChange::UserChangePassword { user, hash }]), old);
+    assert_eq!(
+        decide(vec![AuthChange::UserDelete { user: "u".into() }, add_user("u")]),
+        old
+    );
+    assert_eq!(decide(vec![AuthChange::Disable, enable()]), old);
+}
+
+#[test]
+fn a_grant_replaces_the_access_of_the_same_range_wherever_it_is_listed() {
+    let auth = after(
+        enabled(),
+        [grant(Access::ReadWrite, "a", "d"), grant(Access::Read, "a", "d")],
+    );
+    let held: Vec<_> = auth
+        .role("r")
+        .unwrap()
+        .permissions()
+        .iter()
+        .map(|held| held.access)
+        .collect();
+    assert_eq!(held, [Access::Write, Access::Read]);
+}
+
+#[test]
+fn names_and_the_total_size_are_bounded_and_shrinking_is_always_possible() {
+    let denied = |auth: &Auth, change| auth.with(change).err();
+    let long = "n".repeat(NAME_BYTES_MAX + 1);
+    assert_eq!(
+        denied(&enabled(), add_user(&long)),
+        Some(Denied::NameTooLong.into())
+    );
+    assert_eq!(
+        denied(&enabled(), add_role(&long)),
+        Some(Denied::NameTooLong.into())
+    );
+    let half = |letter: &str| grant(Access::Read, &letter.repeat(STATE_BYTES_MAX / 2), "");
+    let auth = after(enabled(), [half("x")]);
+    assert_eq!(denied(&auth, half("y")), Some(Denied::TooLarge.into()));
+    assert_eq!(denied(&auth, AuthChange::RoleDelete { role: "r".into() }), None);
+}
