@@ -17,7 +17,7 @@
 //! | [`mod@http`] | `/health`, `/livez`, `/readyz`, `/version` and `/metrics` |
 //! | [`metrics`] | the Prometheus exposition |
 //! | [`services`], [`tls`] | the RPC handlers; TLS for clients and peers |
-//! | `backup`, `import` | snapshots and scheduled backups; restores and the adoption of etcd's directory |
+//! | `auth`, `backup`, `import` | tokens, passwords and the audit log; snapshots and scheduled backups; restores and the adoption of etcd's directory |
 //! | [`data_dir`], [`logging`] | validation and locking of the data directory; the log format and outputs |
 //! | [`config`], [`grpc`] | flags, environment and YAML file; gRPC framing |
 //! | [`convert`], [`response_budget`] | wire messages to commands and back; the bound on response memory |
@@ -28,7 +28,7 @@
 //! # A put
 //!
 //! 1. `net/connection.rs` passes the HTTP/2 request to `router/mod.rs`, which decodes it with
-//!    `grpc/decode.rs` and runs the checks of `router/precheck.rs`.
+//!    `grpc/decode.rs` and runs the checks of `router/precheck.rs` and `router/admission.rs`.
 //! 2. `services/kv/put.rs` checks the quota and the request size, and `convert/request.rs` builds the
 //!    command.
 //! 3. `services/kv/write.rs` proposes it to the Raft node through `services/context.rs`, and waits until it
@@ -51,6 +51,7 @@
 //! Rejections (deterministic) and refusals (transient) reach the client as a [`status::ClientError`]. A
 //! fault, such as an I/O error or corruption, is local to this member and ends the process.
 
+mod auth;
 mod backup;
 pub mod config;
 pub mod convert;

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use kelson_raft::error::{ChangeError, LeaderCallError, ProposeError, ReadIndexError, TransferError};
-use kelson_storage::error::Rejected;
+use kelson_storage::error::{Denied, Rejected};
 use kelson_storage::mutant;
 
 use crate::lease::LeaseError;
@@ -174,6 +174,8 @@ client_errors! {
     RoleEmpty, InvalidArgument, "etcdserver: role name is empty";
     /// Wrong user or password.
     AuthFailed, InvalidArgument, "etcdserver: authentication failed, invalid user ID or password";
+    /// A password for a user who has none.
+    AuthNoPassword, Unknown, "auth: authentication failed, password was given for no password user";
     /// A grant without a permission.
     PermissionNotGiven, InvalidArgument, "etcdserver: permission not given";
     /// The user may not do this.
@@ -321,7 +323,32 @@ impl From<Rejected> for ClientError {
             Rejected::ExpiryStale => Self::NotPrimaryLessor,
             // The outcome of the first copy is lost, and whether it happened is unknown: what a timeout says.
             Rejected::Duplicate => Self::Timeout,
+            Rejected::FeatureLevel => {
+                Self::other(Code::FailedPrecondition, format!("etcdserver: {rejected}"))
+            }
+            Rejected::Denied(denied) => denied.into(),
             other => Self::other(Code::Unknown, other.to_string()),
+        }
+    }
+}
+
+impl From<Denied> for ClientError {
+    fn from(denied: Denied) -> Self {
+        match denied {
+            Denied::Permission => Self::PermissionDenied,
+            Denied::UserEmpty => Self::UserEmpty,
+            Denied::OldRevision => Self::AuthOldRevision,
+            Denied::UserNotFound => Self::UserNotFound,
+            Denied::UserExists => Self::UserAlreadyExist,
+            Denied::RoleEmpty => Self::RoleEmpty,
+            Denied::RoleNotFound => Self::RoleNotFound,
+            Denied::RoleExists => Self::RoleAlreadyExist,
+            Denied::RoleNotGranted => Self::RoleNotGranted,
+            Denied::PermissionNotGranted => Self::PermissionNotGranted,
+            Denied::RootUserMissing => Self::RootUserNotExist,
+            Denied::RootRoleMissing => Self::RootRoleNotExist,
+            Denied::InvalidManagement => Self::InvalidAuthMgmt,
+            other => Self::other(Code::InvalidArgument, format!("etcdserver: {other}")),
         }
     }
 }

@@ -7,6 +7,7 @@
 //! No flag is ignored silently: each is served, accepted without effect and logged, or refused at startup.
 //! `docs/configuration.md` is the reference for operators.
 
+pub mod auth;
 pub mod bootstrap;
 pub mod diagnostics;
 pub mod feature_gates;
@@ -27,6 +28,7 @@ use std::time::Duration;
 
 use kelson_storage::disk::os::RealDisk;
 
+use self::auth::AuthSettings;
 use self::diagnostics::Note;
 use self::feature_gates::FeatureGates;
 use self::flags::merge::Values;
@@ -59,6 +61,8 @@ pub struct Config {
     pub listen: Listen,
     /// TLS.
     pub security: Security,
+    /// Tokens, password hashes and the audit log.
+    pub auth: AuthSettings,
     /// `--advertise-client-urls`: published to clients.
     pub advertise_client_urls: Vec<Url>,
     /// Bounds on what clients may ask.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use kelson_storage::limits::CACHE_BYTES_DEFAULT;
 
+use super::auth::AuthSettings;
 use super::diagnostics::Note;
 use super::flags::go_value::parse_duration;
 use super::flags::merge::Values;
@@ -83,6 +84,7 @@ pub(super) fn config(
         },
         listen,
         security,
+        auth: AuthSettings::new(values)?,
         advertise_client_urls: advertise.client,
         limits: limits(values),
         keepalive: Keepalive {

@@ -4,6 +4,7 @@
 //! Conversion performs the API's stateless validation, in etcd's order. A request that converts can fail only
 //! checks that depend on the member's state or limits.
 
+pub(crate) mod auth;
 mod duplicate_put;
 mod reply;
 mod request;

@@ -1,5 +1,7 @@
 //! [`Call`]: one gRPC call on behalf of a JSON client, which its deadline or a shutdown can interrupt.
 
+use std::sync::Arc;
+
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{HeaderMap, Method, Request, Uri};
@@ -11,6 +13,7 @@ use super::json::schema::Rpc;
 use super::requests::{Input, Requests};
 use super::responses::{Piece, Responses};
 use super::{Gateway, metadata};
+use crate::auth::Peer;
 use crate::grpc::is_endless;
 use crate::status::ClientError;
 
@@ -32,8 +35,11 @@ impl Call {
         let body = interruption
             .guard(Requests::open(input, rpc, gateway.json_bytes_max))
             .await??;
-        // A new request has no extensions, and so no identity of a client certificate.
         let mut request = Request::new(body);
+        // Only the address: a client certificate is no identity here.
+        request
+            .extensions_mut()
+            .insert(Arc::new(Peer::new(gateway.remote, None)));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = Uri::from_static(&rpc.path);
         *request.headers_mut() = metadata::forwarded(headers);

@@ -24,6 +24,9 @@ mod routes;
 pub mod testing;
 mod websocket;
 
+use std::net::SocketAddr;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Method, Request, Response};
@@ -34,6 +37,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::failure::Failure;
 pub(crate) use self::routes::owns;
+use crate::auth::Peer;
 use crate::router::Router;
 use crate::services::GRPC_OVERHEAD_BYTES;
 use crate::status::{ClientError, Code};
@@ -56,6 +60,8 @@ pub(crate) struct Gateway {
     json_bytes_max: usize,
     /// Ends the calls that would otherwise delay a graceful shutdown forever.
     drain: CancellationToken,
+    /// In the copy that serves a request, the address of its client.
+    remote: Option<SocketAddr>,
 }
 
 impl Gateway {
@@ -66,6 +72,7 @@ impl Gateway {
             router,
             json_bytes_max: receive_limit.saturating_mul(JSON_EXPANSION_MAX),
             drain,
+            remote: None,
         }
     }
 
@@ -79,13 +86,18 @@ impl Gateway {
         let Some(rpc) = routes::find(request.uri().path()) else {
             return refuse(Code::NotFound, "Not Found");
         };
+        let peer = request.extensions().get::<Arc<Peer>>();
+        let gateway = &Self {
+            remote: peer.and_then(|peer| peer.address()),
+            ..self.clone()
+        };
         if websocket::is_requested(request.headers()) {
-            return websocket::accept(self, rpc, request);
+            return websocket::accept(gateway, rpc, request);
         }
         if request.method() != Method::POST {
             return refuse(Code::Unimplemented, "Method Not Allowed");
         }
-        (plain::answer(self, rpc, request).await, None)
+        (plain::answer(gateway, rpc, request).await, None)
     }
 }
 

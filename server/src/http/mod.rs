@@ -23,6 +23,7 @@ use self::counters::Counters;
 use self::health::Probe;
 use self::member::{Member, Starting};
 use self::query::Query;
+use crate::auth::policy;
 use crate::version::{SERVER_VERSION, STORAGE_VERSION};
 
 // Paths of release 6d19d9b.
@@ -85,6 +86,9 @@ impl Endpoints {
     pub async fn answer<B>(&self, surface: Surface, request: &Request<B>) -> Reply {
         let query = Query::parse(request.uri().query().unwrap_or_default());
         let path = request.uri().path();
+        if !policy::is_public_route(path) {
+            return not_found();
+        }
         if path == "/metrics" {
             return self.metrics();
         }

@@ -44,6 +44,37 @@ const SAMPLE_SLOTS: usize = 512;
 /// The queue of each output of the process's log.
 static QUEUES: OnceLock<Vec<Arc<Queue>>> = OnceLock::new();
 
+/// The queues of [`LineLog`]s.
+static LINE_QUEUES: parking_lot::Mutex<Vec<Arc<Queue>>> = parking_lot::Mutex::new(Vec::new());
+
+/// An output beside the process's log, for lines in a format of their own. Like that log it never blocks its caller,
+/// and drops lines when its bounded queue is full.
+pub(crate) struct LineLog(Arc<Queue>);
+
+impl LineLog {
+    /// Opens `output`. `report` formats the line that is written in place of a number of dropped lines.
+    pub fn open(
+        output: &crate::config::LogOutput,
+        rotation: Option<&LogRotation>,
+        report: impl Fn(u64) -> String + Send + 'static,
+    ) -> Result<Self, String> {
+        let queue = Queue::start(Output::open(output, rotation)?, report)
+            .map_err(|error| format!("cannot start a logging thread: {error}"))?;
+        LINE_QUEUES.lock().push(queue.clone());
+        Ok(Self(queue))
+    }
+
+    /// Queues `line`, which ends in a newline.
+    pub fn push(&self, line: &[u8]) {
+        self.0.push(line, false);
+    }
+}
+
+fn all_queues() -> impl Iterator<Item = Arc<Queue>> {
+    let others = LINE_QUEUES.lock().clone();
+    QUEUES.get().into_iter().flatten().cloned().chain(others)
+}
+
 /// Starts logging for the whole process. Nothing is changed when it was started already.
 ///
 /// Lines are written asynchronously: call [`flush`] before the process exits.
@@ -71,19 +102,14 @@ pub fn start_with_rotation(settings: &LogSettings, rotation: Option<&LogRotation
 /// Waits until every queued line is written, for at most one second.
 pub fn flush() {
     let deadline = deadline_in(FLUSH_TIMEOUT);
-    for queue in QUEUES.get().into_iter().flatten() {
+    for queue in all_queues() {
         queue.flush(deadline);
     }
 }
 
 /// Lines that an output has lost because it stalled or failed, summed over all outputs.
 pub(crate) fn dropped_lines() -> u64 {
-    QUEUES
-        .get()
-        .into_iter()
-        .flatten()
-        .map(|queue| queue.dropped())
-        .sum()
+    all_queues().map(|queue| queue.dropped()).sum()
 }
 
 #[expect(

@@ -202,8 +202,13 @@ fn alarms(text: &mut Text, reader: &StoreReader) {
     }
     text.gauge(
         "etcd_debugging_auth_revision",
-        "Revision of users and roles, of which there are none yet.",
-        1,
+        "Revision of users and roles.",
+        reader.auth().revision(),
+    );
+    text.gauge(
+        "kelson_auth_enabled",
+        "Whether requests need credentials.",
+        u64::from(reader.is_auth_enabled()),
     );
 }
 

@@ -249,6 +249,7 @@ async fn connection<G: Grpc>(
         shaken = accepted.handshake() => shaken,
     };
     let Some(stream) = shaken else { return };
+    let peer = Arc::new(stream.peer());
     let context = Arc::new(HttpContext {
         web,
         is_secure: matches!(stream, Stream::Tls(_)),
@@ -256,7 +257,10 @@ async fn connection<G: Grpc>(
     });
     let service = hyper::service::service_fn({
         let context = context.clone();
-        move |request| site.answer(&context, request).map(Ok::<_, Infallible>)
+        move |mut request: Request<Incoming>| {
+            request.extensions_mut().insert(peer.clone());
+            site.answer(&context, request).map(Ok::<_, Infallible>)
+        }
     });
     let stream = TokioIo::new(InboundFilter::new(CoalescingWriter::new(stream)));
     let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));

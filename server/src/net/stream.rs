@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::server::TlsStream;
 
+use crate::auth::Peer;
 pub use crate::socket::Socket;
 use crate::socket::passed_on;
 
@@ -17,6 +18,22 @@ pub enum Stream {
     Clear(Socket),
     /// Under TLS.
     Tls(Box<TlsStream<Socket>>),
+}
+
+impl Stream {
+    /// Describes the client: its address, and the name in its certificate.
+    pub(super) fn peer(&self) -> Peer {
+        let (socket, certificates) = match self {
+            Self::Clear(socket) => (socket, None),
+            // A client is asked for a certificate only if it can be verified.
+            Self::Tls(stream) => (stream.get_ref().0, stream.get_ref().1.peer_certificates()),
+        };
+        let address = match socket {
+            Socket::Tcp(socket) => socket.peer_addr().ok(),
+            Socket::Unix(_) => None,
+        };
+        Peer::new(address, certificates.and_then(<[_]>::first).map(AsRef::as_ref))
+    }
 }
 
 passed_on!(Stream { Clear, Tls });

@@ -63,7 +63,7 @@ pub(super) struct Attributes {
 
 /// The name of the field of [`InternalRaftRequest`] that a command becomes.
 pub(super) fn kind(command: &Command) -> &'static str {
-    match command {
+    match command.inner() {
         Command::Put(_) => "put",
         Command::DeleteRange(_) => "delete_range",
         Command::Txn(_) => "txn",
@@ -75,6 +75,8 @@ pub(super) fn kind(command: &Command) -> &'static str {
         Command::ClusterVersion { .. } => "cluster_version_set",
         // etcd has no such request, so it is printed without one.
         Command::SetFeatureLevel { .. } => "feature_level_set",
+        // Its content is left out, because it can hold a password hash.
+        Command::Auth(_) => "auth",
         _ => "unknown",
     }
 }
@@ -82,7 +84,7 @@ pub(super) fn kind(command: &Command) -> &'static str {
 /// The command as etcd's log would hold it.
 pub(super) fn raft_request(command: &Command) -> InternalRaftRequest {
     let mut request = InternalRaftRequest::default();
-    match command {
+    match command.inner() {
         Command::Put(command) => request.put = Some(put(command)),
         Command::DeleteRange(command) => request.delete_range = Some(delete_range(command)),
         Command::Txn(command) => request.txn = Some(txn(command)),

@@ -76,6 +76,13 @@ fn command(proposal: &Proposal) -> Value {
         "low": proposal.low,
         "request": STANDARD.encode(raft_request(&proposal.command).encode_to_vec()),
     });
+    if let Some(actor) = proposal.command.actor() {
+        value["user"] = (*actor.name).into();
+    }
+    if let Command::Auth(change) = proposal.command.inner() {
+        // `Debug` hides password hashes and the token key.
+        value["change"] = format!("{change:?}").into();
+    }
     // etcd's message has no place for it.
     if let Command::LeaseRevoke {
         expiry_term: Some(term),

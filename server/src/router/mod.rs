@@ -1,9 +1,10 @@
 //! [`Router`]: dispatches a gRPC request to its handler in [`crate::services`] and encodes the result.
 //!
-//! Every call passes the checks of `precheck.rs` first. Put, Range and Txn, the most frequent calls, are
+//! Every call passes the checks of `precheck.rs` and `admission.rs` first. Put, Range and Txn, the most frequent calls, are
 //! matched first and their futures are stored inline; the others share one boxed future. When a client resets
 //! its stream, the call's future is dropped, which cancels its work.
 
+mod admission;
 mod precheck;
 
 use std::convert::Infallible;
@@ -21,6 +22,7 @@ use prost::Message;
 use tokio::time::Instant;
 use tower::Service;
 
+use self::admission::Admission;
 use self::precheck::Learner;
 use crate::grpc::decode::{Messages, check_encoding};
 use crate::grpc::encode::{ReplyBody, chunked_stream_reply, encode, failure, reply, stream_reply};
@@ -68,10 +70,29 @@ where
 }
 
 /// One call on its way to its handler.
-struct Call<B> {
+struct Call<'a, B> {
     context: Arc<ServiceContext>,
     headers: HeaderMap,
     messages: Messages<B>,
+    admission: &'a mut Admission,
+}
+
+impl<B> Call<'_, B>
+where
+    B: Body<Data = Bytes> + Send + Unpin + 'static,
+{
+    /// Reads the one request of a call.
+    async fn request<M: Message + Default + 'static>(&mut self) -> Result<M, ClientError> {
+        let request = self.messages.single().await?;
+        self.admission.describe(&request);
+        Ok(request)
+    }
+
+    /// Lets the call reach its handler, with a context that acts for the caller, or says why not.
+    async fn admit(&mut self, learner: Learner) -> Result<(), ClientError> {
+        precheck::admit(&self.context, &self.headers, learner)?;
+        self.admission.admit(&mut self.context, &self.headers).await
+    }
 }
 
 type Answer = Result<http::Response<ReplyBody>, ClientError>;
@@ -80,23 +101,28 @@ async fn answer<B>(context: Arc<ServiceContext>, request: http::Request<B>) -> h
 where
     B: Body<Data = Bytes> + Send + Unpin + 'static,
 {
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
     if parts.method != Method::POST {
         return plain(StatusCode::METHOD_NOT_ALLOWED);
     }
     if !is_grpc(&parts.headers) {
         return plain(StatusCode::UNSUPPORTED_MEDIA_TYPE);
     }
+    let Some(mut admission) = Admission::begin(&context, parts.uri.path(), parts.extensions.remove()) else {
+        return failure(&unknown_path(parts.uri.path()));
+    };
     let meter = context.grpc.begin(parts.uri.path(), &parts.headers);
     let tally = meter.as_ref().map(|meter| meter.tally().clone());
     let call = Call {
         messages: Messages::new(body, context.receive_limit_bytes(), tally).with_encoding(&parts.headers),
         context,
         headers: parts.headers,
+        admission: &mut admission,
     };
     let began = Instant::now();
     let expected = call.context.limits.warning_unary_request_duration;
     let answer = dispatch(parts.uri.path(), call).await;
+    admission.finish(answer.as_ref().err());
     let took = began.elapsed();
     // Streams have only been opened here, whatever they do later.
     if took > expected {
@@ -125,8 +151,8 @@ macro_rules! unary {
         unary!($call, $handler, |_| Learner::Refuses)
     };
     ($call:ident, $handler:path, $learner:expr) => {{
-        let request = $call.messages.single().await?;
-        precheck::admit(&$call.context, &$call.headers, learner_rule(&request, $learner))?;
+        let request = $call.request().await?;
+        $call.admit(learner_rule(&request, $learner)).await?;
         encode($handler(&$call.context, request).await?).await.map(reply)
     }};
 }
@@ -134,8 +160,8 @@ macro_rules! unary {
 /// Unary, for a handler that takes its response's memory from the budget itself.
 macro_rules! budgeted {
     ($call:ident, $handler:path) => {{
-        let request = $call.messages.single().await?;
-        precheck::admit(&$call.context, &$call.headers, Learner::Refuses)?;
+        let request = $call.request().await?;
+        $call.admit(Learner::Refuses).await?;
         $handler(&$call.context, request).await?.into_response().await
     }};
 }
@@ -143,8 +169,8 @@ macro_rules! budgeted {
 /// Unary, for a handler without side effects whose response can be large: see [`repeat_until_reserved`].
 macro_rules! repeatable {
     ($call:ident, $handler:path) => {{
-        let request = $call.messages.single().await?;
-        precheck::admit(&$call.context, &$call.headers, Learner::Refuses)?;
+        let request = $call.request().await?;
+        $call.admit(Learner::Refuses).await?;
         let context = &*$call.context;
         repeat_until_reserved(context, request, |request| $handler(context, request)).await
     }};
@@ -153,8 +179,8 @@ macro_rules! repeatable {
 /// Server stream: as unary, and the handler answers with a stream.
 macro_rules! server_stream {
     ($call:ident, $handler:path) => {{
-        precheck::admit(&$call.context, &$call.headers, Learner::Refuses)?;
-        let request = $call.messages.single().await?;
+        let request = $call.request().await?;
+        $call.admit(Learner::Refuses).await?;
         let replies = $handler($call.context.clone(), request).await?;
         Ok(stream_reply(precheck::guard_stream(
             &$call.context,
@@ -170,7 +196,7 @@ macro_rules! both_stream {
         both_stream!($call, $handler, stream_reply)
     };
     ($call:ident, $handler:path, $reply:expr) => {{
-        precheck::admit(&$call.context, &$call.headers, Learner::Refuses)?;
+        $call.admit(Learner::Refuses).await?;
         let replies = $handler($call.context.clone(), $call.messages.decoded());
         Ok($reply(precheck::guard_stream(
             &$call.context,
@@ -180,7 +206,7 @@ macro_rules! both_stream {
     }};
 }
 
-async fn dispatch<B>(path: &str, mut call: Call<B>) -> Answer
+async fn dispatch<B>(path: &str, mut call: Call<'_, B>) -> Answer
 where
     B: Body<Data = Bytes> + Send + Unpin + 'static,
 {
@@ -188,8 +214,8 @@ where
     match path {
         "/etcdserverpb.KV/Put" => budgeted!(call, kv::put_reply),
         "/etcdserverpb.KV/Range" => {
-            let request: RangeRequest = call.messages.single().await?;
-            precheck::admit(&call.context, &call.headers, request.serializable.into())?;
+            let request: RangeRequest = call.request().await?;
+            call.admit(request.serializable.into()).await?;
             kv::range_reply(&call.context, request)
                 .await?
                 .into_response()
@@ -197,14 +223,15 @@ where
         }
         "/etcdserverpb.KV/Txn" => {
             let request = read_txn(&mut call).await?;
-            precheck::admit(&call.context, &call.headers, Learner::Refuses)?;
+            call.admission.describe(&request);
+            call.admit(Learner::Refuses).await?;
             kv::txn_reply(&call.context, request).await?.into_response().await
         }
         _ => Box::pin(dispatch_rarer(path, call)).await,
     }
 }
 
-async fn dispatch_rarer<B>(path: &str, mut call: Call<B>) -> Answer
+async fn dispatch_rarer<B>(path: &str, mut call: Call<'_, B>) -> Answer
 where
     B: Body<Data = Bytes> + Send + Unpin + 'static,
 {
@@ -212,8 +239,8 @@ where
         "/etcdserverpb.KV/DeleteRange" => budgeted!(call, kv::delete_range_reply),
         "/etcdserverpb.KV/Compact" => unary!(call, kv::compact),
         "/etcdserverpb.KV/RangeStream" => {
-            precheck::admit(&call.context, &call.headers, Learner::Refuses)?;
-            let request = call.messages.single().await?;
+            let request = call.request().await?;
+            call.admit(Learner::Refuses).await?;
             let (chunks, reservation) = kv::open_range_stream(call.context.clone(), request).await?;
             let chunks = precheck::guard_stream(&call.context, &call.headers, chunks);
             Ok(stream_reply(chunks).map(|body| body.holding(reservation)))
@@ -242,8 +269,8 @@ where
         "/etcdserverpb.Maintenance/HashKV" => unary!(call, maintenance::hash_kv),
         "/etcdserverpb.Maintenance/MoveLeader" => unary!(call, maintenance::move_leader),
         "/etcdserverpb.Maintenance/Snapshot" => {
-            precheck::admit(&call.context, &call.headers, Learner::Serves)?;
-            let request = call.messages.single().await?;
+            call.admit(Learner::Serves).await?;
+            let request = call.request().await?;
             let (blobs, reservation) = snapshot::snapshot(call.context.clone(), request).await?;
             let blobs = precheck::guard_stream(&call.context, &call.headers, blobs);
             Ok(stream_reply(blobs).map(|body| body.holding(reservation)))
@@ -252,6 +279,21 @@ where
 
         "/etcdserverpb.Auth/AuthStatus" => unary!(call, auth::status),
         "/etcdserverpb.Auth/Authenticate" => unary!(call, auth::authenticate),
+        "/etcdserverpb.Auth/AuthEnable" => unary!(call, auth::enable),
+        "/etcdserverpb.Auth/AuthDisable" => unary!(call, auth::disable),
+        "/etcdserverpb.Auth/UserAdd" => unary!(call, auth::user_add),
+        "/etcdserverpb.Auth/UserGet" => repeatable!(call, auth::user_get),
+        "/etcdserverpb.Auth/UserList" => repeatable!(call, auth::user_list),
+        "/etcdserverpb.Auth/UserDelete" => unary!(call, auth::user_delete),
+        "/etcdserverpb.Auth/UserChangePassword" => unary!(call, auth::user_change_password),
+        "/etcdserverpb.Auth/UserGrantRole" => unary!(call, auth::user_grant_role),
+        "/etcdserverpb.Auth/UserRevokeRole" => unary!(call, auth::user_revoke_role),
+        "/etcdserverpb.Auth/RoleAdd" => unary!(call, auth::role_add),
+        "/etcdserverpb.Auth/RoleGet" => repeatable!(call, auth::role_get),
+        "/etcdserverpb.Auth/RoleList" => repeatable!(call, auth::role_list),
+        "/etcdserverpb.Auth/RoleDelete" => unary!(call, auth::role_delete),
+        "/etcdserverpb.Auth/RoleGrantPermission" => unary!(call, auth::role_grant_permission),
+        "/etcdserverpb.Auth/RoleRevokePermission" => unary!(call, auth::role_revoke_permission),
 
         "/v3lockpb.Lock/Lock" => unary!(call, lock::lock),
         "/v3lockpb.Lock/Unlock" => unary!(call, lock::unlock),
@@ -267,7 +309,7 @@ where
 
         "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
         | "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo" => {
-            precheck::admit(&call.context, &call.headers, Learner::Serves)?;
+            call.admit(Learner::Serves).await?;
             Ok(stream_reply(reflection::info(call.messages.decoded())))
         }
 
@@ -312,7 +354,7 @@ fn learner_rule<M>(request: &M, rule: impl FnOnce(&M) -> Learner) -> Learner {
 
 /// A transaction, which is the one message that may hold itself. The protobuf decoder gives up on what is nested
 /// deeper than 51 transactions: that is well-formed input, so it is answered as what it is.
-async fn read_txn<B>(call: &mut Call<B>) -> Result<TxnRequest, ClientError>
+async fn read_txn<B>(call: &mut Call<'_, B>) -> Result<TxnRequest, ClientError>
 where
     B: Body<Data = Bytes> + Send + Unpin + 'static,
 {
@@ -321,9 +363,6 @@ where
 }
 
 fn unknown_path(path: &str) -> ClientError {
-    if auth::is_method(path) {
-        return auth::not_offered();
-    }
     let mut parts = path.trim_start_matches('/').rsplitn(2, '/');
     let (method, service) = (parts.next().unwrap_or(""), parts.next().unwrap_or(""));
     let text = format!("unknown method {method} for service {service}");

@@ -33,6 +33,7 @@ use tokio_util::task::TaskTracker;
 use tracing::{error, info, warn};
 
 use self::signals::Signals;
+use crate::auth::Authenticator;
 use crate::backup::schedule::Schedule;
 use crate::config::Config;
 use crate::config::tls_policy::Policy;
@@ -145,6 +146,8 @@ impl Server {
         is_refused: bool,
     ) -> Result<Startup, ServerError> {
         let (policy, _) = Policy::new(&config.security.policy).map_err(ServerError::Start)?;
+        let authenticator =
+            Authenticator::new(&config.auth, config.log_rotation.as_ref()).map_err(ServerError::Start)?;
         let rejections = Arc::new(Rejections::default());
         let listeners = Listeners::bind(&config, &policy, &rejections).map_err(ServerError::Start)?;
         restore::refuse_unfinished(&config.data_dir)
@@ -198,7 +201,7 @@ impl Server {
             data_dir.record(plan.identity, true).map_err(ServerError::Start)?;
         }
         let mut vital = JoinSet::new();
-        let (context, faults) = services(&config, &node, &mut vital);
+        let (context, faults) = services(&config, &node, authenticator, &mut vital);
         context.set_response_memory_bytes(config.response_memory_bytes);
         endpoints.serve(Running {
             node: node.clone(),
@@ -418,6 +421,7 @@ impl Server {
 fn services(
     config: &Config,
     node: &Node,
+    authenticator: Authenticator,
     vital: &mut JoinSet<ServerError>,
 ) -> (ServiceContext, mpsc::UnboundedReceiver<Fault>) {
     let watch_options = WatchOptions::new(
@@ -446,7 +450,14 @@ fn services(
             .map_or(-1, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX)),
         warning_unary_request_duration: config.warning_unary_request_duration,
     };
-    ServiceContext::new(node.clone(), watch_hub, leases, limits, rand::random())
+    ServiceContext::with_authenticator(
+        node.clone(),
+        watch_hub,
+        leases,
+        limits,
+        rand::random(),
+        authenticator,
+    )
 }
 
 /// Resolves with the first thing that must not happen.

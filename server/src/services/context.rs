@@ -1,4 +1,4 @@
-//! [`ServiceContext`]: the state that all handlers share, and their path to the Raft node.
+//! [`ServiceContext`]: the state that all handlers share, their path to the Raft node, and the caller that they act for.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -18,8 +18,10 @@ use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
 use super::GRPC_OVERHEAD_BYTES;
+use super::access::Caller;
 use super::metrics::{RequestKind, RequestMeters};
 use super::snapshot::SNAPSHOTS_MAX;
+use crate::auth::Authenticator;
 use crate::grpc::metrics::GrpcMeters;
 use crate::lease::LeaseKeeper;
 use crate::response_budget::{LONG_READS_MAX, Reservation, ResponseBudget};
@@ -51,7 +53,8 @@ pub struct Limits {
     pub warning_unary_request_duration: Duration,
 }
 
-/// What the handlers of all services share.
+/// What the handlers of all services share, and whose request they serve. A new context is anonymous, so it is denied
+/// everything once auth is enabled; see [`ServiceContext::acting_for`].
 pub struct ServiceContext {
     /// The Raft participant.
     pub node: Node,
@@ -70,10 +73,19 @@ pub struct ServiceContext {
     pub tasks: TaskTracker,
     /// Reads that found this member's data damaged are reported here: the process must stop.
     pub faults: mpsc::UnboundedSender<Fault>,
-    /// This member's quota refused something since its NOSPACE alarm was last seen cleared.
-    pub(super) quota_used_up: AtomicBool,
+    /// The state that only this crate uses.
+    pub(crate) shared: Arc<Shared>,
     /// Bounds the memory of responses.
     pub(crate) budget: ResponseBudget,
+    pub(super) caller: Caller,
+}
+
+/// The private state of all contexts of one member, behind one pointer so that a context is cheap to copy.
+pub(crate) struct Shared {
+    /// Identifies clients.
+    pub authenticator: Authenticator,
+    /// This member's quota refused something since its NOSPACE alarm was last seen cleared.
+    pub(super) quota_used_up: AtomicBool,
     /// Bounds the number of concurrent snapshots.
     pub(super) snapshots: Arc<Semaphore>,
     ids: Mutex<StdRng>,
@@ -90,6 +102,18 @@ impl ServiceContext {
         limits: Limits,
         seed: u64,
     ) -> (Self, mpsc::UnboundedReceiver<Fault>) {
+        Self::with_authenticator(node, watch_hub, leases, limits, seed, Authenticator::default())
+    }
+
+    /// As [`ServiceContext::new`], with other than the default tokens and password hashes.
+    pub(crate) fn with_authenticator(
+        node: Node,
+        watch_hub: WatchHub,
+        leases: LeaseKeeper,
+        limits: Limits,
+        seed: u64,
+        authenticator: Authenticator,
+    ) -> (Self, mpsc::UnboundedReceiver<Fault>) {
         let (faults, reported) = mpsc::unbounded_channel();
         let requests = Arc::<RequestMeters>::default();
         let context = Self {
@@ -102,13 +126,34 @@ impl ServiceContext {
             requests,
             tasks: TaskTracker::new(),
             faults,
-            quota_used_up: AtomicBool::new(false),
-            snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
-            ids: Mutex::new(StdRng::seed_from_u64(seed)),
-            long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
-            windows: Arc::new(Semaphore::new(WINDOWS_MAX)),
+            caller: Caller::default(),
+            shared: Arc::new(Shared {
+                authenticator,
+                quota_used_up: AtomicBool::new(false),
+                snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
+                ids: Mutex::new(StdRng::seed_from_u64(seed)),
+                long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
+                windows: Arc::new(Semaphore::new(WINDOWS_MAX)),
+            }),
         };
         (context, reported)
+    }
+
+    /// Returns a context of the same member for the requests of `caller`.
+    pub(crate) fn with_caller(&self, caller: Caller) -> Arc<Self> {
+        Arc::new(Self {
+            node: self.node.clone(),
+            watch_hub: self.watch_hub.clone(),
+            leases: self.leases.clone(),
+            limits: self.limits,
+            grpc: self.grpc.clone(),
+            requests: self.requests.clone(),
+            tasks: self.tasks.clone(),
+            faults: self.faults.clone(),
+            shared: self.shared.clone(),
+            budget: self.budget.clone(),
+            caller,
+        })
     }
 
     /// Sets the memory budget for responses, in bytes. To be called before the first request.
@@ -151,7 +196,7 @@ impl ServiceContext {
         }
     }
 
-    /// Replicates a command, and answers with the reply header and what the command did.
+    /// Replicates a command as the caller, and answers with the reply header and what the command did.
     pub async fn propose(&self, command: Command) -> Result<(ResponseHeader, Applied), ClientError> {
         self.propose_with(command, ResponseReads::Inline).await
     }
@@ -163,7 +208,7 @@ impl ServiceContext {
         reads: ResponseReads,
     ) -> Result<(ResponseHeader, Applied), ClientError> {
         let (kind, began) = (RequestKind::of(&command), Instant::now());
-        let proposed = self.node.propose_with(command, reads).await;
+        let proposed = self.node.propose_with(self.attribute(command), reads).await;
         self.requests.observe(kind, proposed.is_ok(), began.elapsed());
         let Outcome {
             revision,
@@ -217,7 +262,7 @@ impl ServiceContext {
         &self,
         read: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, ClientError> {
-        let turn = self.long_reads.clone().acquire_owned().await;
+        let turn = self.shared.long_reads.clone().acquire_owned().await;
         let turn = turn.map_err(|_closed| ClientError::Stopped)?;
         let reading = tokio::task::spawn_blocking(move || {
             let _turn = turn;
@@ -232,17 +277,17 @@ impl ServiceContext {
 
     /// Leave to hold a window of a long list in memory, for as long as it is kept; none if too many do already.
     pub(super) fn window(&self) -> Option<OwnedSemaphorePermit> {
-        self.windows.clone().try_acquire_owned().ok()
+        self.shared.windows.clone().try_acquire_owned().ok()
     }
 
     /// A random id for a new member.
     pub(super) fn new_member_id(&self) -> u64 {
-        self.ids.lock().random_range(1..=u64::MAX)
+        self.shared.ids.lock().random_range(1..=u64::MAX)
     }
 
     /// A positive id that no lease has here. etcd draws 63 bits, too.
     pub fn new_lease_id(&self) -> i64 {
-        let mut generator = self.ids.lock();
+        let mut generator = self.shared.ids.lock();
         loop {
             let id = generator.random_range(1..=i64::MAX);
             if self.reader().lease_ttl(id).is_none() {

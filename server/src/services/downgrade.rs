@@ -76,6 +76,11 @@ fn check_state(context: &ServiceContext) -> Result<(), ClientError> {
             "the data was restored with a revision bump, which release 6d19d9b cannot read".to_owned(),
         ));
     }
+    if !context.reader().auth().is_empty() {
+        return Err(refusal(
+            "release 6d19d9b has no auth; disable it, and delete all users and roles".to_owned(),
+        ));
+    }
     match context.node.joining_voters().first() {
         Some(id) => Err(refusal(format!(
             "member {id:x} has not caught up yet; start it, or run `etcdctl member remove {id:x}`"

@@ -2,14 +2,18 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use kelson_proto::etcdserverpb as pb;
+use kelson_storage::auth::{Actor, Auth};
 use kelson_storage::command::Command;
+use kelson_storage::error::Rejected;
 use kelson_storage::limits::LEASE_TTL_SECONDS_MAX;
 use kelson_storage::store::outcome::Applied;
 
 use super::{ServiceContext, quota};
+use crate::auth::Identity;
 use crate::convert;
 use crate::lease::minimum_ttl;
 use crate::status::ClientError;
@@ -79,7 +83,11 @@ pub fn keep_alive(
     let renew = move |request: Result<pb::LeaseKeepAliveRequest, ClientError>| {
         let context = context.clone();
         async move {
-            let id = request?.id;
+            let request = request?;
+            let id = request.id;
+            if context.reader().is_auth_enabled() {
+                Box::pin(check_renewal(&context, request)).await?;
+            }
             // Taken before the renewal, so that its revision is no later than that point.
             let header = context.header_now();
             let answer = context.leases.keep_alive(id).await?;
@@ -93,12 +101,37 @@ pub fn keep_alive(
     requests.map(renew).buffered(KEEP_ALIVES_IN_FLIGHT).boxed()
 }
 
-/// Tells how long a lease has left. An unknown one has -1.
+/// Requires WRITE on every key of the lease, as this member knows them.
+async fn check_renewal(
+    context: &ServiceContext,
+    request: pb::LeaseKeepAliveRequest,
+) -> Result<(), ClientError> {
+    let decide = |_: &Auth, identity: &Identity| {
+        Ok(context
+            .reader()
+            .authorize_lease(identity.actor.as_ref(), request.id)?)
+    };
+    let rpc = "/etcdserverpb.Lease/LeaseKeepAlive";
+    context.judge_message(rpc, &request, false, decide).await.1
+}
+
+/// Requires READ on each of `keys`. As in etcd, any user name will do if there is none.
+fn check_readable(auth: &Auth, actor: Option<&Actor>, keys: &[Bytes]) -> Result<(), Rejected> {
+    auth.check_identified(actor)?;
+    if keys.is_empty() {
+        return Ok(());
+    }
+    let rights = auth.rights(actor)?;
+    keys.iter().try_for_each(|key| rights.read(key, &[]))
+}
+
+/// Tells how long a lease has left. An unknown one has -1. Its keys are listed only for a caller who may read them all.
 pub async fn time_to_live(
     context: &ServiceContext,
     request: pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse, ClientError> {
     let answer = context.leases.time_to_live(request.id, request.keys).await?;
+    check_readable(&context.reader().auth(), context.actor(), &answer.keys)?;
     Ok(pb::LeaseTimeToLiveResponse {
         header: Some(context.header_now()),
         id: request.id,
@@ -108,12 +141,21 @@ pub async fn time_to_live(
     })
 }
 
-/// Lists the leases this member knows.
+/// Lists the leases this member knows, for a caller who may read the keys of all of them.
 pub async fn leases(
     context: &ServiceContext,
     _: pb::LeaseLeasesRequest,
 ) -> Result<pb::LeaseLeasesResponse, ClientError> {
     let ids = context.leases.leases_ordered();
+    let auth = context.reader().auth();
+    if auth.check_root(context.actor()).is_err() {
+        let (reader, actor, ids) = (context.reader().clone(), context.actor().cloned(), ids.clone());
+        let check =
+            move |id| check_readable(&auth, actor.as_ref(), &reader.lease_keys(id).unwrap_or_default());
+        context
+            .long_read(move || Ok(ids.into_iter().try_for_each(check)?))
+            .await?;
+    }
     Ok(pb::LeaseLeasesResponse {
         header: Some(context.header_now()),
         leases: ids.into_iter().map(|id| pb::LeaseStatus { id }).collect(),

@@ -66,13 +66,16 @@ fn status_errors(node: &NodeStatus, alarms: &[(u64, AlarmKind)]) -> Vec<String> 
     errors
 }
 
-/// Lists, raises or clears alarms.
+/// Lists alarms, or raises or clears them, which takes the root role.
 pub async fn alarm(
     context: &ServiceContext,
     request: pb::AlarmRequest,
 ) -> Result<pb::AlarmResponse, ClientError> {
     let action = convert::alarm_action(request.action)?;
     let alarm = convert::alarm_kind(request.alarm)?;
+    if action != AlarmAction::Get {
+        context.reader().auth().check_root(context.actor())?;
+    }
     if action == AlarmAction::Activate && alarm == AlarmKind::None {
         return Ok(convert::alarm_reply(context.header_now(), Vec::new()));
     }
@@ -94,11 +97,9 @@ pub async fn defragment(
     _: pb::DefragmentRequest,
 ) -> Result<pb::DefragmentResponse, ClientError> {
     let node = &context.node;
-    if node.status().leader != 0 {
-        // Another member may have acknowledged a compaction that this one has yet to apply. Catching up is best effort,
-        // because Defragment is a local operation and needs no quorum.
-        let _ = tokio::time::timeout(node.election_timeout(), node.read_index()).await;
-    }
+    // Another member may have acknowledged a compaction that this one has yet to apply. Catching up is best effort,
+    // because Defragment is a local operation and needs no quorum.
+    context.try_to_catch_up().await;
     match tokio::time::timeout(DEFRAGMENT_TIMEOUT, node.reclaim_space()).await {
         Ok(true) => Ok(pb::DefragmentResponse { header: None }),
         Ok(false) => Err(ClientError::Stopped),
@@ -126,7 +127,10 @@ pub async fn hash_kv(
     let reader = context.reader().clone();
     let began = Instant::now();
     let hashed = context
-        .long_read(move || reader.hash_kv(request.revision))
+        .long_read(move || match reader.hash_before_compaction(request.revision) {
+            Some(remembered) => Ok(remembered),
+            None => reader.hash_kv(request.revision),
+        })
         .await?;
     context.requests.hash_kv.observe(began.elapsed());
     Ok(pb::HashKvResponse {

@@ -57,7 +57,7 @@ impl RequestKind {
 
     /// The kind of a command.
     pub fn of(command: &Command) -> Self {
-        match command {
+        match command.inner() {
             Command::Put(_) => Self::Put,
             Command::DeleteRange(_) => Self::DeleteRange,
             Command::Txn(_) => Self::Txn,

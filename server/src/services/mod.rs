@@ -1,9 +1,11 @@
 //! The RPC handlers: one module per gRPC service, of plain async functions from request to response message.
 //!
 //! Handlers take a [`ServiceContext`] and need no connection, so the simulation calls them directly.
-//! [`crate::router`] selects the handler for a path, and [`crate::grpc`] does the framing. [`quota`] enforces
+//! [`crate::router`] selects the handler for a path, and [`crate::grpc`] does the framing. `access.rs` identifies
+//! the caller, [`quota`] enforces
 //! the backend quota, and [`metrics`] records request durations.
 
+pub(crate) mod access;
 pub mod auth;
 pub mod cluster;
 pub mod concurrency;

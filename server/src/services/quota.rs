@@ -90,11 +90,11 @@ pub async fn watch(context: Arc<ServiceContext>) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         if !context.reader().alarms().contains(&own) {
-            context.quota_used_up.store(false, Ordering::Relaxed);
+            context.shared.quota_used_up.store(false, Ordering::Relaxed);
             easing = Easing::default();
             continue;
         }
-        let raised_here = context.quota_used_up.load(Ordering::Relaxed);
+        let raised_here = context.shared.quota_used_up.load(Ordering::Relaxed);
         let in_use_bytes = context.reader().size().in_use;
         if easing.look(raised_here, in_use_bytes, quota) {
             tracing::info!(
@@ -108,7 +108,7 @@ pub async fn watch(context: Arc<ServiceContext>) {
 }
 
 async fn raise_alarm(context: &ServiceContext, quota_bytes: u64) {
-    context.quota_used_up.store(true, Ordering::Relaxed);
+    context.shared.quota_used_up.store(true, Ordering::Relaxed);
     let own = (context.node.id(), AlarmKind::NoSpace);
     if !context.reader().alarms().contains(&own) {
         tracing::warn!(quota_bytes, "database quota exceeded, raising alarm");

@@ -36,7 +36,7 @@ pub(crate) async fn snapshot(
     ),
     ClientError,
 > {
-    let slot = context.snapshots.clone().acquire_owned();
+    let slot = context.shared.snapshots.clone().acquire_owned();
     let Ok(Ok(slot)) = tokio::time::timeout(context.node.request_timeout(), slot).await else {
         return Err(ClientError::other(
             Code::ResourceExhausted,

@@ -11,8 +11,12 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, Stream, StreamExt};
 use kelson_proto::etcdserverpb as pb;
+use kelson_proto::etcdserverpb::watch_request::RequestUnion;
+use kelson_storage::auth::Auth;
 
 use super::ServiceContext;
+use super::access::Verdict;
+use crate::auth::Identity;
 use crate::grpc::repeated::RepeatedField;
 use crate::status::ClientError;
 use crate::watch::{WatchRequests, WatchResponses};
@@ -24,7 +28,7 @@ pub fn watch(
 ) -> BoxStream<'static, Result<pb::WatchResponse, ClientError>> {
     let (hub, responses) = context.watch_hub.open_stream().split();
     Box::pin(WatchSession {
-        requests: Some(hand_over(requests, hub).boxed()),
+        requests: Some(hand_over(context, requests, hub).boxed()),
         responses,
         ended: false,
     })
@@ -37,17 +41,52 @@ pub(crate) fn detach_events(response: &mut pb::WatchResponse) -> RepeatedField {
     RepeatedField::new(EVENTS_FIELD, std::mem::take(&mut response.events))
 }
 
-/// Hands requests to the hub until the client closes its side.
+/// Hands requests to the hub until the client closes its side. A create request that is denied gets a response that
+/// says so, and the stream goes on.
 async fn hand_over(
+    context: Arc<ServiceContext>,
     mut requests: impl Stream<Item = Result<pb::WatchRequest, ClientError>> + Unpin,
     hub: WatchRequests,
 ) -> Result<(), ClientError> {
     while let Some(request) = requests.next().await {
-        hub.request(request?)
-            .await
-            .map_err(|_stopped| ClientError::Stopped)?;
+        let handed = match request? {
+            pb::WatchRequest {
+                request_union: Some(RequestUnion::CreateRequest(create)),
+            } => match Box::pin(judge_create(&context, &create)).await {
+                (actor, Ok(())) => hub.create_as(actor.map(|actor| actor.name), create).await,
+                (_, Err(error)) => hub.deny_create(create, cancel_reason(&error)).await,
+            },
+            other => hub.request(other).await,
+        };
+        handed.map_err(|_stopped| ClientError::Stopped)?;
     }
     Ok(())
+}
+
+/// Verifies the stream's credentials again, and requires READ on the watched range.
+async fn judge_create(context: &ServiceContext, create: &pb::WatchCreateRequest) -> Verdict {
+    // The hub reads an empty key as the lowest one.
+    let key = if create.key.is_empty() {
+        &[0][..]
+    } else {
+        &create.key
+    };
+    let decide = |auth: &Auth, identity: &Identity| {
+        if identity.is_outdated {
+            return Err(ClientError::AuthOldRevision);
+        }
+        Ok(auth
+            .rights(identity.actor.as_ref())?
+            .read(key, &create.range_end)?)
+    };
+    context
+        .judge_message("/etcdserverpb.Watch/Watch", create, true, decide)
+        .await
+}
+
+/// Formats a denial as Go prints a gRPC error. Go clients compare the text to decide whether to log in again.
+fn cancel_reason(error: &ClientError) -> String {
+    format!("rpc error: code = {:?} desc = {error}", error.code())
 }
 
 struct WatchSession {

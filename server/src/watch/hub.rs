@@ -14,11 +14,13 @@ use std::sync::Arc;
 use kelson_proto::etcdserverpb::watch_create_request::FilterType;
 use kelson_proto::etcdserverpb::watch_request::RequestUnion;
 use kelson_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
+use kelson_storage::auth::{Actor, Auth};
 use kelson_storage::cover;
 use kelson_storage::mutant;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::index::GroupIndex;
+use super::permissions;
 use super::range::{EmptyRange, WatchedRange};
 use super::send_queue::{Queued, SendQueue};
 use super::stream::{Request, StreamId};
@@ -56,6 +58,8 @@ pub(crate) struct Present {
 /// The state of all watch streams and their watchers. It performs no I/O of its own and reads no clock.
 pub(crate) struct Hub {
     pub(super) identity: Identity,
+    /// The permissions that every watcher has been checked against.
+    pub(super) auth: Arc<Auth>,
     /// The next revision to deliver to synced watchers. All earlier ones have been queued.
     pub(super) next: u64,
     /// The open streams. The map's order never affects the order of responses.
@@ -74,7 +78,9 @@ pub(crate) struct Hub {
 /// One open stream.
 pub(super) struct StreamState {
     pub(super) send_queue: Arc<SendQueue>,
-    watchers: BTreeMap<i64, Slot>,
+    /// Whose permissions the watchers have; `None`: anonymous.
+    pub(super) actor: Option<Actor>,
+    pub(super) watchers: BTreeMap<i64, Slot>,
     /// The first candidate for an automatically assigned watch id. It never decreases.
     next_id: i64,
     /// The stream's unsynced watchers, least recently served first.
@@ -88,6 +94,7 @@ impl Hub {
     pub(crate) fn new(identity: Identity, revision: u64) -> Self {
         Self {
             identity,
+            auth: Arc::default(),
             next: revision + 1,
             streams: HashMap::new(),
             watchers: WatcherSlab::default(),
@@ -128,6 +135,7 @@ impl Hub {
     pub(crate) fn open(&mut self, stream: StreamId, send_queue: Arc<SendQueue>) {
         let state = StreamState {
             send_queue,
+            actor: None,
             watchers: BTreeMap::new(),
             next_id: 0,
             unsynced: BTreeSet::new(),
@@ -159,12 +167,18 @@ impl Hub {
     ) {
         match request {
             Request::Denied(create, reason) => self.create(stream, create, Some(reason), permit, present),
+            Request::CreateAs(user, create) => {
+                if let Some(state) = self.streams.get_mut(&stream) {
+                    state.actor = user.map(Actor::named);
+                }
+                self.create(stream, create, None, permit, present);
+            }
             Request::Client(WatchRequest { request_union }) => match request_union {
                 Some(RequestUnion::CreateRequest(create)) => {
                     self.create(stream, create, None, permit, present);
                 }
                 Some(RequestUnion::CancelRequest(cancel)) => {
-                    self.cancel(stream, cancel.watch_id, permit, present);
+                    self.cancel(stream, cancel.watch_id, "", permit, present);
                 }
                 Some(RequestUnion::ProgressRequest(_)) => self.progress(stream, present),
                 None => {}
@@ -190,7 +204,7 @@ impl Hub {
             created: true,
             ..WatchResponse::default()
         };
-        match state.admit(create, denied) {
+        match state.admit(create, denied, &self.auth) {
             Ok((id, create)) => {
                 reply.watch_id = id;
                 push(&send_queue, reply, false, permit);
@@ -237,7 +251,15 @@ impl Hub {
         }
     }
 
-    fn cancel(&mut self, stream: StreamId, id: i64, permit: Option<OwnedSemaphorePermit>, present: Present) {
+    /// Removes a watcher and tells its client, with `reason` unless the client has asked for it.
+    pub(super) fn cancel(
+        &mut self,
+        stream: StreamId,
+        id: i64,
+        reason: &str,
+        permit: Option<OwnedSemaphorePermit>,
+        present: Present,
+    ) {
         let current = self.current(present);
         let Some(state) = self.streams.get_mut(&stream) else {
             return;
@@ -253,6 +275,7 @@ impl Hub {
             header: Some(header(self.identity, current, present.term)),
             watch_id: id,
             canceled: true,
+            cancel_reason: reason.to_owned(),
             ..WatchResponse::default()
         };
         push(&send_queue, reply, false, permit);
@@ -378,6 +401,7 @@ impl StreamState {
         &mut self,
         create: WatchCreateRequest,
         denied: Option<String>,
+        auth: &Auth,
     ) -> Result<(i64, Admitted), String> {
         let start_revision =
             u64::try_from(create.start_revision).map_err(|_negative| REASON_NEGATIVE_START.to_owned())?;
@@ -386,6 +410,7 @@ impl StreamState {
         }
         let range = WatchedRange::from_request(&create.key, &create.range_end)
             .map_err(|EmptyRange| REASON_EMPTY_RANGE.to_owned())?;
+        permissions::check(auth, self.actor.as_ref(), &range)?;
         let id = self.assign_id(create.watch_id)?;
         let leaves_out = |filter: FilterType| create.filters.contains(&i32::from(filter));
         let admitted = Admitted {

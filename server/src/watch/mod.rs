@@ -12,7 +12,7 @@
 //! history until it has caught up. Apply never waits for a watcher.
 //!
 //! `hub.rs`, `synced.rs` and `unsynced.rs` are the state machine, which `task.rs` drives. `stream.rs` is a
-//! client's handle. `index.rs` finds the watchers of a key, and `encode.rs` encodes an event once for all of
+//! client's handle. `permissions.rs` cancels watchers that lose their permission. `index.rs` finds the watchers of a key, and `encode.rs` encodes an event once for all of
 //! them.
 
 mod encode;
@@ -20,6 +20,7 @@ mod fragment;
 mod hub;
 mod index;
 mod interval_tree;
+mod permissions;
 mod range;
 mod send_queue;
 mod stream;

@@ -36,6 +36,8 @@ pub(crate) enum Message {
 pub(crate) enum Request {
     /// A request as the client sent it.
     Client(WatchRequest),
+    /// A create request of this user, or of an anonymous caller. The stream's other watchers belong to it from now on too.
+    CreateAs(Option<Arc<str>>, WatchCreateRequest),
     /// A create request that the service denies, and the cancel reason to return.
     Denied(WatchCreateRequest, String),
 }
@@ -121,6 +123,16 @@ impl WatchRequests {
             Err(TryAcquireError::Closed) => return Err(WatchRequestError::Stopped),
         };
         self.send_with(Request::Client(request), place)
+    }
+
+    /// Sends a create request on behalf of `user`. The hub cancels the stream's watchers when that user may no longer
+    /// read their keys. Until this is called, the stream is anonymous.
+    pub async fn create_as(
+        &self,
+        user: Option<Arc<str>>,
+        request: WatchCreateRequest,
+    ) -> Result<(), WatchRequestError> {
+        self.send(Request::CreateAs(user, request)).await
     }
 
     /// Denies a create request: the response has `created` and `canceled` set, and `reason` as its cancel

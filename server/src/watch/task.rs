@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kelson_storage::auth::Auth;
 use kelson_storage::error::{Fault, Rejected};
 use kelson_storage::revision::Revision;
 use kelson_storage::store::event_ring::RingRead;
@@ -48,6 +49,10 @@ pub(crate) trait Source: Past {
     fn history(&self, from: u64, bytes: usize) -> Result<HistoryBatch, ReadError>;
     /// Returns the compaction revision, below which history cannot be read; 0 if there is none.
     fn compacted(&self) -> u64;
+    /// Returns the users and roles; `None` if the source has none.
+    fn auth(&self) -> Option<Arc<Auth>> {
+        None
+    }
 }
 
 /// The [`Source`] backed by this member's store.
@@ -86,6 +91,10 @@ impl Source for StoreSource {
 
     fn compacted(&self) -> u64 {
         self.reader.compacted().unwrap_or(0)
+    }
+
+    fn auth(&self) -> Option<Arc<Auth>> {
+        Some(self.reader.auth())
     }
 }
 
@@ -199,11 +208,19 @@ impl<S: Source> HubTask<S> {
     /// Does one bounded slice of each kind of work. Returns whether work remains.
     fn work(&mut self) -> Result<bool, Fault> {
         self.take_ring();
+        self.enforce_permissions();
         self.deliver_pending()?;
         self.take_messages();
         let read_history = self.read_history()?;
         self.progress_ticks();
         Ok(read_history || !self.pending.is_empty() || !self.inbox.is_empty())
+    }
+
+    /// Must run between reading events and delivering them.
+    fn enforce_permissions(&mut self) {
+        if let Some(auth) = self.source.auth() {
+            self.hub.enforce(auth, || self.source.present());
+        }
     }
 
     fn take_ring(&mut self) {
@@ -254,6 +271,7 @@ impl<S: Source> HubTask<S> {
             }
             Message::Close(stream) => self.hub.close(stream),
             Message::Request(stream, request, permit) => {
+                self.enforce_permissions();
                 let present = self.source.present();
                 self.hub.request(stream, request, Some(permit), present);
             }
@@ -290,6 +308,7 @@ impl<S: Source> HubTask<S> {
         let present = self.source.present();
         match self.source.history(from, bytes) {
             Ok(history) => {
+                self.enforce_permissions();
                 let more = self.hub.history(from, &history, present, &self.source)?;
                 Ok((more, history.next.saturating_sub(from)))
             }

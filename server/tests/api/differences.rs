@@ -9,8 +9,15 @@ use crate::harness::process::target_binary;
 /// One answer that differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Difference {
-    /// Snapshot and Auth are Unimplemented in Kelson.
-    NotServed,
+    /// A simple token survives a restart, and a login writes nothing to the log. etcd replicates each token and keeps
+    /// it in memory.
+    TokensAreSelfContained,
+    /// A watcher that loses its permission is cancelled. etcd goes on delivering events.
+    WatchersFollowPermissions,
+    /// `--audit-log`, which etcd lacks.
+    AuditLog,
+    /// RangeStream with a sort target and no order. etcd sorts within each chunk, and Kelson sorts the whole result.
+    RangeStreamSortsAll,
     /// MemberUpdate with a malformed peer URL. etcd commits it, and every member that applies it ends;
     /// Kelson refuses with "given member URLs are invalid". The test does not ask etcd.
     MalformedUrlInMemberUpdate,

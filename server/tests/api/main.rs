@@ -8,6 +8,7 @@
 //!
 //! Where Kelson answers differently from etcd on purpose, the test asks [`differences`] and nothing else.
 
+mod auth;
 mod bad_input;
 mod differences;
 mod downgrade;

@@ -561,3 +561,32 @@ async fn defragment_needs_no_quorum() {
     let defragmented = client.maintenance().defragment(pb::DefragmentRequest {}).await;
     defragmented.expect("defragment succeeds");
 }
+
+#[tokio::test]
+async fn the_hash_at_a_revision_survives_a_compaction_at_that_revision() {
+    let cluster = Cluster::fresh(1, &[]).await;
+    let client = cluster.client(0);
+    for _round in 0..2 {
+        client.put("k", "old").await;
+        let revision = client.put("k", "new").await;
+        let before = client.hash_kv(revision).await.expect("hash succeeds");
+        let compaction = pb::CompactionRequest {
+            revision,
+            physical: true,
+        };
+        client
+            .kv()
+            .compact(compaction)
+            .await
+            .expect("compaction succeeds");
+        let after = client.hash_kv(revision).await.expect("hash succeeds");
+        assert_eq!(
+            (after.hash, after.compact_revision),
+            (before.hash, before.compact_revision)
+        );
+        assert_eq!(
+            client.hash_kv(0).await.expect("hash succeeds").compact_revision,
+            revision
+        );
+    }
+}

@@ -156,3 +156,28 @@ async fn refusals_are_those_of_range() {
         "etcdserver: mvcc: required revision is a future revision",
     );
 }
+
+#[tokio::test]
+async fn a_sort_target_without_an_order_sorts_as_range_does() {
+    let cluster = Cluster::single().await;
+    let client = cluster.client(0);
+    let is_whole = crate::differences::Difference::RangeStreamSortsAll.applies();
+    for n in 0..if is_whole { 40 } else { 6 } {
+        client
+            .put(&format!("{n:02}"), &format!("{:02}", n * 17 % 23))
+            .await;
+    }
+    let by_value = pb::RangeRequest {
+        sort_target: SortTarget::Value.into(),
+        ..everything()
+    };
+    let streamed = pieces(&client, by_value.clone())
+        .await
+        .expect("the stream succeeds");
+    let streamed: Vec<_> = streamed.into_iter().flat_map(|piece| piece.kvs).collect();
+    assert!(crate::harness::kv_pairs(&streamed).is_sorted_by_key(|pair| pair.value.clone()));
+    assert_eq!(
+        streamed,
+        client.range(by_value).await.expect("range succeeds").kvs
+    );
+}

@@ -68,7 +68,7 @@ async fn kill_and_recover_copy(members: &mut [Member]) -> State {
 }
 
 /// The number of log entries that `member` found beyond etcd's database.
-fn tail_length(member: &Member) -> u64 {
+pub fn tail_length(member: &Member) -> u64 {
     let log = member.log();
     let line = log
         .lines()
@@ -269,7 +269,7 @@ async fn a_survivor_is_adopted_alone_with_force_new_cluster() {
 
 #[tokio::test]
 #[ignore = "needs etcd"]
-async fn a_running_etcd_auth_and_corruption_are_refused_without_a_change() {
+async fn a_running_etcd_and_corruption_are_refused_without_a_change() {
     let scratch = tempfile::tempdir().unwrap();
     let [mut member] = cluster(scratch.path(), "m");
     let [mut other] = cluster(scratch.path(), "other");
@@ -292,22 +292,9 @@ async fn a_running_etcd_auth_and_corruption_are_refused_without_a_change() {
     member.start(&etcd("etcd"), LAZY);
     member.ready().await;
     etcdctl("put key value-in-the-wal");
-    etcdctl("role add reader");
-    member.kill();
-    refuses("users or roles").await;
-
-    member.start(&etcd("etcd"), &[]);
-    member.ready().await;
-    save(&member, "auth.db").await;
-    let error = run(&kelson(), scratch.path(), "snapshot restore auth.db").unwrap_err();
-    assert!(
-        error.contains("users or roles") && !scratch.path().join("default.etcd").exists(),
-        "{error}"
-    );
     let [mut second] = cluster(scratch.path(), "second");
     second.data_dir = member.data_dir.clone();
     assert!(second.refusal(&kelson()).await.contains("stop etcd first"));
-    etcdctl("role delete reader");
     member.stop().await;
 
     let segment = member

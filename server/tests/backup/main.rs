@@ -5,6 +5,7 @@
 //! also run with 3.4 to 3.6; with 3.6 the directory must also have `etcdutl-3.7`.
 
 mod adoption;
+mod auth;
 mod data;
 mod manual;
 mod member;

@@ -2,6 +2,7 @@
 
 mod chains;
 mod command_line;
+mod common_names;
 mod config_file;
 mod descriptors;
 mod gateway;

@@ -142,7 +142,7 @@ pub fn connector(authority: &Authority, pair: Option<&Pair>) -> TlsConnector {
     TlsConnector::from(Arc::new(config))
 }
 
-async fn shake_hands(port: u16, connector: &TlsConnector) -> io::Result<TlsStream<TcpStream>> {
+pub async fn shake_hands(port: u16, connector: &TlsConnector) -> io::Result<TlsStream<TcpStream>> {
     let stream = TcpStream::connect(("127.0.0.1", port)).await?;
     connector
         .connect(ServerName::try_from("127.0.0.1").expect("well made"), stream)
@@ -289,7 +289,7 @@ async fn a_name_list_decides_among_trusted_clients() {
 }
 
 /// Flags of a lone member that serves clients under mutual TLS.
-fn secured(ports: Ports, data_dir: &Path, authority: &Authority) -> Vec<String> {
+pub fn secured(ports: Ports, data_dir: &Path, authority: &Authority) -> Vec<String> {
     let mut flags = ports.flags(data_dir);
     let more = client_tls(&mut flags, &authority.issue("server"), authority);
     flags.extend(more);

@@ -209,13 +209,17 @@ fn apply_tail(source: &Source, database: PathBuf, lease_ttl_min: i64) -> Result<
     let cache = CacheBudget::of(CACHE_BYTES as u64);
     let mut store = Store::open(Arc::new(RealDisk::new()), StoreOptions { database, cache })?;
     let (reader, mut checkpointer) = (store.reader(), store.checkpointer());
-    source.for_each_in_tail(|position, command| {
-        let Some(mut command) = command else {
+    source.for_each_in_tail(|position, request| {
+        let Some(mut request) = request else {
             return store.apply_blank(position);
         };
-        if let Command::LeaseGrant { ttl, .. } = &mut command {
+        if let Command::LeaseGrant { ttl, .. } = &mut request.command {
             *ttl = lease_ttl_min.max(*ttl);
         }
+        let permitted = request.if_permitted(&reader);
+        let Some(command) = permitted.map_err(|what| source.refusal(position, what))? else {
+            return store.apply_blank(position);
+        };
         // No member has the id 0.
         let id = CommandId {
             origin: 0,

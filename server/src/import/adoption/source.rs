@@ -4,7 +4,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kelson_storage::command::Command;
 use kelson_storage::disk::Disk;
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::error::Fault;
@@ -14,7 +13,7 @@ use kelson_storage::member::MemberRecord;
 use kelson_storage::revision::LogPosition;
 use serde_json::Value;
 
-use super::tail;
+use super::tail::{self, Logged};
 use crate::import::unusable;
 
 /// The remedy for a change that only etcd can apply. etcd 3.4 saves its position only with a write.
@@ -48,7 +47,6 @@ impl Source {
             _ => Fault::io("lock", database_path, error),
         })?;
         let database = Database::open(&*disk, database_path)?;
-        database.refuse_auth()?;
         let header = database.header();
         let wal = Wal::open(disk, wal_path, header.consistent_index, header.term)?;
         let summary = wal.summary();
@@ -104,28 +102,26 @@ impl Source {
         voters_of(&self.members)
     }
 
-    /// Passes each log entry that the database lacks to `visit`, as the command that it amounts to, if any.
+    /// Passes each log entry that the database lacks to `visit`, as the request that it amounts to, if any.
     pub fn for_each_in_tail(
         &self,
-        mut visit: impl FnMut(LogPosition, Option<Command>) -> Result<(), Fault>,
+        mut visit: impl FnMut(LogPosition, Option<Logged>) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
         self.wal.for_each_in_tail(|position, payload| {
             let command = match payload {
-                Payload::Request(request) => tail::command_of(request),
+                Payload::Request(request) => tail::request_of(request),
                 change if self.has_applied(&change) => Ok(None),
                 _ => Err("changes the membership".to_owned()),
             };
-            let refusal = |what| {
-                format!(
-                    "entry {} {what}, and etcd has not saved it; {RUN_ETCD_ONCE}",
-                    position.index
-                )
-            };
-            visit(
-                position,
-                command.map_err(|what| unusable(&self.wal_path, refusal(what)))?,
-            )
+            visit(position, command.map_err(|what| self.refusal(position, &what))?)
         })
+    }
+
+    /// Returns the fault for an entry of the tail that cannot be applied. `what` completes "the entry ...".
+    pub fn refusal(&self, position: LogPosition, what: &str) -> Fault {
+        let index = position.index;
+        let why = format!("entry {index} {what}, and etcd has not saved it; {RUN_ETCD_ONCE}");
+        unusable(&self.wal_path, why)
     }
 
     /// Whether the member list already reflects `change`.

@@ -2,23 +2,37 @@
 
 use bytes::Bytes;
 use kelson_proto::etcdserverpb as pb;
+use kelson_storage::auth::{Actor, AuthChange, ROOT};
 use kelson_storage::command::Command;
+use kelson_storage::store::StoreReader;
 use prost::Message;
 
 use crate::convert;
+use crate::convert::auth::{IntoChange, has_password, hashed_password};
 use crate::status::ClientError;
 
-/// etcd's `InternalRaftRequest`, without its header. The user in it does not matter, because auth is off.
+/// etcd's `InternalRaftRequest`.
 #[derive(Clone, PartialEq, Message)]
 struct InternalRaftRequest {
+    #[prost(message, optional, tag = "100")]
+    header: Option<RequestHeader>,
     #[prost(
         oneof = "Request",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 1011, 1012, 1013, 1102, 1106, 1107, 1202, 1300, 1301, 1302"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 1000, 1011, 1012, 1013, 1100, 1101, 1102, 1103, 1104, 1105, 1106, 1107, 1200, 1201, 1202, 1203, 1204, 1300, 1301, 1302"
     )]
     request: Option<Request>,
 }
 
-/// The requests that an adoption can apply or skip. All others change auth, or are of a later etcd.
+/// etcd's `RequestHeader`. The revision is 0 for an anonymous request.
+#[derive(Clone, PartialEq, Message)]
+struct RequestHeader {
+    #[prost(string, tag = "2")]
+    username: String,
+    #[prost(uint64, tag = "3")]
+    auth_revision: u64,
+}
+
+/// The requests that an adoption can apply or skip. All others are of a later etcd.
 #[derive(Clone, PartialEq, prost::Oneof)]
 enum Request {
     #[prost(message, tag = "4")]
@@ -35,13 +49,33 @@ enum Request {
     LeaseRevoke(pb::LeaseRevokeRequest),
     #[prost(message, tag = "10")]
     Alarm(pb::AlarmRequest),
+    #[prost(message, tag = "1000")]
+    Enable(pb::AuthEnableRequest),
+    #[prost(message, tag = "1011")]
+    Disable(pb::AuthDisableRequest),
+    #[prost(message, tag = "1100")]
+    UserAdd(pb::AuthUserAddRequest),
+    #[prost(message, tag = "1101")]
+    UserDelete(pb::AuthUserDeleteRequest),
+    #[prost(message, tag = "1103")]
+    UserChangePassword(pb::AuthUserChangePasswordRequest),
+    #[prost(message, tag = "1104")]
+    UserGrantRole(pb::AuthUserGrantRoleRequest),
+    #[prost(message, tag = "1105")]
+    UserRevokeRole(pb::AuthUserRevokeRoleRequest),
+    #[prost(message, tag = "1200")]
+    RoleAdd(pb::AuthRoleAddRequest),
+    #[prost(message, tag = "1201")]
+    RoleDelete(pb::AuthRoleDeleteRequest),
+    #[prost(message, tag = "1203")]
+    RoleGrantPermission(pb::AuthRoleGrantPermissionRequest),
+    #[prost(message, tag = "1204")]
+    RoleRevokePermission(pb::AuthRoleRevokePermissionRequest),
 
     #[prost(bytes, tag = "3")]
     Range(Vec<u8>),
     #[prost(bytes, tag = "11")]
     LeaseCheckpoint(Vec<u8>),
-    #[prost(bytes, tag = "1011")]
-    AuthDisable(Vec<u8>),
     #[prost(bytes, tag = "1012")]
     Authenticate(Vec<u8>),
     #[prost(bytes, tag = "1013")]
@@ -70,9 +104,55 @@ struct V2Request {
     method: Option<Bytes>,
 }
 
-/// Returns the command that has the effect of an entry; `None` if it has none on keys, leases and alarms. The error
-/// completes the sentence "the entry ...".
-pub(super) fn command_of(entry: Bytes) -> Result<Option<Command>, String> {
+/// A request in etcd's log. etcd checks permissions at apply, so the log holds denied requests too.
+#[derive(Debug, PartialEq)]
+pub(super) struct Logged {
+    /// The command with the same effect.
+    pub command: Command,
+    /// Who sent it, at which auth revision.
+    sender: Option<Actor>,
+}
+
+impl Logged {
+    /// Returns the command to apply to `store`; `None` if etcd has denied it. The error completes the sentence "the
+    /// entry ...".
+    pub fn if_permitted(self, store: &StoreReader) -> Result<Option<Command>, &'static str> {
+        let auth = store.auth();
+        if !auth.is_enabled() {
+            return Ok(Some(self.command));
+        }
+        // etcd voids credentials with every auth change, but only where it checks a key.
+        let is_current = self
+            .sender
+            .as_ref()
+            .is_some_and(|sender| sender.revision >= auth.revision());
+        let sender = self.sender.map(|sender| Actor::named(sender.name));
+        let is_allowed = store.authorize(sender.as_ref(), &self.command).is_ok();
+        let is_permitted = match &self.command {
+            Command::Txn(_) if is_current && !is_allowed => {
+                return Err("is a transaction that only some releases of etcd permit");
+            }
+            Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) => is_current && is_allowed,
+            Command::LeaseGrant { .. } => true,
+            Command::LeaseRevoke { id, .. } if store.lease_keys(*id).is_none_or(|keys| keys.is_empty()) => {
+                true
+            }
+            Command::LeaseRevoke { .. } if !is_current && auth.check_root(sender.as_ref()).is_ok() => {
+                return Err("is a revocation that only some releases of etcd permit");
+            }
+            Command::LeaseRevoke { .. } => is_current && is_allowed,
+            _ => is_allowed,
+        };
+        Ok(is_permitted.then(|| Command::AsUser {
+            actor: Actor::named(ROOT),
+            command: Box::new(self.command),
+        }))
+    }
+}
+
+/// Decodes an entry; `None` if it has no effect on keys, leases, alarms, users and roles. The error completes the
+/// sentence "the entry ...".
+pub(super) fn request_of(entry: Bytes) -> Result<Option<Logged>, String> {
     let undecodable = |error| format!("cannot be decoded ({error})");
     if entry.is_empty()
         || V2Request::decode(entry.clone())
@@ -82,9 +162,52 @@ pub(super) fn command_of(entry: Bytes) -> Result<Option<Command>, String> {
     {
         return Ok(None);
     }
-    let request = InternalRaftRequest::decode(entry).map_err(undecodable)?.request;
-    let request = request.ok_or("changes users or roles, or is of an unknown kind")?;
-    to_command(request).map_err(|error| format!("is invalid ({error})"))
+    let InternalRaftRequest { header, request } = InternalRaftRequest::decode(entry).map_err(undecodable)?;
+    let sender = header
+        .filter(|header| header.auth_revision != 0)
+        .map(|header| Actor {
+            name: header.username.into(),
+            revision: header.auth_revision,
+        });
+    let command = match request.ok_or("is of an unknown kind")? {
+        // etcd 3.4 logs passwords in plain text, and hashes them at apply.
+        Request::UserAdd(add) if has_password(&add) && add.hashed_password.is_empty() => {
+            return Err("adds a user with a password that is not hashed".to_owned());
+        }
+        Request::UserChangePassword(change) if !change.password.is_empty() => {
+            return Err("sets a password that is not hashed".to_owned());
+        }
+        request => to_command(request).map_err(|error| format!("is invalid ({error})"))?,
+    };
+    Ok(command.map(|command| Logged { command, sender }))
+}
+
+/// Returns the change that a request makes; `None` if it is of another kind, or if etcd rejects it at apply.
+fn to_change(request: Request) -> Option<AuthChange> {
+    match request {
+        Request::Enable(_) => Some(AuthChange::Enable { token_key: None }),
+        Request::UserAdd(add) => Some(AuthChange::UserAdd {
+            hash: if has_password(&add) {
+                Some(hashed_password(&add.hashed_password).ok()?)
+            } else {
+                None
+            },
+            user: add.name,
+        }),
+        Request::UserChangePassword(change) => Some(AuthChange::UserChangePassword {
+            hash: hashed_password(&change.hashed_password).ok()?,
+            user: change.name,
+        }),
+        Request::Disable(request) => request.into_change().ok(),
+        Request::UserDelete(request) => request.into_change().ok(),
+        Request::UserGrantRole(request) => request.into_change().ok(),
+        Request::UserRevokeRole(request) => request.into_change().ok(),
+        Request::RoleAdd(request) => request.into_change().ok(),
+        Request::RoleDelete(request) => request.into_change().ok(),
+        Request::RoleGrantPermission(request) => request.into_change().ok(),
+        Request::RoleRevokePermission(request) => request.into_change().ok(),
+        _ => None,
+    }
 }
 
 fn to_command(request: Request) -> Result<Option<Command>, ClientError> {
@@ -109,7 +232,7 @@ fn to_command(request: Request) -> Result<Option<Command>, ClientError> {
             member: alarm.member_id,
             alarm: convert::alarm_kind(alarm.alarm)?,
         },
-        _ => return Ok(None),
+        other => return Ok(to_change(other).map(|change| Command::Auth(Box::new(change)))),
     }))
 }
 
@@ -119,7 +242,9 @@ mod tests {
 
     #[test]
     fn only_known_requests_without_effect_are_skipped() {
-        let of = |bytes: &'static [u8]| command_of(Bytes::from_static(bytes));
+        let of = |bytes: &'static [u8]| {
+            request_of(Bytes::from_static(bytes)).map(|logged| logged.map(|logged| logged.command))
+        };
         let header_and_revoke = b"\xa2\x06\x02\x08\x01\x4a\x02\x08\x07";
         assert_eq!(
             of(header_and_revoke),
@@ -134,7 +259,7 @@ mod tests {
             [Ok(None), Ok(None), Ok(None)]
         );
         let (user_add, empty_put) = (b"\xe2\x44\x00", b"\x22\x00");
-        assert!(of(user_add).unwrap_err().contains("users or roles"));
+        assert!(of(user_add).unwrap_err().contains("not hashed"));
         assert!(of(empty_put).unwrap_err().contains("is invalid"));
         assert!(of(b"\xff").unwrap_err().contains("cannot be decoded"));
     }

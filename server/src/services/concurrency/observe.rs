@@ -57,7 +57,7 @@ impl Observer {
             match &mut self.followed {
                 None => return self.find_leader().await,
                 Some(watch) => {
-                    let Some(response) = watch.next().await.filter(|response| !response.canceled) else {
+                    let Some(response) = next_of(watch).await? else {
                         return Ok(None);
                     };
                     self.follow(response)?;
@@ -98,7 +98,7 @@ impl Observer {
     /// Nobody led as of `revision`: the first put below the prefix makes a leader.
     async fn wait_for_leader(&mut self, revision: i64) -> Result<Option<LeaderResponse>, ClientError> {
         let mut watch = wait_queue::watch_puts_below(&self.context, &self.prefix, revision + 1)?;
-        while let Some(response) = watch.next().await.filter(|response| !response.canceled) {
+        while let Some(response) = next_of(&mut watch).await? {
             let Some(event) = response.events.first() else {
                 continue;
             };
@@ -126,6 +126,15 @@ impl Observer {
         };
         self.followed = Some(wait_queue::watch_from(&self.context, create)?);
         Ok(())
+    }
+}
+
+/// Returns the next response of a watch; `None` once a compaction or the hub has ended it.
+async fn next_of(watch: &mut WatchResponses) -> Result<Option<pb::WatchResponse>, ClientError> {
+    match watch.next().await {
+        // The hub gives a valid watch no other reason.
+        Some(response) if !response.cancel_reason.is_empty() => Err(ClientError::PermissionDenied),
+        response => Ok(response.filter(|response| !response.canceled)),
     }
 }
 

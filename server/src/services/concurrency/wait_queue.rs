@@ -5,7 +5,7 @@
 //! Lease handlers, so it sees the same limits and responses as a client that runs the recipe itself.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::mvccpb::KeyValue;
 use prost::Message;
@@ -202,17 +202,18 @@ pub(super) fn watch_puts_below(
     )
 }
 
-/// Watches as `create` says, on a stream of its own.
+/// Watches as `create` says, on a stream of its own and with the caller's permissions.
 pub(super) fn watch_from(
     context: &ServiceContext,
     create: pb::WatchCreateRequest,
 ) -> Result<WatchResponses, ClientError> {
-    let stream = context.watch_hub.open_stream();
-    let request = pb::WatchRequest {
-        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-    };
-    stream.request(request).map_err(|_stopped| ClientError::Stopped)?;
-    Ok(stream.into_responses())
+    let (requests, responses) = context.watch_hub.open_stream().split();
+    let user = context.actor().map(|actor| actor.name.clone());
+    // A new stream has room for a request, so this does not wait.
+    match requests.create_as(user, create).now_or_never() {
+        Some(Ok(())) => Ok(responses),
+        _ => Err(ClientError::Stopped),
+    }
 }
 
 /// Decodes a pair of a reply.

@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use kelson_proto::etcdserverpb as pb;
-use kelson_storage::command::Range;
+use kelson_storage::auth::Rights;
+use kelson_storage::command::{Range, Txn};
+use kelson_storage::error::Rejected;
 use kelson_storage::store::{ReadError, ReadView};
 use tokio::time::Instant;
 
@@ -124,7 +126,26 @@ async fn read_range(context: &ServiceContext, range: Range) -> Result<pb::RangeR
     Ok(convert::range_reply(context.header_at(revision), result))
 }
 
-/// Answers `query` from one view of the store, beside the runtime if that `is_big`; and the view's revision.
+/// A request that only reads.
+pub(super) trait Query: Clone + Send + 'static {
+    /// Requires READ on all keys that it names.
+    fn check(&self, rights: Rights<'_>) -> Result<(), Rejected>;
+}
+
+impl Query for Range {
+    fn check(&self, rights: Rights<'_>) -> Result<(), Rejected> {
+        rights.read(&self.key, &self.range_end)
+    }
+}
+
+impl Query for Txn {
+    fn check(&self, rights: Rights<'_>) -> Result<(), Rejected> {
+        rights.txn(self, &mut |_| unreachable!("a read-only transaction has no put"))
+    }
+}
+
+/// Answers `query` from one view of the store, beside the runtime if that `is_big`; and the view's revision. The caller's
+/// permissions are those of that view.
 pub(super) async fn read<Q, T>(
     context: &ServiceContext,
     query: &Q,
@@ -132,11 +153,14 @@ pub(super) async fn read<Q, T>(
     answer: fn(&ReadView, &Q) -> Result<T, ReadError>,
 ) -> Result<(u64, T), ClientError>
 where
-    Q: Clone + Send + 'static,
+    Q: Query,
     T: Send + 'static,
 {
     loop {
         let view = context.reader().view();
+        if let Some(auth) = view.auth() {
+            query.check(auth.rights(context.actor())?)?;
+        }
         let revision = view.revision();
         let answered = if is_big(&view, query) {
             let query = query.clone();

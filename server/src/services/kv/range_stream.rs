@@ -15,6 +15,7 @@ use kelson_storage::mvcc::range::{RangeSize, SortLimits};
 use kelson_storage::store::ReadView;
 
 use super::range::read;
+use super::streamed::SORT_ENTRIES_MIN;
 use super::windows::{self, Windows};
 use crate::convert;
 use crate::grpc::encode::SEND_BUFFER_BYTES;
@@ -65,13 +66,10 @@ pub(crate) async fn open_range_stream(
     request: pb::RangeRequest,
 ) -> Result<(ChunkStream, Reservation), ClientError> {
     let serializable = request.serializable;
-    let mut range = convert::range(request)?;
-    if !is_in_key_order(&range) {
-        // etcd takes an unsorted order of any target, and sorts inside of each chunk.
-        if range.sort_order != SortOrder::None {
-            return Err(ClientError::RangeStreamSort);
-        }
-        range.sort_target = SortTarget::Key;
+    let range = convert::range(request)?;
+    // etcd accepts any target without an order. It sorts within each chunk, and Kelson sorts the whole result.
+    if !is_in_key_order(&range) && range.sort_order != SortOrder::None {
+        return Err(ClientError::RangeStreamSort);
     }
     if has_filters(&range) {
         return Err(ClientError::RangeStreamFilter);
@@ -84,8 +82,12 @@ pub(crate) async fn open_range_stream(
     // Chunks have their full size only if memory is plentiful.
     let full_bytes = context.limits.max_request_bytes.saturating_mul(2);
     let reduced_bytes = full_bytes.min(CHUNK_BYTES);
+    let sort_entries = if query.is_sorted() { SORT_ENTRIES_MIN } else { 0 };
+    let limits = SortLimits::new(sort_entries, context.budget.scratch_bytes());
     let needed = memory_bytes(&size, reduced_bytes);
-    let mut reservation = context.reserve(needed).await?;
+    let mut reservation = context
+        .reserve(needed + sort_entries * SortLimits::ENTRY_BYTES)
+        .await?;
     let is_full_size = reservation.try_add_spare(memory_bytes(&size, full_bytes) - needed);
     let chunks = Chunks {
         context,
@@ -95,8 +97,7 @@ pub(crate) async fn open_range_stream(
             .filter(|named| *named > 0)
             .unwrap_or(revision),
         size,
-        // The result is in key order, so nothing is sorted.
-        windows: Windows::new(&query, size, SortLimits::new(0, 0)),
+        windows: Windows::new(&query, size, limits),
         window: Vec::new().into_iter(),
         chunk_keys: FIRST_CHUNK_KEYS,
         chunk_bytes_max: if is_full_size { full_bytes } else { reduced_bytes },

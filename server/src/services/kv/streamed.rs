@@ -26,7 +26,7 @@ use crate::status::ClientError;
 const IN_FLIGHT_BYTES: usize = SEND_BUFFER_BYTES + 3 * CHUNK_BYTES;
 
 /// Entries that a sort pass selects when memory is short. Fewer entries mean more passes over the range.
-const SORT_ENTRIES_MIN: usize = 8192;
+pub(super) const SORT_ENTRIES_MIN: usize = 8192;
 
 /// An answer that is not in memory.
 pub struct LongReply {

@@ -83,7 +83,12 @@ pub(super) async fn budgeted<M: WriteResponse>(
 ) -> Result<Reply<M>, ClientError> {
     let mut admitted = Reservation::default();
     if estimate::may_return_records(&command) {
-        check_length(estimate::bytes_at_least(context.reader(), &command))?;
+        let too_long = check_length(estimate::bytes_at_least(context.reader(), &command));
+        if too_long.is_err() {
+            // The error tells the size of the records, which only a caller who may read them should learn.
+            context.reader().authorize(context.actor(), &command)?;
+        }
+        too_long?;
         if context.budget.is_under_pressure() {
             let length = estimate::bytes_at_most(&context.reader().view(), &command);
             admitted = Box::pin(context.reserve(Plan::estimate_memory_bytes(context, length))).await?;

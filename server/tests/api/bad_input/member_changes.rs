@@ -1,33 +1,11 @@
-//! Invalid membership changes, and the RPCs that are not served.
+//! Invalid membership changes.
 
 use tonic::Code;
 
-use super::call::send_raw;
 use super::state;
 use crate::differences::Difference;
 use crate::harness::membership::unused_url;
 use crate::harness::{Cluster, assert_refused};
-
-#[tokio::test]
-async fn calls_that_are_not_served_say_so() {
-    if !Difference::NotServed.applies() {
-        return;
-    }
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
-    for path in [
-        "/etcdserverpb.Auth/AuthEnable",
-        "/etcdserverpb.Auth/UserAdd",
-        "/etcdserverpb.Auth/RoleAdd",
-    ] {
-        let refused = send_raw(&client, path, Vec::new()).await;
-        assert_eq!(
-            refused.expect_err("not served").code(),
-            Code::Unimplemented,
-            "{path}"
-        );
-    }
-}
 
 #[tokio::test]
 async fn invalid_changes_are_refused_by_a_single_member() {

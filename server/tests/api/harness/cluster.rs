@@ -255,10 +255,15 @@ impl Cluster {
 
     /// Starts a killed member again and waits until it serves.
     pub async fn restart(&mut self, index: usize) {
+        self.start_again(index);
+        assert!(self.wait_until_ready().await, "a member did not come back");
+    }
+
+    /// Starts a killed member again without waiting for it, which would take credentials once auth is enabled.
+    pub fn start_again(&mut self, index: usize) {
         let member = &mut self.members[index];
         assert!(member.process.is_none(), "the member runs");
         member.process = Some(Process::start(&member.flags, &member.log));
-        assert!(self.wait_until_ready().await, "a member did not come back");
     }
 
     /// Starts every killed member and waits until all serve.

@@ -1,0 +1,127 @@
+//! The audit log: one JSON line per request, with who sent it, from where, on which keys, and whether it was allowed.
+//!
+//! A line is built from a fixed list of fields (`targets.rs`), so it never holds a value, a password or a token. Keys
+//! and names are escaped to printable ASCII before they are quoted. `docs/auth.md` describes the format.
+
+mod targets;
+
+use std::any::Any;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kelson_storage::auth::Actor;
+use serde_json::{Value, json};
+
+use self::targets::Targets;
+use super::{Peer, wall_time};
+use crate::config::{LogOutput, LogRotation};
+use crate::logging::LineLog;
+use crate::status::ClientError;
+
+/// The errors that mean that auth has refused a request.
+const DENIALS: [ClientError; 6] = [
+    ClientError::PermissionDenied,
+    ClientError::UserEmpty,
+    ClientError::InvalidAuthToken,
+    ClientError::AuthOldRevision,
+    ClientError::AuthFailed,
+    ClientError::AuthNoPassword,
+];
+
+/// The destination of `--audit-log`.
+pub struct AuditLog(LineLog);
+
+impl AuditLog {
+    pub(super) fn open(output: &LogOutput, rotation: Option<&LogRotation>) -> Result<Self, String> {
+        let report = |lines| {
+            format!(
+                "{}\n",
+                json!({ "ts": timestamp(wall_time()), "dropped_lines": lines })
+            )
+        };
+        LineLog::open(output, rotation, report).map(Self)
+    }
+
+    /// Begins the line for one request to `rpc`.
+    pub fn begin(self: &Arc<Self>, rpc: &'static str, peer: Option<&Peer>) -> Box<Entry> {
+        Box::new(Entry {
+            log: self.clone(),
+            began: wall_time(),
+            rpc,
+            remote: peer.and_then(Peer::address),
+            user: None,
+            targets: Targets::default(),
+            decision: "unknown",
+            error: None,
+        })
+    }
+}
+
+/// The line of a request in flight. It is written when it is dropped, so a cancelled write leaves one too.
+pub struct Entry {
+    log: Arc<AuditLog>,
+    began: Duration,
+    rpc: &'static str,
+    remote: Option<SocketAddr>,
+    user: Option<Arc<str>>,
+    targets: Targets,
+    decision: &'static str,
+    error: Option<String>,
+}
+
+impl Entry {
+    /// Records the keys, leases, users and roles that `request` names.
+    pub fn describe(&mut self, request: &dyn Any) {
+        self.targets = Targets::of(request);
+    }
+
+    /// Records who the caller is, and whether it passed the check at the entrance.
+    pub fn identify(&mut self, actor: Option<&Actor>, is_admitted: bool) {
+        self.user = actor.map(|actor| actor.name.clone());
+        if !is_admitted {
+            self.decision = "denied";
+        }
+    }
+
+    /// Records how the request ended. A failure that is no denial leaves the decision unknown.
+    pub fn finish(&mut self, error: Option<&ClientError>) {
+        self.error = error.map(|error| targets::escape(error.text().as_bytes()));
+        match error {
+            None => self.decision = "allowed",
+            // By text, because locks and elections drop the code.
+            Some(error) if DENIALS.iter().any(|denial| denial.text() == error.text()) => {
+                self.decision = "denied"
+            }
+            Some(_) => {}
+        }
+    }
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        let Targets { listed, omitted, .. } = std::mem::take(&mut self.targets);
+        let mut line = json!({
+            "ts": timestamp(self.began),
+            "user": self.user.as_deref().map(|name| targets::escape(name.as_bytes())),
+            "remote": self.remote.map(|address| address.to_string()),
+            "rpc": self.rpc,
+            "decision": self.decision,
+        });
+        line["targets"] = Value::Array(listed);
+        if omitted > 0 {
+            line["targets_omitted"] = omitted.into();
+        }
+        if let Some(error) = self.error.take() {
+            line["error"] = error.into();
+        }
+        self.log.0.push(format!("{line}\n").as_bytes());
+    }
+}
+
+/// Formats a time since the Unix epoch as RFC 3339, in UTC.
+fn timestamp(since_epoch: Duration) -> String {
+    let at = time::OffsetDateTime::UNIX_EPOCH + since_epoch;
+    let (hour, minute, second, micros) = at.to_hms_micro();
+    format!("{}T{hour:02}:{minute:02}:{second:02}.{micros:06}Z", at.date())
+}

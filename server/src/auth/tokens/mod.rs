@@ -1,0 +1,160 @@
+//! [`Tokens`]: issues and verifies tokens of the configured kind, and remembers those that were used on this member.
+//!
+//! A token is self-contained, so a login writes nothing to the log, and every member can verify it after any restart.
+
+mod jwt;
+mod jwt_keys;
+mod simple;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use kelson_storage::auth::{Actor, Auth};
+use parking_lot::Mutex;
+
+use self::jwt::Jwt;
+pub use self::simple::new_token_key;
+use super::Identity;
+use crate::config::auth::{AuthSettings, TokenKind};
+use crate::status::{ClientError, Code};
+
+/// Bytes of remembered tokens: about 50,000 simple ones. A token that does not fit is verified on each use, and its
+/// use does not extend its life.
+const REMEMBERED_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// Bytes that an entry takes besides its token.
+const ENTRY_BYTES: usize = 96;
+
+/// Shortest time between two scans for expired entries.
+const SWEEP_EVERY: Duration = Duration::from_secs(10);
+
+/// The token provider of one member.
+pub struct Tokens {
+    kind: Kind,
+    ttl: Duration,
+    remembered: Mutex<Remembered>,
+}
+
+enum Kind {
+    None,
+    Simple,
+    Jwt(Box<Jwt>),
+}
+
+/// The content of an authentic token.
+#[derive(Clone)]
+struct Verified {
+    actor: Actor,
+    /// When it expires, as time since the Unix epoch.
+    expires: Duration,
+}
+
+#[derive(Default)]
+struct Remembered {
+    tokens: HashMap<Box<[u8]>, Verified>,
+    bytes: usize,
+    swept: Duration,
+}
+
+impl Tokens {
+    pub(super) fn new(settings: &AuthSettings) -> Result<Self, String> {
+        let kind = match &settings.token {
+            TokenKind::None => Kind::None,
+            TokenKind::Simple => Kind::Simple,
+            TokenKind::Jwt {
+                sign_method,
+                public_key,
+                private_key,
+            } => Kind::Jwt(Box::new(Jwt::load(
+                sign_method,
+                public_key.as_deref(),
+                private_key.as_deref(),
+            )?)),
+        };
+        Ok(Self {
+            kind,
+            ttl: settings.token_ttl,
+            remembered: Mutex::default(),
+        })
+    }
+
+    /// Whether a token cannot be issued before `auth` has a key for it.
+    pub fn lacks_key(&self, auth: &Auth) -> bool {
+        matches!(self.kind, Kind::Simple) && auth.token_key().is_none()
+    }
+
+    /// Issues a token for user `name`, whose password has been verified against `auth`.
+    pub fn issue(&self, auth: &Auth, name: &str, now: Duration) -> Result<String, ClientError> {
+        match (&self.kind, auth.token_key(), auth.user(name)) {
+            (Kind::Simple, Some(key), Some(user)) => {
+                Ok(simple::issue(key, name, user.valid_from, now + self.ttl))
+            }
+            (Kind::Jwt(jwt), _, Some(_)) => {
+                jwt.issue(name, auth.revision(), now + self.ttl).ok_or_else(|| {
+                    ClientError::other(
+                        Code::Unknown,
+                        "auth: token signing attempted with verify-only key",
+                    )
+                })
+            }
+            _ => Err(ClientError::AuthFailed),
+        }
+    }
+
+    /// Returns who `token` stands for; `None` if it is malformed, forged, expired or void. Each use of a simple token
+    /// extends its life on this member.
+    pub(super) fn verify(&self, auth: &Auth, token: &[u8], now: Duration) -> Option<Identity> {
+        let is_simple = matches!(self.kind, Kind::Simple);
+        let accept = |verified: &mut Verified| {
+            let Actor { name, revision } = &verified.actor;
+            // A new key comes only with a new `valid_from`, so this also rejects remembered tokens of an old key.
+            let is_void = is_simple && auth.user(name).is_none_or(|user| user.valid_from != *revision);
+            if is_void || now >= verified.expires {
+                return None;
+            }
+            if is_simple {
+                verified.expires = verified.expires.max(now + self.ttl);
+            }
+            Some(Identity {
+                is_outdated: !is_simple && *revision < auth.revision(),
+                actor: Some(verified.actor.clone()),
+            })
+        };
+        if let Some(verified) = self.remembered.lock().tokens.get_mut(token) {
+            return accept(verified);
+        }
+        let mut verified = match &self.kind {
+            Kind::None => None,
+            Kind::Simple => simple::verify(auth.token_key()?, token),
+            Kind::Jwt(jwt) => jwt.verify(token, now),
+        }?;
+        let identity = accept(&mut verified)?;
+        self.remembered.lock().insert(token, verified, now);
+        Some(identity)
+    }
+
+    /// Returns the auth revision that `token` claims, without verifying it.
+    pub(super) fn claimed_revision(&self, token: &[u8]) -> Option<u64> {
+        match self.kind {
+            Kind::None => None,
+            Kind::Simple => simple::claimed_revision(token),
+            Kind::Jwt(_) => jwt::claimed_revision(token),
+        }
+    }
+}
+
+impl Remembered {
+    fn insert(&mut self, token: &[u8], verified: Verified, now: Duration) {
+        if now.abs_diff(self.swept) >= SWEEP_EVERY {
+            self.swept = now;
+            self.tokens.retain(|_, verified| now < verified.expires);
+            self.bytes = self.tokens.keys().map(|token| ENTRY_BYTES + token.len()).sum();
+        }
+        if self.bytes + ENTRY_BYTES + token.len() <= REMEMBERED_BYTES_MAX {
+            self.bytes += ENTRY_BYTES + token.len();
+            self.tokens.insert(token.into(), verified);
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! [`Admission`]: identifies the caller of one call, holds it against the call's row of the policy, and keeps its line
+//! of the audit log.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use http::HeaderMap;
+use kelson_storage::auth::Auth;
+
+use crate::auth::audit::Entry;
+use crate::auth::policy::{self, Requirement};
+use crate::auth::{Credentials, Identity, Peer};
+use crate::services::ServiceContext;
+use crate::services::access::Caller;
+use crate::status::ClientError;
+
+/// The auth state of one call.
+pub(super) struct Admission {
+    requirement: Requirement,
+    peer: Option<Arc<Peer>>,
+    audit: Option<Box<Entry>>,
+}
+
+impl Admission {
+    /// Begins a call to `path`; `None` if the policy has no row for it.
+    pub fn begin(context: &ServiceContext, path: &str, peer: Option<Arc<Peer>>) -> Option<Self> {
+        let (rpc, requirement) = policy::row(path)?;
+        let log = context.shared.authenticator.audit.as_ref();
+        // The messages of a stream have lines of their own.
+        let log = log.filter(|_| requirement != Requirement::EachMessage);
+        Some(Self {
+            audit: log.map(|log| log.begin(rpc, peer.as_deref())),
+            requirement,
+            peer,
+        })
+    }
+
+    /// Tells the audit log what `request` names.
+    pub fn describe(&mut self, request: &dyn Any) {
+        if let Some(entry) = &mut self.audit {
+            entry.describe(request);
+        }
+    }
+
+    /// Checks the caller, and replaces `context` with one that acts for it.
+    pub async fn admit(
+        &mut self,
+        context: &mut Arc<ServiceContext>,
+        headers: &HeaderMap,
+    ) -> Result<(), ClientError> {
+        let requirement = self.requirement;
+        match requirement {
+            Requirement::Public => return Ok(()),
+            Requirement::EachMessage => {
+                let credentials = Some(Credentials::of(headers, self.peer.take()));
+                *context = context.with_caller(Caller {
+                    actor: None,
+                    credentials,
+                });
+                return Ok(());
+            }
+            // A lock can wait for so long that auth is enabled meanwhile, so its caller is always identified.
+            Requirement::Recipe => {}
+            _ if self.audit.is_some()
+                || context.reader().is_auth_enabled()
+                || Credentials::has_token(headers) => {}
+            _ => return Ok(()),
+        }
+        let credentials = Credentials::of(headers, self.peer.take());
+        let decide = |auth: &Auth, identity: &Identity| decide(requirement, auth, identity);
+        let (actor, decision) = context.judge(&credentials, decide).await;
+        if let Some(entry) = &mut self.audit {
+            entry.identify(actor.as_ref(), decision.is_ok());
+        }
+        match decision {
+            Err(error) if requirement == Requirement::Recipe => return Err(error.without_code()),
+            decision => decision?,
+        }
+        if actor.is_some() {
+            *context = context.with_caller(Caller {
+                actor,
+                credentials: None,
+            });
+        }
+        Ok(())
+    }
+
+    /// Writes the call's line of the audit log.
+    pub fn finish(self, error: Option<&ClientError>) {
+        if let Some(mut entry) = self.audit {
+            entry.finish(error);
+        }
+    }
+}
+
+fn decide(requirement: Requirement, auth: &Auth, identity: &Identity) -> Result<(), ClientError> {
+    let actor = identity.actor.as_ref();
+    match requirement {
+        Requirement::Public | Requirement::Anybody | Requirement::EachMessage => Ok(()),
+        Requirement::Keys | Requirement::Recipe if identity.is_outdated => Err(ClientError::AuthOldRevision),
+        Requirement::User | Requirement::Keys | Requirement::Recipe => Ok(auth.check_identified(actor)?),
+        Requirement::Root => Ok(auth.check_root(actor)?),
+    }
+}

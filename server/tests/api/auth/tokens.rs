@@ -1,0 +1,73 @@
+//! What a simple token survives, and what ends it.
+
+use kelson_proto::etcdserverpb as pb;
+
+use super::session::{Session, assert_invalid_token, start};
+use crate::differences::Difference;
+use crate::harness::client::{put, with_metadata};
+use crate::harness::eventually;
+
+#[tokio::test]
+async fn a_token_ends_with_the_password_the_user_or_auth_itself() {
+    let (_cluster, root, user) = start(1, &[]).await;
+    let bearer = format!("Bearer {}", user.token.as_ref().unwrap());
+    user.client
+        .kv()
+        .put(with_metadata(put("a", "v"), Some(("authorization", &bearer))))
+        .await
+        .unwrap();
+    root.change_password("user", "new").await.unwrap();
+    assert_invalid_token(user.put("a").await);
+
+    let user = user.try_login("user", "new").await.unwrap();
+    user.put("a").await.unwrap();
+    root.auth("UserDelete", "user".to_owned()).await.unwrap();
+    root.add_user("user").await.unwrap();
+    assert_invalid_token(user.put("a").await);
+
+    root.auth("AuthDisable", ()).await.unwrap();
+    root.auth("AuthEnable", ()).await.unwrap();
+    assert_invalid_token(root.put("a").await);
+}
+
+#[tokio::test]
+async fn a_token_expires() {
+    let (_cluster, root, _) = start(1, &["--auth-token-ttl=1"]).await;
+    let refusal = eventually("the expiry", || async {
+        // Longer than the TTL, because each use extends it.
+        tokio::time::sleep(std::time::Duration::from_millis(2100)).await;
+        root.put("a").await.err()
+    });
+    assert_invalid_token(Err::<(), _>(refusal.await));
+}
+
+#[tokio::test]
+async fn a_login_writes_nothing_and_its_token_works_on_every_member_after_a_restart() {
+    if !Difference::TokensAreSelfContained.applies() {
+        return;
+    }
+    let (mut cluster, root, user) = start(3, &[]).await;
+    let index = async || {
+        root.call::<pb::StatusResponse>("Maintenance/Status", ())
+            .await
+            .unwrap()
+            .raft_index
+    };
+    // A new cluster writes a few entries by itself.
+    eventually("logins without a log entry", || async {
+        let before = index().await;
+        root.login("user").await;
+        (index().await == before).then_some(())
+    })
+    .await;
+    (0..3).for_each(|member| cluster.kill(member));
+    (0..3).for_each(|member| cluster.start_again(member));
+    for member in 0..3 {
+        let user = user.on(cluster.client(member));
+        eventually("a put with the old token", || async { user.put("a").await.ok() }).await;
+        Session::anonymous(cluster.client(member))
+            .put("a")
+            .await
+            .unwrap_err();
+    }
+}

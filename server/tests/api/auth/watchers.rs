@@ -1,0 +1,97 @@
+//! Watchers, locks and observers that lose their permission while they wait.
+
+use kelson_proto::authpb::permission::Type;
+use kelson_proto::v3electionpb::LeaderResponse;
+use kelson_proto::v3lockpb::LockResponse;
+
+use super::session::{LOW_COST, Session, start};
+use crate::differences::Difference;
+use crate::harness::client::between;
+use crate::harness::watching::on_key;
+use crate::harness::{Cluster, Watching, eventually, in_time};
+
+async fn assert_cancelled(watch: &mut Watching, id: i64) {
+    let response = watch.next().await;
+    assert_eq!(
+        (response.watch_id, response.canceled, response.events.len()),
+        (id, true, 0)
+    );
+    assert!(
+        response.cancel_reason.ends_with("permission denied"),
+        "{response:?}"
+    );
+}
+
+#[tokio::test]
+async fn only_the_watcher_that_loses_its_permission_is_cancelled() {
+    if !Difference::WatchersFollowPermissions.applies() {
+        return;
+    }
+    let (_cluster, root, user) = start(1, &[]).await;
+    let mut watch = user.watch();
+    let (lost, kept) = (watch.created(on_key("r")).await, watch.created(on_key("a")).await);
+    root.revoke("user", "r", "").await.unwrap();
+    assert_cancelled(&mut watch, lost).await;
+    root.change_password("user", "new").await.unwrap();
+    root.put("r").await.unwrap();
+    root.put("a").await.unwrap();
+    let response = watch.next().await;
+    assert_eq!((response.watch_id, response.events.len()), (kept, 1));
+    root.auth("UserDelete", "user".to_owned()).await.unwrap();
+    assert_cancelled(&mut watch, kept).await;
+}
+
+#[tokio::test]
+async fn enabling_auth_cancels_anonymous_watchers() {
+    if !Difference::WatchersFollowPermissions.applies() {
+        return;
+    }
+    let cluster = Cluster::fresh(1, &[LOW_COST]).await;
+    let anonymous = Session::anonymous(cluster.client(0));
+    let mut watch = anonymous.watch();
+    let id = watch.created(on_key("k")).await;
+    anonymous.add_user_with_role("root").await;
+    anonymous.auth("AuthEnable", ()).await.unwrap();
+    assert_cancelled(&mut watch, id).await;
+}
+
+#[tokio::test]
+async fn locks_and_observers_act_as_their_caller() {
+    if !Difference::WatchersFollowPermissions.applies() {
+        return;
+    }
+    let (_cluster, root, user) = start(1, &[]).await;
+    let lock = async |session: &Session| {
+        session
+            .call::<LockResponse>("/v3lockpb.Lock/Lock", "b".to_owned())
+            .await
+    };
+    let waiters = async |count| {
+        let listed =
+            || root.call::<kelson_proto::etcdserverpb::RangeResponse>("KV/Range", between("b/", "b0"));
+        eventually("the queue", || async {
+            (listed().await.unwrap().count == count).then_some(())
+        })
+        .await;
+    };
+    lock(&root).await.unwrap();
+    // A waiter that goes away deletes its key with its own permissions.
+    tokio::select! {
+        _ = lock(&user) => panic!("root holds the lock"),
+        () = waiters(2) => {}
+    }
+    waiters(1).await;
+
+    let observing = user.open::<LeaderResponse>("/v3electionpb.Election/Observe", "b".to_owned());
+    let mut leaders = observing.await.unwrap();
+    leaders.message().await.unwrap().unwrap();
+    let losing_read = async {
+        waiters(2).await;
+        root.grant("user", Type::Write, "a", "c").await.unwrap();
+    };
+    let (waited, ()) = tokio::join!(lock(&user), losing_read);
+    let observed = in_time("the observer's end", leaders.message()).await;
+    for error in [waited.unwrap_err(), observed.unwrap_err()] {
+        assert_eq!(error.message(), "etcdserver: permission denied");
+    }
+}

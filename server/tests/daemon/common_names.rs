@@ -1,0 +1,116 @@
+//! A client certificate's common name as the user name.
+
+use kelson_proto::authpb::UserAddOptions;
+use kelson_proto::etcdserverpb::auth_client::AuthClient;
+use kelson_proto::etcdserverpb::kv_client::KvClient;
+use kelson_proto::etcdserverpb::{self as pb};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tonic::transport::Channel;
+
+use crate::process::{Daemon, Ports};
+use crate::secure::{Authority, channel, connector, put, secured, shake_hands};
+
+/// A member under mutual TLS with auth enabled, whose only user is root.
+struct Member {
+    authority: Authority,
+    ports: Ports,
+    _daemon: Daemon,
+    _scratch: tempfile::TempDir,
+}
+
+impl Member {
+    async fn start(flags: &[&str]) -> Self {
+        let scratch = tempfile::tempdir().expect("scratch space");
+        let (authority, ports) = (Authority::new(scratch.path(), "ca"), Ports::free());
+        let mut all = secured(ports, &scratch.path().join("data"), &authority);
+        all.extend(flags.iter().map(|flag| (*flag).to_owned()));
+        let mut daemon = Daemon::start(&all, &[]);
+        daemon.line("serving client traffic securely").await;
+        let member = Self {
+            authority,
+            ports,
+            _daemon: daemon,
+            _scratch: scratch,
+        };
+        let mut auth = AuthClient::new(member.connect("anybody").await);
+        let (name, options) = ("root".to_owned(), Some(UserAddOptions { no_password: true }));
+        let (user, role) = (name.clone(), name.clone());
+        auth.user_add(pb::AuthUserAddRequest {
+            name,
+            options,
+            ..Default::default()
+        })
+        .await
+        .expect("add");
+        auth.user_grant_role(pb::AuthUserGrantRoleRequest { user, role })
+            .await
+            .expect("grant");
+        auth.auth_enable(pb::AuthEnableRequest {}).await.expect("enable");
+        member
+    }
+
+    async fn connect(&self, common_name: &str) -> Channel {
+        let pair = self.authority.issue(common_name);
+        let connected = channel(self.ports.client, connector(&self.authority, Some(&pair))).await;
+        connected.expect("the certificate is trusted")
+    }
+}
+
+#[tokio::test]
+async fn the_common_name_is_the_user_unless_a_token_or_a_gateway_speaks() {
+    let member = Member::start(&[]).await;
+    let root = member.connect("root").await;
+    put(&root, "k".into()).await.unwrap();
+    let stranger = put(&member.connect("stranger").await, "k".into()).await;
+    assert_eq!(stranger.unwrap_err().message(), "etcdserver: permission denied");
+    for (header, error) in [
+        ("token", "etcdserver: invalid auth token"),
+        ("grpcgateway-accept", "etcdserver: user name is empty"),
+    ] {
+        let mut request = tonic::Request::new(pb::RangeRequest {
+            key: "k".into(),
+            ..Default::default()
+        });
+        request.metadata_mut().insert(header, "any".parse().unwrap());
+        let refusal = KvClient::new(root.clone()).range(request).await.unwrap_err();
+        assert_eq!(refusal.message(), error);
+    }
+}
+
+#[tokio::test]
+async fn the_common_name_means_nothing_without_client_cert_auth() {
+    let member = Member::start(&["--client-cert-auth=false"]).await;
+    let refusal = put(&member.connect("root").await, "k".into()).await.unwrap_err();
+    assert_eq!(refusal.message(), "etcdserver: user name is empty");
+}
+
+#[tokio::test]
+async fn cve_2018_16886_the_gateway_never_acts_under_a_certificates_name() {
+    let member = Member::start(&[]).await;
+    // The server's own certificate is named "server".
+    let mut auth = AuthClient::new(member.connect("root").await);
+    let (name, password) = ("server".to_owned(), "password".to_owned());
+    let (user, role) = (name.clone(), "root".to_owned());
+    auth.user_add(pb::AuthUserAddRequest {
+        name,
+        password,
+        ..Default::default()
+    })
+    .await
+    .unwrap();
+    auth.user_grant_role(pb::AuthUserGrantRoleRequest { user, role })
+        .await
+        .unwrap();
+
+    let pair = member.authority.issue("root");
+    let mut config = (**connector(&member.authority, Some(&pair)).config()).clone();
+    config.alpn_protocols.clear();
+    let mut stream = shake_hands(member.ports.client, &std::sync::Arc::new(config).into())
+        .await
+        .unwrap();
+    let request = "POST /v3/kv/put HTTP/1.1\r\nhost: m\r\nconnection: close\r\ncontent-length: 14\r\n\r\n{\"key\":\"aw==\"}";
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    assert!(response.contains("etcdserver: user name is empty"), "{response}");
+}
