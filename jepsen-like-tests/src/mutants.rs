@@ -205,10 +205,11 @@ pub const MUTANTS: &[Mutant] = &[
         240,
     ),
     by("M21", "reads inside a transaction are skipped", MODEL, 60),
-    not_planted(
+    by(
         "M22",
         "cached permissions outlive the auth revision",
-        "there is no auth yet",
+        tests("kelson_storage", "permission_decisions_match_a_naive_model"),
+        60,
     ),
     by(
         "M23",

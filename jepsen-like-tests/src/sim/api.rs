@@ -11,8 +11,21 @@ use tonic::{Code, Status};
 
 use crate::history::{Outcome, Request, Response, convert};
 
-/// Asks `context`'s services and waits for the answer.
+/// Asks `context`'s services and waits for the answer. Like etcd's Go client, it repeats a write that was denied because
+/// its member had not learned yet that auth is enabled.
 pub async fn answer(context: &Arc<ServiceContext>, request: &Request) -> Outcome {
+    loop {
+        let was_enabled = context.reader().is_auth_enabled();
+        let outcome = answer_once(context, request).await;
+        match &outcome {
+            Outcome::Failed { text, .. } | Outcome::Unknown { text, .. }
+                if !was_enabled && text == ClientError::UserEmpty.text() => {}
+            _ => return outcome,
+        }
+    }
+}
+
+async fn answer_once(context: &Arc<ServiceContext>, request: &Request) -> Outcome {
     match request {
         Request::Range(range) => outcome(kv::range(context, range.into()).await, |reply| {
             convert::range(reply).map(Response::Range)

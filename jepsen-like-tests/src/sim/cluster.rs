@@ -14,6 +14,7 @@ use kelson_raft::node::{BootstrapMember, Node, NodeConfig};
 use kelson_server::lease::LeaseKeeper;
 use kelson_server::services::{Limits, ServiceContext};
 use kelson_server::watch::{WatchHub, WatchOptions};
+use kelson_storage::auth::{Actor, ROOT};
 use kelson_storage::command::Command;
 use kelson_storage::error::Fault;
 use kelson_storage::testing::{FaultyDisk, Random};
@@ -394,7 +395,7 @@ impl Cluster {
             tasks.spawn(publish(node.clone()));
         }
         if let Some(present) = &mut self.slot(member).lock().present {
-            present.context = Some(Arc::new(context));
+            present.context = Some(context.acting_for(Actor::named(ROOT)));
         }
         self.inner.trace.event("started", &[member]);
         tokio::select! {

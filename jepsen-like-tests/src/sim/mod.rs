@@ -2,7 +2,8 @@
 //! hub, leases, the handlers behind gRPC) in one thread, on a disk, a network and a clock of ours. One seed is one run,
 //! always the same.
 //!
-//! [`run`] plays a [`Plan`]: clients work, the [`nemesis`] harms and the [`operator`] changes the membership for a while,
+//! [`run`] plays a [`Plan`]: clients work, the [`nemesis`] harms, the [`operator`] changes the membership and an administrator
+//! changes permissions for a while,
 //! under [`invariants`]; then everything
 //! heals, the members must agree within [`CONVERGENCE`] and hold the same, and the checkers of [`crate::check`] judge
 //! what clients were told.
@@ -21,6 +22,7 @@ mod lost_disk;
 pub mod nemesis;
 pub mod network;
 pub mod operator;
+mod permissions;
 pub mod plan;
 mod record;
 mod stream;
@@ -166,6 +168,9 @@ async fn simulate(plan: Plan, print: bool) -> Report {
         watching.spawn(client.run());
     }
     load.spawn(nemesis::run(cluster.clone(), plan.clone(), counts.clone()));
+    if plan.faults.contains(&FaultKind::PermissionChange) {
+        load.spawn(permissions::Administrator::new(cluster.clone()).run(counts.clone()));
+    }
     let (report_changes, reported_changes) = tokio::sync::oneshot::channel();
     if plan.changes_members() {
         let operator = Operator::new(cluster.clone());

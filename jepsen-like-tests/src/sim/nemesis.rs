@@ -28,7 +28,7 @@ const CALLS: u64 = 120;
 pub async fn run(cluster: Cluster, plan: Plan, counts: Counts) {
     let mut random = chance(plan.seed, "nemesis");
     let kinds = plan.faults.iter().copied();
-    let kinds: Vec<FaultKind> = kinds.filter(|kind| *kind != FaultKind::MemberChange).collect();
+    let kinds: Vec<FaultKind> = kinds.filter(|kind| !kind.is_continuous()).collect();
     if kinds.is_empty() {
         return std::future::pending().await;
     }
@@ -121,7 +121,9 @@ async fn fault(cluster: &Cluster, kind: FaultKind, mut random: Random) {
                 .await
         }
         FaultKind::HeldResponses => cluster.until_healed(held_responses::hold(cluster, random)).await,
-        FaultKind::MemberChange => unreachable!("the operator makes these, one after the other"),
+        FaultKind::MemberChange | FaultKind::PermissionChange => {
+            unreachable!("tasks of their own make these")
+        }
     }
 }
 

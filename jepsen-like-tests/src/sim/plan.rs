@@ -58,11 +58,13 @@ pub enum FaultKind {
     SilentConnections,
     /// An operator adds, promotes, moves, replaces and removes members throughout the run.
     MemberChange,
+    /// An administrator enables auth, and grants and revokes permissions throughout the run.
+    PermissionChange,
 }
 
 impl FaultKind {
     /// All of them.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::PowerCut,
         Self::PowerCutInCall,
         Self::PowerCutAll,
@@ -82,7 +84,13 @@ impl FaultKind {
         Self::HeldResponses,
         Self::SilentConnections,
         Self::MemberChange,
+        Self::PermissionChange,
     ];
+
+    /// Whether a task of its own causes this throughout the run, rather than the nemesis now and then.
+    pub fn is_continuous(self) -> bool {
+        matches!(self, Self::MemberChange | Self::PermissionChange)
+    }
 }
 
 impl fmt::Display for FaultKind {
@@ -175,14 +183,15 @@ impl Plan {
         let number = |random: &mut Random, choices: &[u64]| choices[random.place(choices.len())];
         let members = number(&mut random, &[1, 3, 3, 3, 3, 3, 5, 5]);
         let share = number(&mut random, &[2, 3, 5, 8]);
-        let kinds = FaultKind::ALL
-            .into_iter()
-            .filter(|kind| *kind != FaultKind::MemberChange);
+        let kinds = FaultKind::ALL.into_iter().filter(|kind| !kind.is_continuous());
         let mut faults: BTreeSet<_> = kinds.filter(|_| random.chance(share, 10)).collect();
         if chance(seed, "member-change").chance(1, 2) {
             faults.insert(FaultKind::MemberChange);
             // These require that every member can detect the loss, and a new member may not.
             faults.retain(|kind| ![FaultKind::WipeDisk, FaultKind::RevertDisk].contains(kind));
+        }
+        if chance(seed, "permission-change").chance(1, 3) {
+            faults.insert(FaultKind::PermissionChange);
         }
         let election_timeout = millis(&mut random, &[300, 1000, 1000, 2000]);
         // etcd's rule: an election timeout is ten round trips. A vote is saved before it counts, and without a

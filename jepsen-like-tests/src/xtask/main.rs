@@ -2,6 +2,8 @@
 //! its progress, and how to run the same again.
 
 mod cluster;
+mod commands;
+mod etcd_tests;
 mod fuzz;
 mod ledger;
 mod long;
@@ -40,6 +42,11 @@ const SUBCOMMANDS: &[Subcommand] = &[
         name: "mutants",
         help: "mutation testing: enable one mutant at a time and check that the tests fail [--gate | --only M07,M12]",
         run: mutants::run,
+    },
+    Subcommand {
+        name: "etcd-tests",
+        help: "run etcd's own tests/common suite against Kelson [--run PATTERN]",
+        run: etcd_tests::run,
     },
     Subcommand {
         name: "fuzz",

@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
-use kelson_jepsen::cargo;
 use kelson_jepsen::process::campaign::Campaign;
 use kelson_jepsen::process::server::Server;
 use kelson_jepsen::process::upgrade;
+
+use crate::commands::{build, succeed};
 
 const USAGE: &str = "usage: cargo xtask upgrade --from COMMIT [flags]
   --from COMMIT   the release to start on and to return to; built once, and kept in target/upgrade
@@ -79,23 +80,4 @@ fn build_commit(root: &Path, commit: &str, directory: &Path) -> Result<PathBuf> 
     std::fs::rename(build(&sources)?, &binary)?;
     std::fs::remove_dir_all(&sources)?;
     Ok(binary)
-}
-
-/// Builds the server of the workspace at `root` with its debug assertions, and returns its path.
-fn build(root: &Path) -> Result<PathBuf> {
-    let target = root.join("target");
-    let mut cargo = cargo::command();
-    cargo
-        .current_dir(root)
-        .args(["build", "--locked", "--bin", "kelson", "--target-dir"]);
-    succeed(cargo.arg(&target))?;
-    Ok(target.join("debug/kelson"))
-}
-
-fn succeed(command: &mut Command) -> Result<()> {
-    let status = command
-        .status()
-        .with_context(|| format!("cannot run {command:?}"))?;
-    ensure!(status.success(), "{command:?} ended with {status}");
-    Ok(())
 }

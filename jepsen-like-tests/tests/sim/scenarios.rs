@@ -186,3 +186,19 @@ fn member_changes_grow_one_member_to_five_and_back() {
         }
     }
 }
+
+#[test]
+fn permission_changes_take_effect_everywhere_under_power_cuts_and_partitions() {
+    let with_faults = |mut plan: Plan| {
+        plan.faults.extend([FaultKind::PowerCut, FaultKind::Partition]);
+        // Members that return get the users and roles from a snapshot.
+        (plan.snapshot_count, plan.catchup_entries) = (10, 1);
+        plan
+    };
+    let reports = run(FaultKind::PermissionChange, Duration::from_secs(4), with_faults);
+    let changes = reports
+        .iter()
+        .filter_map(|report| report.faults.get(&FaultKind::PermissionChange));
+    assert!(changes.sum::<u64>() > 10 * SEEDS);
+    assert!(reports.iter().any(|report| report.coverage.snapshot_installs > 0));
+}
