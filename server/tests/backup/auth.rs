@@ -73,37 +73,28 @@ async fn the_tail_of_etcds_log_is_applied_with_the_permissions_of_its_time() {
     let [mut member] = cluster(scratch.path(), "m");
     member.start(&etcd("etcd"), &["--backend-batch-interval=1h", "--bcrypt-cost=4"]);
     member.ready().await;
-    // Enabling makes etcd commit, so only its WAL has what follows.
+    // Each auth change makes etcd commit, so only its WAL has what follows.
     enable(&member);
-    etcdctl(&member, "--user app:s3cret put app/early v").unwrap();
-    etcdctl(&member, "--user app:s3cret put late/denied v").unwrap_err();
-    etcdctl(&member, "put late/anonymous v").unwrap_err();
-    etcdctl(&member, "--user app:s3cret user add intruder:x").unwrap_err();
-    for line in [
-        "role grant-permission app write late/ --prefix",
-        "user add new:n3w",
-        "user grant-role new app",
+    for (line, is_permitted) in [
+        ("--user app:s3cret put app/own v", true),
+        ("--user app:s3cret put foreign v", false),
+        ("put anonymous v", false),
+        ("--user root:r00t put roots v", true),
+        ("--user app:s3cret del roots", false),
+        ("--user app:s3cret user add intruder:x", false),
     ] {
-        etcdctl(&member, &format!("--user root:r00t {line}")).unwrap();
+        assert_eq!(etcdctl(&member, line).is_ok(), is_permitted, "{line}");
     }
-    etcdctl(&member, "--user new:n3w put late/allowed v").unwrap();
     member.kill();
     member.start(&kelson(), &[]);
     member.ready().await;
-    assert!(crate::adoption::tail_length(&member) >= 8);
+    assert!(crate::adoption::tail_length(&member) >= 6);
     let words = |line| {
-        etcdctl(&member, line)
-            .unwrap()
-            .split_whitespace()
-            .collect::<Vec<_>>()
-            .join(" ")
+        let output = etcdctl(&member, line).unwrap();
+        output.split_whitespace().collect::<Vec<_>>().join(" ")
     };
-    assert_eq!(
-        words("--user root:r00t get a --from-key --keys-only"),
-        "app/early late/allowed"
-    );
-    assert_eq!(words("--user root:r00t user list"), "app certified new root");
-    assert_eq!(words("--user new:n3w put late/again v"), "OK");
+    assert_eq!(words("--user root:r00t get a --from-key --keys-only"), "app/own roots");
+    assert_eq!(words("--user root:r00t user list"), "app certified root");
 }
 
 #[tokio::test]
