@@ -33,7 +33,7 @@ async fn the_gateway_responds_as_etcd_does() {
         !(is_recording && is_kelson()),
         "only etcd's responses may be recorded"
     );
-    let cluster = Cluster::fresh(1, &[]).await;
+    let cluster = Cluster::fresh(1, &["--bcrypt-cost=4"]).await;
     let (mut recorded, mut differences, mut variables) = (Vec::new(), Vec::new(), BTreeMap::new());
     for paragraph in transcript.trim_end().split("\n\n") {
         let request: Vec<&str> = paragraph.lines().filter(|line| !line.starts_with('<')).collect();

@@ -143,3 +143,34 @@ async fn pings_whose_pongs_are_not_read_cost_no_memory() {
         .saturating_sub(before);
     assert!(growth < 12 << 20, "grew by {growth} bytes");
 }
+
+#[tokio::test]
+async fn a_browser_passes_its_token_as_a_subprotocol_or_a_cookie() {
+    let cluster = Cluster::fresh(1, &["--bcrypt-cost=4"]).await;
+    let mut connection = Connection::open(&cluster).await;
+    let root = json!({"name": "root", "password": "pw"});
+    connection.call("/v3/auth/user/add", root.clone()).await;
+    connection
+        .call("/v3/auth/user/grant", json!({"user": "root", "role": "root"}))
+        .await;
+    connection.call("/v3/auth/enable", json!({})).await;
+    let authenticated = connection.call("/v3/auth/authenticate", root).await;
+    let token = authenticated["token"].as_str().expect("a token");
+    for (header, protocol, is_allowed) in [
+        (
+            format!("Sec-WebSocket-Protocol: Bearer, {token}"),
+            Some("Bearer"),
+            true,
+        ),
+        (format!("Cookie: a=b; token={token}"), None, true),
+        (format!("Cookie: mytoken={token}"), None, false),
+    ] {
+        let (mut socket, head) = Socket::open(&cluster, "/v3/watch", &[&header]).await;
+        assert_eq!(head.header("sec-websocket-protocol"), protocol);
+        let response = socket
+            .exchange(json!({"create_request": {"key": base64("k")}}))
+            .await;
+        let is_watching = response["result"]["created"] == true && response["result"]["canceled"].is_null();
+        assert_eq!(is_watching, is_allowed, "{header}: {response}");
+    }
+}
