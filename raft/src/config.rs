@@ -75,6 +75,8 @@ pub struct MembershipOptions {
     /// The end of the etcd log that this cluster was converted from, if it was. It is reported to members that
     /// still have etcd's data.
     pub adopted: Option<LogPosition>,
+    /// Member names by peer URL, with which logs name the members that have not published their own yet.
+    pub names_by_url: std::collections::BTreeMap<String, String>,
 }
 
 impl Default for MembershipOptions {
@@ -87,6 +89,7 @@ impl Default for MembershipOptions {
             max_learners: 1,
             advertised_urls: Vec::new(),
             adopted: None,
+            names_by_url: Default::default(),
         }
     }
 }

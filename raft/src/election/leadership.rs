@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::evidence::LeaderEvidence;
 use crate::error::ProposeError;
+use crate::network::connection::PeerContext;
 use crate::state_machine::Raft;
 use crate::type_config::TypeConfig;
 
@@ -84,6 +85,7 @@ pub(crate) async fn watch_leadership(
     evidence: Arc<LeaderEvidence>,
     history: Arc<Mutex<LeadershipHistory>>,
     leadership: watch::Sender<Leadership>,
+    context: Arc<PeerContext>,
     election_timeout: Duration,
 ) {
     let mut metrics = raft.server_metrics();
@@ -137,6 +139,8 @@ pub(crate) async fn watch_leadership(
                 tracing::info!(
                     from = format!("{:x}", before.leader),
                     to = format!("{:x}", seen.leader),
+                    leader = context.directory.label(seen.leader),
+                    former_leader = context.directory.label(before.leader),
                     term = seen.term,
                     "leader changed"
                 );

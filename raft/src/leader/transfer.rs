@@ -1,6 +1,7 @@
 //! [`Transfer`]: leadership transfer (Raft thesis 3.10), on request, before a graceful shutdown, and before
 //! the leader is removed.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::Instant as _;
@@ -10,6 +11,7 @@ use tokio::time::Instant;
 
 use crate::election::leadership::Leadership;
 use crate::error::TransferError;
+use crate::network::connection::PeerContext;
 use crate::state_machine::Raft;
 
 /// Time for which a handover waits for the leadership transfer. Source: etcd bounds its attempt by its
@@ -20,6 +22,7 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub(crate) struct Transfer {
     pub(crate) id: u64,
+    pub(crate) context: Arc<PeerContext>,
     pub(crate) raft: Raft,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) election_timeout: Duration,
@@ -67,12 +70,26 @@ impl Transfer {
             tracing::info!("skipped leadership transfer for single voting member cluster");
             return;
         };
-        let to = format!("{target:x}");
-        tracing::info!(transferee_member_id = to, "leadership transfer starting");
+        let (to, transferee) = (format!("{target:x}"), self.context.directory.label(target));
+        tracing::info!(
+            transferee_member_id = to,
+            transferee,
+            "leadership transfer starting"
+        );
         match tokio::time::timeout(HANDOVER_TIMEOUT, self.to(target)).await {
-            Ok(Ok(())) => tracing::info!(transferee_member_id = to, "leadership transfer finished"),
-            Ok(Err(error)) => tracing::warn!(transferee_member_id = to, %error, "leadership transfer failed"),
-            Err(_) => tracing::warn!(transferee_member_id = to, "leadership transfer failed: timed out"),
+            Ok(Ok(())) => tracing::info!(
+                transferee_member_id = to,
+                transferee,
+                "leadership transfer finished"
+            ),
+            Ok(Err(error)) => {
+                tracing::warn!(transferee_member_id = to, transferee, %error, "leadership transfer failed")
+            }
+            Err(_) => tracing::warn!(
+                transferee_member_id = to,
+                transferee,
+                "leadership transfer failed: timed out"
+            ),
         }
     }
 

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::codec::{decode_membership, encode_membership, log_id_message, log_id_of};
+use crate::config::MembershipOptions;
 use crate::type_config::{MembershipNow, StoredMembership};
 
 /// Maximum number of URLs that are kept of those that a peer advertises.
@@ -30,6 +31,7 @@ pub(crate) struct Contact {
 pub(crate) struct Directory {
     id: u64,
     advertised_urls: Vec<String>,
+    names_by_url: BTreeMap<String, String>,
     /// By peer: the URLs that it advertises, for as long as the connection that brought them is open.
     advertised: Mutex<BTreeMap<u64, Weak<[String]>>>,
     effective: MembershipNow,
@@ -45,13 +47,14 @@ impl Directory {
     /// Creates the directory of member `id`. `store` supplies the ids of removed members.
     pub(crate) fn new(
         id: u64,
-        advertised_urls: Vec<String>,
+        options: &MembershipOptions,
         effective: MembershipNow,
         store: StoreReader,
     ) -> Self {
         Self {
             id,
-            advertised_urls,
+            advertised_urls: options.advertised_urls.clone(),
+            names_by_url: options.names_by_url.clone(),
             advertised: Mutex::default(),
             effective,
             heard: watch::Sender::new(None),
@@ -69,6 +72,18 @@ impl Directory {
             return effective;
         }
         self.heard.borrow().clone().unwrap_or(effective)
+    }
+
+    /// Returns how a log line names member `id`, such as `m2 (https://10.0.0.2:2380)`; `None` if it is not a member.
+    pub(crate) fn label(&self, id: u64) -> Option<String> {
+        let urls = self.members().get_node(&id)?.urls.clone();
+        let published = self.store.members().into_iter().find(|member| member.id == id);
+        let name = published
+            .map(|member| member.name)
+            .filter(|name| !name.is_empty());
+        let listed = || urls.iter().find_map(|url| self.names_by_url.get(url)).cloned();
+        let name = name.or_else(listed).unwrap_or_else(|| "unnamed".to_owned());
+        Some(format!("{name} ({})", urls.join(",")))
     }
 
     /// Returns a receiver that wakes when a peer's membership has changed [`Self::members`].

@@ -111,13 +111,16 @@ impl Gossip {
             let began = Instant::now();
             if let Err(error) = self.exchange_on_one_connection(peer).await {
                 guard.unreachable(peer);
-                if self.context.directory.disconnected(peer) {
-                    self.context.metrics.peer(peer).disconnections.add(1);
+                let (id, peer) = (peer, format!("{peer:x}"));
+                let label = || self.context.directory.label(id);
+                if self.context.directory.disconnected(id) {
+                    self.context.metrics.peer(id).disconnections.add(1);
+                    tracing::warn!(remote_peer_id = peer, remote_peer = label(), %error, "peer became inactive");
                 }
-                let peer = format!("{peer:x}");
                 if !guard.is_admitted() && !std::mem::replace(&mut is_logged, true) {
                     tracing::info!(
                         remote_peer_id = peer,
+                        remote_peer = label(),
                         %error,
                         "the data directory is empty; waiting for a quorum to confirm that this member is new"
                     );

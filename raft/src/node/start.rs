@@ -25,7 +25,7 @@ use super::consistency::ConsistencyCheck;
 use super::downgrade::LevelWatch;
 use super::gossip::Gossip;
 use super::purge::{Retention, purge_log};
-use super::recovery::{Opened, bootstrap, force_new_cluster, open, parent, unusable};
+use super::recovery::{Opened, Replay, bootstrap, force_new_cluster, open, parent, unusable};
 use super::roster::RosterWatch;
 use super::{Inner, Threads};
 use crate::amnesia::{self, AmnesiaGuard, GuardParts};
@@ -140,7 +140,11 @@ pub(super) async fn start(
 
     let log = start_log(&base, wal, &recovered).await?;
     let amnesia = open_amnesia_guard(&base, &log, store.reader()).await?;
+    let replay = Replay::announce(&recovered, &store);
     let (state, state_machine) = start_state_machine(&base, &log, store)?;
+    if let Some(replay) = replay {
+        base.tasks.spawn(replay.report(state.applied.clone()));
+    }
     let consensus = start_consensus(&base, &log, &state, state_machine, amnesia).await?;
     tracing::info!(incarnation = log.incarnation, "serving peer traffic");
     start_leader(&base, &consensus);
@@ -364,8 +368,7 @@ async fn start_consensus(
     // The network needs the read rounds, and openraft needs the network before it can report a membership.
     let server_metrics = Arc::<OnceLock<ServerMetrics>>::default();
     let membership = membership_of(server_metrics.clone());
-    let urls = base.options.advertised_urls.clone();
-    let directory = Directory::new(config.id, urls, membership.clone(), state.reader.clone());
+    let directory = Directory::new(config.id, &base.options, membership.clone(), state.reader.clone());
     let context = peer_context(base, amnesia, directory);
     let leader_reads = Arc::new(LeaderReads::new(
         config.id,
@@ -469,6 +472,7 @@ fn start_election(base: &Base, consensus: &ConsensusLayer) -> ElectionLayer {
         consensus.evidence.clone(),
         history.clone(),
         leadership_sender,
+        context.clone(),
         config.election_timeout,
     ));
     let campaign = Campaign {
@@ -551,6 +555,7 @@ fn start_membership(
         reads: consensus.leader_reads.clone(),
         transfer: Transfer {
             id: config.id,
+            context: context.clone(),
             raft: raft.clone(),
             leadership: election.leadership.clone(),
             election_timeout,

@@ -107,7 +107,13 @@ impl PeerService {
         writer.flush_within(self.context.reply_timeout).await?;
         if let Some(refusal) = refusal {
             kelson_storage::cover!("peer_refused");
-            tracing::warn!(from = format!("{:x}", hello.from), refusal, "refused a peer");
+            let remote_peer = self.context.directory.label(hello.from);
+            tracing::warn!(
+                from = format!("{:x}", hello.from),
+                remote_peer,
+                refusal,
+                "refused a peer"
+            );
             return Ok(());
         }
         let peer = self.metrics_of(hello.from);

@@ -171,12 +171,14 @@ impl PeerClient {
     /// Says once that the peer cannot be reached, and once that it can again.
     fn log_reachability(&mut self, error: Option<&io::Error>) {
         let peer = format!("{:x}", self.target);
+        let label = || self.network.context.directory.label(self.target);
         match error {
             Some(error) if !self.unreachable => {
-                tracing::warn!(remote_peer_id = peer, purpose = ?self.purpose, %error, "cannot reach remote peer");
+                tracing::warn!(remote_peer_id = peer, remote_peer = label(), purpose = ?self.purpose, %error, "cannot reach remote peer");
             }
             None => tracing::info!(
                 remote_peer_id = peer,
+                remote_peer = label(),
                 purpose = ?self.purpose,
                 "established TCP streaming connection with remote peer"
             ),

@@ -2,26 +2,42 @@
 
 use std::cell::RefCell;
 use std::fmt::{self, Write};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Metadata};
 
 use super::FATAL;
+use super::repeats::Repeats;
 use crate::config::LogFormat;
 
 thread_local! {
     static LINE: RefCell<Line> = RefCell::new(Line::default());
 }
 
-/// Builds the line of `event` and hands it to `write`.
-pub(super) fn with_line(format: LogFormat, at: Duration, event: &Event<'_>, write: impl FnOnce(&[u8])) {
+/// Builds the line of `event` and hands it to `write`, unless `repeats` has seen too many like it.
+pub(super) fn with_line(
+    format: LogFormat,
+    at: Duration,
+    event: &Event<'_>,
+    repeats: Option<&Repeats>,
+    write: impl FnOnce(&[u8]),
+) {
     LINE.with(|line| {
         // Taken while a line is being built only if a field's own formatting logs; that line is dropped.
         if let Ok(mut line) = line.try_borrow_mut() {
             line.clear();
             event.record(&mut *line);
             let metadata = event.metadata();
+            let content = (metadata.callsite(), &line.message, &line.fields, &line.error);
+            let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(content);
+            match repeats.map_or(Some(0), |repeats| repeats.admit(hash, at)) {
+                None => return,
+                Some(0) => {}
+                Some(lines) => write!(line.fields, r#","suppressed-repeats":{lines}"#)
+                    .expect("a String takes everything"),
+            }
             let caller = Caller(
                 metadata.file().unwrap_or_default(),
                 metadata.line().unwrap_or_default(),

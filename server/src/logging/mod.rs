@@ -9,6 +9,7 @@
 mod line;
 mod output;
 mod queue;
+mod repeats;
 pub(crate) mod rotation;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,6 +23,7 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
 use self::output::Output;
 use self::queue::Queue;
+use self::repeats::Repeats;
 use crate::config::{LogFormat, LogLevel, LogRotation, LogSettings};
 
 /// Target of an `error!` after which the process ends: written with etcd's level `fatal`, at every `--log-level`.
@@ -169,6 +171,7 @@ struct Writer {
     format: LogFormat,
     queues: Vec<Arc<Queue>>,
     sampler: Sampler,
+    repeats: Repeats,
 }
 
 impl Writer {
@@ -183,6 +186,7 @@ impl Writer {
             format,
             queues: settings.outputs.iter().map(start).collect::<Result<_, _>>()?,
             sampler: Sampler::default(),
+            repeats: Repeats::default(),
         })
     }
 }
@@ -195,7 +199,8 @@ impl<S: Subscriber> Layer<S> for Writer {
         if !is_fatal && !self.sampler.admits(metadata.callsite(), now.as_secs()) {
             return;
         }
-        line::with_line(self.format, now, event, |line| {
+        let repeats = Some(&self.repeats).filter(|_| !is_fatal);
+        line::with_line(self.format, now, event, repeats, |line| {
             for queue in &self.queues {
                 queue.push(line, is_fatal);
             }
@@ -293,6 +298,16 @@ mod tests {
         let stamp = value["ts"].as_str().expect("a text");
         assert_eq!(&stamp[10..11], "T");
         assert_eq!(&stamp[19..20], ".");
+    }
+
+    #[test]
+    fn only_equal_lines_count_as_repeats() {
+        let lines = logged(LogLevel::Info, LogFormat::Json, || {
+            for peer in [1, 2].repeat(20) {
+                warn!(peer, "unreachable");
+            }
+        });
+        assert_eq!(lines.len(), 10, "{lines:?}");
     }
 
     #[test]

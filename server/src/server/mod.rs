@@ -113,8 +113,11 @@ fn log_removal() {
 
 fn failed(cause: &ServerError) -> ExitCode {
     match cause {
-        // etcd's words for whatever goes wrong before a member has joined.
-        ServerError::Start(_) => error!(target: FATAL, error = %cause, "discovery failed"),
+        ServerError::Start(why) => {
+            // The console format prints the message as it is, and a cause can quote a flag.
+            let why = why.replace(char::is_control, " ");
+            error!(target: FATAL, error = %cause, "failed to start: {why}");
+        }
         cause => error!(target: FATAL, error = %cause, "stopping after a fatal error"),
     }
     ExitCode::FAILURE

@@ -89,6 +89,11 @@ pub(super) async fn plan(
         .iter()
         .map(ToString::to_string)
         .collect();
+    let listed = config.cluster.initial_cluster.split(',');
+    options.names_by_url = listed
+        .filter_map(|entry| entry.split_once('='))
+        .map(|(name, url)| (url.trim().to_owned(), name.trim().to_owned()))
+        .collect();
     Ok(Plan {
         identity,
         node: node_config(config, identity, bootstrap)?,

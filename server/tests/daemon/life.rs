@@ -337,3 +337,41 @@ async fn a_log_of_large_values_is_bounded_by_its_files() {
     );
     daemon.stop().await;
 }
+
+#[tokio::test]
+async fn a_start_after_a_crash_says_what_it_replays() {
+    let scratch = tempfile::tempdir().unwrap();
+    let ports = Ports::free();
+    let mut daemon = Daemon::serving(ports, scratch.path()).await;
+    // A checkpoint may fall between the put and the kill, and leave nothing to replay.
+    for puts in 1..=20 {
+        put(&client(ports).await, "k", "v").await;
+        daemon.signal(libc::SIGKILL);
+        daemon.end().await;
+        daemon = Daemon::serving(ports, scratch.path()).await;
+        let replayed = daemon.seen.iter().find(|line| line["msg"] == "replayed the log");
+        if let Some(line) = replayed.filter(|line| line["from-revision"] != line["to-revision"]) {
+            assert_eq!(line["to-revision"], 1 + puts, "{line}");
+            assert!(line["entries"].as_u64() > Some(0), "{line}");
+            return;
+        }
+    }
+    panic!("no start has replayed a put: {:#?}", daemon.seen);
+}
+
+#[tokio::test]
+async fn a_peer_that_has_never_run_is_logged_by_name_and_url() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (ports, absent) = (Ports::free(), Ports::free().peer);
+    let mut flags = ports.flags(scratch.path());
+    let [own, absent] = [ports.peer, absent].map(|port| format!("http://127.0.0.1:{port}"));
+    flags.extend([
+        "--name=here".to_owned(),
+        format!("--initial-cluster=here={own},away={absent}"),
+    ]);
+    let mut daemon = Daemon::start(&flags, &[]);
+    let line = daemon
+        .line("the data directory is empty; waiting for a quorum to confirm that this member is new")
+        .await;
+    assert_eq!(line["remote_peer"], format!("away ({absent})"));
+}

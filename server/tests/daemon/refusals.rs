@@ -18,8 +18,12 @@ fn fatal_error(ended: &Ended) -> String {
     let last: Value =
         serde_json::from_str(ended.stderr.lines().last().expect("a line")).expect("a line of JSON");
     assert_eq!(last["level"], "fatal");
-    assert_eq!(last["msg"], "discovery failed");
-    last["error"].as_str().expect("a text").to_owned()
+    let error = last["error"].as_str().expect("a text");
+    assert_eq!(
+        last["msg"],
+        format!("failed to start: {}", error.replace(char::is_control, " "))
+    );
+    error.to_owned()
 }
 
 fn entries(directory: &Path) -> usize {

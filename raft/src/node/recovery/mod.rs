@@ -6,6 +6,7 @@
 //! start.
 
 mod force;
+mod replay;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,6 +23,7 @@ use openraft::entry::RaftEntry;
 use tokio::time::Instant;
 
 pub(super) use self::force::force_new_cluster;
+pub(super) use self::replay::Replay;
 use crate::codec::{decode_membership, payload_bytes};
 use crate::config::NodeConfig;
 use crate::environment::Environment;
