@@ -9,9 +9,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 mod apply;
+mod compaction;
 
 pub use apply::ApplyMetrics;
 pub(crate) use apply::Tally;
+pub use compaction::CompactionMetrics;
 
 // The names of release 6d19d9b.
 #[doc(hidden)]
@@ -134,6 +136,8 @@ pub struct Metrics {
     pub backend_commit: Histogram,
     /// Latency of durable database transactions, including their writes.
     pub checkpoint: Histogram,
+    /// Physical compaction.
+    pub compaction: CompactionMetrics,
     /// Number of proposals that timed out on this member.
     pub proposals_failed: Counter,
     /// Number of entries whose apply took longer than `warning_apply_duration`.
@@ -164,6 +168,7 @@ impl Default for Metrics {
             database_fsync: disk_work(),
             backend_commit: disk_work(),
             checkpoint: disk_work(),
+            compaction: CompactionMetrics::default(),
             proposals_failed: Counter::default(),
             slow_applies: Counter::default(),
             read_indexes_failed: Counter::default(),

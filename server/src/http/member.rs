@@ -101,7 +101,7 @@ impl Member for Running {
     }
 
     fn metrics(&self, text: &mut Text) {
-        metrics::member(text, &self.node, self.watch_hub.counts(), &self.facts);
+        metrics::member(text, &self.node, &self.watch_hub, &self.facts);
     }
 }
 

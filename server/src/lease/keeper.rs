@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kelson_raft::error::LeaderCallError;
+use kelson_raft::metrics::Histogram;
 use kelson_raft::node::{LeaderService, Node};
 use parking_lot::Mutex;
 use prost::Message;
@@ -65,6 +66,16 @@ pub(crate) struct Counters {
     pub(crate) revoked: AtomicU64,
     pub(crate) renewed: AtomicU64,
     pub(crate) expired: AtomicU64,
+    pub(crate) ttls: Ttls,
+}
+
+/// The TTLs of granted leases, in etcd's buckets.
+pub(crate) struct Ttls(pub(crate) Histogram);
+
+impl Default for Ttls {
+    fn default() -> Self {
+        Self(Histogram::doubling(std::time::Duration::from_secs(1), 24))
+    }
 }
 
 /// What handles, the task and the leader service share.
@@ -105,6 +116,11 @@ impl LeaseKeeper {
     /// Ids of all leases this member knows; on the leader those that end first come first.
     pub fn leases_ordered(&self) -> Vec<i64> {
         self.shared.leases_ordered()
+    }
+
+    /// The TTLs of the leases that were granted since the process started.
+    pub(crate) fn ttls(&self) -> &Histogram {
+        &self.shared.counters.ttls.0
     }
 
     /// See [`LeaseCounts`].

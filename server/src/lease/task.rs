@@ -130,6 +130,10 @@ impl<H: Host> ExpiryTask<H> {
         match change {
             LeaseChange::Granted { id, ttl } => {
                 counters.granted.fetch_add(1, Ordering::Relaxed);
+                counters
+                    .ttls
+                    .0
+                    .observe(std::time::Duration::from_secs(ttl.unsigned_abs()));
                 desk.expiry.granted(id, ttl, Instant::now());
             }
             LeaseChange::Revoked { id } => {

@@ -6,6 +6,7 @@
 //! writes one more group. `docs/monitoring.md` is the guide for operators.
 
 mod backup;
+mod compaction;
 pub(crate) mod descriptors;
 mod grpc;
 mod node;
@@ -27,7 +28,7 @@ use crate::lease::LeaseKeeper;
 use crate::services::metrics::RequestMeters;
 use crate::tls::{Endpoint, Rejections};
 use crate::version::SERVER_VERSION;
-use crate::watch::WatchCounts;
+use crate::watch::WatchHub;
 
 /// What the configuration contributes.
 pub struct Facts {
@@ -48,10 +49,11 @@ pub struct Facts {
 }
 
 /// Writes what a running member knows.
-pub(crate) fn member(text: &mut Text, node: &Node, watching: WatchCounts, facts: &Facts) {
+pub(crate) fn member(text: &mut Text, node: &Node, watching: &WatchHub, facts: &Facts) {
     let (status, reader) = (&node.status(), node.reader());
     raft(text, status);
     node::write(text, node);
+    compaction::write(text, &node.metrics().compaction);
     grpc::write(text, &facts.grpc, facts.extensive);
     requests::write(text, &facts.requests);
     backup::write(text, &facts.requests.backups);
@@ -74,6 +76,11 @@ fn store(text: &mut Text, status: &NodeStatus, reader: &StoreReader, facts: &Fac
         size.in_use,
     );
     operations(text, reader);
+    text.gauge(
+        "etcd_debugging_mvcc_total_put_size_in_bytes",
+        "Bytes of the keys and values that were put since the process started.",
+        reader.put_bytes(),
+    );
     text.gauge(
         "etcd_debugging_mvcc_current_revision",
         "Current revision of the store.",
@@ -103,7 +110,10 @@ fn store(text: &mut Text, status: &NodeStatus, reader: &StoreReader, facts: &Fac
             "etcd_cluster_version",
             "Version all members speak.",
             "cluster_version",
-            &version,
+            // etcd leaves out the patch number, which is always 0.
+            version
+                .rsplit_once('.')
+                .map_or(&version, |(major_minor, _)| major_minor),
         );
     }
     text.family(
@@ -161,6 +171,11 @@ fn operations(text: &mut Text, reader: &StoreReader) {
 }
 
 fn leases(text: &mut Text, leases: &LeaseKeeper) {
+    text.histogram(
+        "etcd_debugging_lease_ttl_total",
+        "TTLs of granted leases, in seconds.",
+        leases.ttls(),
+    );
     let counts = leases.counts();
     for (name, help, count) in [
         (
@@ -212,7 +227,13 @@ fn alarms(text: &mut Text, reader: &StoreReader) {
     );
 }
 
-fn watching(text: &mut Text, counts: WatchCounts) {
+fn watching(text: &mut Text, hub: &WatchHub) {
+    let counts = hub.counts();
+    text.gauge(
+        "etcd_debugging_mvcc_pending_events_total",
+        "Events that wait for their clients to read them.",
+        hub.pending_events(),
+    );
     for (name, help, value) in [
         (
             "etcd_debugging_mvcc_watch_stream_total",

@@ -289,5 +289,9 @@ fn reachable(text: &mut Text, node: &Node, own: &str) {
             let remote = format!("{id:x}");
             text.sample(name, &[("Local", own), ("Remote", &remote)], values[column]);
         }
+        if column == 0 {
+            // etcd counts the member itself as known.
+            text.sample(name, &[("Local", own), ("Remote", own)], 1);
+        }
     }
 }

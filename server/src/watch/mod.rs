@@ -37,6 +37,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kelson_raft::metrics::Gauge;
 use kelson_raft::node::Node;
 use kelson_storage::error::Fault;
 use tokio::sync::{mpsc, watch};
@@ -80,6 +81,7 @@ pub struct WatchHub {
     next_stream: Arc<AtomicU64>,
     fragment_bytes: usize,
     gauges: Arc<Gauges>,
+    pending_events: Arc<Gauge>,
 }
 
 /// The watch hub's metrics.
@@ -123,6 +125,7 @@ impl WatchHub {
             next_stream: Arc::new(AtomicU64::new(0)),
             fragment_bytes: options.fragment_bytes,
             gauges: gauges.clone(),
+            pending_events: Arc::default(),
         };
         let task = HubTask::new(
             source,
@@ -140,9 +143,19 @@ impl WatchHub {
         self.gauges.read()
     }
 
+    /// Returns the number of events that wait in the queues of all streams.
+    pub(crate) fn pending_events(&self) -> i64 {
+        self.pending_events.get()
+    }
+
     /// Opens a stream for one client.
     pub fn open_stream(&self) -> WatchStream {
         let id = self.next_stream.fetch_add(1, Ordering::Relaxed);
-        WatchStream::open(id, self.messages.clone(), self.fragment_bytes)
+        WatchStream::open(
+            id,
+            self.messages.clone(),
+            self.fragment_bytes,
+            self.pending_events.clone(),
+        )
     }
 }

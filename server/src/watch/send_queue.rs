@@ -5,9 +5,11 @@
 //! canceled) always fit: each holds the permit of its request, and a stream has a fixed number of permits.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use kelson_proto::etcdserverpb::WatchResponse;
+use kelson_raft::metrics::Gauge;
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -43,6 +45,8 @@ pub(crate) struct SendQueue {
     responses_max: usize,
     bytes_max: usize,
     inner: Mutex<Inner>,
+    /// The events in all queues of the hub.
+    pending_events: Arc<Gauge>,
 }
 
 #[derive(Default)]
@@ -56,10 +60,25 @@ struct Inner {
     ended: bool,
 }
 
+impl Queued {
+    fn events(&self) -> i64 {
+        self.response.events.len() as i64
+    }
+}
+
+impl Drop for SendQueue {
+    fn drop(&mut self) {
+        let unsent: i64 = self.inner.get_mut().queue.iter().map(Queued::events).sum();
+        self.pending_events.add(-unsent);
+    }
+}
+
 impl SendQueue {
-    /// Creates an empty queue with the limits of a client stream.
-    pub(crate) fn new() -> Self {
-        Self::bounded(STREAM_RESPONSES_MAX, STREAM_BYTES_MAX)
+    /// Creates an empty queue with the limits of a client stream, which counts its events in `pending_events`.
+    pub(crate) fn new(pending_events: Arc<Gauge>) -> Self {
+        let mut queue = Self::bounded(STREAM_RESPONSES_MAX, STREAM_BYTES_MAX);
+        queue.pending_events = pending_events;
+        queue
     }
 
     /// Creates an empty queue with the given limits.
@@ -68,6 +87,7 @@ impl SendQueue {
             responses_max,
             bytes_max,
             inner: Mutex::new(Inner::default()),
+            pending_events: Arc::default(),
         }
     }
 
@@ -93,6 +113,7 @@ impl SendQueue {
             let mut inner = self.inner.lock();
             inner.counted += usize::from(queued.permit.is_none());
             inner.bytes += queued.bytes;
+            self.pending_events.add(queued.events());
             inner.queue.push_back(queued);
             inner.reader.take()
         };
@@ -124,6 +145,7 @@ impl SendQueue {
         };
         inner.counted -= usize::from(queued.permit.is_none());
         inner.bytes -= queued.bytes;
+        self.pending_events.add(-queued.events());
         let notify_hub = inner.hub_waits && self.has_drained(&inner);
         inner.hub_waits &= !notify_hub;
         Poll::Ready(Taken {
@@ -142,5 +164,28 @@ impl SendQueue {
         if let Some(reader) = reader {
             reader.wake();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_are_pending_until_they_are_read_or_their_stream_ends() {
+        let pending = Arc::new(Gauge::default());
+        let queue = SendQueue::new(pending.clone());
+        for events in [2, 3] {
+            let response = WatchResponse {
+                events: vec![bytes::Bytes::new(); events],
+                ..WatchResponse::default()
+            };
+            crate::watch::hub::push(&queue, response, false, None);
+        }
+        assert_eq!(pending.get(), 5);
+        assert!(queue.poll_take(Waker::noop()).is_ready());
+        assert_eq!(pending.get(), 3);
+        drop(queue);
+        assert_eq!(pending.get(), 0);
     }
 }

@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 
 use futures::Stream;
 use kelson_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use kelson_raft::metrics::Gauge;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, mpsc};
 
 use super::fragment;
@@ -61,8 +62,13 @@ pub struct WatchStream {
 
 impl WatchStream {
     /// Creates a stream and registers it through the channel `hub`.
-    pub(crate) fn open(id: StreamId, hub: mpsc::UnboundedSender<Message>, fragment_bytes: usize) -> Self {
-        let send_queue = Arc::new(SendQueue::new());
+    pub(crate) fn open(
+        id: StreamId,
+        hub: mpsc::UnboundedSender<Message>,
+        fragment_bytes: usize,
+        pending_events: Arc<Gauge>,
+    ) -> Self {
+        let send_queue = Arc::new(SendQueue::new(pending_events));
         if hub.send(Message::Open(id, send_queue.clone())).is_err() {
             send_queue.end();
         }

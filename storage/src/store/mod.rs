@@ -242,9 +242,8 @@ impl Store {
                 "the snapshot is older than the applied state"
             );
             self.shared.event_ring.clear();
-            let operations = current.operations;
             let old = std::mem::replace(&mut *current, state);
-            current.operations = operations;
+            (current.operations, current.put_bytes) = (old.operations, old.put_bytes);
             old
         };
         drop(entry);

@@ -193,6 +193,11 @@ impl StoreReader {
         operations
     }
 
+    /// Bytes of the keys and values that were put since the process started.
+    pub fn put_bytes(&self) -> u64 {
+        self.shared.state.lock().put_bytes
+    }
+
     /// Bytes of records that the database does not hold yet. They cannot be evicted, so the applying task
     /// should wait while this exceeds [`UNWRITTEN_BYTES_MAX`](crate::limits::UNWRITTEN_BYTES_MAX).
     pub fn unwritten_bytes(&self) -> usize {

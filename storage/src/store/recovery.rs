@@ -175,6 +175,7 @@ pub(super) fn recover(
         hash: rebuilt.hash,
         compaction_hashes: Default::default(),
         operations: Operations::default(),
+        put_bytes: 0,
         newest_level_2_entry: None,
         index_file: file_revision,
         generation,

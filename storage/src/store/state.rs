@@ -69,6 +69,8 @@ pub(super) struct State {
     pub compaction_hashes: CompactionHashes,
     /// Operation counts since the process started; not replicated.
     pub operations: Operations,
+    /// Bytes of the keys and values that were put since the process started; not replicated.
+    pub put_bytes: u64,
     /// Index of the newest entry applied by this process that has a command of level 2; not replicated.
     pub newest_level_2_entry: Option<u64>,
 

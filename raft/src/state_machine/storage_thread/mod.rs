@@ -287,7 +287,15 @@ impl Writer {
                 checkpointer.write_index_file();
                 self.index_file.began = began;
             }
+            let finished = checkpointer.finished_compaction();
             let step = checkpointer.step(durable)?;
+            let (rows, has_finished) = (
+                checkpointer.deleted_rows(),
+                checkpointer.finished_compaction() > finished,
+            );
+            self.metrics
+                .compaction
+                .record_step(began, rows, has_finished, step.compaction_pending);
             self.progress.send_replace(Progress::after(&step, &checkpointer));
             if stop {
                 checkpointer.finish_index_file();

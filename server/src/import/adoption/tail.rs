@@ -247,12 +247,21 @@ mod tests {
     fn an_auth_change_keeps_its_sender_and_its_hash() {
         let header = b"\xa2\x06\x08\x12\x04root\x18\x05";
         let user_add = b"\xe2\x44\x09\x0a\x01u\x22\x04aA==";
-        let change = AuthChange::UserAdd { user: "u".into(), hash: Some(Secret::new(b"h")) };
+        let change = AuthChange::UserAdd {
+            user: "u".into(),
+            hash: Some(Secret::new(b"h")),
+        };
         let logged = Logged {
             command: Command::Auth(Box::new(change)),
-            sender: Some(Actor { name: "root".into(), revision: 5 }),
+            sender: Some(Actor {
+                name: "root".into(),
+                revision: 5,
+            }),
         };
-        assert_eq!(request_of([&header[..], user_add].concat().into()), Ok(Some(logged)));
+        assert_eq!(
+            request_of([&header[..], user_add].concat().into()),
+            Ok(Some(logged))
+        );
     }
 
     #[test]

@@ -44,7 +44,9 @@ impl FanOut {
     pub fn new(watchers: usize, keys: usize, streams: usize, value_bytes: usize) -> Self {
         let mut fan_out = Self {
             hub: Hub::new(IDENTITY, 1),
-            send_queues: (0..streams).map(|_| Arc::new(SendQueue::new())).collect(),
+            send_queues: (0..streams)
+                .map(|_| Arc::new(SendQueue::new(Arc::default())))
+                .collect(),
             revision: 1,
             value: Bytes::from(vec![b'v'; value_bytes]),
         };

@@ -35,6 +35,7 @@ impl State {
     ) -> Result<Option<bytes::Bytes>, Fault> {
         let mut previous = responder.previous(self, put.prev_kv, &put.key, &bytes::Bytes::new())?;
         self.operations.puts += 1;
+        self.put_bytes += (put.key.len() + put.value.len()) as u64;
         let revision = self.next_revision();
         let located = self.key_hints.take(&put.key).and_then(|location| {
             let meta = self.index.view().get_at(location, &put.key)?;

@@ -43,6 +43,8 @@ pub struct Checkpointer {
     /// The newest compaction that has nothing left to delete.
     finished: Option<u64>,
     compaction: Option<Compaction>,
+    /// Rows that the last step deleted.
+    deleted_rows: u64,
     /// The last durable log index reported by the caller.
     log_end: u64,
     /// Whether the next durable step starts an index file.
@@ -119,6 +121,7 @@ impl Checkpointer {
             space_is_free: false,
             finished,
             compaction: None,
+            deleted_rows: 0,
             log_end: 0,
             index_file_wanted: false,
             index_file: None,
@@ -145,6 +148,11 @@ impl Checkpointer {
         self.finished
     }
 
+    /// The number of rows that the last [`Checkpointer::step`] has deleted for a compaction.
+    pub fn deleted_rows(&self) -> u64 {
+        self.deleted_rows
+    }
+
     /// Records that the member's log is durable up to `index`. Later checkpoints store this for
     /// [`Store::log_end`](super::Store::log_end).
     pub fn log_ends(&mut self, index: u64) {
@@ -161,6 +169,7 @@ impl Checkpointer {
         let mut captured = self.capture(durable);
         let dead = self.compaction_step(&captured)?;
         captured.batch.deletes.clone_from(&dead.deletes);
+        self.deleted_rows = dead.deletes.len() as u64;
         captured.batch.meta.compact_finished = self.finished;
         captured.batch.meta.log_end = self.log_end;
         let applied = captured.batch.meta.applied;
