@@ -319,3 +319,88 @@ async fn durable_checkpoints_are_timed() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn compactions_leases_and_label_values_are_reported_as_etcd_does() {
+    let cluster = Cluster::fresh(1, &[]).await;
+    let client = cluster.client(0);
+    client.put("key", "old").await;
+    let revision = client.put("key", "newer").await;
+    client.grant(100).await;
+    let compaction = kelson_proto::etcdserverpb::CompactionRequest {
+        revision,
+        physical: true,
+    };
+    client
+        .kv()
+        .compact(compaction)
+        .await
+        .expect("compaction succeeds");
+    let id = client.member_id().await;
+    let expected = [
+        (r#"etcd_cluster_version{cluster_version="3.7"}"#, 1.0),
+        (
+            &format!(r#"etcd_network_known_peers{{Local="{id:x}",Remote="{id:x}"}}"#),
+            1.0,
+        ),
+        (r#"etcd_debugging_lease_ttl_total_bucket{le="64"}"#, 0.0),
+        (r#"etcd_debugging_lease_ttl_total_bucket{le="1.048576e+06"}"#, 1.0),
+        ("etcd_debugging_mvcc_total_put_size_in_bytes", 14.0),
+        ("etcd_debugging_mvcc_pending_events_total", 0.0),
+        ("etcd_debugging_mvcc_db_compaction_keys_total", 1.0),
+        (
+            r#"etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_bucket{le="819200"}"#,
+            1.0,
+        ),
+        (
+            r#"etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds_bucket{le="+Inf"}"#,
+            1.0,
+        ),
+    ];
+    // Some of them are updated after the response.
+    let scrape = crate::harness::eventually("the expected values", || async {
+        let scrape = Scrape::of(&cluster, 0).await;
+        let differing = expected
+            .iter()
+            .find(|(series, value)| scrape.series.get(*series) != Some(value));
+        if let Some((series, _)) = differing {
+            eprintln!("{series} is {:?}", scrape.series.get(*series));
+        }
+        (differing.is_none() && scrape.value("etcd_debugging_mvcc_db_compaction_last") > 1e9)
+            .then_some(scrape)
+    });
+    assert!(
+        scrape
+            .await
+            .series
+            .keys()
+            .any(|series| series.contains(r#"le="1.6384""#))
+    );
+}
+
+#[tokio::test]
+async fn every_metric_of_the_dashboard_and_the_alert_rules_is_served() {
+    if !crate::differences::is_kelson() {
+        return;
+    }
+    let cluster = Cluster::three().await;
+    let scrape = Scrape::of(&cluster, 0).await;
+    let files = [
+        include_str!("../../../deploy/grafana/kelson.json"),
+        include_str!("../../../deploy/prometheus/kelson.rules.yaml"),
+    ];
+    let words = files
+        .iter()
+        .flat_map(|file| file.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
+    let prefixes = ["kelson_", "etcd_", "grpc_server_", "process_"];
+    let names: Vec<_> = words
+        .filter(|word| prefixes.iter().any(|prefix| word.starts_with(prefix)))
+        .collect();
+    assert!(names.len() > 40, "{names:?}");
+    for name in names {
+        assert!(
+            scrape.types.contains_key(name.trim_end_matches("_bucket")),
+            "{name}"
+        );
+    }
+}

@@ -93,7 +93,10 @@ async fn the_tail_of_etcds_log_is_applied_with_the_permissions_of_its_time() {
         let output = etcdctl(&member, line).unwrap();
         output.split_whitespace().collect::<Vec<_>>().join(" ")
     };
-    assert_eq!(words("--user root:r00t get a --from-key --keys-only"), "app/own roots");
+    assert_eq!(
+        words("--user root:r00t get a --from-key --keys-only"),
+        "app/own roots"
+    );
     assert_eq!(words("--user root:r00t user list"), "app certified root");
 }
 
