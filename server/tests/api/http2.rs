@@ -1,9 +1,10 @@
 //! What correct HTTP/2 clients do that is rare: odd authorities, compression and bursts.
 
-use std::io::Write;
+use std::io::{Read, Write};
 
 use bytes::Bytes;
 use flate2::Compression;
+use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use h2::SendStream;
 use h2::client::{ResponseFuture, SendRequest};
@@ -311,7 +312,14 @@ async fn gzip_is_accepted_and_the_size_limit_applies_after_it() {
     body.send_data(keepalive.repeat(2).into(), true)
         .expect("the stream is open");
     let (data, status) = finish(response).await;
-    let second = pb::LeaseKeepAliveResponse::decode(&data[data.len() / 2 + 5..]).expect("two responses");
+    // The responses are equal. etcd compresses them, and Kelson does not.
+    let (prefix, message) = data[data.len() / 2..].split_at(5);
+    let mut plain = message.to_vec();
+    if prefix[0] == 1 {
+        plain.clear();
+        GzDecoder::new(message).read_to_end(&mut plain).expect("gzip");
+    }
+    let second = pb::LeaseKeepAliveResponse::decode(&plain[..]).expect("two responses");
     assert_eq!((second.id, status.as_str()), (7, "0 "));
     let stored = cluster.client(0).get("k").await.expect("the key exists");
     assert!(stored.value == value && stored.version == 3);
