@@ -2,7 +2,7 @@
 //! ([`kelson_storage`]).
 //!
 //! The `kelson` binary is a thin wrapper around this library. Tests, the simulation and the fuzzers use the
-//! same modules without a process or sockets.
+//! same modules without a process or sockets. To start a cluster in your own tests, see [`embed`].
 //!
 //! # Modules
 //!
@@ -10,6 +10,8 @@
 //!
 //! | modules | role |
 //! |---|---|
+//! | [`dev`] | `kelson dev`, a throwaway cluster |
+//! | [`embed`] | a cluster inside another program, for its tests |
 //! | [`server`], [`offline`] | the process: startup, wiring and shutdown; the `snapshot`, `wal-dump` and `db-hash` tools |
 //! | [`net`] | listeners and connections |
 //! | [`gateway`] | the JSON gateway under `/v3/` |
@@ -57,6 +59,8 @@ pub mod config;
 pub mod convert;
 pub mod data_dir;
 pub mod descriptors;
+pub mod dev;
+pub mod embed;
 pub mod gateway;
 pub mod grpc;
 pub mod http;

@@ -1,40 +1,124 @@
-//! The `kelson` binary: loads the configuration, starts logging and the runtime, and runs the server or an
-//! offline tool.
+//! The `kelson` binary: runs a subcommand, or else loads the configuration, starts logging and the runtime, and
+//! runs the server.
 
 use std::io::Write;
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode};
 
-use kelson_server::config::flags::usage;
+use kelson_server::config::flags::{suggest, usage};
 use kelson_server::config::{self, Ending, Loaded, LogSettings};
-use kelson_server::descriptors;
 use kelson_server::logging::{self, FATAL};
 use kelson_server::offline;
 use kelson_server::server;
+use kelson_server::{descriptors, dev};
 
 /// What a put leaves is allocated by the thread that applies it and freed by the one that writes the database: the C
 /// library's allocator has them wait for each other.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Exit code of a command line that cannot be read. Source: Go's `flag` package.
 const EXIT_SYNTAX: u8 = 2;
 
+/// Runs a subcommand. It receives the command line from the subcommand's name on.
+type Subcommand = fn(&[String]) -> ExitCode;
+
+/// The subcommands. `config/flags/usage.rs` describes them.
+const SUBCOMMANDS: &[(&str, Subcommand)] = &[
+    ("db-hash", offline_tool),
+    ("dev", |arguments| dev::run(&arguments[1..])),
+    ("help", help),
+    ("snapshot", offline_tool),
+    ("version", version),
+    ("wal-dump", offline_tool),
+];
+
 fn main() -> ExitCode {
-    let text = |word: std::ffi::OsString| word.to_string_lossy().into_owned();
     let arguments: Vec<String> = std::env::args_os().skip(1).map(text).collect();
     turn_size_limits_into_errors();
-    if let Some(code) = offline::run(&arguments) {
-        return code;
+    // This binary is the image's entrypoint, and etcd's image has none. So `docker run IMAGE etcd --name a` passes
+    // the program that it means as the first argument.
+    let first = arguments.first().filter(|first| !first.starts_with('-'));
+    let code = match first.and_then(|path| path.rsplit('/').next()) {
+        Some("etcd" | "kelson") => dispatch(&arguments[1..]),
+        Some("etcdctl" | "etcdutl") => execute_etcd_tool(&arguments[0]),
+        _ => dispatch(&arguments),
+    };
+    logging::flush();
+    code
+}
+
+fn text(word: std::ffi::OsString) -> String {
+    word.to_string_lossy().into_owned()
+}
+
+/// Runs the subcommand that the first argument names, or else the server.
+fn dispatch(arguments: &[String]) -> ExitCode {
+    if let Some(name) = arguments.first().filter(|first| !first.starts_with('-')) {
+        if let Some(subcommand) = subcommand(name) {
+            return subcommand(arguments);
+        }
+        if closest_subcommand(name).is_some() {
+            return unknown_subcommand(name);
+        }
     }
     let environment: Vec<(String, String)> = std::env::vars_os()
         .map(|(name, value)| (text(name), text(value)))
         .collect();
-    let code = match config::load(&arguments, &environment, config::default_route_address) {
-        Ok(loaded) => run(loaded, &arguments),
+    match config::load(arguments, &environment, config::default_route_address) {
+        Ok(loaded) => run(loaded, arguments),
         Err(ending) => end(ending),
-    };
-    logging::flush();
-    code
+    }
+}
+
+fn subcommand(name: &str) -> Option<Subcommand> {
+    let (_, subcommand) = SUBCOMMANDS.iter().find(|(known, _)| *known == name)?;
+    Some(*subcommand)
+}
+
+fn closest_subcommand(typed: &str) -> Option<&'static str> {
+    let names: Vec<_> = SUBCOMMANDS.iter().map(|(name, _)| *name).collect();
+    suggest::closest(typed, &names)
+}
+
+fn unknown_subcommand(name: &str) -> ExitCode {
+    let suggestion = closest_subcommand(name).map(|meant| format!(" (did you mean {meant}?)"));
+    let suggestion = suggestion.unwrap_or_default();
+    end(Ending::Syntax(format!("unknown command {name:?}{suggestion}")))
+}
+
+fn offline_tool(arguments: &[String]) -> ExitCode {
+    offline::run(arguments).unwrap_or_else(|| unknown_subcommand(&arguments[0]))
+}
+
+/// `kelson help [COMMAND]`, which is `kelson [COMMAND] --help`.
+fn help(arguments: &[String]) -> ExitCode {
+    let command = &arguments[1..];
+    match command.first().map(String::as_str) {
+        None | Some("help" | "version" | "-h" | "--help") => end(Ending::Help),
+        Some(name) => match subcommand(name) {
+            Some(subcommand) => subcommand(&[command, &["--help".to_owned()]].concat()),
+            None => unknown_subcommand(name),
+        },
+    }
+}
+
+fn version(arguments: &[String]) -> ExitCode {
+    end(match arguments.get(1).map(String::as_str) {
+        None => Ending::Version,
+        Some("-h" | "--help") => Ending::Help,
+        Some(stray) => Ending::Syntax(format!("version takes no arguments, but got {stray:?}")),
+    })
+}
+
+/// Replaces this process with `etcdctl` or `etcdutl`, which an image may have been built with. Returns only if that
+/// fails, with the shell's exit code for a missing command.
+fn execute_etcd_tool(program: &str) -> ExitCode {
+    let error = Command::new(program).args(std::env::args_os().skip(2)).exec();
+    let message = format!("cannot run {program:?}, which is etcd's tool and not part of Kelson: {error}\n");
+    print(std::io::stderr(), &message);
+    ExitCode::from(127)
 }
 
 fn run(Loaded { config, notes }: Loaded, arguments: &[String]) -> ExitCode {
@@ -76,7 +160,7 @@ fn end(ending: Ending) -> ExitCode {
         Ending::Version => print(std::io::stdout(), &usage::version()),
         Ending::Help => print(std::io::stdout(), &usage::usage()),
         Ending::Syntax(message) => {
-            print(std::io::stderr(), &format!("{message}\n{}", usage::usage()));
+            print(std::io::stderr(), &format!("{message}; see 'kelson help'\n"));
             return ExitCode::from(EXIT_SYNTAX);
         }
         Ending::Shadowed { variable } => {

@@ -12,3 +12,6 @@ pub const STORAGE_VERSION: &str = "3.7.0";
 
 /// Kelson's own version.
 pub const KELSON_VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The commit that this build was made from, or `unknown`. It does not reflect uncommitted changes.
+pub const KELSON_COMMIT: &str = env!("KELSON_COMMIT");

@@ -396,6 +396,11 @@ impl Node {
     /// Transfers leadership if this node has it, writes a final checkpoint, and stops all tasks and threads.
     pub async fn shutdown(&self) {
         self.hand_over().await;
+        self.halt().await;
+    }
+
+    /// Writes a final checkpoint and stops all tasks and threads, without a leadership transfer.
+    pub async fn halt(&self) {
         self.inner.forwarder.stop();
         // First our own tasks: one of them takes the end of the core for a fault.
         self.inner.tasks.abort_all();

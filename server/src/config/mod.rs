@@ -293,7 +293,7 @@ pub enum Ending {
     Version,
     /// Print the usage, exit 0.
     Help,
-    /// The command line cannot be read: the text and the usage on standard error, exit 2.
+    /// The command line cannot be read: the text on standard error, exit 2.
     Syntax(String),
     /// A variable and its flag were both given; exit 1.
     Shadowed {

@@ -112,12 +112,16 @@ fn kubeadms_flags_without_tls_are_accepted() {
 }
 
 #[test]
-fn syntax_errors_end_with_the_usage() {
+fn syntax_errors_name_the_flag() {
     for (line, message) in [
         ("--bogus", "flag provided but not defined: -bogus"),
         (
             "--experimental-bogus=1",
             "flag provided but not defined: -experimental-bogus",
+        ),
+        (
+            "--datadir x",
+            "flag provided but not defined: -datadir (did you mean --data-dir?)",
         ),
         ("--discovery x", "flag provided but not defined: -discovery"),
         (

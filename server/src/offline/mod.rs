@@ -116,7 +116,7 @@ fn exit_code(name: &str, usage: &str, result: Result<Ran, ToolError>) -> ExitCod
         }
         Err(ToolError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(ToolError::Syntax(cause)) => {
-            say(&format!("{cause}\n{usage}"));
+            say(&format!("{cause}; see 'kelson help {name}'\n"));
             ExitCode::from(EXIT_SYNTAX)
         }
         Err(cause) => {
@@ -136,7 +136,7 @@ enum Ran {
 fn run_tool(arguments: &[String], names: &[&str], tool: Tool) -> Result<Ran, ToolError> {
     let flags = match read_flags(arguments, names) {
         Err(GrammarError::Help) => return Ok(Ran::HelpWanted),
-        Err(error) => return Err(ToolError::Syntax(error.to_string())),
+        Err(error) => return Err(ToolError::Syntax(error.explain(names))),
         Ok(flags) => flags?,
     };
     let member = Member::open(&flags)?;

@@ -7,11 +7,13 @@
 //! backlog until publication has been applied; then [`systemd`] is notified and `auto_compaction.rs` starts.
 //!
 //! A graceful shutdown, triggered by [`signals`] or by the member's removal, transfers leadership, drains client
-//! calls, and then stops the node and its log. A fault ends the process with exit code 1.
+//! calls, and then stops the node and its log. A fault ends the process with exit code 1. `host.rs` separates
+//! what only a whole process may do from what an embedded member does.
 
 mod auto_compaction;
 #[cfg(debug_assertions)]
 pub mod fail_points;
+mod host;
 mod join;
 mod listeners;
 mod plan;
@@ -32,6 +34,7 @@ use tokio::task::JoinSet;
 use tokio_util::task::TaskTracker;
 use tracing::{error, info, warn};
 
+pub(crate) use self::host::Host;
 use self::signals::Signals;
 use crate::auth::Authenticator;
 use crate::backup::schedule::Schedule;
@@ -78,17 +81,25 @@ pub enum ServerError {
 
 /// Runs a member until it is told to stop, or fails. Says all there is to say in the log; the code is for the shell.
 pub async fn run(config: Config) -> ExitCode {
-    let mut signals = match Signals::listen() {
-        Ok(signals) => signals,
-        Err(cause) => return failed(&ServerError::Start(format!("cannot listen for signals: {cause}"))),
+    let exit = match Signals::listen() {
+        Ok(signals) => run_in(Host::Process(signals), config).await,
+        Err(cause) => failed(&ServerError::Start(format!("cannot listen for signals: {cause}"))),
     };
+    exit.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+/// How a member ended: gracefully, or with a failure that has been logged.
+pub(crate) type Exit = Result<(), String>;
+
+/// Runs a member until `host` stops it, it is removed from its cluster, or it fails.
+pub(crate) async fn run_in(mut host: Host, config: Config) -> Exit {
     let config = Arc::new(config);
     log_configuration(&config);
     let mut is_refused = false;
     loop {
-        match Server::start(config.clone(), &mut signals, is_refused).await {
-            Ok(Startup::Serving(server)) => return server.serve(&mut signals).await,
-            Ok(Startup::Ended(code)) => return code,
+        match Server::start(config.clone(), &mut host, is_refused).await {
+            Ok(Startup::Serving(server)) => return server.serve(&mut host).await,
+            Ok(Startup::Ended(exit)) => return exit,
             Ok(Startup::Refused) => is_refused = true,
             Err(cause) => return failed(&cause),
         }
@@ -99,7 +110,7 @@ pub async fn run(config: Config) -> ExitCode {
 enum Startup {
     Serving(Box<Server>),
     /// The member was told to stop, or was removed.
-    Ended(ExitCode),
+    Ended(Exit),
     /// The cluster refused the member's id while its directory was empty. The directory is discarded, and the
     /// member starts over.
     Refused,
@@ -111,7 +122,7 @@ fn log_removal() {
     warn!("data-dir used by this member must be removed");
 }
 
-fn failed(cause: &ServerError) -> ExitCode {
+fn failed(cause: &ServerError) -> Exit {
     match cause {
         ServerError::Start(why) => {
             // The console format prints the message as it is, and a cause can quote a flag.
@@ -120,7 +131,7 @@ fn failed(cause: &ServerError) -> ExitCode {
         }
         cause => error!(target: FATAL, error = %cause, "stopping after a fatal error"),
     }
-    ExitCode::FAILURE
+    Err(cause.to_string())
 }
 
 /// A member that is in the cluster and serves clients.
@@ -143,11 +154,7 @@ struct Server {
 
 impl Server {
     /// Starts a member. `is_refused` says that the previous attempt ended with [`Startup::Refused`].
-    async fn start(
-        config: Arc<Config>,
-        signals: &mut Signals,
-        is_refused: bool,
-    ) -> Result<Startup, ServerError> {
+    async fn start(config: Arc<Config>, host: &mut Host, is_refused: bool) -> Result<Startup, ServerError> {
         let (policy, _) = Policy::new(&config.security.policy).map_err(ServerError::Start)?;
         let authenticator =
             Authenticator::new(&config.auth, config.log_rotation.as_ref()).map_err(ServerError::Start)?;
@@ -175,14 +182,14 @@ impl Server {
         }
 
         let transport = listeners::peers(&config, &policy, rejections.clone()).map_err(ServerError::Start)?;
-        match unless_stopped(signals, adoption::adopt(&config, &transport)).await {
+        match unless_stopped(host, adoption::adopt(&config, &transport)).await {
             Some(adopted) => adopted.map_err(|fault| ServerError::Start(fault.to_string()))?,
-            None => return Ok(Startup::Ended(ExitCode::SUCCESS)),
+            None => return Ok(Startup::Ended(Ok(()))),
         }
         let mut data_dir = DataDir::claim(&config).map_err(ServerError::Start)?;
         let planning = plan::plan(&config, &mut data_dir, &transport, is_refused);
-        let Some(plan) = unless_stopped(signals, planning).await else {
-            return Ok(Startup::Ended(ExitCode::SUCCESS));
+        let Some(plan) = unless_stopped(host, planning).await else {
+            return Ok(Startup::Ended(Ok(())));
         };
         let plan = plan.map_err(ServerError::Start)?;
         let environment = Environment {
@@ -190,16 +197,16 @@ impl Server {
             transport: Arc::new(transport),
             ..Environment::real(&plan.node)
         };
-        let node = match unless_stopped(signals, Node::start_with(environment, plan.node, plan.options)).await
-        {
+        let node = match unless_stopped(host, Node::start_with(environment, plan.node, plan.options)).await {
             Some(Ok(node)) => node,
             Some(Err(Fault::Removed)) => {
                 log_removal();
-                return Ok(Startup::Ended(ExitCode::SUCCESS));
+                return Ok(Startup::Ended(Ok(())));
             }
             Some(Err(fault)) => return Err(ServerError::Start(fault.to_string())),
-            None => return Ok(Startup::Ended(ExitCode::SUCCESS)),
+            None => return Ok(Startup::Ended(Ok(()))),
         };
+        host.node_started(&node);
         if !data_dir.recorded().is_some_and(|recorded| recorded.started) {
             data_dir.record(plan.identity, true).map_err(ServerError::Start)?;
         }
@@ -231,7 +238,7 @@ impl Server {
             faults,
         };
         let may_start_over = plan::may_start_over(&server.config) && !is_refused;
-        match server.join(signals).await {
+        match server.join(host).await {
             Ok(true) => {}
             Ok(false) => return Ok(Startup::Ended(server.end().await)),
             Err(ServerError::Fault(Fault::Removed | Fault::Unusable { .. }))
@@ -258,7 +265,7 @@ impl Server {
             listeners.client_http,
             endpoints,
         );
-        notify_systemd();
+        host.ready();
         Ok(Startup::Serving(Box::new(server)))
     }
 
@@ -277,7 +284,7 @@ impl Server {
     }
 
     /// Ends a member that cannot go on: gracefully if it was removed, and otherwise immediately.
-    async fn fail(self, cause: ServerError) -> ExitCode {
+    async fn fail(self, cause: ServerError) -> Exit {
         if !matches!(cause, ServerError::Fault(Fault::Removed)) {
             return failed(&cause);
         }
@@ -286,12 +293,12 @@ impl Server {
     }
 
     /// Waits until the cluster knows this member by name; false: told to stop first.
-    async fn join(&mut self, signals: &mut Signals) -> Result<bool, ServerError> {
+    async fn join(&mut self, host: &mut Host) -> Result<bool, ServerError> {
         let publication = publish::publish(self.node.clone(), self.config.clone());
         tokio::select! {
             () = publication => Ok(true),
             cause = first_failure(&self.node, &mut self.vital, &mut self.faults) => Err(cause),
-            signal = signals.next() => {
+            signal = host.stop_signal() => {
                 info!(signal, "received signal; shutting down");
                 Ok(false)
             }
@@ -359,16 +366,16 @@ impl Server {
     }
 
     /// Serves until told to stop, or until something fails.
-    async fn serve(mut self, signals: &mut Signals) -> ExitCode {
+    async fn serve(mut self, host: &mut Host) -> Exit {
         tokio::select! {
-            signal = signals.next() => info!(signal, "received signal; shutting down"),
+            signal = host.stop_signal() => info!(signal, "received signal; shutting down"),
             cause = first_failure(&self.node, &mut self.vital, &mut self.faults) => return self.fail(cause).await,
         }
         self.end().await
     }
 
     /// Ends everything in order. A fault while clients are still being served cuts it short.
-    async fn end(mut self) -> ExitCode {
+    async fn end(mut self) -> Exit {
         let (name, data_dir) = (
             self.config.name.clone(),
             self.config.data_dir.display().to_string(),
@@ -391,10 +398,10 @@ impl Server {
             .is_err()
         {
             error!(took = ?NODE_STOP_TIMEOUT, "the node did not stop in time; its log is safe on disk");
-            return ExitCode::FAILURE;
+            return Err("the node did not stop in time".into());
         }
         info!(name, "data-dir" = data_dir, "closed etcd server");
-        ExitCode::SUCCESS
+        Ok(())
     }
 
     /// Lets clients finish, for as long as a request may take; then drops them.
@@ -487,10 +494,10 @@ async fn fault_other_than_removal(node: &Node) -> Fault {
 }
 
 /// Runs `start`, unless a signal comes first.
-async fn unless_stopped<T>(signals: &mut Signals, start: impl Future<Output = T>) -> Option<T> {
+async fn unless_stopped<T>(host: &mut Host, start: impl Future<Output = T>) -> Option<T> {
     tokio::select! {
         started = start => Some(started),
-        signal = signals.next() => {
+        signal = host.stop_signal() => {
             info!(signal, "received signal; shutting down");
             None
         }
@@ -533,15 +540,4 @@ fn log_configuration(config: &Config) {
         "listen-metrics-urls" = urls::join(&config.listen.metrics),
         "now serving peer/client/metrics"
     );
-}
-
-fn notify_systemd() {
-    let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else {
-        return;
-    };
-    info!("notifying init daemon");
-    match systemd::ready(&socket) {
-        Ok(()) => info!("successfully notified init daemon"),
-        Err(error) => error!(%error, "failed to notify systemd for readiness"),
-    }
 }

@@ -3,30 +3,106 @@
 use crate::process::run;
 
 #[tokio::test]
-async fn the_version_is_printed_in_etcds_four_lines() {
-    let ended = run(&["--version"], &[]).await;
-    assert_eq!(ended.code, Some(0));
-    assert_eq!(ended.stdout.lines().next(), Some("etcd Version: 3.7.1"));
-    assert_eq!(ended.stdout.lines().count(), 4);
-    assert_eq!(ended.stderr, "");
+async fn the_version_has_etcds_four_lines_and_then_kelsons_own() {
+    // The last two are what the image's entrypoint receives from `docker run IMAGE etcd --version`.
+    for arguments in [
+        &["--version"][..],
+        &["version"],
+        &["etcd", "--version"],
+        &["/usr/local/bin/etcd", "--version"],
+    ] {
+        let ended = run(arguments, &[]).await;
+        assert_eq!(
+            (ended.code, ended.stderr.as_str()),
+            (Some(0), ""),
+            "{arguments:?}"
+        );
+        let lines: Vec<_> = ended
+            .stdout
+            .lines()
+            .filter_map(|line| line.split_once(": "))
+            .collect();
+        let [
+            ("etcd Version", "3.7.1"),
+            ("Git SHA", _),
+            ("Go Version", _),
+            ("Go OS/Arch", _),
+            ("Kelson Version", env!("CARGO_PKG_VERSION")),
+            ("Kelson Commit", commit),
+        ] = lines[..]
+        else {
+            panic!("{arguments:?}: {}", ended.stdout);
+        };
+        assert_eq!(commit, kelson_server::version::KELSON_COMMIT);
+    }
 }
 
 #[tokio::test]
-async fn help_is_an_answer_and_syntax_errors_are_not() {
-    let help = run(&["--help"], &[]).await;
-    assert_eq!(help.code, Some(0));
-    assert!(help.stdout.contains("--initial-cluster-token"));
-    for arguments in [
-        &["--bogus"][..],
-        &["--snapshot-count=x"],
-        &["--name"],
-        &["---name=x"],
+async fn help_describes_the_server_or_a_command() {
+    for (arguments, words) in [
+        (&["--help"][..], "--initial-cluster-token"),
+        (&["help"], "--initial-cluster-token"),
+        (&["help", "dev"], "Usage: kelson dev"),
+        (&["help", "wal-dump"], "Usage: kelson wal-dump"),
+        (&["help", "snapshot", "restore"], "Usage: kelson snapshot restore"),
+    ] {
+        let help = run(arguments, &[]).await;
+        assert_eq!(help.code, Some(0), "{arguments:?}");
+        assert!(help.stdout.contains(words), "{arguments:?}: {}", help.stdout);
+    }
+}
+
+#[tokio::test]
+async fn a_mistake_gets_one_line_with_a_suggestion() {
+    for (arguments, words) in [
+        (&["--bogus"][..], "not defined: -bogus; see 'kelson help'"),
+        (&["--listen-client-url=x"], "(did you mean --listen-client-urls?)"),
+        (&["--two\nlines"], "-two\\nlines"),
+        (&["--snapshot-count=x"], "invalid value \"x\""),
+        (&["--name"], "flag needs an argument"),
+        (&["---name=x"], "bad flag syntax"),
+        (&["verison"], "(did you mean version?)"),
+        (&["help", "bogus"], "unknown command \"bogus\""),
+        (
+            &["db-hash", "--datadir=x"],
+            "(did you mean --data-dir?); see 'kelson help db-hash'",
+        ),
+        (
+            &["snapshot", "restore", "f", "--nmae=x"],
+            "(did you mean --name?)",
+        ),
+        (
+            &["dev", "--member=3"],
+            "(did you mean --members?); see 'kelson help dev'",
+        ),
+        (&["dev", "--members=0"], "from 1 to 9"),
+        (&["dev", "--members=2", "--port=65536"], "invalid value \"65536\""),
+        (&["dev", "--", "--data-dir=x"], "--data-dir cannot be set"),
     ] {
         let ended = run(arguments, &[]).await;
-        assert_eq!(ended.code, Some(2), "{arguments:?}");
-        assert!(ended.stderr.contains("Usage:"), "{arguments:?}");
-        assert_eq!(ended.stdout, "");
+        assert_eq!(
+            (ended.code, ended.stdout.as_str()),
+            (Some(2), ""),
+            "{arguments:?}"
+        );
+        assert_eq!(ended.stderr.lines().count(), 1, "{}", ended.stderr);
+        assert!(ended.stderr.contains(words), "{}", ended.stderr);
     }
+}
+
+#[tokio::test]
+async fn the_entrypoint_runs_etcdctl_if_the_image_has_it() {
+    let image = tempfile::tempdir().unwrap();
+    let path = [("PATH", image.path().to_str().unwrap())];
+    let missing = run(&["etcdctl", "-c", "echo ran"], &path).await;
+    assert_eq!(missing.code, Some(127));
+    assert!(
+        missing.stderr.contains("not part of Kelson"),
+        "{}",
+        missing.stderr
+    );
+    std::os::unix::fs::symlink("/bin/sh", image.path().join("etcdctl")).unwrap();
+    assert_eq!(run(&["etcdctl", "-c", "echo ran"], &path).await.stdout, "ran\n");
 }
 
 #[tokio::test]

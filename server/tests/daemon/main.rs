@@ -5,6 +5,8 @@ mod command_line;
 mod common_names;
 mod config_file;
 mod descriptors;
+mod dev;
+mod embedded;
 mod gateway;
 mod kubeadm;
 mod life;

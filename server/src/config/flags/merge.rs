@@ -39,7 +39,10 @@ impl Values {
         )
         .map_err(|error| match error {
             GrammarError::Help => Ending::Help,
-            error => Ending::Syntax(error.to_string()),
+            error => {
+                let accepted = flags::all().filter(|flag| flag.standing != Support::NotServed);
+                Ending::Syntax(error.explain(&accepted.map(|flag| flag.name).collect::<Vec<_>>()))
+            }
         })?;
         if let Some(stray) = line.stray {
             return Err(Ending::Invalid(format!("{stray:?} is not a valid flag")));

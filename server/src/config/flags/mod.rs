@@ -2,7 +2,7 @@
 //!
 //! `table.rs` is the only list of flags. [`parse`] splits the command line, [`go_value`] parses values,
 //! [`mod@file`] reads the YAML file, and [`merge`] combines the sources. `--help` ([`usage`]) and the
-//! flag reference in `docs/configuration.md` are generated from the table.
+//! flag reference in `docs/configuration.md` are generated from the table. [`suggest`] corrects mistyped names.
 
 pub mod file;
 pub mod go_value;
@@ -11,6 +11,7 @@ pub mod merge;
 pub mod parse;
 #[cfg(test)]
 mod reference;
+pub mod suggest;
 mod table;
 pub mod usage;
 mod yaml;

@@ -1,5 +1,7 @@
 //! Splits a command line into flag names and values, with the grammar of Go's `flag` package.
 
+use super::suggest;
+
 /// One flag as it was given.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Given {
@@ -45,6 +47,26 @@ pub enum GrammarError {
     /// `check` refused the value; the text says which flag and why.
     #[error("{0}")]
     Value(String),
+}
+
+impl GrammarError {
+    /// Returns the message as one line. For an unknown flag, it suggests the closest of the `known` names.
+    pub fn explain(&self, known: &[&str]) -> String {
+        let mut line = String::new();
+        for character in self.to_string().chars() {
+            if character.is_control() {
+                line.extend(character.escape_default());
+            } else {
+                line.push(character);
+            }
+        }
+        if let Self::Unknown(name) = self
+            && let Some(meant) = suggest::closest(name, known)
+        {
+            return format!("{line} (did you mean --{meant}?)");
+        }
+        line
+    }
 }
 
 /// Takes `arguments` (without the program's name) apart. `arity` knows the flags; `check` judges each value as it is

@@ -3,17 +3,35 @@
 use std::fmt::Write;
 
 use crate::config::flags::{self, Support};
-use crate::version::{KELSON_VERSION, SERVER_VERSION};
+use crate::version::{KELSON_COMMIT, KELSON_VERSION, SERVER_VERSION};
 
-/// What `--help` prints: the served flags. Tolerated ones are in the compatibility notes.
+/// The part of `--help` before the flags.
+const COMMANDS: &str = "Usage:
+
+  kelson [flags]
+    Start a member.
+
+  kelson dev [--members N]
+    Start a throwaway cluster on this machine.
+
+  kelson snapshot status | restore | history | export
+    Inspect, restore or write a snapshot file.
+
+  kelson wal-dump | db-hash
+    Inspect the data of a stopped member.
+
+  kelson version | --version
+    Show the version.
+
+  kelson help [COMMAND] | -h | --help
+    Show this help, or that of a command.
+
+Every flag can be set as an environment variable: ETCD_ and its name in upper case, with _ for -.
+";
+
+/// What `--help` prints: the commands and the served flags. Tolerated ones are in the compatibility notes.
 pub fn usage() -> String {
-    let mut text = String::from(
-        "Usage:\n\n  kelson [flags]\n    Start a member.\n\n  kelson --version\n    Show the version.\n\n  \
-         kelson -h | --help\n    Show this help.\n\n  kelson snapshot status | restore | history | export \
-         --help\n    Inspect, restore or write a snapshot file.\n\n  kelson wal-dump | db-hash --help\n    Inspect \
-         the data of a stopped member.\n\nEvery flag can be set as an environment variable: ETCD_ and its name in \
-         upper case, with _ for -.\n",
-    );
+    let mut text = String::from(COMMANDS);
     for (group, flags) in flags::TABLE {
         let mut heading = Some(group);
         for flag in flags.iter().filter(|flag| !flag.usage.is_empty()) {
@@ -31,7 +49,8 @@ pub fn usage() -> String {
     text
 }
 
-/// What `--version` prints. Scripts read the third word of the first line.
+/// What `--version` prints: etcd's four lines, then Kelson's version and commit. Scripts read the third word of
+/// the first line.
 pub fn version() -> String {
     let os = std::env::consts::OS;
     let architecture = match std::env::consts::ARCH {
@@ -41,7 +60,7 @@ pub fn version() -> String {
     };
     format!(
         "etcd Version: {SERVER_VERSION}\nGit SHA: kelson-{KELSON_VERSION}\nGo Version: none (Rust)\n\
-         Go OS/Arch: {os}/{architecture}\n"
+         Go OS/Arch: {os}/{architecture}\nKelson Version: {KELSON_VERSION}\nKelson Commit: {KELSON_COMMIT}\n"
     )
 }
 
@@ -50,9 +69,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_version_is_the_third_word_of_four_lines() {
+    fn the_version_is_the_third_word() {
         let version = version();
-        assert_eq!(version.lines().count(), 4);
         assert_eq!(version.split_whitespace().nth(2), Some(SERVER_VERSION));
     }
 

@@ -40,7 +40,11 @@ impl Arguments {
         let flags = match parse::parse(&flags, arity, |_, _| Ok(())) {
             Ok(line) => line.flags,
             Err(GrammarError::Help) => return Ok(None),
-            Err(error) => return Err(ToolError::Syntax(error.to_string())),
+            Err(error) => {
+                return Err(ToolError::Syntax(
+                    error.explain(&[command.valued, command.boolean].concat()),
+                ));
+            }
         };
         let [file] = files[..] else {
             return Err(ToolError::Syntax(format!(

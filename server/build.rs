@@ -1,0 +1,46 @@
+//! Records the commit that is being built as `KELSON_COMMIT`, for `kelson version`.
+
+use std::path::Path;
+use std::process::Command;
+use std::{env, fs};
+
+fn main() {
+    // A build without the repository, such as one in a container, can set the variable itself.
+    println!("cargo:rerun-if-env-changed=KELSON_COMMIT");
+    let given = env::var("KELSON_COMMIT").ok().filter(|commit| !commit.is_empty());
+    let commit = given.or_else(packaged_commit).or_else(checked_out_commit);
+    println!(
+        "cargo:rustc-env=KELSON_COMMIT={}",
+        commit.as_deref().unwrap_or("unknown")
+    );
+}
+
+/// The commit that `cargo package` has recorded in the crate's archive.
+fn packaged_commit() -> Option<String> {
+    let info = fs::read_to_string(".cargo_vcs_info.json").ok()?;
+    let mut strings = info.split('"').skip_while(|text| *text != "sha1");
+    strings.nth(2).map(str::to_owned)
+}
+
+/// The commit of the work tree. Tells cargo to run this script again when it changes.
+fn checked_out_commit() -> Option<String> {
+    // An unpacked source archive may lie in an unrelated repository.
+    git(&["ls-files", "--error-unmatch", "build.rs"])?;
+    let branch = git(&["symbolic-ref", "--quiet", "HEAD"]);
+    // A packed branch has no file of its own, but moving it appends to the reflog.
+    for name in ["HEAD", "logs/HEAD"].into_iter().chain(branch.as_deref()) {
+        let path = git(&["rev-parse", "--git-path", name])?;
+        // Cargo would take a missing file as changed on every build.
+        if Path::new(&path).exists() {
+            println!("cargo:rerun-if-changed={path}");
+        }
+    }
+    git(&["rev-parse", "HEAD"])
+}
+
+/// The output of a git command, or `None` if git is missing or fails.
+fn git(arguments: &[&str]) -> Option<String> {
+    let output = Command::new("git").args(arguments).output().ok()?;
+    let text = String::from_utf8(output.stdout).ok()?;
+    output.status.success().then(|| text.trim().to_owned())
+}

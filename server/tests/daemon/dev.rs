@@ -1,0 +1,90 @@
+//! `kelson dev`: what it prints, that its cluster serves, and that nothing is left of it.
+
+use std::path::Path;
+use std::process::Stdio;
+
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::Child;
+use tokio::time::timeout;
+
+use crate::embedded::{read, write};
+use crate::process::{PATIENCE, command, get, run};
+
+/// Starts `kelson dev` with `temporary` as its `TMPDIR`. Returns the process, its output so far and its endpoints.
+async fn start(members: usize, temporary: &Path) -> (Child, String, Vec<String>) {
+    let mut command = command(&["dev".to_owned(), format!("--members={members}")]);
+    // A variable that is meant for a real member must not affect this cluster.
+    command
+        .env("TMPDIR", temporary)
+        .env("ETCD_MAX_REQUEST_BYTES", "1");
+    let mut child = command.stdout(Stdio::piped()).spawn().expect("to start");
+    let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
+    let mut printed = String::new();
+    loop {
+        let line = timeout(PATIENCE, lines.next_line())
+            .await
+            .expect("a line")
+            .expect("text");
+        let line = line.unwrap_or_else(|| panic!("no endpoints in {printed:?}"));
+        if let Some(endpoints) = line.strip_prefix("export ETCDCTL_ENDPOINTS=") {
+            return (child, printed, endpoints.split(',').map(str::to_owned).collect());
+        }
+        printed += &format!("{line}\n");
+    }
+}
+
+async fn assert_cleans_up(mut child: Child, signal: i32, temporary: &Path) {
+    assert_eq!(temporary.read_dir().expect("readable").count(), 1);
+    let pid = libc::pid_t::try_from(child.id().expect("running")).expect("a process id");
+    // SAFETY: a plain system call on a child that has not been waited for.
+    assert_eq!(unsafe { libc::kill(pid, signal) }, 0);
+    let status = timeout(PATIENCE, child.wait())
+        .await
+        .expect("to end")
+        .expect("a status");
+    assert_eq!(status.code(), Some(0), "signal {signal}: {status}");
+    assert_eq!(temporary.read_dir().expect("readable").count(), 0);
+}
+
+#[tokio::test]
+async fn three_members_serve_until_ctrl_c() {
+    let temporary = tempfile::tempdir().unwrap();
+    let (child, printed, endpoints) = start(3, temporary.path()).await;
+    assert_eq!(endpoints.len(), 3);
+    assert!(
+        printed.contains(&format!("{}/status\n", endpoints[0])),
+        "{printed}"
+    );
+    write(&endpoints[0], "replicated").await;
+    for endpoint in &endpoints {
+        assert_eq!(read(endpoint).await.as_deref(), Some("replicated"));
+    }
+    assert_cleans_up(child, libc::SIGINT, temporary.path()).await;
+}
+
+#[tokio::test]
+async fn sigterm_and_a_closed_terminal_clean_up_too() {
+    for signal in [libc::SIGTERM, libc::SIGHUP] {
+        let temporary = tempfile::tempdir().unwrap();
+        let (child, _, endpoints) = start(1, temporary.path()).await;
+        let port = endpoints[0].rsplit(':').next().unwrap().parse().unwrap();
+        assert_eq!(get(port, "/livez").await.0, 200);
+        assert_cleans_up(child, signal, temporary.path()).await;
+    }
+}
+
+#[tokio::test]
+async fn a_port_in_use_is_named() {
+    let temporary = tempfile::tempdir().unwrap();
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = taken.local_addr().unwrap();
+    let environment = [("TMPDIR", temporary.path().to_str().unwrap())];
+    let ended = run(&["dev", "--port", &address.port().to_string()], &environment).await;
+    assert_eq!(ended.code, Some(1));
+    assert!(
+        ended.stderr.contains(&format!("cannot bind {address}")),
+        "{}",
+        ended.stderr
+    );
+    assert_eq!(temporary.path().read_dir().unwrap().count(), 0);
+}
