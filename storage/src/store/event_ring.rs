@@ -66,6 +66,18 @@ impl EventRing {
         inner.bytes = 0;
     }
 
+    /// Returns the oldest revision that the ring holds; `None` if it is empty.
+    pub fn oldest(&self) -> Option<u64> {
+        self.inner.lock().batches.front().map(|batch| batch.revision)
+    }
+
+    /// Returns the events of `revision`, if the ring holds them.
+    pub fn get(&self, revision: u64) -> Option<Arc<EventBatch>> {
+        let inner = self.inner.lock();
+        let at = revision.checked_sub(inner.batches.front()?.revision)?;
+        inner.batches.get(usize::try_from(at).ok()?).cloned()
+    }
+
     /// Returns all batches from revision `from` (inclusive) on. `present` is the store's revision as the
     /// caller knows it; if the ring is empty, it distinguishes "nothing new" from [`RingRead::Behind`].
     pub fn read_from(&self, from: u64, present: u64) -> RingRead {
@@ -117,6 +129,8 @@ mod tests {
         assert_eq!(ring.read_from(3, 6), RingRead::Behind);
         assert_eq!(ring.read_from(5, 6), RingRead::Batches(vec![batch(5), batch(6)]));
         assert_eq!(ring.read_from(7, 6), RingRead::Batches(vec![]));
+        assert_eq!(ring.oldest(), Some(4));
+        assert_eq!([3, 5, 7].map(|at| ring.get(at)), [None, Some(batch(5)), None]);
         ring.clear();
         assert_eq!(ring.read_from(5, 6), RingRead::Behind);
     }

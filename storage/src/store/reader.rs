@@ -23,6 +23,7 @@ use crate::feature_level::FeatureLevel;
 use crate::key_value::{KeyValue, key_of};
 use crate::member::MemberRecord;
 use crate::mvcc::index::IndexRoot;
+use crate::mvcc::index::prefixes::Usage;
 use crate::mvcc::range::{Newest, RangeResult, Reading, Records, Span};
 use crate::revision::{LogPosition, Revision};
 use crate::tables::{DatabaseSize, Row, Tables};
@@ -448,6 +449,16 @@ impl ReadView {
     /// descents, regardless of the range's size.
     pub fn record_bytes(&self, range: &Range) -> u64 {
         Span::of(&range.key, &range.range_end).bytes(&self.root)
+    }
+
+    /// Returns the number of live keys.
+    pub fn key_count(&self) -> u64 {
+        self.root.count(&[], None)
+    }
+
+    /// Returns the usage of `prefix` and of its children, at a bounded cost: see [`IndexRoot::usage`].
+    pub fn usage(&self, prefix: &[u8]) -> (Usage, Vec<Usage>) {
+        self.root.usage(prefix)
     }
 
     /// Calls `visit` with the size in bytes of each live record in `range`, in key order, until it breaks.

@@ -13,6 +13,7 @@ mod keys;
 mod leaf;
 mod location;
 mod node;
+pub mod prefixes;
 mod read;
 mod write;
 
