@@ -206,6 +206,7 @@ impl AmnesiaGuard {
             admitted: self.is_admitted(),
             sightings: self.records.lock().sightings.to_vec(),
             receiver_published: (self.parts.has_published)(peer),
+            ..peer::IncarnationReport::default()
         }
     }
 

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::peer_status::PeerStatuses;
 use crate::codec::{decode_membership, encode_membership, log_id_message, log_id_of};
 use crate::config::MembershipOptions;
 use crate::type_config::{MembershipNow, StoredMembership};
@@ -41,6 +42,8 @@ pub(crate) struct Directory {
     contacts: watch::Sender<BTreeMap<u64, Contact>>,
     /// Whether this member knows that it was removed.
     removed: watch::Sender<bool>,
+    /// The versions and progress of the peers.
+    pub(crate) statuses: PeerStatuses,
 }
 
 impl Directory {
@@ -58,6 +61,7 @@ impl Directory {
             advertised: Mutex::default(),
             effective,
             heard: watch::Sender::new(None),
+            statuses: PeerStatuses::new(store.clone()),
             store,
             contacts: watch::Sender::default(),
             removed: watch::Sender::new(false),

@@ -8,4 +8,5 @@
 pub(crate) mod connection;
 pub(crate) mod directory;
 pub(crate) mod frame;
+pub(crate) mod peer_status;
 pub mod transport;

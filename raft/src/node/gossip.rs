@@ -50,6 +50,7 @@ impl Gossip {
                 if !stays {
                     exchange.abort();
                     directory.disconnected(*id);
+                    directory.statuses.discard(*id);
                 }
                 stays
             });
@@ -140,9 +141,10 @@ impl Gossip {
 
     /// Exchanges reports until the connection fails. With a peer of release 6d19d9b there is only the hello.
     async fn exchange_on_one_connection(&self, peer: u64) -> io::Result<()> {
-        let guard = &self.context.amnesia;
+        let (guard, statuses) = (&self.context.amnesia, &self.context.directory.statuses);
         let mut connection = Connection::connect(&self.context, peer, Purpose::Incarnations).await?;
         if connection.feature_level_max == FeatureLevel::One.number() {
+            statuses.discard(peer);
             return Ok(());
         }
         let mut is_first = true;
@@ -162,11 +164,13 @@ impl Gossip {
                 }
                 () = pause => {}
             }
+            let expected = statuses.applied_anywhere();
             let (kind, timeout) = (Kind::IncarnationReport, self.context.reply_timeout);
             let report: peer::IncarnationReport = connection
                 .call(kind, &guard.report_for(peer), kind, timeout)
                 .await?;
             guard.meet(peer, Some(&report)).await.map_err(invalid)?;
+            statuses.record(peer, &report, expected);
         }
     }
 }

@@ -48,6 +48,7 @@ use crate::state_machine::Raft;
 use crate::state_machine::storage_thread::StorageThread;
 
 pub use crate::leader::service::LeaderService;
+pub use crate::network::peer_status::PeerStatus;
 pub use crate::state_machine::LeaseChange;
 
 // The paths of release 6d19d9b.
@@ -256,6 +257,12 @@ impl Node {
     pub fn is_connected_to(&self, peer: u64) -> bool {
         let contacts = self.inner.changes.local.context.directory.contacts();
         contacts.borrow().contains_key(&peer)
+    }
+
+    /// Returns the newest report of `peer`; `None` if it has sent none since this member started. Release 6d19d9b
+    /// sends none.
+    pub fn peer_status(&self, peer: u64) -> Option<PeerStatus> {
+        self.inner.changes.local.context.directory.statuses.get(peer)
     }
 
     /// Returns a receiver of `(leader, term)` that wakes when either changes.

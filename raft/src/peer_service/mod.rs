@@ -249,7 +249,8 @@ impl PeerService {
             let met = guard
                 .meet(peer, Some(&frame.expect(Kind::IncarnationReport)?))
                 .await;
-            writer.put(Kind::IncarnationReport, &guard.report_for(peer));
+            let report = self.context.directory.statuses.describe(guard.report_for(peer));
+            writer.put(Kind::IncarnationReport, &report);
             writer.flush_within(self.context.reply_timeout).await?;
             met.map_err(invalid)?;
         }
