@@ -13,19 +13,20 @@
 //! | [`dev`] | `kelson dev`, a throwaway cluster |
 //! | [`embed`] | a cluster inside another program, for its tests |
 //! | [`server`], [`offline`] | the process: startup, wiring and shutdown; the `snapshot`, `wal-dump` and `db-hash` tools |
-//! | [`net`] | listeners and connections |
-//! | [`gateway`] | the JSON gateway under `/v3/` |
+//! | [`net`], [`status_command`] | listeners and connections; `kelson status` |
+//! | [`gateway`], `status_page` | the JSON gateway under `/v3/`; the page and the data under `/status` |
 //! | [`router`] | dispatch of a gRPC request to its handler |
 //! | [`mod@http`] | `/health`, `/livez`, `/readyz`, `/version` and `/metrics` |
 //! | [`metrics`] | the Prometheus exposition |
 //! | [`services`], [`tls`] | the RPC handlers; TLS for clients and peers |
+//! | `activity` | request latencies and slow requests, for the status page and the log |
 //! | `auth`, `backup`, `import` | tokens, passwords and the audit log; snapshots and scheduled backups; restores and the adoption of etcd's directory |
 //! | [`data_dir`], [`logging`] | validation and locking of the data directory; the log format and outputs |
 //! | [`config`], [`grpc`] | flags, environment and YAML file; gRPC framing |
 //! | [`convert`], [`response_budget`] | wire messages to commands and back; the bound on response memory |
 //! | [`status`] | every error that a client can receive |
 //! | [`watch`], [`lease`], [`descriptors`], [`version`] | the watch hub; lease expiry; the descriptor budget |
-//! | `socket` | binding, dialing and reverse name lookups |
+//! | `socket`, `key_text` | binding, dialing and reverse name lookups; keys as printable text |
 //!
 //! # A put
 //!
@@ -53,6 +54,7 @@
 //! Rejections (deterministic) and refusals (transient) reach the client as a [`status::ClientError`]. A
 //! fault, such as an I/O error or corruption, is local to this member and ends the process.
 
+mod activity;
 mod auth;
 mod backup;
 pub mod config;
@@ -65,6 +67,7 @@ pub mod gateway;
 pub mod grpc;
 pub mod http;
 mod import;
+mod key_text;
 pub mod lease;
 pub mod logging;
 pub mod metrics;
@@ -76,6 +79,8 @@ pub mod server;
 pub mod services;
 mod socket;
 pub mod status;
+pub mod status_command;
+mod status_page;
 pub mod tls;
 pub mod version;
 pub mod watch;

@@ -10,7 +10,7 @@ use kelson_server::config::{self, Ending, Loaded, LogSettings};
 use kelson_server::logging::{self, FATAL};
 use kelson_server::offline;
 use kelson_server::server;
-use kelson_server::{descriptors, dev};
+use kelson_server::{descriptors, dev, status_command};
 
 /// What a put leaves is allocated by the thread that applies it and freed by the one that writes the database: the C
 /// library's allocator has them wait for each other.
@@ -30,6 +30,7 @@ const SUBCOMMANDS: &[(&str, Subcommand)] = &[
     ("dev", |arguments| dev::run(&arguments[1..])),
     ("help", help),
     ("snapshot", offline_tool),
+    ("status", |arguments| status_command::run(&arguments[1..])),
     ("version", version),
     ("wal-dump", offline_tool),
 ];

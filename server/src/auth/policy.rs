@@ -91,6 +91,17 @@ pub const POLICY: &[(&str, Requirement)] = &[
     ("/readyz", Public),
     ("/version", Public),
     ("/metrics", Public),
+    ("/status/json", Root),
+    ("/status/login", Public),
+    ("/status", Public),
+    ("/status/", Public),
+    ("/status/app.js", Public),
+    ("/status/chart.js", Public),
+    ("/status/dom.js", Public),
+    ("/status/format.js", Public),
+    ("/status/views.js", Public),
+    ("/status/style.css", Public),
+    ("/status/icon.svg", Public),
 ];
 
 /// Returns the row of `path`; `None` if it must not be served.
@@ -101,7 +112,9 @@ pub fn row(path: &str) -> Option<(&'static str, Requirement)> {
 /// Whether the plain HTTP request for `path` may be served. These routes take no credentials.
 pub fn is_public_route(path: &str) -> bool {
     let end = path.match_indices('/').nth(1).map_or(path.len(), |(at, _)| at);
-    row(&path[..end]).is_some_and(|(_, requirement)| requirement == Public)
+    row(path)
+        .or_else(|| row(&path[..end]))
+        .is_some_and(|(_, requirement)| requirement == Public)
 }
 
 #[cfg(test)]
@@ -140,12 +153,26 @@ mod tests {
         }
     }
 
+    /// Returns the string literals of a source file that look like paths.
+    fn routes_in(source: &str) -> BTreeSet<&str> {
+        let literals = source.split('"').skip(1).step_by(2);
+        literals
+            .filter(|text| text.len() > 1 && text.starts_with('/'))
+            .collect()
+    }
+
+    #[test]
+    fn every_route_of_the_status_page_has_a_row_and_its_data_needs_root() {
+        let routes = routes_in(include_str!("../status_page/mod.rs"));
+        let rows = POLICY.iter().filter(|(path, _)| path.starts_with("/status"));
+        assert_eq!(routes, rows.map(|(path, _)| *path).collect());
+        assert_eq!(row("/status/json"), Some(("/status/json", Root)));
+        assert!(!is_public_route("/status/json"));
+    }
+
     #[test]
     fn every_route_of_the_http_endpoints_has_a_row() {
-        let literals = include_str!("../http/mod.rs").split('"').skip(1).step_by(2);
-        let routes: BTreeSet<_> = literals
-            .filter(|text| text.len() > 1 && text.starts_with('/'))
-            .collect();
+        let routes = routes_in(include_str!("../http/mod.rs"));
         assert!(routes.contains("/metrics"), "{routes:?}");
         for route in routes {
             assert!(is_public_route(route), "{route}");

@@ -19,6 +19,11 @@ use crate::status::{ClientError, Code};
 
 const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
+/// Decodes the one message of a unary call.
+pub(crate) fn decode_request<M: Message + Default>(wire: Bytes) -> Result<M, ClientError> {
+    M::decode(wire).map_err(|_| malformed(MALFORMED))
+}
+
 /// Cuts a request body into messages, still encoded.
 pub struct Messages<B> {
     body: B,
@@ -67,8 +72,7 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
 
     /// The one message of a unary call.
     pub async fn single<M: Message + Default>(&mut self) -> Result<M, ClientError> {
-        let wire = self.single_encoded().await?;
-        M::decode(wire).map_err(|_| malformed(MALFORMED))
+        decode_request(self.single_encoded().await?)
     }
 
     /// The one message of a unary call, still encoded.

@@ -62,6 +62,15 @@ impl ReplyBody {
         Self(self.0, (!reservation.is_empty()).then(|| Arc::new(reservation)))
     }
 
+    /// Returns the size of a unary response's message, in bytes; `None` for a stream.
+    pub(crate) fn message_bytes(&self) -> Option<usize> {
+        match &self.0 {
+            State::Single(message) => message.len().checked_sub(PREFIX_BYTES),
+            State::Pieces(long) => long.bytes.checked_sub(PREFIX_BYTES),
+            _ => None,
+        }
+    }
+
     /// Has `meter` count what goes out, and the end of the call.
     pub fn metered(self, meter: Option<CallMeter>) -> Self {
         let Some(meter) = meter else { return self };

@@ -1,5 +1,6 @@
 //! [`Web`]: dispatches the plain HTTP requests of a client listener, in the order of etcd's
-//! `server/embed/serve.go`: host whitelist, CORS, `OPTIONS`, and then the gateway or an endpoint.
+//! `server/embed/serve.go`: host whitelist, CORS, `OPTIONS`, and then the gateway or an endpoint. The status page comes
+//! before CORS, so that no other origin can read it.
 
 use http::{Method, Request, Response};
 
@@ -7,17 +8,23 @@ use super::request_body::RequestBody;
 use crate::config::http::HttpSettings;
 use crate::gateway::{self, Gateway, GatewayBody, Session};
 use crate::http::{Endpoints, Reply, Surface, access, path};
+use crate::status_page::{self, StatusPage};
 
 /// What a member's client listeners serve besides gRPC and the endpoints.
 pub(crate) struct Web {
     settings: HttpSettings,
     gateway: Gateway,
+    status_page: StatusPage,
 }
 
 impl Web {
-    /// Serves `gateway` if `settings` enable it.
-    pub fn new(settings: HttpSettings, gateway: Gateway) -> Self {
-        Self { settings, gateway }
+    /// Serves `status_page`, and `gateway` if `settings` enable it.
+    pub fn new(settings: HttpSettings, gateway: Gateway, status_page: StatusPage) -> Self {
+        Self {
+            settings,
+            gateway,
+            status_page,
+        }
     }
 
     /// Responds to one request. If the response accepts a WebSocket, the caller must run the session.
@@ -29,6 +36,9 @@ impl Web {
     ) -> (Response<GatewayBody>, Option<Session>) {
         if !is_secure && let Some(refusal) = access::refuse_host(&self.settings.hosts, &request) {
             return (refusal.map(gateway::boxed), None);
+        }
+        if status_page::owns(request.uri().path()) {
+            return (self.status_page.answer(request).await.map(gateway::boxed), None);
         }
         let origin = access::allowed_origin(&self.settings.origins, request.headers());
         let (mut response, session) = if request.method() == Method::OPTIONS {

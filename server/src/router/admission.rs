@@ -16,6 +16,8 @@ use crate::status::ClientError;
 
 /// The auth state of one call.
 pub(super) struct Admission {
+    /// The path in the policy's row.
+    pub rpc: &'static str,
     requirement: Requirement,
     peer: Option<Arc<Peer>>,
     audit: Option<Box<Entry>>,
@@ -30,6 +32,7 @@ impl Admission {
         let log = log.filter(|_| requirement != Requirement::EachMessage);
         Some(Self {
             audit: log.map(|log| log.begin(rpc, peer.as_deref())),
+            rpc,
             requirement,
             peer,
         })

@@ -2,10 +2,12 @@
 //!
 //! Every call passes the checks of `precheck.rs` and `admission.rs` first. Put, Range and Txn, the most frequent calls, are
 //! matched first and their futures are stored inline; the others share one boxed future. When a client resets
-//! its stream, the call's future is dropped, which cancels its work.
+//! its stream, the call's future is dropped, which cancels its work. `routes.rs` applies the same admission
+//! to the plain HTTP routes that take credentials.
 
 mod admission;
 mod precheck;
+mod routes;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -19,12 +21,13 @@ use http::{HeaderMap, Method, StatusCode, header};
 use hyper::body::Body;
 use kelson_proto::etcdserverpb::{RangeRequest, TxnRequest, WatchResponse};
 use prost::Message;
-use tokio::time::Instant;
 use tower::Service;
 
 use self::admission::Admission;
 use self::precheck::Learner;
-use crate::grpc::decode::{Messages, check_encoding};
+use crate::activity::Trace;
+use crate::auth::Peer;
+use crate::grpc::decode::{Messages, check_encoding, decode_request};
 use crate::grpc::encode::{ReplyBody, chunked_stream_reply, encode, failure, reply, stream_reply};
 use crate::response_budget::Reservation;
 use crate::services::concurrency::{election, lock};
@@ -75,6 +78,7 @@ struct Call<'a, B> {
     headers: HeaderMap,
     messages: Messages<B>,
     admission: &'a mut Admission,
+    trace: &'a mut Trace,
 }
 
 impl<B> Call<'_, B>
@@ -83,15 +87,24 @@ where
 {
     /// Reads the one request of a call.
     async fn request<M: Message + Default + 'static>(&mut self) -> Result<M, ClientError> {
-        let request = self.messages.single().await?;
+        let request = decode_request(self.encoded_request().await?)?;
         self.admission.describe(&request);
         Ok(request)
+    }
+
+    /// Reads the one request of a call without decoding it.
+    async fn encoded_request(&mut self) -> Result<Bytes, ClientError> {
+        let wire = self.messages.single_encoded().await?;
+        self.trace.request = Some(wire.clone());
+        Ok(wire)
     }
 
     /// Lets the call reach its handler, with a context that acts for the caller, or says why not.
     async fn admit(&mut self, learner: Learner) -> Result<(), ClientError> {
         precheck::admit(&self.context, &self.headers, learner)?;
-        self.admission.admit(&mut self.context, &self.headers).await
+        self.admission.admit(&mut self.context, &self.headers).await?;
+        self.trace.user = self.context.actor().map(|actor| actor.name.clone());
+        Ok(())
     }
 }
 
@@ -108,32 +121,29 @@ where
     if !is_grpc(&parts.headers) {
         return plain(StatusCode::UNSUPPORTED_MEDIA_TYPE);
     }
-    let Some(mut admission) = Admission::begin(&context, parts.uri.path(), parts.extensions.remove()) else {
+    let peer: Option<Arc<Peer>> = parts.extensions.remove();
+    let Some(mut admission) = Admission::begin(&context, parts.uri.path(), peer.clone()) else {
         return failure(&unknown_path(parts.uri.path()));
     };
     let meter = context.grpc.begin(parts.uri.path(), &parts.headers);
     let tally = meter.as_ref().map(|meter| meter.tally().clone());
+    let expected = context.limits.warning_unary_request_duration;
+    let mut trace = Trace::begin(context.shared.activity.clone(), admission.rpc, peer, expected);
     let call = Call {
         messages: Messages::new(body, context.receive_limit_bytes(), tally).with_encoding(&parts.headers),
         context,
         headers: parts.headers,
         admission: &mut admission,
+        trace: &mut trace,
     };
-    let began = Instant::now();
-    let expected = call.context.limits.warning_unary_request_duration;
     let answer = dispatch(parts.uri.path(), call).await;
     admission.finish(answer.as_ref().err());
-    let took = began.elapsed();
     // Streams have only been opened here, whatever they do later.
-    if took > expected {
-        tracing::warn!(
-            "time spent" = ?took,
-            "expected duration" = ?expected,
-            "response type" = parts.uri.path(),
-            error = answer.as_ref().err().map(tracing::field::display),
-            "request stats"
-        );
-    }
+    trace.outcome = match &answer {
+        Ok(response) => Ok(response.body().message_bytes()),
+        Err(error) => Err(error.clone()),
+    };
+    drop(trace);
     match answer {
         Ok(response) => response.map(|body| body.metered(meter)),
         Err(error) => {
@@ -358,7 +368,7 @@ async fn read_txn<B>(call: &mut Call<'_, B>) -> Result<TxnRequest, ClientError>
 where
     B: Body<Data = Bytes> + Send + Unpin + 'static,
 {
-    let wire = call.messages.single_encoded().await?;
+    let wire = call.encoded_request().await?;
     TxnRequest::decode(wire.clone()).map_err(|_| kv::explain_undecodable_txn(&wire))
 }
 

@@ -54,6 +54,7 @@ use crate::net::listener::Listener;
 use crate::net::web::Web;
 use crate::router::Router;
 use crate::services::{Limits, ServiceContext, quota};
+use crate::status_page::StatusPage;
 use crate::tls::Rejections;
 use crate::version::{KELSON_VERSION, SERVER_VERSION};
 use crate::watch::{WatchHub, WatchOptions};
@@ -322,7 +323,10 @@ impl Server {
             self.config.limits.max_request_bytes,
             self.stop.drain.clone(),
         );
-        let web = Arc::new(Web::new(self.config.http.clone(), gateway));
+        let (status_page, sampling) = StatusPage::start(front.clone());
+        self.service_tasks
+            .spawn(self.stop.drain.clone().run_until_cancelled_owned(sampling));
+        let web = Arc::new(Web::new(self.config.http.clone(), gateway, status_page));
         let grpc_site = Site {
             grpc: Some(front),
             endpoints: endpoints.clone().filter(|_| !separate_http),

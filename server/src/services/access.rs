@@ -35,7 +35,7 @@ impl ServiceContext {
     }
 
     /// The caller; `None` if it is anonymous.
-    pub(super) fn actor(&self) -> Option<&Actor> {
+    pub(crate) fn actor(&self) -> Option<&Actor> {
         self.caller.actor.as_ref()
     }
 

@@ -21,6 +21,7 @@ use super::GRPC_OVERHEAD_BYTES;
 use super::access::Caller;
 use super::metrics::{RequestKind, RequestMeters};
 use super::snapshot::SNAPSHOTS_MAX;
+use crate::activity::Activity;
 use crate::auth::Authenticator;
 use crate::grpc::metrics::GrpcMeters;
 use crate::lease::LeaseKeeper;
@@ -84,6 +85,8 @@ pub struct ServiceContext {
 pub(crate) struct Shared {
     /// Identifies clients.
     pub authenticator: Authenticator,
+    /// Counts requests for the status page, and keeps the slow ones.
+    pub activity: Arc<Activity>,
     /// This member's quota refused something since its NOSPACE alarm was last seen cleared.
     pub(super) quota_used_up: AtomicBool,
     /// Bounds the number of concurrent snapshots.
@@ -129,6 +132,7 @@ impl ServiceContext {
             caller: Caller::default(),
             shared: Arc::new(Shared {
                 authenticator,
+                activity: Arc::default(),
                 quota_used_up: AtomicBool::new(false),
                 snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
                 ids: Mutex::new(StdRng::seed_from_u64(seed)),

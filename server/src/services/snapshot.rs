@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::ServiceContext;
+use crate::activity::Activity;
 use crate::backup::stream::{BLOCK_BYTES, BLOCKS_QUEUED_MAX, SnapshotError, SnapshotStream};
 use crate::response_budget::Reservation;
 use crate::status::{ClientError, Code};
@@ -44,9 +45,10 @@ pub(crate) async fn snapshot(
         ));
     };
     let reservation = context.reserve(STREAM_BYTES).await?;
+    let activity = context.shared.activity.clone();
     let started = async move { SnapshotStream::start(&context.node, context.faults.clone(), slot).await };
     let messages = stream::once(started)
-        .map_ok(messages)
+        .map_ok(move |snapshot| messages(snapshot, activity.clone()))
         .try_flatten()
         .map_err(|error| match error {
             SnapshotError::Stalled => {
@@ -60,7 +62,10 @@ pub(crate) async fn snapshot(
 }
 
 /// Cuts `snapshot` into messages. As in etcd, the digest has its own and does not count as remaining bytes.
-fn messages(snapshot: SnapshotStream) -> impl Stream<Item = Result<pb::SnapshotResponse, SnapshotError>> {
+fn messages(
+    snapshot: SnapshotStream,
+    activity: Arc<Activity>,
+) -> impl Stream<Item = Result<pb::SnapshotResponse, SnapshotError>> {
     let (began, revision, total) = (
         Instant::now(),
         snapshot.revision,
@@ -71,11 +76,12 @@ fn messages(snapshot: SnapshotStream) -> impl Stream<Item = Result<pb::SnapshotR
         revision, "sending database snapshot to client"
     );
     stream::try_unfold(
-        (snapshot, Bytes::new(), total),
-        move |(mut snapshot, mut block, remaining)| async move {
+        (snapshot, Bytes::new(), total, activity),
+        move |(mut snapshot, mut block, remaining, activity)| async move {
             if block.is_empty() {
                 let Some(next) = snapshot.next().await? else {
                     info!("total-bytes" = total, took = ?began.elapsed(), "successfully sent database snapshot to client");
+                    activity.sent_snapshot(revision, total);
                     return Ok(None);
                 };
                 block = next;
@@ -89,7 +95,7 @@ fn messages(snapshot: SnapshotStream) -> impl Stream<Item = Result<pb::SnapshotR
                 blob,
                 version: STORAGE_VERSION.to_owned(),
             };
-            Ok(Some((message, (snapshot, block, remaining))))
+            Ok(Some((message, (snapshot, block, remaining, activity))))
         },
     )
 }

@@ -26,7 +26,9 @@ pub fn watch(
     context: Arc<ServiceContext>,
     requests: impl Stream<Item = Result<pb::WatchRequest, ClientError>> + Send + Unpin + 'static,
 ) -> BoxStream<'static, Result<pb::WatchResponse, ClientError>> {
-    let (hub, responses) = context.watch_hub.open_stream().split();
+    let credentials = context.caller.credentials.as_ref();
+    let remote = credentials.and_then(|credentials| credentials.peer()?.address());
+    let (hub, responses) = context.watch_hub.open_stream_from(remote).split();
     Box::pin(WatchSession {
         requests: Some(hand_over(context, requests, hub).boxed()),
         responses,

@@ -9,6 +9,7 @@
 //! synced watcher, every matching event from its start revision to `next - 1` has been queued.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use kelson_proto::etcdserverpb::watch_create_request::FilterType;
@@ -80,6 +81,8 @@ pub(super) struct StreamState {
     pub(super) send_queue: Arc<SendQueue>,
     /// Whose permissions the watchers have; `None`: anonymous.
     pub(super) actor: Option<Actor>,
+    /// The client's address, for display.
+    pub(super) remote: Option<SocketAddr>,
     pub(super) watchers: BTreeMap<i64, Slot>,
     /// The first candidate for an automatically assigned watch id. It never decreases.
     next_id: i64,
@@ -136,6 +139,7 @@ impl Hub {
         let state = StreamState {
             send_queue,
             actor: None,
+            remote: None,
             watchers: BTreeMap::new(),
             next_id: 0,
             unsynced: BTreeSet::new(),

@@ -13,7 +13,7 @@
 //!
 //! `hub.rs`, `synced.rs` and `unsynced.rs` are the state machine, which `task.rs` drives. `stream.rs` is a
 //! client's handle. `permissions.rs` cancels watchers that lose their permission. `index.rs` finds the watchers of a key, and `encode.rs` encodes an event once for all of
-//! them.
+//! them. `slow.rs` describes unsynced watchers for the status page.
 
 mod encode;
 mod fragment;
@@ -23,6 +23,7 @@ mod interval_tree;
 mod permissions;
 mod range;
 mod send_queue;
+mod slow;
 mod stream;
 mod synced;
 mod task;
@@ -33,6 +34,7 @@ mod tests;
 mod unsynced;
 mod watchers;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -40,9 +42,10 @@ use std::time::Duration;
 use kelson_raft::metrics::Gauge;
 use kelson_raft::node::Node;
 use kelson_storage::error::Fault;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use self::hub::Identity;
+pub(crate) use self::slow::SlowWatcher;
 use self::stream::Message;
 pub use self::stream::{WatchRequestError, WatchRequests, WatchResponses, WatchStream};
 use self::task::{Gauges, HubTask, Source, StoreSource};
@@ -148,11 +151,25 @@ impl WatchHub {
         self.pending_events.get()
     }
 
+    /// Describes the 10 unsynced watchers that are furthest behind; none if the hub has stopped.
+    pub(crate) async fn slowest(&self) -> Vec<SlowWatcher> {
+        let (reply, slowest) = oneshot::channel();
+        // A failed send drops `reply`, which ends the wait.
+        let _ = self.messages.send(Message::Slowest(reply));
+        slowest.await.unwrap_or_default()
+    }
+
     /// Opens a stream for one client.
     pub fn open_stream(&self) -> WatchStream {
+        self.open_stream_from(None)
+    }
+
+    /// Opens a stream for the client at `remote`.
+    pub(crate) fn open_stream_from(&self, remote: Option<SocketAddr>) -> WatchStream {
         let id = self.next_stream.fetch_add(1, Ordering::Relaxed);
         WatchStream::open(
             id,
+            remote,
             self.messages.clone(),
             self.fragment_bytes,
             self.pending_events.clone(),

@@ -106,6 +106,12 @@ impl SendQueue {
         !self.is_full(&self.inner.lock())
     }
 
+    /// Whether the queue is full, or the hub is still waiting for it to drain.
+    pub(crate) fn blocks_hub(&self) -> bool {
+        let inner = self.inner.lock();
+        inner.hub_waits || self.is_full(&inner)
+    }
+
     /// Appends a response. Unless it carries a permit, the caller must have checked
     /// [`SendQueue::has_capacity`].
     pub(crate) fn push(&self, queued: Queued) {

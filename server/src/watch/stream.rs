@@ -1,6 +1,7 @@
 //! A client's watch stream as the gRPC service uses it: [`WatchRequests`] in, [`WatchResponses`] out.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -8,10 +9,11 @@ use std::task::{Context, Poll, ready};
 use futures::Stream;
 use kelson_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use kelson_raft::metrics::Gauge;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, mpsc, oneshot};
 
 use super::fragment;
 use super::send_queue::SendQueue;
+use super::slow::SlowWatcher;
 
 /// Maximum number of requests per stream whose responses the client has not read. Source: the capacity of the
 /// control channel of etcd's watch stream.
@@ -21,16 +23,18 @@ pub(crate) const STREAM_REQUESTS_MAX: usize = 16;
 pub(crate) type StreamId = u64;
 
 /// A message from a stream to the hub. The channel is unbounded, but a stream has at most
-/// [`STREAM_REQUESTS_MAX`] requests in it, and one of each other message.
+/// [`STREAM_REQUESTS_MAX`] requests in it, and one of each other message. A status request adds one message.
 pub(crate) enum Message {
-    /// A stream was opened.
-    Open(StreamId, Arc<SendQueue>),
+    /// A stream was opened, by a client at this address.
+    Open(StreamId, Arc<SendQueue>, Option<SocketAddr>),
     /// A stream was dropped.
     Close(StreamId),
     /// The client sent a request.
     Request(StreamId, Request, OwnedSemaphorePermit),
     /// The stream's send queue has drained to half of its capacity.
     Drained(StreamId),
+    /// The status page requests the slowest watchers.
+    Slowest(oneshot::Sender<Vec<SlowWatcher>>),
 }
 
 /// One client request.
@@ -64,12 +68,13 @@ impl WatchStream {
     /// Creates a stream and registers it through the channel `hub`.
     pub(crate) fn open(
         id: StreamId,
+        remote: Option<SocketAddr>,
         hub: mpsc::UnboundedSender<Message>,
         fragment_bytes: usize,
         pending_events: Arc<Gauge>,
     ) -> Self {
         let send_queue = Arc::new(SendQueue::new(pending_events));
-        if hub.send(Message::Open(id, send_queue.clone())).is_err() {
+        if hub.send(Message::Open(id, send_queue.clone(), remote)).is_err() {
             send_queue.end();
         }
         Self {

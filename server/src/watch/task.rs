@@ -265,8 +265,9 @@ impl<S: Source> HubTask<S> {
 
     fn on_message(&mut self, message: Message) {
         match message {
-            Message::Open(stream, send_queue) => {
+            Message::Open(stream, send_queue, remote) => {
                 self.hub.open(stream, send_queue);
+                self.hub.set_remote(stream, remote);
                 self.schedule_progress(stream);
             }
             Message::Close(stream) => self.hub.close(stream),
@@ -276,6 +277,7 @@ impl<S: Source> HubTask<S> {
                 self.hub.request(stream, request, Some(permit), present);
             }
             Message::Drained(stream) => self.hub.drained(stream),
+            Message::Slowest(reply) => drop(reply.send(self.hub.slowest())),
         }
     }
 
@@ -375,7 +377,7 @@ impl<S> Drop for HubTask<S> {
     fn drop(&mut self) {
         self.inbox.close();
         while let Ok(message) = self.inbox.try_recv() {
-            if let Message::Open(_, send_queue) = message {
+            if let Message::Open(_, send_queue, _) = message {
                 send_queue.end();
             }
         }

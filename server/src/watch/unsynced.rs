@@ -57,6 +57,11 @@ impl UnsyncedGroup {
         self.positions.len()
     }
 
+    /// The watchers with the first revision that each still needs, lowest first.
+    pub(super) fn by_position(&self) -> impl Iterator<Item = (u64, Slot)> {
+        self.positions.iter().copied()
+    }
+
     fn insert(&mut self, range: &WatchedRange, slot: Slot, position: u64) {
         self.index.insert(range, slot);
         self.positions.insert((position, slot));

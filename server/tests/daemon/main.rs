@@ -18,3 +18,4 @@ mod refusals;
 mod secure;
 mod sockets;
 mod stalled_log;
+mod status;

@@ -14,6 +14,9 @@ const COMMANDS: &str = "Usage:
   kelson dev [--members N]
     Start a throwaway cluster on this machine.
 
+  kelson status [--endpoints URL]
+    Show the status of a running member.
+
   kelson snapshot status | restore | history | export
     Inspect, restore or write a snapshot file.
 

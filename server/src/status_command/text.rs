@@ -1,0 +1,315 @@
+//! Formats a report for a terminal.
+
+use crate::status_page::report::{Breakdown, Point, Report};
+
+/// Number of the newest points whose mean rate and highest latency are shown: 1 minute.
+const POINTS_SHOWN: usize = 30;
+
+/// Returns the report as sections of aligned columns.
+pub(super) fn render(report: &Report) -> String {
+    let sections = [
+        summary(report),
+        members(report),
+        requests(&report.requests),
+        breakdown(&report.keys, "KEYS"),
+        breakdown(&report.writes, &format!("WRITES IN {} s", report.writes_seconds)),
+        watchers(report),
+        slow_requests(report),
+    ];
+    sections.map(|rows| table(&rows)).join("\n")
+}
+
+/// Escapes all that is not printable ASCII, so that a server's text cannot control the terminal.
+pub(super) fn printable(text: &str) -> String {
+    let escape = |character: char| match character {
+        ' '..='~' => character.to_string(),
+        _ => character.escape_default().to_string(),
+    };
+    text.chars().map(escape).collect()
+}
+
+type Rows = Vec<Vec<String>>;
+
+macro_rules! row {
+    ($($cell:expr),* $(,)?) => { vec![$($cell.to_string()),*] };
+}
+
+fn summary(report: &Report) -> Rows {
+    let (database, backup) = (&report.database, &report.backup);
+    let mut rows: Rows = (report.problems.iter())
+        .map(|problem| {
+            row![
+                if problem.is_critical {
+                    "CRITICAL"
+                } else {
+                    "WARNING"
+                },
+                problem.text
+            ]
+        })
+        .collect();
+    if rows.is_empty() {
+        rows.push(row!["Health", "no problems, no alarms"]);
+    }
+    let Report {
+        name,
+        member_id,
+        cluster_id,
+        version,
+        ..
+    } = report;
+    let uptime = seconds(report.uptime_seconds);
+    rows.push(row![
+        "Member",
+        format!("{name} ({member_id}) of cluster {cluster_id}, Kelson {version}, up {uptime}")
+    ]);
+    let Report {
+        revision,
+        compact_revision,
+        term,
+        ..
+    } = report;
+    rows.push(row![
+        "Revision",
+        format!("{revision}, compacted at {compact_revision}, term {term}")
+    ]);
+    let quota = database.quota_bytes.map_or("no quota".to_owned(), |quota| {
+        format!(
+            "{} of the quota of {}",
+            percent(database.in_use_bytes, quota),
+            bytes(quota)
+        )
+    });
+    let (in_use, allocated) = (bytes(database.in_use_bytes), bytes(database.allocated_bytes));
+    rows.push(row![
+        "Database",
+        format!("{in_use} in use, {quota}, {allocated} allocated")
+    ]);
+    let scheduled = backup
+        .interval_seconds
+        .map_or("not scheduled".to_owned(), |interval| {
+            let last = backup
+                .scheduled_time_ms
+                .map_or("none yet".to_owned(), |time| ago(report, time));
+            format!(
+                "{last}, every {}, {} failed",
+                seconds(interval),
+                backup.scheduled_failures
+            )
+        });
+    rows.push(row!["Backup", scheduled]);
+    if let Some(sent) = &backup.snapshot {
+        let (when, size) = (ago(report, sent.time_ms), bytes(sent.bytes));
+        rows.push(row![
+            "Snapshot",
+            format!("sent to a client {when}, revision {}, {size}", sent.revision)
+        ]);
+    }
+    rows
+}
+
+fn members(report: &Report) -> Rows {
+    let mut rows = vec![row!["MEMBER", "ID", "ROLE", "VERSION", "LAG", "CLIENT URLS"]];
+    rows.extend(report.members.iter().map(|member| {
+        row![
+            member.name,
+            member.id,
+            if member.is_connected {
+                &member.role
+            } else {
+                "unreachable"
+            },
+            or_dash(member.version.clone()),
+            or_dash(member.lag_entries.map(|lag| lag.to_string())),
+            member.client_urls.join(","),
+        ]
+    }));
+    rows
+}
+
+fn requests(points: &[Point]) -> Rows {
+    let points = &points[points.len().saturating_sub(POINTS_SHOWN)..];
+    let rate = |of: fn(&Point) -> f64| {
+        let sum = points.iter().map(of).fold(0.0, |sum, rate| sum + rate);
+        format!("{:.1}", sum / points.len().max(1) as f64)
+    };
+    let worst = |of: fn(&Point) -> Option<u64>| or_dash(points.iter().filter_map(of).max().map(micros));
+    vec![
+        row!["LAST MINUTE", "PER SECOND", "HIGHEST P50", "HIGHEST P99"],
+        row![
+            "reads",
+            rate(|at| at.reads),
+            worst(|at| at.read_p50_us),
+            worst(|at| at.read_p99_us)
+        ],
+        row![
+            "writes",
+            rate(|at| at.writes),
+            worst(|at| at.write_p50_us),
+            worst(|at| at.write_p99_us)
+        ],
+        row!["other", rate(|at| at.others)],
+        row!["failed", rate(|at| at.failures)],
+    ]
+}
+
+fn breakdown(breakdown: &Breakdown, title: &str) -> Rows {
+    let mut rows = vec![row![title, "SIZE", "PREFIX OR KEY"]];
+    rows.extend(
+        breakdown
+            .rows
+            .iter()
+            .map(|row| row![row.count, bytes(row.bytes), row.name]),
+    );
+    if breakdown.other_count > 0 {
+        rows.push(row![
+            breakdown.other_count,
+            bytes(breakdown.other_bytes),
+            "(other)"
+        ]);
+    }
+    rows.push(row![
+        breakdown.count,
+        bytes(breakdown.bytes),
+        format!("(total) {}", breakdown.prefix)
+    ]);
+    rows
+}
+
+fn watchers(report: &Report) -> Rows {
+    let watchers = &report.watchers;
+    let mut rows = vec![row![format!(
+        "Slow watchers: {} of {}",
+        watchers.slow, watchers.total
+    )]];
+    if !watchers.slowest.is_empty() {
+        rows.push(row!["REVISIONS BEHIND", "STATE", "CLIENT", "RANGE"]);
+    }
+    rows.extend(watchers.slowest.iter().map(|watcher| {
+        let state = if watcher.is_blocked {
+            "client too slow"
+        } else {
+            "catching up"
+        };
+        row![
+            watcher.revisions_behind,
+            state,
+            client(&watcher.user, &watcher.remote),
+            watcher.range
+        ]
+    }));
+    rows
+}
+
+fn slow_requests(report: &Report) -> Rows {
+    let slow = &report.slow_requests;
+    let mut rows = vec![row![format!(
+        "Slow requests: {} above {}",
+        slow.total,
+        micros(slow.threshold_us)
+    )]];
+    if !slow.recent.is_empty() {
+        rows.push(row!["WHEN", "TOOK", "CLIENT", "IN", "OUT", "REQUEST"]);
+    }
+    rows.extend(slow.recent.iter().map(|request| {
+        let method = request.rpc.rsplit('/').next().unwrap_or_default();
+        let error = request.error.as_ref().map(|error| format!(" ({error})"));
+        row![
+            ago(report, request.time_ms),
+            micros(request.took_us),
+            client(
+                &request.user.clone().or(request.common_name.clone()),
+                &request.remote
+            ),
+            or_dash(request.request_bytes.map(bytes)),
+            or_dash(request.response_bytes.map(bytes)),
+            format!("{method} {}{}", request.content, error.unwrap_or_default()),
+        ]
+    }));
+    rows
+}
+
+/// Pads each cell to its column's width. The last cell of a row does not count, so a title or a key widens nothing.
+fn table(rows: &Rows) -> String {
+    let rows: Rows = rows
+        .iter()
+        .map(|row| row.iter().map(|cell| printable(cell)).collect())
+        .collect();
+    let width = |column: usize| {
+        let padded = rows.iter().filter(|row| column + 1 < row.len());
+        padded.map(|row| row[column].len()).max().unwrap_or(0)
+    };
+    let mut text = String::new();
+    for row in &rows {
+        let pad = |(column, cell): (usize, &String)| {
+            cell.clone() + &" ".repeat(width(column).saturating_sub(cell.len()) + 2)
+        };
+        text += row.iter().enumerate().map(pad).collect::<String>().trim_end();
+        text.push('\n');
+    }
+    text
+}
+
+fn client(name: &Option<String>, remote: &Option<String>) -> String {
+    match (name, remote) {
+        (Some(name), Some(remote)) => format!("{name}@{remote}"),
+        _ => or_dash(name.clone().or(remote.clone())),
+    }
+}
+
+fn or_dash(text: Option<String>) -> String {
+    text.unwrap_or_else(|| "-".to_owned())
+}
+
+fn percent(part: u64, whole: u64) -> String {
+    format!("{:.1}%", part as f64 * 100.0 / whole.max(1) as f64)
+}
+
+fn bytes(bytes: u64) -> String {
+    match (bytes.max(1).ilog2() / 10).min(4) {
+        0 => format!("{bytes} B"),
+        power => {
+            let unit = ["KiB", "MiB", "GiB", "TiB"][power as usize - 1];
+            format!("{:.1} {unit}", bytes as f64 / (1_u64 << (10 * power)) as f64)
+        }
+    }
+}
+
+fn micros(micros: u64) -> String {
+    match micros {
+        ..10_000 => format!("{:.2} ms", micros as f64 / 1e3),
+        10_000..1_000_000 => format!("{} ms", micros / 1000),
+        _ => format!("{:.1} s", micros as f64 / 1e6),
+    }
+}
+
+fn seconds(seconds: u64) -> String {
+    match seconds {
+        ..120 => format!("{seconds} s"),
+        120..7_200 => format!("{} min", seconds / 60),
+        7_200..172_800 => format!("{} h", seconds / 3_600),
+        _ => format!("{} days", seconds / 86_400),
+    }
+}
+
+fn ago(report: &Report, time_ms: u64) -> String {
+    format!("{} ago", seconds(report.time_ms.saturating_sub(time_ms) / 1000))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn columns_are_aligned_and_a_cell_cannot_control_the_terminal() {
+        let rows = vec![
+            row!["a long title"],
+            row!["\x1b[2J\n", "x"],
+            row![bytes(1536), micros(250)],
+        ];
+        assert_eq!(
+            table(&rows),
+            "a long title\n\\u{1b}[2J\\n  x\n1.5 KiB      0.25 ms\n"
+        );
+    }
+}

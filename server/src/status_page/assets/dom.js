@@ -1,0 +1,52 @@
+// Builds and updates elements. A string always becomes a text node, so no data is ever parsed as markup.
+
+function fill(element, attributes, children) {
+  for (const [name, value] of Object.entries(attributes)) {
+    if (value !== undefined) element.setAttribute(name, value);
+  }
+  element.append(...present(children));
+  return element;
+}
+
+/** Flattens `children`, and omits those that a false condition has left behind. */
+function present(children) {
+  return children.flat(Infinity).filter((child) => child instanceof Node || (typeof child === "string" && child));
+}
+
+/** Returns an HTML element. */
+export function html(tag, attributes = {}, ...children) {
+  return fill(document.createElement(tag), attributes, children);
+}
+
+/** Returns an SVG element. */
+export function svg(tag, attributes = {}, ...children) {
+  return fill(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
+}
+
+/** Gives `parent` these children. It changes only what differs, which keeps the selection, focus and scroll position. */
+export function update(parent, ...children) {
+  patchChildren(parent, html("div", {}, children));
+}
+
+function patchChildren(parent, model) {
+  const wanted = [...model.childNodes];
+  while (parent.childNodes.length > wanted.length) parent.lastChild.remove();
+  wanted.forEach((node, at) => {
+    const old = parent.childNodes[at];
+    if (!old) parent.append(node);
+    else if (old.nodeName !== node.nodeName) old.replaceWith(node);
+    else if (!old.isEqualNode(node)) patch(old, node);
+  });
+}
+
+function patch(old, node) {
+  if (old instanceof Text) {
+    old.data = node.data;
+    return;
+  }
+  for (const name of old.getAttributeNames()) {
+    if (!node.hasAttribute(name)) old.removeAttribute(name);
+  }
+  for (const { name, value } of node.attributes) old.setAttribute(name, value);
+  patchChildren(old, node);
+}

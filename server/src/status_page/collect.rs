@@ -1,0 +1,186 @@
+//! Builds a [`Report`] from this member's own state. It sends no request to a peer, so it works without a quorum, and
+//! its cost does not depend on the number of keys or watchers.
+
+use std::sync::atomic::Ordering;
+
+use kelson_raft::node::{Node, NodeStatus};
+use kelson_storage::command::AlarmKind;
+
+use super::breakdown::breakdown;
+use super::history::History;
+use super::report::{self, Report, micros, millis};
+use super::{problems, writes};
+use crate::activity::SlowRequest;
+use crate::auth::wall_time;
+use crate::key_text::{self, bounded};
+use crate::services::ServiceContext;
+use crate::version::{KELSON_VERSION, SERVER_VERSION};
+use crate::watch::SlowWatcher;
+
+/// Most rows of keys by prefix.
+const KEY_ROWS_MAX: usize = 30;
+/// Most rows of writes by prefix. The sample is too small to rank more.
+const WRITE_ROWS_MAX: usize = 10;
+/// Most members, and most alarms, in a report.
+const MEMBERS_MAX: usize = 64;
+/// Most client URLs, and most peer URLs, of one member.
+const URLS_MAX: usize = 4;
+
+/// Returns the report, with the keys and the writes below `prefix`.
+pub(super) async fn report(context: &ServiceContext, history: &History, prefix: &[u8]) -> Report {
+    let slowest = context.watch_hub.slowest().await;
+    let watchers = context.watch_hub.counts();
+    let (reader, status) = (context.reader(), context.node.status());
+    let (view, size) = (reader.view(), reader.size());
+    let (window, sample) = history.writes();
+    let slow = context.shared.activity.slow_requests();
+    let (members, member_id) = (members(&context.node, &status), format!("{:x}", status.id));
+    let own = members.iter().find(|member| member.id == member_id);
+    let mut report = Report {
+        time_ms: millis(wall_time()),
+        cluster_id: format!("{:x}", context.node.cluster_id()),
+        name: own.map(|own| own.name.clone()).unwrap_or_default(),
+        member_id,
+        version: KELSON_VERSION.to_owned(),
+        etcd_version: SERVER_VERSION.to_owned(),
+        uptime_seconds: history.began.elapsed().as_secs(),
+        auth_enabled: reader.is_auth_enabled(),
+        term: status.term,
+        revision: view.revision(),
+        compact_revision: reader.compacted().unwrap_or(0),
+        key_count: view.key_count(),
+        problems: Vec::new(),
+        members,
+        alarms: reader.alarms().into_iter().take(MEMBERS_MAX).map(alarm).collect(),
+        database: report::Database {
+            in_use_bytes: size.in_use,
+            allocated_bytes: size.allocated,
+            quota_bytes: context.quota_bytes(),
+        },
+        backup: backup(context),
+        requests: history.points(),
+        keys: breakdown(prefix, KEY_ROWS_MAX, |row| row.bytes, |prefix| view.usage(prefix)),
+        writes: breakdown(
+            prefix,
+            WRITE_ROWS_MAX,
+            |row| row.count,
+            |prefix| writes::usage(&sample, prefix),
+        ),
+        writes_seconds: window.as_secs(),
+        watchers: report::Watchers {
+            total: watchers.watchers,
+            // The counts are from the hub's previous slice of work.
+            slow: watchers.slow_watchers.max(slowest.len() as u64),
+            slowest: slowest.into_iter().map(watcher).collect(),
+        },
+        slow_requests: report::SlowRequests {
+            threshold_us: micros(context.limits.warning_unary_request_duration),
+            total: slow.total,
+            recent: slow.recent.into_iter().map(slow_request).collect(),
+        },
+    };
+    report.problems = problems::find(&report, status.leader != 0);
+    report
+}
+
+fn members(node: &Node, status: &NodeStatus) -> Vec<report::Member> {
+    let (records, joining) = (node.members(), node.joining_voters());
+    let reported = records.iter().filter_map(|member| node.peer_status(member.id));
+    let newest = reported.map(|peer| peer.applied).fold(status.applied, u64::max);
+    let urls = |urls: &[String]| urls.iter().take(URLS_MAX).map(bounded).collect();
+    let mut members = Vec::new();
+    for record in records.iter().take(MEMBERS_MAX) {
+        let role = match record.id {
+            id if id == status.leader => "leader",
+            id if joining.contains(&id) => "joining",
+            _ if record.is_learner => "learner",
+            _ => "follower",
+        };
+        let mut member = report::Member {
+            id: format!("{:x}", record.id),
+            name: bounded(&record.name),
+            role: role.to_owned(),
+            is_connected: record.id == status.id || node.is_connected_to(record.id),
+            client_urls: urls(&record.client_urls),
+            peer_urls: urls(&record.peer_urls),
+            ..report::Member::default()
+        };
+        if record.id == status.id {
+            member.version = Some(KELSON_VERSION.to_owned());
+            member.applied_index = Some(status.applied);
+            member.lag_entries = Some(newest.max(status.committed) - status.applied);
+            member.report_age_seconds = Some(0);
+        } else if let Some(peer) = node.peer_status(record.id) {
+            // A member that is down falls further behind with each entry.
+            let lag = if member.is_connected {
+                peer.lag
+            } else {
+                newest.saturating_sub(peer.applied)
+            };
+            member.version = Some(bounded(&peer.release));
+            member.applied_index = Some(peer.applied);
+            member.lag_entries = Some(lag);
+            member.report_age_seconds = Some(peer.at.elapsed().as_secs());
+        }
+        members.push(member);
+    }
+    members.sort_by(|one, other| one.name.cmp(&other.name));
+    members
+}
+
+fn alarm((member, kind): (u64, AlarmKind)) -> report::Alarm {
+    let alarm = match kind {
+        AlarmKind::None => "NONE",
+        AlarmKind::NoSpace => "NOSPACE",
+        AlarmKind::Corrupt => "CORRUPT",
+    };
+    report::Alarm {
+        member_id: format!("{member:x}"),
+        alarm: alarm.to_owned(),
+    }
+}
+
+fn backup(context: &ServiceContext) -> report::Backup {
+    let scheduled = &context.requests.backups;
+    let [interval, time] = [&scheduled.interval_seconds, &scheduled.last_success]
+        .map(|seconds| Some(seconds.load(Ordering::Relaxed)).filter(|seconds| *seconds > 0));
+    report::Backup {
+        interval_seconds: interval,
+        scheduled_time_ms: time.map(|seconds| seconds * 1000),
+        scheduled_failures: scheduled.failures.load(Ordering::Relaxed),
+        snapshot: context
+            .shared
+            .activity
+            .last_snapshot()
+            .map(|sent| report::Snapshot {
+                time_ms: millis(sent.at),
+                revision: sent.revision,
+                bytes: sent.bytes,
+            }),
+    }
+}
+
+fn watcher(watcher: SlowWatcher) -> report::Watcher {
+    report::Watcher {
+        remote: watcher.remote.map(|address| address.to_string()),
+        user: watcher.user.as_deref().map(bounded),
+        range: key_text::range(&watcher.key, &watcher.range_end),
+        revisions_behind: watcher.revisions_behind,
+        is_blocked: watcher.is_blocked,
+    }
+}
+
+fn slow_request(request: SlowRequest) -> report::SlowRequest {
+    report::SlowRequest {
+        time_ms: millis(request.at),
+        took_us: micros(request.took),
+        rpc: request.rpc.to_owned(),
+        remote: request.remote.map(|address| address.to_string()),
+        user: request.user,
+        common_name: request.common_name,
+        content: request.content,
+        request_bytes: request.request_bytes.map(|bytes| bytes as u64),
+        response_bytes: request.response_bytes.map(|bytes| bytes as u64),
+        error: request.error,
+    }
+}

@@ -1,0 +1,198 @@
+//! The JSON documents of the status page, which `kelson status` reads too. `docs/status.md` describes each field.
+//!
+//! Every text that a client can choose is escaped by [`crate::key_text`]. Times are Unix milliseconds, and ids are
+//! hexadecimal strings, because JavaScript's numbers cannot hold them.
+
+use serde::{Deserialize, Serialize};
+
+/// What one member knows about itself and its cluster.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Report {
+    pub time_ms: u64,
+    pub cluster_id: String,
+    pub member_id: String,
+    pub name: String,
+    pub version: String,
+    pub etcd_version: String,
+    pub uptime_seconds: u64,
+    pub auth_enabled: bool,
+    pub term: u64,
+    pub revision: u64,
+    pub compact_revision: u64,
+    pub key_count: u64,
+    pub problems: Vec<Problem>,
+    pub members: Vec<Member>,
+    pub alarms: Vec<Alarm>,
+    pub database: Database,
+    pub backup: Backup,
+    pub requests: Vec<Point>,
+    pub keys: Breakdown,
+    pub writes: Breakdown,
+    pub writes_seconds: u64,
+    pub watchers: Watchers,
+    pub slow_requests: SlowRequests,
+}
+
+/// Something that needs an operator's attention.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Problem {
+    /// Whether clients are being refused.
+    pub is_critical: bool,
+    pub text: String,
+}
+
+/// A member, as the reporting one sees it.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Member {
+    pub id: String,
+    pub name: String,
+    /// `leader`, `follower`, `learner` or `joining`.
+    pub role: String,
+    pub is_connected: bool,
+    pub version: Option<String>,
+    pub applied_index: Option<u64>,
+    pub lag_entries: Option<u64>,
+    /// Age of the report that the three fields above come from.
+    pub report_age_seconds: Option<u64>,
+    pub client_urls: Vec<String>,
+    pub peer_urls: Vec<String>,
+}
+
+/// An active alarm.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Alarm {
+    pub member_id: String,
+    pub alarm: String,
+}
+
+/// The size of the reporting member's database.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Database {
+    pub in_use_bytes: u64,
+    pub allocated_bytes: u64,
+    pub quota_bytes: Option<u64>,
+}
+
+/// The reporting member's backups.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Backup {
+    pub interval_seconds: Option<u64>,
+    pub scheduled_time_ms: Option<u64>,
+    pub scheduled_failures: u64,
+    pub snapshot: Option<Snapshot>,
+}
+
+/// A snapshot that was sent to a client.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Snapshot {
+    pub time_ms: u64,
+    pub revision: u64,
+    pub bytes: u64,
+}
+
+/// The requests of one sampling interval. Rates are per second.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Point {
+    pub time_ms: u64,
+    pub reads: f64,
+    pub writes: f64,
+    pub others: f64,
+    pub failures: f64,
+    pub read_p50_us: Option<u64>,
+    pub read_p99_us: Option<u64>,
+    pub write_p50_us: Option<u64>,
+    pub write_p99_us: Option<u64>,
+}
+
+/// The keys or the writes of a prefix, with its largest parts.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Breakdown {
+    pub prefix: String,
+    pub count: u64,
+    pub bytes: u64,
+    pub rows: Vec<Row>,
+    /// The part of `count` that is in no row.
+    pub other_count: u64,
+    /// The part of `bytes` that is in no row.
+    pub other_bytes: u64,
+}
+
+/// A longer prefix, or a single key.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Row {
+    pub name: String,
+    pub is_prefix: bool,
+    pub count: u64,
+    pub bytes: u64,
+}
+
+/// The reporting member's watchers.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Watchers {
+    pub total: u64,
+    pub slow: u64,
+    pub slowest: Vec<Watcher>,
+}
+
+/// An unsynced watcher.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Watcher {
+    pub remote: Option<String>,
+    pub user: Option<String>,
+    pub range: String,
+    pub revisions_behind: u64,
+    pub is_blocked: bool,
+}
+
+/// The reporting member's slow requests.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct SlowRequests {
+    pub threshold_us: u64,
+    pub total: u64,
+    pub recent: Vec<SlowRequest>,
+}
+
+/// The JSON form of [`crate::activity::SlowRequest`].
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct SlowRequest {
+    pub time_ms: u64,
+    pub took_us: u64,
+    pub rpc: String,
+    pub remote: Option<String>,
+    pub user: Option<String>,
+    pub common_name: Option<String>,
+    pub content: String,
+    pub request_bytes: Option<u64>,
+    pub response_bytes: Option<u64>,
+    pub error: Option<String>,
+}
+
+/// The body of a login. It has no `Debug`, so that the password cannot reach a log.
+#[derive(Deserialize, Serialize)]
+pub struct Login {
+    pub name: String,
+    pub password: String,
+}
+
+/// The response to a login. It has no `Debug`, so that the token cannot reach a log.
+#[derive(Deserialize, Serialize)]
+pub struct Session {
+    /// `None` while auth is disabled.
+    pub token: Option<String>,
+}
+
+/// The response to a request that failed.
+#[derive(Deserialize, Serialize)]
+pub struct Failure {
+    pub error: String,
+}
+
+/// Returns `length` in milliseconds.
+pub(super) fn millis(length: std::time::Duration) -> u64 {
+    u64::try_from(length.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Returns `length` in microseconds.
+pub(super) fn micros(length: std::time::Duration) -> u64 {
+    u64::try_from(length.as_micros()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,161 @@
+//! [`Browser`]: one tab of headless Chromium, driven by the DevTools protocol over a pipe.
+
+use std::process::Stdio;
+
+use base64::Engine;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+
+use crate::process::{PATIENCE, eventually};
+
+const FLAGS: [&str; 10] = [
+    "--headless",
+    "--hide-scrollbars",
+    "--remote-debugging-pipe",
+    "--disable-gpu",
+    "--disable-quic",
+    "--disable-dev-shm-usage",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+    "--no-first-run",
+];
+
+pub struct Browser {
+    process: Child,
+    commands: ChildStdin,
+    messages: BufReader<ChildStdout>,
+    session: Value,
+    last_id: u64,
+    /// Uncaught exceptions, dialogs and violations of the content security policy, so far.
+    pub incidents: Vec<Value>,
+    _profile: tempfile::TempDir,
+}
+
+impl Browser {
+    /// Starts `KELSON_BROWSER`, or else the `chromium` in `PATH`. Returns `None` if there is neither.
+    pub async fn start() -> Option<Self> {
+        let program = std::env::var_os("KELSON_BROWSER").or_else(|| {
+            let path = std::env::var_os("PATH")?;
+            let mut files = std::env::split_paths(&path).map(|directory| directory.join("chromium"));
+            files.find(|file| file.is_file()).map(Into::into)
+        })?;
+        let profile = tempfile::tempdir().expect("scratch space");
+        // SAFETY: a plain system call without arguments.
+        let is_root = unsafe { libc::geteuid() } == 0;
+        // Chromium reads commands from descriptor 3 and responds on 4.
+        let mut process = Command::new("sh")
+            .args(["-c", r#"exec "$0" "$@" 3<&0 4>&1 </dev/null >/dev/null 2>&1"#])
+            .arg(program)
+            .args(FLAGS)
+            .arg(format!("--user-data-dir={}", profile.path().display()))
+            .arg("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
+            .args(is_root.then_some("--no-sandbox"))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .expect("a shell");
+        let mut browser = Self {
+            commands: process.stdin.take().expect("piped"),
+            messages: BufReader::new(process.stdout.take().expect("piped")),
+            process,
+            session: Value::Null,
+            last_id: 0,
+            incidents: Vec::new(),
+            _profile: profile,
+        };
+        let tab = browser
+            .call("Target.createTarget", json!({ "url": "about:blank" }))
+            .await;
+        let attach = json!({ "targetId": tab["targetId"], "flatten": true });
+        browser.session = browser.call("Target.attachToTarget", attach).await["sessionId"].take();
+        for method in ["Page.enable", "Runtime.enable", "Log.enable", "Page.bringToFront"] {
+            browser.call(method, json!({})).await;
+        }
+        Some(browser)
+    }
+
+    /// Sends a command. Returns its result, or null if it failed.
+    pub async fn call(&mut self, method: &str, params: Value) -> Value {
+        self.last_id += 1;
+        let mut command = json!({ "id": self.last_id, "method": method, "params": params });
+        if !self.session.is_null() {
+            command["sessionId"] = self.session.clone();
+        }
+        self.commands
+            .write_all(format!("{command}\0").as_bytes())
+            .await
+            .expect("the browser runs");
+        loop {
+            let mut message = Vec::new();
+            let reading = tokio::time::timeout(PATIENCE, self.messages.read_until(0, &mut message));
+            reading.await.expect(method).expect("readable");
+            assert_eq!(message.pop(), Some(0), "the browser has ended");
+            let mut message: Value = serde_json::from_slice(&message).expect("JSON");
+            if message["id"] == self.last_id {
+                return message["result"].take();
+            }
+            let is_script = ["Runtime.exceptionThrown", "Page.javascriptDialogOpening"].map(Value::from);
+            if is_script.contains(&message["method"]) || message["params"]["entry"]["source"] == "security" {
+                self.incidents.push(message);
+            }
+        }
+    }
+
+    /// Returns the value of a JavaScript expression; null if it throws, or if the page is being replaced.
+    pub async fn evaluate(&mut self, expression: &str) -> Value {
+        let params = json!({ "expression": expression, "returnByValue": true, "awaitPromise": true });
+        self.call("Runtime.evaluate", params).await["result"]["value"].take()
+    }
+
+    /// Waits until `expression` is true.
+    pub async fn wait_until(&mut self, expression: &str) {
+        eventually(expression, async || self.evaluate(expression).await == true).await;
+    }
+
+    /// Waits until the element that `selector` matches is visible and has `text`.
+    pub async fn wait_for(&mut self, selector: &str, text: &str) {
+        let (element, text) = (
+            format!("document.querySelector({})", json!(selector)),
+            json!(text),
+        );
+        self.wait_until(&format!(
+            "{element}.checkVisibility() && {element}.innerText.includes({text})"
+        ))
+        .await;
+    }
+
+    /// Sets the size of the viewport and the preferred color scheme.
+    pub async fn emulate(&mut self, width: u32, scheme: &str) {
+        let metrics = json!({ "width": width, "height": 900, "deviceScaleFactor": 1, "mobile": false });
+        self.call("Emulation.setDeviceMetricsOverride", metrics).await;
+        let features = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
+        self.call("Emulation.setEmulatedMedia", features).await;
+        self.wait_until(&format!(
+            "innerWidth === {width} && matchMedia('(prefers-color-scheme: {scheme})').matches"
+        ))
+        .await;
+    }
+
+    /// Saves a screenshot of the whole page in the directory `KELSON_SCREENSHOTS`, if that is set.
+    pub async fn screenshot(&mut self, name: &str) {
+        let Some(directory) = std::env::var_os("KELSON_SCREENSHOTS") else {
+            return;
+        };
+        let shot = self
+            .call("Page.captureScreenshot", json!({ "captureBeyondViewport": true }))
+            .await;
+        let png = base64::engine::general_purpose::STANDARD.decode(shot["data"].as_str().expect("an image"));
+        let file = std::path::Path::new(&directory).join(format!("{name}.png"));
+        std::fs::write(file, png.expect("base64")).expect("writable");
+    }
+
+    /// Closes the pipe, at which Chromium exits, and waits for that so that its profile can be removed.
+    pub async fn close(mut self) {
+        drop(self.commands);
+        // It is killed if it takes longer.
+        let _ = tokio::time::timeout(PATIENCE / 10, self.process.wait()).await;
+    }
+}
