@@ -184,6 +184,7 @@ impl Builder {
             .collect();
         let mut arguments = vec![
             format!("--name={}", name(index)),
+            format!("--data-dir={}", name(index)),
             format!("--listen-client-urls={}", client.url()),
             format!("--advertise-client-urls={}", client.url()),
             format!("--listen-peer-urls={}", peers[index].url()),
@@ -200,8 +201,8 @@ impl Builder {
             note.log();
         }
         Ok(Config {
-            // Not a flag, because the path need not be UTF-8.
-            data_dir: directory.join(name(index)),
+            // The flag has only the last component, because the rest need not be UTF-8.
+            data_dir: directory.join(&loaded.config.data_dir),
             ..loaded.config
         })
     }

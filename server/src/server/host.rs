@@ -4,11 +4,16 @@
 use std::sync::{Arc, mpsc};
 
 use kelson_raft::node::Node;
+use kelson_storage::limits::WAL_SEGMENT_BYTES;
 use parking_lot::Mutex;
 use tracing::{error, info};
 
 use super::signals::Signals;
 use super::systemd;
+
+/// Size of an embedded member's WAL segments. Startup fills the first segment with zeros, which at the daemon's
+/// 64 MiB takes most of its time. Smaller segments need more open files for the same log.
+const EMBEDDED_WAL_SEGMENT_BYTES: u64 = 2 << 20;
 
 /// What a member runs in.
 pub(crate) enum Host {
@@ -29,6 +34,14 @@ impl Host {
         match self {
             Self::Process(signals) => signals.next().await,
             Self::Embedded { .. } => std::future::pending().await,
+        }
+    }
+
+    /// Returns the size of a WAL segment, in bytes.
+    pub(super) fn wal_segment_bytes(&self) -> u64 {
+        match self {
+            Self::Process(_) => WAL_SEGMENT_BYTES,
+            Self::Embedded { .. } => EMBEDDED_WAL_SEGMENT_BYTES,
         }
     }
 

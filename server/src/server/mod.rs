@@ -196,6 +196,7 @@ impl Server {
         let environment = Environment {
             disk: Arc::new(config.disk()),
             transport: Arc::new(transport),
+            wal_segment_bytes: host.wal_segment_bytes(),
             ..Environment::real(&plan.node)
         };
         let node = match unless_stopped(host, Node::start_with(environment, plan.node, plan.options)).await {

@@ -6,7 +6,7 @@ const NAME_BYTES_MAX: usize = 100;
 const FRAGMENT_BYTES_MIN: usize = 4;
 
 /// Returns the name in `known` that is closest to `typed`, if one is close: at most one edit per four characters
-/// away, or else the shortest that contains `typed`. Case, and `_` for `-`, are ignored.
+/// away, or else the only one that contains `typed`. Case, and `_` for `-`, are ignored.
 pub fn closest<'a>(typed: &str, known: &[&'a str]) -> Option<&'a str> {
     if typed.len() > NAME_BYTES_MAX {
         return None;
@@ -19,10 +19,10 @@ pub fn closest<'a>(typed: &str, known: &[&'a str]) -> Option<&'a str> {
         .min()
         .filter(|(edits, _)| *edits <= (typed.len() + 1) / 4);
     near.map(|(_, name)| name).or_else(|| {
-        let containing = known
+        let mut containing = known
             .iter()
             .filter(|name| typed.len() >= FRAGMENT_BYTES_MIN && name.contains(&typed));
-        containing.min_by_key(|name| name.len()).copied()
+        containing.next().filter(|_| containing.next().is_none()).copied()
     })
 }
 
@@ -40,6 +40,7 @@ mod tests {
             ("DATA_DIR", Some("data-dir")),
             ("listen-client-url", Some("listen-client-urls")),
             ("quota", Some("quota-backend-bytes")),
+            ("discovery", None),
             ("bogus", None),
             ("x", None),
             ("", None),
