@@ -48,6 +48,19 @@ spec:
       labels: {app: kelson}
     spec:
       terminationGracePeriodSeconds: 60
+      # Two members on one node would fail together. A cluster of fewer than three nodes must remove this rule.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app: kelson}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
+                labelSelector:
+                  matchLabels: {app: kelson}
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -55,7 +68,8 @@ spec:
         fsGroup: 65532
       containers:
         - name: kelson
-          image: kelson
+          # Prefix the registry that you pushed the image to.
+          image: kelson:3.7.1-kelson.0.1.0
           args:
             - --name=$(POD_NAME)
             - --data-dir=/var/lib/kelson/data
@@ -67,6 +81,10 @@ spec:
             - --self-heal
             - --listen-metrics-urls=http://0.0.0.0:2381
             - --auto-compaction-retention=1h
+          # For about a million keys; see docs/operations.md. A CPU limit would delay heartbeats.
+          resources:
+            requests: {cpu: 500m, memory: 1Gi}
+            limits: {memory: 2Gi}
           env:
             - name: POD_NAME
               valueFrom:

@@ -1,6 +1,6 @@
 # What kubeadm writes to /etc/kubernetes/manifests/etcd.yaml, with Kelson's image. Replace NODE-NAME and NODE-IP; on a
-# control plane that has this file already, change the line `image:` and nothing else, and begin with an empty data
-# directory: etcd's files cannot be read.
+# control plane that has this file already, change only the line `image:`. Kelson converts etcd's data; read
+# docs/migration.md first, and docs/kubernetes.md for the settings that keep this image through `kubeadm upgrade`.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -14,7 +14,7 @@ metadata:
 spec:
   containers:
     - name: etcd
-      image: kelson
+      image: kelson:3.7.1-kelson.0.1.0
       command:
         - etcd
         - --advertise-client-urls=https://NODE-IP:2379
@@ -36,10 +36,6 @@ spec:
         - --snapshot-count=10000
         - --trusted-ca-file=/etc/kubernetes/pki/etcd/ca.crt
         - --watch-progress-notify-interval=5s
-      # The image's own user cannot read kubeadm's keys.
-      securityContext:
-        runAsUser: 0
-        runAsGroup: 0
       resources:
         requests:
           cpu: 100m

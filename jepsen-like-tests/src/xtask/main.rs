@@ -1,8 +1,9 @@
-//! `cargo xtask`: the command line of the long suites. One file per subcommand; each prints what it will do, its seed,
-//! its progress, and how to run the same again.
+//! `cargo xtask`: the command line of the long suites and of packaging. One module per subcommand; each suite prints
+//! what it will do, its seed, its progress, and how to run the same again.
 
 mod cluster;
 mod commands;
+mod dist;
 mod etcd_tests;
 mod fuzz;
 mod ledger;
@@ -37,6 +38,11 @@ const SUBCOMMANDS: &[Subcommand] = &[
         name: "cluster",
         help: "run real members under kills, partitions and other faults",
         run: cluster::run,
+    },
+    Subcommand {
+        name: "dist",
+        help: "build a tarball, a Debian package and an OCI image archive",
+        run: dist::run,
     },
     Subcommand {
         name: "mutants",

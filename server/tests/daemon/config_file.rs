@@ -61,3 +61,33 @@ async fn a_file_written_for_etcd_starts_a_member_and_rotates_its_log() {
     .await;
     daemon.stop().await;
 }
+
+#[test]
+fn the_systemd_units_name_and_data_directory_yield_to_a_configuration_file() {
+    let deployed = |name: &str| format!("{}/../deploy/systemd/{name}", env!("CARGO_MANIFEST_DIR"));
+    let unit = std::fs::read_to_string(deployed("kelson.service")).unwrap();
+    let settings = |arguments: &[String]| {
+        let variables = unit
+            .lines()
+            .filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
+        let environment: Vec<_> = variables
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect();
+        let config = kelson_server::config::load(arguments, &environment, || None)
+            .unwrap()
+            .config;
+        format!("{} {}", config.name, config.data_dir.display())
+    };
+    assert_eq!(settings(&[]), "%m /var/lib/kelson");
+    assert_eq!(
+        settings(&[format!("--config-file={}", deployed("kelson.yaml"))]),
+        "%m /var/lib/kelson"
+    );
+
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "name: a\ndata-dir: /srv/a\n").unwrap();
+    assert_eq!(
+        settings(&[format!("--config-file={}", file.path().display())]),
+        "a /srv/a"
+    );
+}

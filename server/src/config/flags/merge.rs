@@ -17,6 +17,12 @@ use crate::config::urls::Url;
 /// What every variable that concerns this program starts with.
 const VARIABLE_PREFIX: &str = "ETCD_";
 
+/// Variables that replace a flag's default, and so yield to every other source. The systemd unit sets them.
+const DEFAULT_VARIABLES: [(&str, &str); 2] = [
+    ("KELSON_DEFAULT_NAME", "name"),
+    ("KELSON_DEFAULT_DATA_DIR", "data-dir"),
+];
+
 /// The settings that were given, and the defaults of all others.
 #[derive(Debug, Default)]
 pub struct Values {
@@ -61,6 +67,7 @@ impl Values {
         }
         values.read_environment(environment, &line.flags)?;
         values.read_file()?;
+        values.read_defaults(environment);
         values.check_support()?;
         Ok(values)
     }
@@ -142,6 +149,24 @@ impl Values {
             }
         }
         Ok(())
+    }
+
+    /// Applies [`DEFAULT_VARIABLES`] to the flags that are unset or empty, as in etcd's sample configuration file.
+    fn read_defaults(&mut self, environment: &[(String, String)]) {
+        for (variable, text) in environment.iter().filter(|(_, text)| !text.is_empty()) {
+            if let Some((_, flag)) = DEFAULT_VARIABLES.iter().find(|(name, _)| name == variable)
+                && self
+                    .given
+                    .get(flag)
+                    .is_none_or(|value| *value == Value::Text(String::new()))
+            {
+                self.given.insert(flag, Value::Text(text.clone()));
+                self.notes.push(Note::VariableUsed {
+                    name: variable.clone(),
+                    value: text.clone(),
+                });
+            }
+        }
     }
 
     /// Whether the command line or the environment has set what `meaning` stands for.
