@@ -120,7 +120,8 @@ impl NullCluster {
     /// Requests a second.
     pub(super) async fn loaded_by_tool(&self, row: &ToolRow<'_>) -> anyhow::Result<f64> {
         let endpoints = &self.endpoints;
-        let report = etcd_tool::run(row.tool, endpoints, row.connections, row.clients, row.words).await?;
+        let report =
+            etcd_tool::run(row.tool, endpoints, None, row.connections, row.clients, row.words).await?;
         anyhow::ensure!(
             report.errors == 0,
             "{}: {} requests to a server that does nothing failed",

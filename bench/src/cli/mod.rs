@@ -241,7 +241,7 @@ fn compare_command() -> Command {
 }
 
 /// Returns the flags that `compare` and `everything` share.
-fn compare_flags() -> [Arg; 6] {
+fn compare_flags() -> [Arg; 7] {
     [
         flag("pairs", "N", "Runs of each row on each server").default_value("5"),
         flag(
@@ -254,9 +254,10 @@ fn compare_flags() -> [Arg; 6] {
         flag(
             "scale",
             "FACTOR",
-            "Scales the million keys of the list, compaction and laggard rows",
+            "Scales the keys of the list, compaction, laggard and restart rows, and the ordinary day's minute",
         )
         .default_value("1.0"),
+        flag("mutual-tls", "true|false", "Use mutual TLS for clients and peers in all rows").default_value("false"),
         flag(
             "rows",
             "ROW,...",
@@ -277,6 +278,7 @@ fn compare_plan(flags: Flags<'_>, a: String, b: String) -> anyhow::Result<compar
         scale: flags.value("scale")?,
         tool: flags.optional("tool")?,
         goals_only: false,
+        mutual_tls: flags.value("mutual-tls")?,
         rows: rows.filter(|row| !row.is_empty()).map(str::to_owned).collect(),
         directory: flags.value("dir")?,
     })
@@ -353,6 +355,20 @@ fn kubernetes_command() -> Command {
             flag("event-ttl", "SECONDS", "Time to live of Kubernetes events").default_value("120"),
             flag("compaction-seconds", "N", "Interval between compactions").default_value("300"),
             flag("minutes", "N", "Duration of the run, per server").default_value("10"),
+            flag("members", "N", "Members of the store").default_value("3"),
+            flag("preload-gib", "N", "Values of 4 to 16 KiB to load first, in GiB").default_value("0"),
+            flag(
+                "backup",
+                "true|false",
+                "Stream a snapshot, from a quarter of the run on",
+            )
+            .default_value("false"),
+            flag(
+                "restart",
+                "true|false",
+                "End with kill -9 of a member, and time its restart",
+            )
+            .default_value("false"),
             directory_flag(),
         ])
 }
@@ -366,11 +382,15 @@ fn kubernetes_plan(flags: Flags<'_>) -> anyhow::Result<kubernetes::Plan> {
         time: flags.minutes()?,
         event_ttl: flags.seconds("event-ttl")?,
         compaction: flags.seconds("compaction-seconds")?,
+        members: flags.value("members")?,
+        preload_bytes: (flags.value::<f64>("preload-gib")? * f64::from(1 << 30)) as u64,
+        backup: flags.value("backup")?,
+        restart: flags.value("restart")?,
         directory: flags.value("dir")?,
     };
     anyhow::ensure!(
-        plan.nodes > 0 && plan.pods_per_second > 0.0,
-        "--nodes and --pods-per-second must be greater than 0"
+        plan.members > 0 && plan.nodes > 0 && plan.pods_per_second > 0.0,
+        "--members, --nodes and --pods-per-second must be greater than 0"
     );
     Ok(plan)
 }

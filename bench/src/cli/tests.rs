@@ -110,14 +110,14 @@ fn compare_defaults_to_all_rows_without_the_etcd_tool() {
         (plan.pairs, plan.heavy_pairs, plan.seconds, plan.scale),
         (5, 1, 3, 1.0)
     );
-    assert!(plan.tool.is_none() && plan.rows.is_empty() && !plan.goals_only);
+    assert!(plan.tool.is_none() && plan.rows.is_empty() && !plan.goals_only && !plan.mutual_tls);
     assert_eq!(plan.directory, Path::new("target/bench"));
 }
 
 #[test]
 fn compare_and_everything_take_the_same_flags() {
-    let flags =
-        "--a x --b y --tool t --pairs 2 --heavy-pairs 3 --seconds 4 --scale 0.5 --rows P1,,P5 --dir d";
+    let flags = "--a x --b y --tool t --pairs 2 --heavy-pairs 3 --seconds 4 --scale 0.5 --rows P1,,P5 --dir d \
+         --mutual-tls true";
     let lines = ["compare", "everything"].map(|name| format!("{name} {flags}"));
     parsed!(Subcommand::Compare(compare) = &lines[0]);
     parsed!(Subcommand::Everything { plan, time } = &lines[1]);
@@ -132,6 +132,7 @@ fn compare_and_everything_take_the_same_flags() {
             (2, 3, 4, 0.5)
         );
         assert_eq!(plan.rows, ["P1", "P5"]);
+        assert!(plan.mutual_tls);
         assert_eq!((plan.tool, plan.directory), (Some("t".into()), "d".into()));
     }
     parsed!(Subcommand::Everything { time, .. } = "everything --a x --b y --minutes 2");
@@ -201,8 +202,12 @@ fn k8s_has_defaults_and_flags() {
     );
     assert_eq!(plan.directory, Path::new("target/bench"));
     let line = "k8s --server x --nodes 1 --pods 2 --pods-per-second 0.5 --minutes 3 --event-ttl 4 \
-                --compaction-seconds 5 --dir d";
+                --compaction-seconds 5 --dir d --members 1 --preload-gib 0.5 --backup true --restart true";
     parsed!(Subcommand::Kubernetes(plan) = line);
+    assert_eq!(
+        (plan.members, plan.preload_bytes, plan.backup, plan.restart),
+        (1, 1 << 29, true, true)
+    );
     assert_eq!((plan.nodes, plan.pods, plan.pods_per_second), (1, 2, 0.5));
     assert_eq!(
         [plan.time, plan.event_ttl, plan.compaction],

@@ -22,6 +22,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
+use super::tls::{self, Credentials};
+
 /// What waits for company, at most. Longer: a slow server's requests gather here and not in its socket.
 const HELD_BYTES_MAX: usize = 64 * 1024;
 /// What a server may send on one call, and on all of them, before it is taken.
@@ -30,7 +32,8 @@ const CONNECTION_WINDOW_BYTES: u32 = 1 << 24;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// One connection to each endpoint, and again from the first, until there are `connections`.
+/// Opens `connections` connections, to the endpoints in turn. An endpoint is `HOST:PORT`, after [`tls::SCHEME`] if it
+/// requires mutual TLS.
 pub async fn connect(endpoints: &[String], connections: usize) -> anyhow::Result<Vec<Channel>> {
     let mut channels = Vec::new();
     for endpoint in endpoints.iter().cycle().take(connections) {
@@ -46,6 +49,7 @@ pub async fn connect(endpoints: &[String], connections: usize) -> anyhow::Result
 pub struct Channel(Arc<Shared>);
 
 struct Shared {
+    endpoint: String,
     authority: Authority,
     sender: Mutex<SendRequest<Bytes>>,
     /// The connection, and calls that have more to send. They end with the last clone and the last reply.
@@ -58,7 +62,8 @@ impl Channel {
     async fn open(endpoint: &str) -> Result<Self, Error> {
         let mut tasks = JoinSet::new();
         Ok(Self(Arc::new(Shared {
-            authority: endpoint.parse()?,
+            endpoint: endpoint.to_owned(),
+            authority: endpoint.trim_start_matches(tls::SCHEME).parse()?,
             sender: Mutex::new(open(endpoint, &mut tasks).await?),
             tasks: Mutex::new(tasks),
             connecting: tokio::sync::Mutex::default(),
@@ -83,7 +88,7 @@ impl Shared {
             return Ok(sender);
         }
         let mut tasks = JoinSet::new();
-        let sender = open(self.authority.as_str(), &mut tasks).await?;
+        let sender = open(&self.endpoint, &mut tasks).await?;
         *self.sender.lock() = sender.clone();
         *self.tasks.lock() = tasks;
         Ok(sender.ready().await?)
@@ -115,8 +120,19 @@ impl Shared {
 }
 
 async fn open(endpoint: &str, tasks: &mut JoinSet<()>) -> Result<SendRequest<Bytes>, Error> {
-    let stream = TcpStream::connect(endpoint).await?;
+    let stream = TcpStream::connect(endpoint.trim_start_matches(tls::SCHEME)).await?;
     stream.set_nodelay(true)?;
+    if endpoint.starts_with(tls::SCHEME) {
+        handshake(Credentials::shared()?.connect(stream).await?, tasks).await
+    } else {
+        handshake(stream, tasks).await
+    }
+}
+
+async fn handshake(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    tasks: &mut JoinSet<()>,
+) -> Result<SendRequest<Bytes>, Error> {
     let (sender, connection) = h2::client::Builder::new()
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -243,6 +259,8 @@ impl<S: AsyncWrite + Unpin> Gathered<S> {
             }
             self.held.drain(..written);
         }
+        // TLS keeps what the socket did not take.
+        ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
         self.is_due = false;
         Poll::Ready(Ok(()))
     }

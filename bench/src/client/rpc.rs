@@ -1,8 +1,9 @@
-//! Single RPCs that several workloads need: reading the current revision, and compaction.
+//! Single RPCs that several workloads need: reading the current revision, compaction and a backup.
 
 use anyhow::Context;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
-use kelson_proto::etcdserverpb::{CompactionRequest, RangeRequest};
+use kelson_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use kelson_proto::etcdserverpb::{CompactionRequest, RangeRequest, SnapshotRequest};
 
 use super::connection::Channel;
 
@@ -29,4 +30,15 @@ pub async fn compact(channel: &Channel, revision: i64) -> anyhow::Result<()> {
     };
     KvClient::new(channel.clone()).compact(request).await?;
     Ok(())
+}
+
+/// Receives a snapshot as `etcdctl snapshot save` does, and discards it. Returns its size in bytes.
+pub async fn backup(channel: &Channel) -> anyhow::Result<u64> {
+    let mut client = MaintenanceClient::new(channel.clone());
+    let mut blobs = client.snapshot(SnapshotRequest {}).await?.into_inner();
+    let mut bytes = 0;
+    while let Some(response) = blobs.message().await? {
+        bytes += response.blob.len() as u64;
+    }
+    Ok(bytes)
 }

@@ -6,6 +6,7 @@
 pub mod binary;
 pub mod checkpoints;
 pub mod server;
+pub mod setup;
 pub mod usage;
 
 use std::path::Path;
@@ -16,7 +17,9 @@ use rustix::process::Signal;
 use tokio::time::Instant;
 
 use self::server::{START_TIMEOUT, Server, start};
-use self::usage::{Usage, bytes_below, disk_written};
+use self::setup::Setup;
+use self::usage::{ThreadTimes, Usage, bytes_below, disk_written};
+use crate::client::tls::CredentialFiles;
 
 /// Members rest that use no more than a tenth of one core for so long, and hardly write: what they leave for when nobody asks begins
 /// after a second.
@@ -35,8 +38,13 @@ pub struct Cluster {
 impl Cluster {
     /// Starts `members` of them below `parent`, and waits until each answers a linearizable read.
     pub async fn start(binary: &str, members: usize, parent: &Path) -> anyhow::Result<Self> {
+        Self::start_with(binary, Setup::of(members), parent).await
+    }
+
+    /// Starts a cluster like [`Cluster::start`], with `setup`.
+    pub async fn start_with(binary: &str, setup: Setup, parent: &Path) -> anyhow::Result<Self> {
         let directory = tempfile::tempdir_in(parent)?;
-        let members = start(binary, directory.path(), members)?;
+        let members = start(binary, directory.path(), setup)?;
         for member in &members {
             member.wait().await?;
         }
@@ -45,7 +53,23 @@ impl Cluster {
 
     /// A cluster of as many members of the same binary, below `parent`.
     pub async fn another(&self, parent: &Path) -> anyhow::Result<Self> {
-        Self::start(&self.members[0].binary, self.members.len(), parent).await
+        let launch = &self.members[0].launch;
+        Self::start_with(&launch.binary, launch.setup, parent).await
+    }
+
+    /// The files that a client of another process needs, if the cluster uses mutual TLS.
+    pub fn credentials(&self) -> Option<&CredentialFiles> {
+        self.members[0].launch.credentials.as_ref()
+    }
+
+    /// Returns the CPU time so far of the threads of one member.
+    pub fn thread_times(&self, member: usize) -> anyhow::Result<ThreadTimes> {
+        ThreadTimes::of(&self.members[member].process()?)
+    }
+
+    /// Kills a member as kill -9 does, starts it again, and returns the time until it served.
+    pub async fn crash_and_recover(&mut self, member: usize) -> anyhow::Result<Duration> {
+        self.members[member].restart().await
     }
 
     /// Where clients find the members.
@@ -102,7 +126,7 @@ impl Cluster {
     /// Starts a killed member again and waits until it serves.
     pub async fn restart(&mut self, member: usize) -> anyhow::Result<()> {
         let member = &mut self.members[member];
-        member.child = member.spawn()?;
+        member.child = member.launch.spawn()?;
         member.wait().await
     }
 
@@ -138,7 +162,7 @@ impl Cluster {
     pub fn file_bytes(&self) -> anyhow::Result<u64> {
         let mut sum = 0;
         for member in &self.members {
-            sum += bytes_below(&member.data)?;
+            sum += bytes_below(&member.launch.data)?;
         }
         Ok(sum)
     }

@@ -15,21 +15,30 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
+use super::setup::Setup;
 use super::usage::{BLOCK_BYTES, Usage, cpu_of};
 use crate::client::connection::{self, Channel};
+use crate::client::tls::{self, CredentialFiles, Credentials};
 
 /// How long a server may take to serve.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// One member, killed when dropped.
 pub struct Server {
-    pub(super) binary: String,
-    pub(super) data: PathBuf,
+    pub(super) launch: Launch,
     _directory: Option<tempfile::TempDir>,
+    pub(super) child: Child,
+}
+
+/// What a member's command line is made of.
+pub(super) struct Launch {
+    pub(super) binary: String,
+    pub(super) setup: Setup,
+    pub(super) data: PathBuf,
+    pub(super) credentials: Option<CredentialFiles>,
     name: String,
     ports: Ports,
     initial_cluster: String,
-    pub(super) child: Child,
 }
 
 #[derive(Clone, Copy)]
@@ -42,7 +51,7 @@ impl Server {
     /// Starts one member alone and waits until it answers a linearizable read.
     pub async fn start_one(binary: &str) -> anyhow::Result<Self> {
         let directory = tempfile::tempdir()?;
-        let mut servers = start(binary, directory.path(), 1)?;
+        let mut servers = start(binary, directory.path(), Setup::of(1))?;
         let mut server = servers.pop().context("one was started")?;
         server._directory = Some(directory);
         server.wait().await?;
@@ -51,7 +60,12 @@ impl Server {
 
     /// Where clients find it.
     pub fn endpoint(&self) -> String {
-        format!("127.0.0.1:{}", self.ports.client)
+        let scheme = if self.launch.setup.mutual_tls {
+            tls::SCHEME
+        } else {
+            ""
+        };
+        format!("{scheme}127.0.0.1:{}", self.launch.ports.client)
     }
 
     /// A connection to it.
@@ -67,7 +81,7 @@ impl Server {
     pub async fn restart(&mut self) -> anyhow::Result<Duration> {
         self.child.kill().await?;
         let started = Instant::now();
-        self.child = self.spawn()?;
+        self.child = self.launch.spawn()?;
         self.wait().await?;
         Ok(started.elapsed())
     }
@@ -76,7 +90,7 @@ impl Server {
     pub async fn stop_and_start(&mut self) -> anyhow::Result<Duration> {
         let stopped = Instant::now();
         self.stop().await?;
-        self.child = self.spawn()?;
+        self.child = self.launch.spawn()?;
         self.wait().await?;
         Ok(stopped.elapsed())
     }
@@ -119,7 +133,7 @@ impl Server {
     }
 
     fn has_ended(&self) -> String {
-        format!("{} {} has ended", self.binary, self.name)
+        format!("{} {} has ended", self.launch.binary, self.launch.name)
     }
 
     pub(super) async fn status(&self) -> anyhow::Result<StatusResponse> {
@@ -130,7 +144,7 @@ impl Server {
     /// What its database takes of the disk, and what of that it says it has in use; both in bytes.
     pub(super) async fn database_bytes(&self) -> anyhow::Result<(u64, u64)> {
         let in_use = self.status().await?.db_size_in_use;
-        let file = std::fs::metadata(self.data.join("member/snap/db"))?;
+        let file = std::fs::metadata(self.launch.data.join("member/snap/db"))?;
         Ok((file.blocks() * BLOCK_BYTES, in_use.try_into()?))
     }
 
@@ -155,27 +169,17 @@ impl Server {
             anyhow::ensure!(
                 Instant::now() < deadline,
                 "{} did not serve within {START_TIMEOUT:?}",
-                self.binary
+                self.launch.binary
             );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
-
-    pub(super) fn spawn(&self) -> anyhow::Result<Child> {
-        spawn(
-            &self.binary,
-            &self.data,
-            &self.name,
-            self.ports,
-            &self.initial_cluster,
-        )
-    }
 }
 
-pub(super) fn start(binary: &str, directory: &Path, members: usize) -> anyhow::Result<Vec<Server>> {
+pub(super) fn start(binary: &str, directory: &Path, setup: Setup) -> anyhow::Result<Vec<Server>> {
     // What was written and deleted before is not their business. The command is POSIX'; without it the disk may be busier.
     let _ = std::process::Command::new("sync").status();
-    let ports = free_ports(2 * members)?;
+    let ports = free_ports(2 * setup.members)?;
     let ports: Vec<Ports> = ports
         .chunks_exact(2)
         .map(|pair| Ports {
@@ -183,59 +187,71 @@ pub(super) fn start(binary: &str, directory: &Path, members: usize) -> anyhow::R
             peer: pair[1],
         })
         .collect();
+    let credentials = setup.mutual_tls.then(|| Credentials::shared()?.write(directory));
+    let credentials = credentials.transpose()?;
     let name = |number: usize| format!("m{number}");
     let all: Vec<String> = ports
         .iter()
         .enumerate()
-        .map(|(number, ports)| format!("{}=http://127.0.0.1:{}", name(number), ports.peer))
+        .map(|(number, ports)| format!("{}={}", name(number), url(setup, ports.peer)))
         .collect();
-    let initial_cluster = all.join(",");
     let servers = ports.iter().enumerate().map(|(number, ports)| {
-        let (name, data) = (name(number), directory.join(name(number)));
-        Ok(Server {
-            child: spawn(binary, &data, &name, *ports, &initial_cluster)?,
+        let launch = Launch {
             binary: binary.to_owned(),
-            data,
-            _directory: None,
-            name,
+            setup,
+            data: directory.join(name(number)),
+            credentials: credentials.clone(),
+            name: name(number),
             ports: *ports,
-            initial_cluster: initial_cluster.clone(),
+            initial_cluster: all.join(","),
+        };
+        Ok(Server {
+            child: launch.spawn()?,
+            launch,
+            _directory: None,
         })
     });
     servers.collect()
 }
 
-fn spawn(
-    binary: &str,
-    data: &Path,
-    name: &str,
-    ports: Ports,
-    initial_cluster: &str,
-) -> anyhow::Result<Child> {
-    let (client, peer) = (
-        format!("http://127.0.0.1:{}", ports.client),
-        format!("http://127.0.0.1:{}", ports.peer),
-    );
-    Command::new(binary)
-        .args(["--name", name, "--data-dir"])
-        .arg(data)
-        .args([
-            "--listen-client-urls",
-            &client,
-            "--advertise-client-urls",
-            &client,
-        ])
-        .args([
-            "--listen-peer-urls",
-            &peer,
-            "--initial-advertise-peer-urls",
-            &peer,
-        ])
-        .args(["--initial-cluster", initial_cluster])
-        .args(["--quota-backend-bytes", "17179869184", "--log-level", "error"])
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .kill_on_drop(true)
-        .spawn()
-        .with_context(|| format!("cannot start {binary}"))
+fn url(setup: Setup, port: u16) -> String {
+    let scheme = if setup.mutual_tls { tls::SCHEME } else { "http://" };
+    format!("{scheme}127.0.0.1:{port}")
+}
+
+impl Launch {
+    pub(super) fn spawn(&self) -> anyhow::Result<Child> {
+        let (client, peer) = (
+            url(self.setup, self.ports.client),
+            url(self.setup, self.ports.peer),
+        );
+        let mut command = Command::new(&self.binary);
+        command
+            .args(["--name", &self.name, "--data-dir"])
+            .arg(&self.data)
+            .args(["--listen-client-urls", &client])
+            .args(["--advertise-client-urls", &client])
+            .args(["--listen-peer-urls", &peer])
+            .args(["--initial-advertise-peer-urls", &peer])
+            .args(["--initial-cluster", &self.initial_cluster])
+            .args(["--quota-backend-bytes", &self.setup.quota_bytes.to_string()])
+            .args(["--log-level", "error"]);
+        if let Some(files) = &self.credentials {
+            for side in ["", "peer-"] {
+                command.arg(format!("--{side}client-cert-auth"));
+                command.arg(format!("--{side}trusted-ca-file")).arg(&files.ca);
+                command.arg(format!("--{side}cert-file")).arg(&files.certificate);
+                command.arg(format!("--{side}key-file")).arg(&files.key);
+            }
+        }
+        if let Some(workers) = self.setup.workers {
+            command.env("ETCD_WORKER_THREADS", workers.to_string());
+        }
+        command
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .kill_on_drop(true)
+            .spawn()
+            .with_context(|| format!("cannot start {}", self.binary))
+    }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Context;
 use procfs::process::Process;
 use procfs::{CpuTime, CurrentSI, KernelStats};
+use serde::Serialize;
 
 /// What files are counted in.
 pub(super) const BLOCK_BYTES: u64 = 512;
@@ -26,6 +27,57 @@ pub struct Usage {
 pub(super) fn cpu_of(process: &Process) -> anyhow::Result<Duration> {
     let stat = process.stat()?;
     Ok(duration_of(stat.utime + stat.stime))
+}
+
+/// The CPU time of a Kelson member, and of those of its threads that exist only once.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ThreadTimes {
+    all: Duration,
+    consensus: Duration,
+    storage: Duration,
+    wal: Duration,
+}
+
+/// The percentages of a member's CPU time that more workers cannot take over.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub struct ThreadShares {
+    /// The main thread, which runs consensus and apply.
+    pub consensus: f64,
+    /// The storage thread.
+    pub storage: f64,
+    /// The WAL thread.
+    pub wal: f64,
+}
+
+impl ThreadTimes {
+    pub(super) fn of(process: &Process) -> anyhow::Result<Self> {
+        let mut times = Self {
+            all: cpu_of(process)?,
+            ..Self::default()
+        };
+        // A thread of the blocking pool can end while they are listed.
+        for stat in process.tasks()?.filter_map(|task| task.ok()?.stat().ok()) {
+            let time = match stat.comm.as_str() {
+                _ if stat.pid == process.pid() => &mut times.consensus,
+                "kelson-storage" => &mut times.storage,
+                "kelson-wal" => &mut times.wal,
+                _ => continue,
+            };
+            *time = duration_of(stat.utime + stat.stime);
+        }
+        Ok(times)
+    }
+
+    /// Returns how the time since `before` is divided.
+    pub fn shares_since(self, before: Self) -> ThreadShares {
+        let all = self.all.saturating_sub(before.all);
+        let percent = |now: Duration, before| 100.0 * now.saturating_sub(before).div_duration_f64(all);
+        ThreadShares {
+            consensus: percent(self.consensus, before.consensus),
+            storage: percent(self.storage, before.storage),
+            wal: percent(self.wal, before.wal),
+        }
+    }
 }
 
 /// Returns the CPU time so far of this process and of the child processes that it has waited for.
@@ -121,6 +173,21 @@ mod tests {
         assert_eq!(at(175, 25).percent_stolen_since(at(100, 0)), 25.0);
         assert_eq!(at(100, 7).percent_stolen_since(at(100, 7)), 0.0);
         parse("intr 5").unwrap_err();
+    }
+
+    #[test]
+    fn thread_shares_are_of_the_time_between_two_readings() {
+        let at = |times: [u64; 4]| {
+            let [all, consensus, storage, wal] = times.map(Duration::from_secs);
+            ThreadTimes {
+                all,
+                consensus,
+                storage,
+                wal,
+            }
+        };
+        let shares = at([18, 13, 2, 1]).shares_since(at([10, 9, 0, 0]));
+        assert_eq!([shares.consensus, shares.storage, shares.wal], [50.0, 25.0, 12.5]);
     }
 
     #[test]

@@ -213,6 +213,6 @@ mod tests {
         assert_eq!(one.quantile_by_second(0.99), [millis(99), millis(7)]);
         assert_eq!(median(one.quantile_by_second(0.99)), Some(millis(99)));
         assert_eq!(one.quantile_by_second(0.0), [millis(1), millis(7)]);
-        assert_eq!(Summary::default().quantile_by_second(0.5), []);
+        assert_eq!(Summary::default().quantile_by_second(0.5), [Duration::ZERO; 0]);
     }
 }

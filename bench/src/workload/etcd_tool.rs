@@ -7,6 +7,8 @@ use std::time::Duration;
 use anyhow::Context;
 use tokio::process::Command;
 
+use crate::client::tls::CredentialFiles;
+
 /// What the tool said.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ToolReport {
@@ -24,11 +26,21 @@ pub struct ToolReport {
 pub async fn run(
     tool: &Path,
     endpoints: &[String],
+    credentials: Option<&CredentialFiles>,
     connections: usize,
     clients: usize,
     work: &[String],
 ) -> anyhow::Result<ToolReport> {
-    let output = Command::new(tool)
+    let mut command = Command::new(tool);
+    if let Some(files) = credentials {
+        command.arg("--cacert").arg(&files.ca);
+        command
+            .arg("--cert")
+            .arg(&files.certificate)
+            .arg("--key")
+            .arg(&files.key);
+    }
+    let output = command
         .args(["--endpoints", &endpoints.join(",")])
         .args([
             "--conns",

@@ -103,11 +103,24 @@ pub async fn measure(
         let gaps = failover::kill_leaders(cluster, *times).await?;
         return Ok(figures(&gaps.into(), Used::default()));
     }
+    if let Measured::Restart = &row.work {
+        let took = cluster.crash_and_recover(0).await?;
+        let outcome = Outcome {
+            quantiles: [took; 3],
+            ..Outcome::default()
+        };
+        return Ok(figures(&outcome, Used::default()));
+    }
     let prepared = prepare(row, rate, plan, &channels, filled).await?;
     cluster.reset_peak_memory()?;
-    let before = Used::so_far(cluster, &plan.directory)?;
+    let leader = match row.own_cluster.and_then(|setup| setup.workers) {
+        Some(_) => Some(cluster.leader().await?),
+        None => None,
+    };
+    let thread_times = || leader.map(|leader| cluster.thread_times(leader)).transpose();
+    let (before, threads_before) = (Used::so_far(cluster, &plan.directory)?, thread_times()?);
     let mut outcome = perform(cluster, row, rate, plan, &channels, prepared.nodes).await?;
-    let after = Used::so_far(cluster, &plan.directory)?;
+    let (after, threads) = (Used::so_far(cluster, &plan.directory)?, thread_times()?);
     let (file_bytes, database_over_used) = (cluster.file_bytes()?, cluster.database_over_used().await?);
     // What the machine alone makes of a p99 takes a minute or two to find out.
     let wants_bound = |over_calm: Option<f64>, most| !plan.goals_only || over_calm > Some(most);
@@ -142,6 +155,9 @@ pub async fn measure(
     Ok(Figures {
         files_mib: file_bytes >> 20,
         database_over_used,
+        thread_shares: threads
+            .zip(threads_before)
+            .map(|(after, before)| after.shares_since(before)),
         ..figures(&outcome, after.since(&before))
     })
 }
@@ -305,7 +321,9 @@ async fn perform(
         }
         Measured::Tool { words, clients } => {
             let tool = plan.tool.as_deref().context("the tool's rows need the tool")?;
-            let report = etcd_tool::run(tool, &cluster.endpoints(), row.connections, *clients, words).await?;
+            let (endpoints, credentials) = (cluster.endpoints(), cluster.credentials());
+            let report =
+                etcd_tool::run(tool, &endpoints, credentials, row.connections, *clients, words).await?;
             Outcome {
                 rate: report.rate,
                 count: report.count,
@@ -374,7 +392,7 @@ async fn perform(
                 ..summary.into()
             }
         }
-        Measured::LeaderKilled(_) => anyhow::bail!("measured apart"),
+        Measured::LeaderKilled(_) | Measured::Restart => anyhow::bail!("measured apart"),
     })
 }
 
@@ -495,6 +513,7 @@ fn figures(outcome: &Outcome, used: Used) -> Figures {
         disk_meanwhile: outcome.disk_meanwhile,
         disk_at_rest: outcome.disk_at_rest,
         caught_up_rate: outcome.caught_up_rate,
+        thread_shares: None,
         errors: outcome.errors,
         percent_stolen: used.percent_stolen,
     }

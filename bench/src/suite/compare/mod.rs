@@ -24,6 +24,7 @@ use self::rows::{Filled, Measured, Row, describe, is_named, rows};
 use crate::calibration::Calibration;
 use crate::calibration::null_cluster::{BesideRow, ToolRow};
 use crate::cluster::Cluster;
+use crate::cluster::setup::Setup;
 
 /// Members of each cluster.
 const MEMBERS: usize = 3;
@@ -50,10 +51,22 @@ pub struct Plan {
     /// Whether what no goal needs is left out, which takes twenty minutes: rows without one, server B's run of those in which a
     /// server is held against itself, and the bounds of such goals if they are met.
     pub goals_only: bool,
+    /// Whether all clusters use mutual TLS, for clients and peers.
+    pub mutual_tls: bool,
     /// Which of the rows, by name; empty: all.
     pub rows: Vec<String>,
     /// Where clusters keep their data, and the report goes.
     pub directory: PathBuf,
+}
+
+impl Plan {
+    /// The setup of the clusters that rows share.
+    fn setup(&self) -> Setup {
+        Setup {
+            mutual_tls: self.mutual_tls,
+            ..Setup::of(MEMBERS)
+        }
+    }
 }
 
 /// Compares and writes `report.md` and `report.json`. Rows that failed are no error before everything else
@@ -75,7 +88,7 @@ pub async fn compare(plan: &Plan) -> anyhow::Result<Report> {
         calibration,
         rows: rows
             .iter()
-            .map(|row| RowReport::new(row.name, &describe(row)))
+            .map(|row| RowReport::new(row.name, &describe(row, plan)))
             .collect(),
         growth: Vec::new(),
         failures: Vec::new(),
@@ -116,24 +129,31 @@ async fn measure_pair(plan: &Plan, rows: &[Row], pair: usize, report: &mut Repor
             continue;
         };
         for side in [latest, 1 - latest] {
-            if side == 1 && row.is_judged_alone() && plan.goals_only {
+            if side == 1 && (row.is_only_for_a() || (row.is_judged_alone() && plan.goals_only)) {
                 continue;
             }
             let (begun, name) = (Instant::now(), ["A", "B"][side]);
             if row.wants_fresh_cluster() {
                 running = [None, None];
             }
-            if side != latest
+            if (side != latest || row.own_cluster.is_some())
                 && let Some(other) = &running[latest]
             {
                 other.cluster.wait_until_idle().await?;
             }
             latest = side;
-            let here = match &mut running[side] {
+            let mut own = None;
+            let slot = if row.own_cluster.is_some() {
+                &mut own
+            } else {
+                &mut running[side]
+            };
+            let here = match slot {
                 Some(here) => here,
                 none => {
                     let binary = [&plan.a, &plan.b][side];
-                    let cluster = Cluster::start(binary, MEMBERS, &plan.directory).await?;
+                    let setup = row.own_cluster.unwrap_or(plan.setup());
+                    let cluster = Cluster::start_with(binary, setup, &plan.directory).await?;
                     none.insert(Running {
                         cluster,
                         filled: None,
@@ -167,7 +187,8 @@ struct Running {
 
 fn tool_rows<'a>(plan: &'a Plan, rows: &'a [Row]) -> Vec<ToolRow<'a>> {
     let tool_row = |row: &'a Row| match &row.work {
-        Measured::Tool { words, clients } => Some(ToolRow {
+        // The null server has no TLS.
+        Measured::Tool { words, clients } if row.own_cluster.is_none() && !plan.mutual_tls => Some(ToolRow {
             name: row.name,
             tool: plan.tool.as_deref()?,
             words,

@@ -5,13 +5,20 @@ use std::path::Path;
 
 use super::goals;
 use super::results::{Figures, Report, RowReport, Spread};
+use crate::cluster::usage::ThreadShares;
 
 impl fmt::Display for Figures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{:.0}/s, p50 {} us, p99 {} us, CPU {:.0} us, {} errors",
-            self.rate, self.p50_us, self.p99_us, self.cpu_us, self.errors
+            "{:.0}/s, p50 {} us, p99 {} us, CPU {:.0} us, peak {} MiB, files {} MiB, {} errors",
+            self.rate,
+            self.p50_us,
+            self.p99_us,
+            self.cpu_us,
+            self.peak_resident_mib,
+            self.files_mib,
+            self.errors
         )
     }
 }
@@ -52,6 +59,22 @@ impl fmt::Display for Report {
                 if let Some(rate) = caught_up(side).filter(|rate| !rate.is_nan()) {
                     write!(f, "; that one was told {rate:.0} events/s by {name}")?;
                 }
+            }
+            let share = |of: fn(ThreadShares) -> f64| {
+                let median = row.median(0, |figures| figures.thread_shares.map_or(f64::NAN, of));
+                median.filter(|percent| !percent.is_nan())
+            };
+            let shares = [
+                share(|of| of.consensus),
+                share(|of| of.storage),
+                share(|of| of.wal),
+            ];
+            if let [Some(consensus), Some(storage), Some(wal)] = shares {
+                write!(
+                    f,
+                    "; of the leader's CPU, {consensus:.1}% was on the consensus thread, {storage:.1}% on the storage \
+                     thread and {wal:.1}% on the WAL thread"
+                )?;
             }
             for run in row.pairs.iter().flatten().flatten() {
                 if let (Some(meanwhile), Some(at_rest)) = (run.disk_meanwhile, run.disk_at_rest) {

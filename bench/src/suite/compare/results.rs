@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use crate::calibration::Calibration;
 use crate::calibration::disk::DiskTail;
+use crate::cluster::usage::ThreadShares;
 use crate::stats::ratio::middle;
 use crate::suite::growth::Growth;
 
@@ -51,6 +52,8 @@ pub struct Figures {
     pub disk_at_rest: Option<DiskTail>,
     /// Events a second that a watcher was told who caught up meanwhile.
     pub caught_up_rate: Option<f64>,
+    /// How the leader's CPU time was divided among its threads, in the rows that set a number of workers.
+    pub thread_shares: Option<ThreadShares>,
     /// Requests that failed.
     pub errors: u64,
     /// Of a hundred parts of the machine's processor time, those that its host gave to other machines meanwhile.
@@ -182,6 +185,7 @@ pub(crate) mod tests {
             disk_meanwhile: None,
             disk_at_rest: None,
             caught_up_rate: None,
+            thread_shares: None,
             errors: 0,
             percent_stolen: 0.0,
         }

@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use super::{MEMBERS, Plan, goals};
+use super::{Plan, goals};
 use crate::cluster::Cluster;
+use crate::cluster::setup::Setup;
 use crate::workload::kv::{Length, Load, Work};
 use crate::workload::lease_expiry::Expiry;
 use crate::workload::list::ListMode;
@@ -15,6 +16,9 @@ const LEADER_KILLS: u32 = 3;
 
 /// The row that others take their rate from.
 const SATURATING: &str = "P1 put";
+
+/// The row of the load that most clusters have.
+const ORDINARY_DAY: &str = "P18 ordinary day";
 
 /// Keys, and bytes of their values.
 pub type Filled = Option<(u64, usize)>;
@@ -27,6 +31,8 @@ pub struct Row {
     pub to: To,
     /// What must be there before.
     pub filled: Filled,
+    /// The setup of a cluster that is started for this row alone; `None` if it shares one with other rows.
+    pub own_cluster: Option<Setup>,
 }
 
 impl Row {
@@ -48,7 +54,15 @@ impl Row {
 
     /// Whether a pair of it takes a minute or more, so that fewer pairs must do.
     pub fn is_heavy(&self) -> bool {
-        self.is_judged_alone() || matches!(self.work, Measured::List(_) | Measured::Expiry(_))
+        self.is_judged_alone()
+            || self.name == ORDINARY_DAY
+            || matches!(self.work, Measured::List(_) | Measured::Expiry(_))
+    }
+
+    /// Whether it says nothing about server B: it counts Kelson's threads, or its goal is a time of A's.
+    pub fn is_only_for_a(&self) -> bool {
+        matches!(self.work, Measured::Restart)
+            || self.own_cluster.is_some_and(|setup| setup.workers.is_some())
     }
 
     /// Whether it begins with a cluster of its own: a compaction finds what the row says then, and not what all rows before it
@@ -114,6 +128,8 @@ pub enum Measured {
     List(ListMode),
     /// Killing the leader so often.
     LeaderKilled(u32),
+    /// `kill -9` of a member as soon as it is filled; latency is the time until it serves again.
+    Restart,
     /// Nothing at all; CPU is that of a second.
     Idle(Duration),
     /// A load while everything below the present revision is compacted.
@@ -148,6 +164,7 @@ pub fn rows(plan: &Plan) -> Vec<Row> {
         connections,
         to: To::All,
         filled: None,
+        own_cluster: None,
     };
     let few = |load: Load| Load { keys: 10_000, ..load };
     let filled = |row: Row| Row {
@@ -217,10 +234,63 @@ pub fn rows(plan: &Plan) -> Vec<Row> {
         connections: 10,
         to: To::All,
         filled,
+        own_cluster: None,
     };
     let compaction = |load, at_half_of| Measured::Compaction { load, at_half_of };
     let everything = Some((many.max(1), 256));
+    let own = |setup, row: Row| Row {
+        own_cluster: Some(setup),
+        ..row
+    };
+    let secure = Setup {
+        mutual_tls: true,
+        ..plan.setup()
+    };
+    let four_workers = Setup {
+        workers: Some(4),
+        ..secure
+    };
+    let objects = |work, clients| Load {
+        keys: 20_000,
+        value_bytes: 2048,
+        ..load(work, clients)
+    };
+    let ordinary_day = Load {
+        rate: Some(500.0),
+        length: Length::Time(Duration::from_secs(60).mul_f64(plan.scale)),
+        ..objects(Work::Put, 64)
+    };
+    let object_gets = Row {
+        filled: Some((20_000, 2048)),
+        ..row(
+            "P17 get 2 KiB, 4 workers",
+            objects(Work::Get { serializable: false }, 1000),
+            48,
+        )
+    };
+    let restart = scene(
+        "P20 kill -9 after a bulk load",
+        Measured::Restart,
+        Some((5 * many.max(1), 256)),
+    );
     let mut rows = vec![
+        own(four_workers, object_gets),
+        own(
+            four_workers,
+            row("P17 put 2 KiB, 4 workers", objects(Work::Put, 1000), 48),
+        ),
+        own(plan.setup(), row(ORDINARY_DAY, ordinary_day, 12)),
+        own(
+            plan.setup(),
+            scene("P19 empty member", Measured::Idle(time), None),
+        ),
+        own(
+            Setup {
+                members: 1,
+                ..plan.setup()
+            },
+            restart,
+        ),
         scene("P16 idle", Measured::Idle(time), None),
         // While no load has left freed memory behind, in which watchers would seem to take none.
         Row {
@@ -283,12 +353,17 @@ pub fn rows(plan: &Plan) -> Vec<Row> {
             connections,
             to: To::All,
             filled,
+            own_cluster: None,
         };
         let put = "put --key-size 32 --val-size 256 --key-space-size 1000000 --total 45000";
         let put_few = "put --key-size 32 --val-size 256 --key-space-size 1000000 --total 20000";
         let get = |consistency| format!("range bench/000000000007 --consistency {consistency} --total 35000");
         rows.extend([
             tool("P1 put, etcd's tool", 1000, 10, put, None),
+            own(
+                secure,
+                tool("P1 put, etcd's tool, mutual TLS", 1000, 10, put, None),
+            ),
             tool("P2 put, etcd's tool", 64, 8, put_few, None),
             tool(
                 "P5 get linearizable, etcd's tool",
@@ -334,7 +409,7 @@ pub fn is_named(name: &str, wanted: &str) -> bool {
     rest.is_some_and(|rest| !rest.starts_with(|next: char| next.is_ascii_alphanumeric()))
 }
 
-pub fn describe(row: &Row) -> String {
+pub fn describe(row: &Row, plan: &Plan) -> String {
     let what = match &row.work {
         Measured::Load {
             load,
@@ -367,6 +442,10 @@ pub fn describe(row: &Row) -> String {
         Measured::LeaderKilled(times) => format!(
             "kill -9 of the leader, {times} times; latency is the longest time without an acknowledged write"
         ),
+        Measured::Restart => format!(
+            "kill -9 right after loading {} keys; latency is the time until the member serves again",
+            row.filled.unwrap_or_default().0
+        ),
         Measured::Idle(time) => format!("nothing for {time:?}; CPU is of all members for each second"),
         Measured::Compaction { load, at_half_of } => {
             format!(
@@ -376,11 +455,12 @@ pub fn describe(row: &Row) -> String {
         }
     };
     let to = match row.to {
-        To::All => format!("{MEMBERS} members"),
-        To::Leader => "the leader".to_owned(),
-        To::Follower => "a follower".to_owned(),
+        To::All => "",
+        To::Leader => "the leader of ",
+        To::Follower => "a follower of ",
     };
-    format!("{what}; {} connections to {to}", row.connections)
+    let setup = row.own_cluster.unwrap_or(plan.setup());
+    format!("{what}; {} connections to {to}{setup}", row.connections)
 }
 
 fn at_half(of: Option<&str>) -> String {

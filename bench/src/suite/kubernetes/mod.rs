@@ -3,9 +3,11 @@
 //! The load consists of node lease renewals, node status updates, pod lifecycles, events attached to leases,
 //! reads that bypass the watch cache, a watch on every resource, periodic compaction, and, once, the lists of
 //! a restarting apiserver. Requests are sent at the rates that the cluster's size implies, and latency is
-//! measured from each request's scheduled time.
+//! measured from each request's scheduled time. A run can also begin with bulk data, and include a backup and a
+//! restart.
 
 mod api;
+mod preload;
 mod watching;
 
 use std::path::PathBuf;
@@ -19,12 +21,13 @@ use tokio::time::Instant;
 use crate::client::connection;
 use crate::client::rpc;
 use crate::cluster::Cluster;
+use crate::cluster::setup::Setup;
 use crate::cluster::usage::disk_written;
+use crate::workload::kv;
 
 use api::{Api, Kind};
 use watching::Watchers;
 
-const MEMBERS: usize = 3;
 /// Connections of an apiserver: one for each of the larger resources and one for all others, about.
 const CONNECTIONS: usize = 12;
 /// Requests of one stream of work that may be under way at once.
@@ -57,6 +60,14 @@ pub struct Plan {
     pub event_ttl: Duration,
     /// So often what is older than the last time is compacted.
     pub compaction: Duration,
+    /// Members of the store.
+    pub members: usize,
+    /// Bytes of values that are loaded first.
+    pub preload_bytes: u64,
+    /// Whether a backup begins after a quarter of the time.
+    pub backup: bool,
+    /// Whether a member is killed and restarted at the end.
+    pub restart: bool,
     /// Where clusters keep their data.
     pub directory: PathBuf,
 }
@@ -90,7 +101,7 @@ pub async fn run(plan: &Plan) -> anyhow::Result<()> {
     println!(
         "{} nodes, each renews its lease every {RENEWAL_PERIOD} s and tells its status every {STATUS_PERIOD} s; {} pods stay, \
          {}/s live for {POD_ENDS} s with {} writes and {} events (gone after {:?}); {READS_PER_SECOND} gets and probes a second \
-         each; compaction every {:?}; {:?} in all, three members, {CONNECTIONS} connections; latencies from when a request was \
+         each; compaction every {:?}; {:?} in all, {} members, {CONNECTIONS} connections; latencies from when a request was \
          due, of watches from when its write was\n",
         plan.nodes,
         plan.pods,
@@ -100,6 +111,7 @@ pub async fn run(plan: &Plan) -> anyhow::Result<()> {
         plan.event_ttl,
         plan.compaction,
         plan.time,
+        plan.members,
     );
     for binary in &plan.servers {
         let name = binary.rsplit('/').next().unwrap_or(binary);
@@ -109,7 +121,9 @@ pub async fn run(plan: &Plan) -> anyhow::Result<()> {
 }
 
 async fn live(name: &str, binary: &str, plan: &Plan) -> anyhow::Result<()> {
-    let cluster = Cluster::start(binary, MEMBERS, &plan.directory).await?;
+    let mut setup = Setup::of(plan.members);
+    setup.quota_bytes += 2 * plan.preload_bytes;
+    let mut cluster = Cluster::start_with(binary, setup, &plan.directory).await?;
     let channels = connection::connect(&cluster.endpoints(), CONNECTIONS).await?;
     #[expect(
         clippy::cast_possible_truncation,
@@ -119,6 +133,10 @@ async fn live(name: &str, binary: &str, plan: &Plan) -> anyhow::Result<()> {
     let lives = (plan.time.as_secs_f64() * plan.pods_per_second).ceil() as u64;
     let api = Arc::new(Api::new(channels.clone(), plan, lives));
     let begun = Instant::now();
+    if plan.preload_bytes > 0 {
+        let keys = preload::preload(&channels, plan.preload_bytes).await?;
+        println!("{name}: preloaded {keys} keys in {:.0?}", begun.elapsed());
+    }
     api.fill(plan).await?;
     eprintln!(
         "{name}: {} nodes and {} pods after {:.0?}",
@@ -137,8 +155,9 @@ async fn live(name: &str, binary: &str, plan: &Plan) -> anyhow::Result<()> {
     let lists = restart_of_an_apiserver(&api, start + plan.time / 2);
     let compactions = compact(&api, plan, start);
     let progress = print_progress(name, &api, start, plan.time);
-    let (lists, compactions, ()) = tokio::join!(lists, compactions, progress);
-    let (lists, compactions) = (lists?, compactions?);
+    let backup = back_up(name, &cluster, plan, start);
+    let (lists, compactions, backup, ()) = tokio::join!(lists, compactions, backup, progress);
+    let (lists, compactions, ()) = (lists?, compactions?, backup?);
     while let Some(done) = work.join_next().await {
         done?;
     }
@@ -174,6 +193,27 @@ async fn live(name: &str, binary: &str, plan: &Plan) -> anyhow::Result<()> {
             _ => "nobody knows how much was".to_owned(),
         },
     );
+    if plan.restart {
+        let took = cluster.crash_and_recover(0).await?;
+        println!("{name}: served {took:.2?} after kill -9\n");
+    }
+    Ok(())
+}
+
+/// Streams a snapshot from the first member, on a thread of its own, if the plan has a backup.
+async fn back_up(name: &str, cluster: &Cluster, plan: &Plan, start: Instant) -> anyhow::Result<()> {
+    if plan.backup {
+        let (endpoints, due) = (cluster.endpoints(), start + plan.time / 4);
+        tokio::time::sleep_until(due).await;
+        let bytes =
+            kv::beside(async move || rpc::backup(&connection::connect(&endpoints, 1).await?[0]).await)
+                .await?;
+        println!(
+            "{name}: a backup of {} MiB took {:.1?}",
+            bytes >> 20,
+            due.elapsed()
+        );
+    }
     Ok(())
 }
 

@@ -5,6 +5,7 @@ pub mod growth;
 
 use std::fmt;
 
+use super::MEMBERS;
 use super::results::{Figures, RowReport};
 use crate::calibration::Calibration;
 
@@ -30,6 +31,8 @@ enum Wanted {
     TimesAtMost(f64),
     /// A's figure itself; the worst of all runs.
     AtMost(f64),
+    /// A's figure itself; the median of all runs.
+    MedianAtMost(f64),
 }
 
 const RATE: fn(&Figures) -> f64 = |figures| figures.rate;
@@ -42,6 +45,10 @@ const PEAK: fn(&Figures) -> f64 = |figures| figures.peak_resident_mib as f64;
 const DATABASE: fn(&Figures) -> f64 = |figures| figures.database_over_used;
 const OVER_CALM: fn(&Figures) -> f64 = |figures| figures.p99_over_calm.unwrap_or(f64::NAN);
 const PUTS_OVER_CALM: fn(&Figures) -> f64 = |figures| figures.put_p99_over_calm.unwrap_or(f64::NAN);
+const FILES: fn(&Figures) -> f64 = |figures| figures.files_mib as f64;
+const FILES_EACH: fn(&Figures) -> f64 = |figures| figures.files_mib as f64 / MEMBERS as f64;
+const CONSENSUS: fn(&Figures) -> f64 =
+    |figures| figures.thread_shares.map_or(f64::NAN, |shares| shares.consensus);
 const GROWN: fn(&Figures) -> f64 = |figures| figures.grown_mib as f64;
 const GROWN_EACH: fn(&Figures) -> f64 = |figures| figures.grown_bytes_each;
 
@@ -57,7 +64,8 @@ fn goals() -> Vec<Goal> {
     let cpu = |row, times| goal(row, "CPU", CPU, Wanted::TimesAtMost(times));
     let p99 = |row, times| goal(row, "p99", P99, Wanted::TimesAtMost(times));
     let mut goals = vec![
-        rate("P1 put, etcd's tool", 3.0),
+        rate("P1 put, etcd's tool", 3.5),
+        rate("P1 put, etcd's tool, mutual TLS", 3.0),
         cpu("P1 put, etcd's tool", 0.25),
         rate("P2 put, etcd's tool", 3.0),
         cpu("P2 put, etcd's tool", 0.33),
@@ -65,7 +73,7 @@ fn goals() -> Vec<Goal> {
         goal("P3 put to a follower", "p50", P50, Wanted::TimesAtMost(0.5)),
         p99("P4 put at half", 0.3),
         goal("P4 put at half", "p99.9", P999, Wanted::TimesAtMost(0.2)),
-        rate("P5 get linearizable, etcd's tool", 1.8),
+        rate("P5 get linearizable, etcd's tool", 2.0),
         cpu("P5 get linearizable, etcd's tool", 0.4),
         rate("P5 get serializable, etcd's tool", 1.5),
         cpu("P5 get serializable, etcd's tool", 0.4),
@@ -126,6 +134,38 @@ fn goals() -> Vec<Goal> {
         rate("P15 node leases of 100 k", 3.0),
         cpu("P16 idle", 1.0),
         goal("P16 idle", "peak MiB", PEAK, Wanted::TimesAtMost(0.5)),
+        goal(
+            "P17 get 2 KiB, 4 workers",
+            "% on the consensus thread",
+            CONSENSUS,
+            Wanted::MedianAtMost(15.0),
+        ),
+        goal(
+            "P17 put 2 KiB, 4 workers",
+            "% on the consensus thread",
+            CONSENSUS,
+            Wanted::MedianAtMost(45.0),
+        ),
+        cpu("P18 ordinary day", 0.4),
+        goal("P18 ordinary day", "peak MiB", PEAK, Wanted::TimesAtMost(1.0)),
+        goal(
+            "P18 ordinary day",
+            "data directory",
+            FILES,
+            Wanted::TimesAtMost(0.8),
+        ),
+        goal(
+            "P19 empty member",
+            "data directory, MiB",
+            FILES_EACH,
+            Wanted::AtMost(32.0),
+        ),
+        goal(
+            "P20 kill -9 after a bulk load",
+            "time to serving, us",
+            P50,
+            Wanted::MedianAtMost(2_500_000.0),
+        ),
     ]);
     goals
 }
@@ -140,7 +180,7 @@ impl fmt::Display for Wanted {
         match self {
             Self::TimesAtLeast(times) => write!(f, "at least {times}x"),
             Self::TimesAtMost(times) => write!(f, "at most {times}x"),
-            Self::AtMost(most) => write!(f, "at most {most}"),
+            Self::AtMost(most) | Self::MedianAtMost(most) => write!(f, "at most {most}"),
         }
     }
 }
@@ -157,6 +197,10 @@ impl Goal {
             Wanted::TimesAtMost(most) => {
                 let times = row.median_ratio(self.of)?;
                 (times, times <= most)
+            }
+            Wanted::MedianAtMost(most) => {
+                let median = row.median(0, self.of)?;
+                (median, median <= most)
             }
             Wanted::AtMost(most) => {
                 let runs = row.pairs.iter().filter_map(|pair| pair[0].as_ref());
@@ -242,7 +286,7 @@ mod tests {
     #[test]
     fn goals_are_judged_by_medians_of_ratios_and_by_the_worst_run() {
         let mut puts = RowReport::new("P1 put, etcd's tool", "");
-        for (pair, (a, b)) in [(31.0, 10.0), (10.0, 10.0), (33.0, 10.0)].into_iter().enumerate() {
+        for (pair, (a, b)) in [(36.0, 10.0), (10.0, 10.0), (38.0, 10.0)].into_iter().enumerate() {
             puts.add(pair, 0, figures(a));
             puts.add(pair, 1, figures(b));
         }
@@ -258,7 +302,7 @@ mod tests {
         };
         let table = table(&[puts, list], &calibration);
         assert!(
-            table.contains("| P1 put, etcd's tool | rate | at least 3x | 3.10 | met | 4.20 |"),
+            table.contains("| P1 put, etcd's tool | rate | at least 3.5x | 3.60 | met | 4.20 |"),
             "{table}"
         );
         assert!(table.contains("| P1 put, etcd's tool | CPU | at most 0.25x | 1.00 | **not met** | - |"));
