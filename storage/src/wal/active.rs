@@ -81,6 +81,7 @@ impl Active {
         let segment = Segment {
             number: header.number,
             identity,
+            bytes: header.sectors * SECTOR_BYTES as u64,
             path,
             file: spare.file,
         };

@@ -15,12 +15,14 @@
 //! | `sector` | Stamps that distinguish unwritten sectors from corrupt ones |
 //! | `record`, `segment` | The encoding of a record; the name and header of a file |
 //! | `active`, `spares` | The segment being written; preallocated segments |
+//! | `growth` | The size of new segments |
 //! | `reader` | Entry lookup and reads |
 //! | `open`, `recovery` | Startup |
 //!
 //! `docs/internals/file-format.md` specifies the format.
 
 mod active;
+mod growth;
 mod open;
 mod reader;
 mod record;
@@ -265,7 +267,9 @@ impl Wal {
     pub fn keep_up(&mut self) -> Result<(), Fault> {
         self.guarded(|wal| {
             wal.release_one()?;
-            wal.spares.shrink_step()?;
+            if !wal.spares.shrink_step()? && wal.has_surplus() && wal.front_is_free() {
+                wal.retire_front()?;
+            }
             wal.spares.reserve()
         })
     }
@@ -455,13 +459,34 @@ impl Wal {
         purged && Arc::strong_count(&front.segment) == ours
     }
 
+    /// Returns the bytes of the closed segments whose entries are all purged, and those of the other segments.
+    fn free_and_live_bytes(&self) -> (u64, u64) {
+        let (mut free, mut live) = (0, self.active.bytes());
+        for closed in &self.closed {
+            let is_purged = next_index(closed.last) <= next_index(self.purged_durably);
+            *(if is_purged { &mut free } else { &mut live }) += closed.bytes;
+        }
+        (free, live)
+    }
+
+    /// Whether more segments are purged than the log will reuse soon, as after a follower has caught up.
+    fn has_surplus(&self) -> bool {
+        let (free, live) = self.free_and_live_bytes();
+        free > live.max(self.options.segment_bytes)
+    }
+
     /// Makes the oldest segment a spare if it is not needed and a spare is. One at a time, in order and durably, so
     /// that the segments left never have a gap.
     fn release_one(&mut self) -> Result<(), Fault> {
+        self.spares.follow(self.free_and_live_bytes().1);
         if !self.spares.wanted() || !self.front_is_free() {
             return Ok(());
         }
-        if self.closed.front().map(|front| front.bytes) != Some(self.options.segment_bytes) {
+        if !self
+            .closed
+            .front()
+            .is_some_and(|front| self.spares.can_use(front.bytes))
+        {
             return self.retire_front();
         }
         let path = self.spares.new_path();

@@ -8,11 +8,12 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 
 use super::active::Active;
+use super::growth::Growth;
 use super::reader::Table;
 use super::record::State;
 use super::segment::{Header, Name};
 use super::spares::Spares;
-use super::{Recovered, SEGMENT_BYTES_MIN, Wal, WalOptions, recovery, sector};
+use super::{Recovered, Wal, WalOptions, recovery};
 use crate::disk::{Disk, DiskFile};
 use crate::error::Fault;
 use crate::mutant;
@@ -26,11 +27,28 @@ impl Wal {
     /// belongs to another member or cluster, or has a newer format; [`Fault::Damaged`] when bytes are not as written;
     /// [`Fault::Io`] when the disk fails.
     pub fn open(disk: Arc<dyn Disk>, options: WalOptions, create: bool) -> Result<(Self, Recovered), Fault> {
-        let mut options = options;
-        options.segment_bytes = options
-            .segment_bytes
-            .max(SEGMENT_BYTES_MIN)
-            .next_multiple_of(sector::SECTOR_BYTES as u64);
+        let growth = Growth::fixed(options.segment_bytes);
+        Self::open_with(disk, options, growth, create)
+    }
+
+    /// Opens the log like [`Wal::open`]. New segments have an eighth of `options.segment_bytes` while the log is
+    /// short, and reach that size once it fills four of them.
+    pub fn open_growing(
+        disk: Arc<dyn Disk>,
+        options: WalOptions,
+        create: bool,
+    ) -> Result<(Self, Recovered), Fault> {
+        let growth = Growth::up_to(options.segment_bytes);
+        Self::open_with(disk, options, growth, create)
+    }
+
+    fn open_with(
+        disk: Arc<dyn Disk>,
+        mut options: WalOptions,
+        growth: Growth,
+        create: bool,
+    ) -> Result<(Self, Recovered), Fault> {
+        options.segment_bytes = growth.most;
         let directory = options.directory.clone();
         if !create && !Self::try_exists(&*disk, &directory)? {
             return Err(Fault::Unusable {
@@ -52,9 +70,9 @@ impl Wal {
             .map_err(|error| Fault::io("sync", &directory, error))?;
         let numbers = recovery::segment_numbers(&names);
         if numbers.is_empty() {
-            Self::create(disk, options, lock, &names)
+            Self::create(disk, options, growth, lock, &names)
         } else {
-            Self::recover(disk, options, lock, &names, &numbers)
+            Self::recover(disk, options, growth, lock, &names, &numbers)
         }
     }
 
@@ -78,10 +96,11 @@ impl Wal {
     fn create(
         disk: Arc<dyn Disk>,
         options: WalOptions,
+        growth: Growth,
         lock: Arc<dyn DiskFile>,
         names: &[String],
     ) -> Result<(Self, Recovered), Fault> {
-        let mut spares = Spares::open(Arc::clone(&disk), &options, names, 0)?;
+        let mut spares = Spares::open(Arc::clone(&disk), &options, growth, names, 0)?;
         let spare = spares.take_first()?;
         let header = Header {
             cluster_id: options.cluster_id,
@@ -120,12 +139,13 @@ impl Wal {
     fn recover(
         disk: Arc<dyn Disk>,
         options: WalOptions,
+        growth: Growth,
         lock: Arc<dyn DiskFile>,
         names: &[String],
         numbers: &[u64],
     ) -> Result<(Self, Recovered), Fault> {
         let replay = recovery::replay(&*disk, &options, numbers)?;
-        let spares = Spares::open(Arc::clone(&disk), &options, names, replay.generation)?;
+        let spares = Spares::open(Arc::clone(&disk), &options, growth, names, replay.generation)?;
         let last = replay.table.last();
         let recovered = Recovered {
             // M11: the member may vote twice in one term.

@@ -85,7 +85,21 @@ impl Table {
 
     fn newest_beyond_files(&self, files: u64) -> Option<u64> {
         let (newest, _) = self.segments.last_key_value()?;
-        let too_old = newest.checked_sub(files)?;
+        self.newest_up_to_segment(newest.checked_sub(files)?)
+    }
+
+    fn newest_beyond_bytes(&self, bytes: u64) -> Option<u64> {
+        let mut total = 0;
+        let mut closed = self.segments.values().rev().skip(1);
+        let too_old = closed.find(|segment| {
+            total += segment.bytes;
+            total > bytes
+        })?;
+        self.newest_up_to_segment(too_old.number)
+    }
+
+    /// Returns the newest entry in the segments up to `too_old`, but never the last entry of the log.
+    fn newest_up_to_segment(&self, too_old: u64) -> Option<u64> {
         let count = self.entries.partition_point(|entry| entry.segment <= too_old);
         let count = count.min(self.entries.len().saturating_sub(1)) as u64;
         count.checked_sub(1).map(|place| self.first() + place)
@@ -138,6 +152,12 @@ struct Run {
 }
 
 impl WalReader {
+    /// Returns the index up to which the log must be purged so that its closed segments take at most `bytes`, or
+    /// `None` if they do. The newest entry is always kept.
+    pub fn newest_beyond_bytes(&self, bytes: u64) -> Option<u64> {
+        self.table.lock().newest_beyond_bytes(bytes)
+    }
+
     /// The entries from index `from` up to but not including `to_exclusive`, as many as are there without a gap and
     /// fit `max_bytes` of payload; at least one if the one at `from` is there. Only flushed entries are there.
     ///

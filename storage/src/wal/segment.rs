@@ -65,6 +65,8 @@ impl Name {
 pub(super) struct Segment {
     pub(super) number: u64,
     pub(super) identity: Identity,
+    /// Length of the file.
+    pub(super) bytes: u64,
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn DiskFile>,
 }
@@ -233,6 +235,7 @@ pub(super) fn open(
     let segment = Segment {
         number,
         identity,
+        bytes: header.sectors * SECTOR_BYTES as u64,
         path,
         file,
     };

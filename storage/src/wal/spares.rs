@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::WalOptions;
+use super::growth::Growth;
 use super::sector::{Generation, SECTOR_BYTES};
 use super::segment::{self, Name};
 use crate::disk::{Disk, DiskFile};
@@ -47,6 +48,8 @@ struct Unfilled {
 pub(super) struct Spares {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
+    growth: Growth,
+    /// Size of the next new file.
     segment_bytes: u64,
     ready: Vec<Spare>,
     /// Enough to make up for the ready ones that are missing, if the log is under load.
@@ -67,13 +70,15 @@ impl Spares {
     pub(super) fn open(
         disk: Arc<dyn Disk>,
         options: &WalOptions,
+        growth: Growth,
         names: &[String],
         generation: u32,
     ) -> Result<Self, Fault> {
         let mut spares = Self {
             disk,
             directory: options.directory.clone(),
-            segment_bytes: options.segment_bytes,
+            growth,
+            segment_bytes: growth.least,
             ready: Vec::new(),
             unfilled: Vec::new(),
             unneeded: Vec::new(),
@@ -113,7 +118,7 @@ impl Spares {
             .map_err(|error| Fault::io("measure", &path, error))?;
         // A file whose last life is unknown may hold records of any life, and one of another size is of no use.
         match last_life {
-            Some(generation) if bytes == self.segment_bytes => {
+            Some(generation) if self.can_use(bytes) => {
                 self.generation = self.generation.max(generation);
                 self.ready.push(Spare { file, path, bytes });
                 Ok(())
@@ -139,6 +144,16 @@ impl Spares {
             path: self.directory.clone(),
             what: "the log's generation counter is exhausted; replace this member with a new one".to_owned(),
         })
+    }
+
+    /// Sets the size of new files for a log of `log_bytes`.
+    pub(super) fn follow(&mut self, log_bytes: u64) {
+        self.segment_bytes = self.growth.next(log_bytes);
+    }
+
+    /// Whether a file of `bytes` is of about the size that the log needs.
+    pub(super) fn can_use(&self, bytes: u64) -> bool {
+        self.growth.is_close(bytes, self.segment_bytes)
     }
 
     /// Spares that are ready.

@@ -337,3 +337,52 @@ fn a_missing_segment_is_damage() {
     }
     open(scratch.path(), false).unwrap();
 }
+
+/// Returns the lengths of the log's segments, in order, and the total of all its files.
+fn file_sizes(directory: &Path) -> (Vec<u64>, u64) {
+    let wal = options(directory).directory;
+    let length = |path: std::path::PathBuf| path.metadata().unwrap().len();
+    let numbers = segments(directory).into_iter();
+    let files = std::fs::read_dir(&wal).unwrap();
+    (
+        numbers
+            .map(|number| length(Name::segment(&wal, number)))
+            .collect(),
+        files.map(|file| length(file.unwrap().path())).sum(),
+    )
+}
+
+#[test]
+fn a_busy_log_grows_its_segments_and_gives_the_space_back_after_a_purge() {
+    const LARGEST: u64 = 64 * 1024;
+    let scratch = tempfile::tempdir().unwrap();
+    let open = || {
+        let options = WalOptions {
+            segment_bytes: LARGEST,
+            ..options(scratch.path())
+        };
+        Wal::open_growing(Arc::new(RealDisk::without_sync()), options, true)
+            .unwrap()
+            .0
+    };
+    let mut wal = open();
+    while wal.tidy().unwrap() {}
+    assert_eq!(file_sizes(scratch.path()), (vec![LARGEST / 8], 3 * LARGEST / 8));
+    (0..500).for_each(|index| append(&mut wal, 1, index..index + 1, 2000));
+    let (sizes, _) = file_sizes(scratch.path());
+    assert_eq!(sizes.last(), Some(&LARGEST), "{sizes:?}");
+    drop(wal);
+
+    let mut wal = open();
+    assert_eq!(wal.reader().read(0, 500, usize::MAX).unwrap().len(), 500);
+    assert_eq!(wal.reader().newest_beyond_bytes(100 * LARGEST), None);
+    // It is never idle from here on.
+    for index in 500..900 {
+        if let Some(upto) = wal.reader().newest_beyond_bytes(LARGEST / 2) {
+            wal.purge(at(1, upto)).unwrap();
+        }
+        append(&mut wal, 1, index..index + 1, 2000);
+    }
+    let (sizes, total) = file_sizes(scratch.path());
+    assert!(total <= 3 * LARGEST, "{total} bytes, segments of {sizes:?}");
+}
