@@ -12,7 +12,7 @@ pub const BATCH_COMMANDS_MAX: usize = 1024;
 /// Largest lease TTL, in seconds. Source: etcd `MaxLeaseTTL`.
 pub const LEASE_TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
-/// Bytes of one WAL segment, zero-filled once and recycled.
+/// Maximum size of a WAL segment, in bytes, and the unit of `--max-wals`.
 pub const WAL_SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
 
 /// Most bytes one WAL write and sync may cover before the queue is looked at again.
@@ -34,7 +34,7 @@ pub struct CacheBudget {
     pub overlay: usize,
     /// Newest events, for watchers that keep up; who falls further behind reads history. They share the records' bytes.
     pub event_ring: usize,
-    /// Newest entries of the log, for followers that keep up.
+    /// Newest entries of the log, while a follower lacks them.
     pub log: usize,
 }
 
@@ -44,9 +44,9 @@ impl CacheBudget {
         let part = |of_twelve: u64| usize::try_from(bytes / 12 * of_twelve).unwrap_or(usize::MAX);
         Self {
             tables: part(4),
-            overlay: part(3),
+            overlay: part(2),
             event_ring: part(2),
-            log: part(3),
+            log: part(4),
         }
     }
 }

@@ -3,12 +3,12 @@
 //!
 //! | Module | Role |
 //! |---|---|
-//! | `state`, [`leases`], `sessions` | The state in memory |
+//! | `state`, `state_lock`, [`leases`], `sessions` | The state in memory |
 //! | `apply`, [`compare`], [`outcome`] | Command execution and its results |
 //! | `reader`, `query`, `response`, `pins` | Immediate and deferred reads |
 //! | [`event_ring`] | Recent events, for watchers |
 //! | `checkpoint`, `index_file` | Background writes, compaction and verification |
-//! | `recovery` | Rebuilding the state from a checkpoint |
+//! | `recovery`, `newest_records` | Rebuilding the state from a checkpoint |
 //! | `builder` | Building a checkpoint from imported rows |
 //! | `hash` | HashKV, and the rolling hash that members compare |
 //!
@@ -17,7 +17,8 @@
 //! One lock protects the state. Apply holds it for at most [`COMMANDS_PER_LOCK`] commands and then unlocks it
 //! fairly. A reader holds it to copy the index root or to look up records in memory. The database is never
 //! accessed under it, except to load an evicted record for a value comparison, an `ignore_value` or an inline
-//! response read ([`ResponseReads`]).
+//! response read ([`ResponseReads`]). In a long entry ([`DecodedBatch::is_long`]), apply also releases it within
+//! a command.
 //!
 //! A second lock, the entry lock, is held while a whole log entry is applied. The [`Checkpointer`] therefore
 //! sees the state only between entries, and writes the state at exactly one log position.
@@ -31,6 +32,7 @@ pub mod event_ring;
 mod hash;
 mod index_file;
 pub mod leases;
+mod newest_records;
 pub mod outcome;
 mod pins;
 mod query;
@@ -39,18 +41,18 @@ mod recovery;
 mod response;
 mod sessions;
 mod state;
+mod state_lock;
 #[cfg(test)]
 mod tests;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
-use crate::command::codec::{DecodeError, decode_batch};
-use crate::command::{CommandId, Proposal};
+use crate::command::CommandId;
 use crate::disk::Disk;
 use crate::error::{Fault, Rejected};
 use crate::limits::CacheBudget;
@@ -58,6 +60,7 @@ use crate::mutant;
 use crate::revision::LogPosition;
 use crate::tables::Tables;
 
+pub use apply::batch::DecodedBatch;
 pub use apply::compare;
 pub(crate) use builder::Builder;
 pub use checkpoint::{CheckpointStep, Checkpointer, IndexFileAge};
@@ -71,11 +74,12 @@ pub(crate) use state::Extras;
 pub use crate::{member::MemberRecord, tables::DatabaseSize};
 
 use apply::Effect;
+use apply::guard::Applying;
 use event_ring::EventRing;
 use outcome::{EventBatch, Outcome};
 use pins::Pins;
 use response::Responder;
-use state::State;
+use state_lock::StateLock;
 
 /// Most commands that apply runs before it releases the state lock to readers.
 pub const COMMANDS_PER_LOCK: usize = 32;
@@ -176,8 +180,6 @@ pub struct Store {
     options: StoreOptions,
     log_end: u64,
     opening: Opening,
-    /// The next commands, decoded before the state lock is taken.
-    decoded: Vec<Result<Proposal, DecodeError>>,
     /// Effects of the commands run under the state lock, delivered once it is released.
     effects: Vec<Effect>,
 }
@@ -186,7 +188,10 @@ pub struct Store {
 struct Shared {
     /// Held while one log entry is applied.
     entry: Mutex<()>,
-    state: Mutex<State>,
+    state: StateLock,
+    /// Copies of what every write request checks, so that its thread does not wait for apply.
+    is_auth_enabled: AtomicBool,
+    tables: RwLock<Arc<Tables>>,
     /// Revisions that long reads still need.
     pins: Arc<Pins>,
     event_ring: Arc<EventRing>,
@@ -209,7 +214,9 @@ impl Store {
         Ok(Self {
             shared: Arc::new(Shared {
                 entry: Mutex::new(()),
-                state: Mutex::new(state),
+                is_auth_enabled: state.auth.is_enabled().into(),
+                tables: RwLock::new(Arc::clone(&state.tables)),
+                state: StateLock::new(state),
                 pins: Arc::default(),
                 event_ring: Arc::new(EventRing::new(options.cache.event_ring)),
                 ranges: AtomicU64::new(0),
@@ -219,7 +226,6 @@ impl Store {
             options,
             log_end,
             opening,
-            decoded: Vec::new(),
             effects: Vec::new(),
         })
     }
@@ -242,6 +248,10 @@ impl Store {
                 "the snapshot is older than the applied state"
             );
             self.shared.event_ring.clear();
+            self.shared
+                .is_auth_enabled
+                .store(state.auth.is_enabled(), Ordering::Release);
+            *self.shared.tables.write() = Arc::clone(&state.tables);
             let old = std::mem::replace(&mut *current, state);
             (current.operations, current.put_bytes) = (old.operations, old.put_bytes);
             old
@@ -287,24 +297,38 @@ impl Store {
         batch: &Bytes,
         sink: &mut dyn ApplySink,
     ) -> Result<(), Fault> {
+        self.apply_decoded(at, DecodedBatch::of(batch), sink)
+    }
+
+    /// Applies an entry like [`Store::apply_batch`], for a caller that has decoded it to choose a thread.
+    pub fn apply_decoded(
+        &mut self,
+        at: LogPosition,
+        batch: DecodedBatch,
+        sink: &mut dyn ApplySink,
+    ) -> Result<(), Fault> {
         let entry = self.shared.entry.lock();
-        let mut proposals = decode_batch(batch);
+        let is_long = batch.is_long();
+        let mut proposals = batch.proposals.into_iter();
         let mut finished = false;
         while !finished {
-            self.decoded.extend(proposals.by_ref().take(COMMANDS_PER_LOCK));
-            finished = self.decoded.len() < COMMANDS_PER_LOCK;
+            let count = proposals.len().min(COMMANDS_PER_LOCK);
+            finished = count == proposals.len();
+            let next = &proposals.as_slice()[..count];
             let mut reads = [ResponseReads::Skip; COMMANDS_PER_LOCK];
-            for (reads, proposal) in reads.iter_mut().zip(&self.decoded) {
+            for (reads, proposal) in reads.iter_mut().zip(next) {
                 if let Ok(proposal) = proposal
                     && response::may_read(&proposal.command)
                 {
                     *reads = sink.response_reads(proposal.id);
                 }
             }
-            let mut state = self.shared.state.lock();
+            let mut state = Applying::lock(&self.shared, is_long);
             state.check_follows(at);
-            state.locate(self.decoded.iter().flatten().map(|proposal| &proposal.command));
-            for (proposal, reads) in self.decoded.drain(..).zip(reads) {
+            if !is_long {
+                state.locate(next.iter().flatten().map(|proposal| &proposal.command));
+            }
+            for (proposal, reads) in proposals.by_ref().take(count).zip(reads) {
                 let proposal = proposal.map_err(|error| state.unreadable(at, &error))?;
                 let responder = Responder::new(&self.shared, reads);
                 state.apply(proposal, at.term, responder, &mut self.effects)?;
@@ -313,9 +337,12 @@ impl Store {
             if finished && (!mutant!("M05") || state.alarms.is_empty()) {
                 state.applied = Some(at);
             }
+            self.shared
+                .is_auth_enabled
+                .store(state.auth.is_enabled(), Ordering::Release);
             // The ring follows the state without a gap even for a reader that sees the one before the other: both
             // are only ever asked "what is there from revision r on".
-            MutexGuard::unlock_fair(state);
+            state.unlock();
             for effect in self.effects.drain(..) {
                 match effect {
                     Effect::Events(batch) => self.shared.event_ring.push(batch),

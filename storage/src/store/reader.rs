@@ -46,7 +46,7 @@ impl StoreReader {
     pub fn view(&self) -> ReadView {
         let state = self.shared.state.lock();
         ReadView {
-            root: state.index.root(),
+            root: state.visible_root(),
             revision: state.revision,
             auth: state.auth.is_enabled().then(|| Arc::clone(&state.auth)),
             shared: Arc::clone(&self.shared),
@@ -59,7 +59,7 @@ impl StoreReader {
     pub fn pinned_view(&self) -> ReadView {
         let state = self.shared.state.lock();
         ReadView {
-            root: state.index.root(),
+            root: state.visible_root(),
             revision: state.revision,
             auth: state.auth.is_enabled().then(|| Arc::clone(&state.auth)),
             shared: Arc::clone(&self.shared),
@@ -116,7 +116,7 @@ impl StoreReader {
 
     /// Whether requests need credentials.
     pub fn is_auth_enabled(&self) -> bool {
-        self.shared.state.lock().auth.is_enabled()
+        self.shared.is_auth_enabled.load(Ordering::Acquire)
     }
 
     /// Returns the decision that apply would make if `actor` sent `command` now.
@@ -178,7 +178,7 @@ impl StoreReader {
 
     /// The allocated and used size of the database.
     pub fn size(&self) -> DatabaseSize {
-        self.tables().size()
+        self.shared.tables.read().size()
     }
 
     /// Counts one client range request in [`StoreReader::operations`]. Reads do not count themselves, because
@@ -207,11 +207,11 @@ impl StoreReader {
 
     /// The database as of the newest checkpoint, from which snapshots are made.
     pub fn tables(&self) -> Arc<Tables> {
-        Arc::clone(&self.shared.state.lock().tables)
+        Arc::clone(&self.shared.tables.read())
     }
 
     /// The applied position and the rolling hash at that position. Waits until the current log entry is fully
-    /// applied.
+    /// applied, which can take seconds.
     pub fn rolling_hash(&self) -> (Option<LogPosition>, u64) {
         let _entry = self.shared.entry.lock();
         let state = self.shared.state.lock();
@@ -276,6 +276,11 @@ impl StoreReader {
             batches: batches.collect(),
             next,
         })
+    }
+
+    /// Returns the number of changes in main revision `main`; 0 if a compaction has passed it.
+    pub fn changes_in(&self, main: u64) -> u64 {
+        self.shared.state.lock().history.links(main)
     }
 
     /// The buffer of recent events, for synced watchers.
@@ -346,10 +351,10 @@ impl Shared {
                 let state = self.state.lock();
                 if state.overlay.covers(from.main) {
                     let mut total = 0;
-                    let rows = state.overlay.from(from).take_while(|(_, row)| {
+                    let rows = state.overlay.from(from).take_while(|(revision, row)| {
                         let fits = total == 0 || total <= bytes;
                         total += row.kv.len();
-                        fits
+                        fits && revision.main <= state.revision
                     });
                     return Ok(rows.map(|(revision, row)| (revision, Arc::clone(row))).collect());
                 }

@@ -4,18 +4,15 @@
 //! If the index file is usable, only the rows after its revision are read. Otherwise all rows are.
 
 use std::cmp::Ordering;
-use std::collections::HashMap;
-use std::collections::hash_map::DefaultHasher;
-use std::hash::BuildHasherDefault;
+use std::iter::Peekable;
 use std::sync::Arc;
-
-use bytes::Bytes;
 
 use super::Operations;
 use super::apply::key_hints::KeyHints;
 use super::hash::rolling::RollingHash;
 use super::index_file::{Entry, Reader, Unfit};
 use super::leases::Leases;
+use super::newest_records::NewestRecords;
 use super::state::{Extras, State};
 use crate::error::Fault;
 use crate::feature_level::FeatureLevel;
@@ -27,9 +24,6 @@ use crate::mvcc::live_changes::LiveChanges;
 use crate::mvcc::overlay::Overlay;
 use crate::revision::Revision;
 use crate::tables::{LeaseRow, Meta, Row, Tables};
-
-/// The newest record of each key, while rows come in.
-type Newest = HashMap<Bytes, KeyMeta, BuildHasherDefault<DefaultHasher>>;
 
 /// The revision of an empty database. It has no rows.
 pub(super) const FIRST_REVISION: u64 = 1;
@@ -151,6 +145,7 @@ pub(super) fn recover(
         compacted: meta.compact_scheduled,
         compact_finished: meta.compact_finished,
         index: rebuilt.index,
+        settled_root: None,
         history: rebuilt.history,
         key_hints: KeyHints::default(),
         live_changes: rebuilt.live_changes,
@@ -201,7 +196,7 @@ impl Checkpoint<'_> {
             rows: rows.count,
             ..Opening::default()
         };
-        let entries = rows.newest.into_iter().map(Ok);
+        let entries = rows.newest.finish().map(Ok);
         self.rebuild(entries, rows.live_changes, opening, |_| Ok(rows.history))
     }
 
@@ -236,7 +231,7 @@ impl Checkpoint<'_> {
             checkpoint: self,
             reader,
             older: Vec::new().into_iter(),
-            newer: rows.newest.into_iter().peekable(),
+            newer: rows.newest.finish().peekable(),
         };
         self.rebuild(merged, rows.live_changes, opening, |merged| {
             let reader = merged.reader;
@@ -316,7 +311,7 @@ impl Checkpoint<'_> {
         first_main: u64,
         mut live_changes: LiveChanges,
     ) -> Result<NewRows, Fault> {
-        let mut newest = Newest::default();
+        let mut newest = NewestRecords::default();
         let mut history = History::new(first_main);
         let mut count = 0;
         self.tables.scan_from(from, |revision, row| {
@@ -328,12 +323,7 @@ impl Checkpoint<'_> {
                     format!("row {revision} is newer than the checkpoint"),
                 ));
             }
-            match newest.get_mut(key) {
-                Some(known) => *known = record,
-                None => {
-                    newest.insert(Bytes::copy_from_slice(key), record);
-                }
-            }
+            newest.push(key, record, row.previous >= Some(from));
             if row.tombstone {
                 history.push_deletion(revision, row.previous);
             } else {
@@ -346,8 +336,6 @@ impl Checkpoint<'_> {
             count += 1;
             Ok(())
         })?;
-        let mut newest: Vec<_> = newest.into_iter().collect();
-        newest.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
         Ok(NewRows {
             newest,
             history,
@@ -371,21 +359,21 @@ impl Checkpoint<'_> {
 
 /// What one pass over rows found.
 struct NewRows {
-    newest: Vec<Entry>,
+    newest: NewestRecords,
     history: History,
     live_changes: LiveChanges,
     count: u64,
 }
 
 /// The entries of an index file, with newer records in their places.
-struct Merged<'a> {
+struct Merged<'a, N: Iterator> {
     checkpoint: &'a Checkpoint<'a>,
     reader: Reader,
     older: std::vec::IntoIter<Entry>,
-    newer: std::iter::Peekable<std::vec::IntoIter<Entry>>,
+    newer: Peekable<N>,
 }
 
-impl Merged<'_> {
+impl<N: Iterator<Item = Entry>> Merged<'_, N> {
     fn next_entry(&mut self) -> Result<Option<Entry>, Failure> {
         loop {
             if self.older.as_slice().is_empty() {
@@ -411,7 +399,7 @@ impl Merged<'_> {
     }
 }
 
-impl Iterator for Merged<'_> {
+impl<N: Iterator<Item = Entry>> Iterator for Merged<'_, N> {
     type Item = Result<Entry, Failure>;
 
     fn next(&mut self) -> Option<Self::Item> {

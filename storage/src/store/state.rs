@@ -22,15 +22,15 @@ use crate::feature_level::{DOWNGRADE_VERSION, FeatureLevel};
 use crate::key_value::RecordArena;
 use crate::member::MemberRecord;
 use crate::mvcc::history::History;
-use crate::mvcc::index::Index;
+use crate::mvcc::index::{Index, IndexRoot};
 use crate::mvcc::live_changes::LiveChanges;
 use crate::mvcc::overlay::Overlay;
 use crate::mvcc::range::{Newest, Reading, Records, Span};
 use crate::revision::{LogPosition, Revision};
 use crate::tables::{Meta, Row, Tables};
 
-/// Everything that apply changes. At most one revision is in progress (in `events`), and only while the state
-/// lock is held.
+/// Everything that apply changes. At most one revision is in progress (in `events`). Unless `settled_root` is
+/// set, that is only while the state lock is held.
 pub(super) struct State {
     pub applied: Option<LogPosition>,
     pub membership: Option<(Option<LogPosition>, Bytes)>,
@@ -42,6 +42,9 @@ pub(super) struct State {
     pub compact_finished: Option<u64>,
 
     pub index: Index,
+    /// The index at `revision`, during a command that releases the lock before it ends. Readers must then use
+    /// it, and ignore the rows and links above `revision`. A lease's keys are detached as they are deleted.
+    pub settled_root: Option<IndexRoot>,
     /// Index positions of the keys that the next commands put.
     pub key_hints: KeyHints,
     pub history: History,
@@ -142,6 +145,11 @@ impl State {
     /// Whether a downgrade is enabled.
     pub fn is_downgrading(&self) -> bool {
         self.cluster_version.as_deref() == Some(DOWNGRADE_VERSION)
+    }
+
+    /// Returns the index at `revision`, for a reader.
+    pub fn visible_root(&self) -> IndexRoot {
+        self.settled_root.clone().unwrap_or_else(|| self.index.root())
     }
 
     /// Looks up the keys that `commands` put, in one batch, and stores the hints.

@@ -55,6 +55,15 @@ pub(crate) fn yield_if_due() {
     }
 }
 
+/// Sleeps briefly, so that other threads get a lock that the caller has just released.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only after contention, which a simulation does not have"
+)]
+pub(crate) fn pause() {
+    std::thread::sleep(PAUSE);
+}
+
 /// Returns the start of the time slice after a pause, or `None` if the pause was so long that throttling ends
 /// for this step.
 fn slice_after(pause_began: Instant, now: Instant) -> Option<Instant> {

@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use super::guard::Applying;
 use crate::command::{DeleteRange, Put};
 use crate::error::{Fault, Rejected};
 use crate::key_value::{KeyValue, key_span};
@@ -79,35 +80,6 @@ impl State {
         let place = located.map(|(location, _)| location);
         self.write(&put.key, place, newest, meta, kv);
         Ok(previous.pop())
-    }
-
-    /// Deletes the live keys of a range, in key order.
-    pub(super) fn delete_range(
-        &mut self,
-        delete: &DeleteRange,
-        responder: &mut Responder<'_>,
-    ) -> Result<Deleted, Fault> {
-        self.operations.deletes += 1;
-        let mut keys = Vec::new();
-        let span = Span::of(&delete.key, &delete.range_end);
-        span.for_each(self.index.view(), |key, meta| {
-            if meta.live {
-                keys.push((bytes::Bytes::copy_from_slice(key), *meta));
-            }
-            ControlFlow::Continue(())
-        });
-        let deleted = Deleted {
-            deleted: keys.len() as u64,
-            prev_kvs: responder.previous(self, delete.prev_kv, &delete.key, &delete.range_end)?,
-        };
-        if mutant!("M26") && keys.is_empty() {
-            // A delete that deleted nothing takes a revision.
-            self.revision += 1;
-        }
-        for (key, meta) in keys {
-            self.delete(&key, meta);
-        }
-        Ok(deleted)
     }
 
     /// Writes the tombstone of a live key.
@@ -208,5 +180,39 @@ impl State {
             kv,
             previous: live.map(|meta| meta.modified),
         });
+    }
+}
+
+impl Applying<'_> {
+    /// Deletes the live keys of a range, in key order.
+    pub(super) fn delete_range(
+        &mut self,
+        delete: &DeleteRange,
+        responder: &mut Responder<'_>,
+    ) -> Result<Deleted, Fault> {
+        self.operations.deletes += 1;
+        let keys = self.scan(|root, _| {
+            let mut keys = Vec::new();
+            Span::of(&delete.key, &delete.range_end).for_each(root, |key, meta| {
+                if meta.live {
+                    keys.push((Box::<[u8]>::from(key), *meta));
+                }
+                ControlFlow::Continue(())
+            });
+            keys
+        });
+        let deleted = Deleted {
+            deleted: keys.len() as u64,
+            prev_kvs: responder.previous(self, delete.prev_kv, &delete.key, &delete.range_end)?,
+        };
+        if mutant!("M26") && keys.is_empty() {
+            // A delete that deleted nothing takes a revision.
+            self.revision += 1;
+        }
+        for (key, meta) in keys {
+            self.delete(&key, meta);
+            self.wrote();
+        }
+        Ok(deleted)
     }
 }

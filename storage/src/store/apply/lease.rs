@@ -1,13 +1,13 @@
 //! Applies lease grants and revocations. An expiry is a revocation that is valid only in the term that
 //! proposed it.
 
+use super::guard::Applying;
 use super::{Effect, Executed};
 use crate::error::Rejected;
 use crate::mutant;
 use crate::store::outcome::Applied;
-use crate::store::state::State;
 
-impl State {
+impl Applying<'_> {
     pub(super) fn grant(
         &mut self,
         id: i64,
@@ -33,15 +33,17 @@ impl State {
             crate::cover!("lease_expiry_of_former_term");
             return Ok(Err(Rejected::ExpiryStale));
         }
-        let Some(keys) = self.leases.keys(id) else {
+        let Some(mut keys) = self.leases.keys_unordered(id) else {
             return Ok(Err(Rejected::LeaseNotFound));
         };
         if expiry_term.is_some() && !keys.is_empty() {
             crate::cover!("lease_ended_with_keys");
         }
+        self.unlocked(|| keys.sort_unstable());
         for key in keys {
             let live = self.index.get(&key).filter(|meta| meta.live && meta.lease == id);
             self.delete(&key, live.expect("an attached key is alive and knows its lease"));
+            self.wrote();
         }
         let ttl = self.leases.remove(id).expect("it was there");
         self.hash.remove_lease(id, ttl);

@@ -3,20 +3,26 @@
 //! Apply is deterministic: it uses no clock, no randomness, and not the identity of this member. This file
 //! drops duplicates, enforces alarms, dispatches the command and closes its revision. `auth` checks its permissions.
 //! The commands are in `kv`, `txn`, `lease`, `cluster` and `auth`. `compare` chooses a transaction's branches, and `key_hints` batches
-//! the index lookups of consecutive puts.
+//! the index lookups of consecutive puts. `batch` recognizes entries that can take long, and `guard` lets readers in
+//! during those.
 
 pub(super) mod auth;
 #[cfg(test)]
 mod auth_tests;
+pub(super) mod batch;
 mod cluster;
 pub mod compare;
+pub(super) mod guard;
 pub(super) mod key_hints;
 mod kv;
 mod lease;
+#[cfg(test)]
+mod long_tests;
 mod txn;
 
 use std::sync::Arc;
 
+use self::guard::Applying;
 use super::outcome::{Applied, EventBatch, Outcome};
 use super::response::Responder;
 use super::state::State;
@@ -41,7 +47,7 @@ pub(super) enum Effect {
 /// The inner `Err` is a rejection that every replica computes; the outer one is a local fault.
 type Executed<T> = Result<Result<T, Rejected>, Fault>;
 
-impl State {
+impl Applying<'_> {
     /// Applies one command from a log entry of `term`, unless it is a duplicate.
     pub fn apply(
         &mut self,
@@ -62,6 +68,9 @@ impl State {
             return Ok(());
         }
         let before = self.revision;
+        if !matches!(command.inner(), Command::Put(_)) {
+            self.begin_revision();
+        }
         let refusal = self
             .refused_by_alarm(&command)
             .or_else(|| self.authorize(command.actor(), &command).err());
@@ -83,14 +92,9 @@ impl State {
             result: result.map(|applied| responder.finish(self, applied)),
         };
         effects.push(Effect::Outcome(id, outcome));
+        self.end_revision();
+        self.wrote();
         Ok(())
-    }
-
-    /// Records command `id` in its session. Returns `false` if it must be dropped: it is a duplicate or, from
-    /// level 2 on, its origin was removed and has no session any more.
-    fn admit(&mut self, id: CommandId, low: u64) -> bool {
-        let is_removed = self.feature_level >= FeatureLevel::Two && self.removed_members.contains(&id.origin);
-        !is_removed && self.sessions.admit(id, low)
     }
 
     fn execute(
@@ -126,8 +130,8 @@ impl State {
                 client_urls,
             } => Ok(self.publish(id, name, client_urls)),
             Command::ClusterVersion { version } => {
-                self.hash
-                    .replace_version(self.cluster_version.as_deref(), Some(&version));
+                let before = self.cluster_version.take();
+                self.hash.replace_version(before.as_deref(), Some(&version));
                 self.cluster_version = Some(version);
                 Ok(Ok(Applied::Done))
             }
@@ -135,6 +139,15 @@ impl State {
             Command::Auth(change) => Ok(self.change_auth(*change)),
             Command::AsUser { command, .. } => self.execute(*command, term, responder, effects),
         }
+    }
+}
+
+impl State {
+    /// Records command `id` in its session. Returns `false` if it must be dropped: it is a duplicate or, from
+    /// level 2 on, its origin was removed and has no session any more.
+    fn admit(&mut self, id: CommandId, low: u64) -> bool {
+        let is_removed = self.feature_level >= FeatureLevel::Two && self.removed_members.contains(&id.origin);
+        !is_removed && self.sessions.admit(id, low)
     }
 
     /// Returns the rejection of `command` by an active alarm. CORRUPT rejects every change to keys, leases or

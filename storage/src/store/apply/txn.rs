@@ -2,22 +2,20 @@
 
 use super::Executed;
 use super::compare::{self, Before, Decisions, Undecided};
+use super::guard::Applying;
 use crate::command::{Txn, TxnOp};
 use crate::error::{Fault, Rejected};
 use crate::mutant;
+use crate::mvcc::range::Reading;
 use crate::store::outcome::{TxnApplied, TxnOpApplied};
 use crate::store::response::Responder;
 use crate::store::state::State;
 
-impl State {
+impl Applying<'_> {
     pub(super) fn txn(&mut self, txn: &Txn, responder: &mut Responder<'_>) -> Executed<TxnApplied> {
-        let before = Before {
-            state: self.reading(),
-            compacted: self.compacted,
-        };
-        let lease_exists = |id| self.leases.ttl(id).is_some();
-        let decided = before.decide(txn).and_then(|decisions| {
-            before.check(txn, &decisions, lease_exists)?;
+        let decided = self.decide(txn).and_then(|decisions| {
+            let lease_exists = |id| self.leases.ttl(id).is_some();
+            self.before().check(txn, &decisions, lease_exists)?;
             Ok(decisions)
         });
         match decided {
@@ -41,6 +39,29 @@ impl State {
         }
     }
 
+    fn before(&self) -> Before<'_, State> {
+        Before {
+            state: self.reading(),
+            compacted: self.compacted,
+        }
+    }
+
+    /// Evaluates the comparisons; in a long entry, as a reader would.
+    fn decide(&mut self, txn: &Txn) -> Result<Decisions, Undecided> {
+        if !self.is_long() {
+            return self.before().decide(txn);
+        }
+        let (present, compacted) = (self.revision, self.compacted);
+        self.scan(|root, records| {
+            let state = Reading {
+                root,
+                present,
+                records,
+            };
+            Before { state, compacted }.decide(txn)
+        })
+    }
+
     fn run_txn(
         &mut self,
         txn: &Txn,
@@ -50,7 +71,8 @@ impl State {
         let mut decisions = decisions.iter();
         let before = self.operations.sum();
         let applied = self.run_branch(txn, &mut decisions, responder)?;
-        self.operations.txns += u64::from(self.operations.sum() > before + 1);
+        let is_compound = self.operations.sum() > before + 1;
+        self.operations.txns += u64::from(is_compound);
         assert!(
             decisions.next().is_none() || mutant!("M25"),
             "a decided transaction was not run"
@@ -97,9 +119,7 @@ impl State {
                 }
                 TxnOp::Txn(nested) if mutant!("M25") => {
                     // Its compares see what its siblings have just written.
-                    let state = self.reading();
-                    let compacted = self.compacted;
-                    let now = Before { state, compacted }.decide(nested).unwrap_or_default();
+                    let now = self.before().decide(nested).unwrap_or_default();
                     TxnOpApplied::Txn(self.run_branch(nested, &mut now.iter(), responder)?)
                 }
                 TxnOp::Txn(nested) => {
@@ -107,6 +127,7 @@ impl State {
                     TxnOpApplied::Txn(self.run_branch(nested, decisions, responder)?)
                 }
             });
+            self.wrote();
         }
         Ok(TxnApplied { succeeded, responses })
     }

@@ -153,6 +153,13 @@ impl Checkpointer {
         self.deleted_rows
     }
 
+    /// The mean size of the database's rows, in bytes.
+    pub fn mean_row_bytes(&self) -> u64 {
+        let tables = Arc::clone(&self.shared.tables.read());
+        let contents = tables.contents();
+        contents.row_bytes / contents.rows.max(1)
+    }
+
     /// Records that the member's log is durable up to `index`. Later checkpoints store this for
     /// [`Store::log_end`](super::Store::log_end).
     pub fn log_ends(&mut self, index: u64) {
