@@ -41,7 +41,7 @@ pub struct NodeConfig {
     pub snapshot_count: u64,
     /// Number of entries that a purge keeps below the checkpoint, for slow followers.
     pub snapshot_catchup_entries: u64,
-    /// Number of WAL segments (64 MiB each) above which checkpointed entries are purged regardless of the
+    /// Size of the WAL, in units of 64 MiB, above which checkpointed entries are purged regardless of the
     /// entry counts; 0 means no limit. A lower value makes a returning follower need a snapshot sooner. A
     /// higher one takes more disk space.
     pub max_wals: u64,

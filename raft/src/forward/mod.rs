@@ -150,20 +150,27 @@ impl Forwarder {
 
     /// Waits until this member has applied everything that was committed at the time of the call.
     pub(crate) async fn read_index(&self) -> Result<(), ReadIndexError> {
-        if self.is_stopping() {
-            return Err(ReadIndexError::Stopped);
-        }
-        let wait = self.reads.lock().push(Instant::now());
+        let wait = {
+            // Checked under the lock, because `stop` can run on another thread.
+            let mut reads = self.reads.lock();
+            if self.is_stopping() {
+                return Err(ReadIndexError::Stopped);
+            }
+            reads.push(Instant::now())
+        };
         self.wake.notify_one();
         wait.await.unwrap_or(Err(ReadIndexError::Stopped))
     }
 
     /// Sends `body` to the leader's service and returns the response.
     pub(crate) async fn call(&self, body: Bytes) -> Result<Bytes, LeaderCallError> {
-        if self.is_stopping() {
-            return Err(LeaderCallError::Stopped);
-        }
-        let wait = self.calls.lock().push(body, Instant::now());
+        let wait = {
+            let mut calls = self.calls.lock();
+            if self.is_stopping() {
+                return Err(LeaderCallError::Stopped);
+            }
+            calls.push(body, Instant::now())
+        };
         self.wake.notify_one();
         wait.await.unwrap_or(Err(LeaderCallError::Stopped))
     }

@@ -65,7 +65,7 @@ pub fn create_log(
         member_id,
         segment_bytes: WAL_SEGMENT_BYTES,
     };
-    let (mut wal, _) = Wal::open(disk, options, true)?;
+    let (mut wal, _) = Wal::open_growing(disk, options, true)?;
     if let Some(LogStart { after, term }) = start {
         // The vote of this term is spent, so the first leader has a later one.
         wal.save_vote(codec::encode_vote(&Vote::new(term, member_id)));

@@ -88,6 +88,18 @@ impl LogCache {
         }
     }
 
+    /// Evicts the entries up to `index` that are durable, because nothing is expected to read them again.
+    pub(super) fn evict_up_to(&mut self, index: u64) {
+        let upto = self.flushed.min(Some(index));
+        while self
+            .entries
+            .front()
+            .is_some_and(|entry| Some(entry.index()) <= upto)
+        {
+            self.pop_front();
+        }
+    }
+
     fn pop_front(&mut self) {
         if let Some(entry) = self.entries.pop_front() {
             self.cache_bytes -= entry_bytes(&entry);

@@ -157,9 +157,14 @@ impl LogStorage {
         self.shared.cache.lock().progress
     }
 
-    /// Returns the index up to which the log must be purged to fit in `files` segments, or `None` if it fits.
-    pub(crate) fn newest_beyond_files(&self, files: u64) -> Option<u64> {
-        self.shared.reader.newest_beyond_files(files)
+    /// Returns the index up to which the log must be purged to fit in about `bytes`, or `None` if it fits.
+    pub(crate) fn newest_beyond_bytes(&self, bytes: u64) -> Option<u64> {
+        self.shared.reader.newest_beyond_bytes(bytes)
+    }
+
+    /// Frees the memory of the entries up to `index`. They remain readable, from the WAL.
+    pub(crate) fn evict_up_to(&self, index: u64) {
+        self.shared.cache.lock().evict_up_to(index);
     }
 
     /// What the log holds, without the thread that writes it.

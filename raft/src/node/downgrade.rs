@@ -10,6 +10,7 @@ use kelson_storage::store::StoreReader;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::state_machine::Raft;
+use crate::state_machine::storage_thread::StorageThread;
 
 /// Interval between two checks of the level.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -18,6 +19,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(250);
 pub(crate) struct LevelWatch {
     pub(crate) raft: Raft,
     pub(crate) store: StoreReader,
+    pub(crate) storage: StorageThread,
     /// Set while a downgrade is enabled and this member's files hold only what level 1 allows.
     pub(crate) is_ready: Arc<AtomicBool>,
 }
@@ -70,6 +72,7 @@ impl LevelWatch {
             )
         };
         if snapshot < Some(index) {
+            self.storage.checkpoint().await;
             self.raft.trigger().snapshot().await.ok()?;
         } else if purged < Some(index) {
             self.raft.trigger().purge_log(index).await.ok()?;

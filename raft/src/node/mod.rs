@@ -84,7 +84,7 @@ impl NodeStatus {
     }
 }
 
-/// A handle of the running node. It is cheap to clone. The node runs until [`Node::shutdown`].
+/// A handle of the running node. It is cheap to clone, and any runtime may use it. The node runs until [`Node::shutdown`].
 #[derive(Clone)]
 pub struct Node {
     inner: Arc<Inner>,

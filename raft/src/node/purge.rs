@@ -1,16 +1,26 @@
 //! Log purging (log compaction in the Raft paper): decides how many of the entries that a durable checkpoint
-//! covers are discarded.
+//! covers are discarded. It also evicts those that every follower has from the log's cache.
+
+use std::time::Duration;
 
 use kelson_storage::revision::LogPosition;
+use kelson_storage::store::StoreReader;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 
 use crate::log::LogStorage;
 use crate::state_machine::Raft;
 
-/// Factor by which the segment limit grows while a follower still needs the entries. Without it, under many
-/// large writes a follower that has just installed a snapshot would immediately need the next.
+/// Factor by which `--max-wals` grows while a follower still needs the entries. Without it, under many large
+/// writes a follower that has just installed a snapshot would immediately need the next.
 const FILES_FOR_FOLLOWERS: u64 = 4;
+
+/// Maximum size of the log that is kept for a follower, as a multiple of the database's size. Beyond it, a snapshot
+/// is much cheaper to send.
+const DATABASES_FOR_FOLLOWERS: u64 = 2;
+
+/// Time after which a purge that waits for its checkpoint is left to the next one.
+const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The limits on how much of the log is kept.
 #[derive(Clone, Copy, Debug)]
@@ -19,24 +29,35 @@ pub(crate) struct Retention {
     pub(crate) snapshot_count: u64,
     /// Number of entries kept below the checkpoint, for slow followers.
     pub(crate) catchup_entries: u64,
-    /// Number of WAL segments above which the log is purged regardless of the entry counts; 0 means no limit.
-    /// Counts alone do not bound the size, because an entry holds up to 1,024 commands, or one of several
-    /// megabytes.
+    /// Size of the log, in units of `segment_bytes`, above which it is purged regardless of the entry counts; 0
+    /// means no limit. Counts alone do not bound the size, because an entry holds up to 1,024 commands, or one of
+    /// several megabytes.
     pub(crate) files_max: u64,
+    /// Maximum size of a WAL segment, in bytes.
+    pub(crate) segment_bytes: u64,
 }
 
 impl Retention {
-    /// The newest entry that may go by the number of files. `needed_after`: what the slowest follower has.
-    fn beyond_files(&self, log: &LogStorage, needed_after: Option<u64>) -> Option<u64> {
-        if self.files_max == 0 {
-            return None;
-        }
-        let wanted = log.newest_beyond_files(self.files_max)?;
-        let at_least = log.newest_beyond_files(self.files_max.saturating_mul(FILES_FOR_FOLLOWERS));
+    /// Returns the size above which the log is purged, and the size up to which it is kept for a follower that needs
+    /// it. Both follow the size of the database, but are at least one segment.
+    fn byte_limits(&self, database_bytes: u64) -> Option<(u64, u64)> {
+        let most = Some(self.files_max.saturating_mul(self.segment_bytes)).filter(|bytes| *bytes > 0)?;
+        let database = database_bytes.max(self.segment_bytes);
+        let for_followers = database.saturating_mul(DATABASES_FOR_FOLLOWERS);
+        Some((
+            database.min(most),
+            for_followers.min(most.saturating_mul(FILES_FOR_FOLLOWERS)),
+        ))
+    }
+
+    /// Returns the newest entry that the byte limits purge. `needed_after` is what the slowest follower has.
+    fn beyond_bytes(&self, log: &LogStorage, database_bytes: u64, needed_after: Option<u64>) -> Option<u64> {
+        let (usual, for_followers) = self.byte_limits(database_bytes)?;
+        let wanted = log.newest_beyond_bytes(usual)?;
         let harmless = needed_after.map_or(Some(wanted), |has| {
             Some(has).filter(|_| has > 0).map(|has| has.min(wanted))
         });
-        harmless.max(at_least)
+        harmless.max(log.newest_beyond_bytes(for_followers))
     }
 }
 
@@ -56,6 +77,7 @@ fn slowest_follower(raft: &Raft) -> Option<u64> {
 pub(crate) async fn purge_log(
     raft: Raft,
     log: LogStorage,
+    store: StoreReader,
     mut durable: watch::Receiver<Option<LogPosition>>,
     retention: Retention,
 ) {
@@ -65,11 +87,13 @@ pub(crate) async fn purge_log(
         let Some(at) = *durable.borrow_and_update() else {
             continue;
         };
+        let slowest = slowest_follower(&raft);
+        log.evict_up_to(slowest.unwrap_or(at.index).min(at.index));
         let is_due = at.index >= last.saturating_add(retention.snapshot_count);
         let by_count = Some(at.index).filter(|_| is_due);
         let by_count = by_count.and_then(|index| index.checked_sub(retention.catchup_entries));
-        let by_files = retention.beyond_files(&log, slowest_follower(&raft));
-        let upto = by_count.max(by_files.map(|index| index.min(at.index)));
+        let by_bytes = retention.beyond_bytes(&log, store.size().in_use, slowest);
+        let upto = by_count.max(by_bytes.map(|index| index.min(at.index)));
         let upto = upto.filter(|_| upto > purged);
         if !is_due && upto.is_none() {
             continue;
@@ -81,6 +105,15 @@ pub(crate) async fn purge_log(
             last = at.index;
         }
         let Some(upto) = upto else { continue };
+        // openraft purges no further than its snapshot, which it builds in the background.
+        let wait = raft.wait(Some(SNAPSHOT_WAIT_MAX));
+        let covered = wait.metrics(
+            |now| now.snapshot.is_some_and(|id| id.index() >= upto),
+            "snapshot",
+        );
+        if covered.await.is_err() {
+            continue;
+        }
         purged = Some(upto);
         kelson_storage::cover!("log_purged");
         tracing::info!(
@@ -91,5 +124,28 @@ pub(crate) async fn purge_log(
         if raft.trigger().purge_log(upto).await.is_err() {
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_is_bounded_by_the_database_and_by_the_flag() {
+        let limits = |files_max, database_mib| {
+            let retention = Retention {
+                snapshot_count: 10_000,
+                catchup_entries: 5000,
+                files_max,
+                segment_bytes: 64,
+            };
+            retention.byte_limits(database_mib)
+        };
+        assert_eq!(limits(5, 1), Some((64, 128)));
+        assert_eq!(limits(5, 200), Some((200, 400)));
+        assert_eq!(limits(5, 8000), Some((320, 1280)));
+        assert_eq!(limits(u64::MAX, 8000), Some((8000, 16_000)));
+        assert_eq!(limits(0, 1), None);
     }
 }

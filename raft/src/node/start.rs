@@ -55,6 +55,7 @@ use crate::replication::Network;
 use crate::replication::waiting_peers::WaitingPeers;
 use crate::runtime::executor::{Blocked, Running, Tasks};
 use crate::runtime::fault::FaultSignal;
+use crate::runtime::wakeups::batched;
 use crate::state_machine::hashes::StateHashes;
 use crate::state_machine::snapshot::SnapshotSource;
 use crate::state_machine::storage_thread::StorageThread;
@@ -511,6 +512,7 @@ fn start_maintenance(
         snapshot_count: config.snapshot_count,
         catchup_entries: config.snapshot_catchup_entries,
         files_max: config.max_wals,
+        segment_bytes: base.environment.wal_segment_bytes,
     };
     let check = ConsistencyCheck {
         context: consensus.context.clone(),
@@ -521,6 +523,7 @@ fn start_maintenance(
     tasks.spawn(purge_log(
         raft.clone(),
         log.log.clone(),
+        state.reader.clone(),
         state.storage.durable(),
         retention,
     ));
@@ -530,6 +533,7 @@ fn start_maintenance(
     let level = LevelWatch {
         raft: raft.clone(),
         store: state.reader.clone(),
+        storage: state.storage.clone(),
         is_ready: is_ready.clone(),
     };
     tasks.spawn(level.run());
@@ -622,7 +626,8 @@ fn start_forwarder(
         applied: state.applied.clone(),
     };
     let running = forwarder.clone();
-    base.tasks.spawn(async move { running.run(watched).await });
+    base.tasks
+        .spawn(batched(async move { running.run(watched).await }));
     forwarder
 }
 
@@ -687,18 +692,12 @@ fn raft_config(config: &NodeConfig) -> Result<Config, Fault> {
 /// Raises a fault when openraft's core stops. A member without it must exit rather than keep accepting
 /// requests that it cannot serve.
 async fn watch_core(raft: Raft, fault: FaultSignal, data_dir: std::path::PathBuf) {
-    let mut metrics = raft.metrics();
-    loop {
-        let state = metrics.borrow_and_update().running_state.clone();
-        if let Err(fatal) = state {
-            fault.raise(unusable(&data_dir, format!("consensus has stopped: {fatal}")));
-            return;
-        }
-        if metrics.changed().await.is_err() {
-            fault.raise(unusable(&data_dir, "consensus has stopped".to_owned()));
-            return;
-        }
-    }
+    // The full metrics change with every message, whereas these rarely do. Their channel closes with the core.
+    let mut server = raft.server_metrics();
+    while server.changed().await.is_ok() {}
+    let state = raft.metrics().borrow_watched().running_state.clone();
+    let cause = state.err().map(|fatal| format!(": {fatal}")).unwrap_or_default();
+    fault.raise(unusable(&data_dir, format!("consensus has stopped{cause}")));
 }
 
 /// A watch channel of the store's revision, which also wakes when permissions change.

@@ -46,22 +46,18 @@ impl PeerService {
                 frame = reader.next() => {
                     let Some(frame) = frame? else { return Ok(()) };
                     match frame.kind {
-                        Kind::Forward => {
-                            self.waiting_peers.asked(peer);
-                            self.batcher.push(proposals(frame)?);
-                        }
+                        Kind::Forward => self.batcher.push(proposals(frame)?),
                         Kind::ReadIndex => {
-                            self.waiting_peers.asked(peer);
                             let message: peer::ReadIndexRequest = frame.message()?;
                             let vote = message.vote.as_ref().map(|vote| vote_of(Some(vote))).transpose()?;
                             match vote.and_then(|vote| self.reads.index_by_vote(peer, vote)) {
                                 Some(index) => {
-                                    writer.put(Kind::ReadIndexReply, &barrier_reply(message.token, Some(Some(index))));
+                                    writer.put(Kind::ReadIndexReply, &self.barrier_reply(peer, message.token, Some(Some(index))));
                                     writer.flush_within(self.context.reply_timeout).await?;
                                 }
                                 None => {
                                     let confirmed = self.reads.confirm();
-                                    barriers.push(async move { barrier_reply(message.token, confirmed.await) });
+                                    barriers.push(async move { self.barrier_reply(peer, message.token, confirmed.await) });
                                 }
                             }
                         }
@@ -81,14 +77,15 @@ impl PeerService {
             }
         }
     }
-}
 
-/// What the reads of a peer's round must wait for; none: this member is not known to lead.
-fn barrier_reply(token: u64, index: Option<Option<LogId>>) -> peer::ReadIndexReply {
-    peer::ReadIndexReply {
-        token,
-        confirmed: index.is_some(),
-        index: index.flatten().as_ref().map(log_id_message),
+    /// Returns what the reads of a round of `peer` must wait for; `index` is `None` if this member is not known to lead.
+    fn barrier_reply(&self, peer: u64, token: u64, index: Option<Option<LogId>>) -> peer::ReadIndexReply {
+        self.waiting_peers.reads_at(peer, index.flatten());
+        peer::ReadIndexReply {
+            token,
+            confirmed: index.is_some(),
+            index: index.flatten().as_ref().map(log_id_message),
+        }
     }
 }
 

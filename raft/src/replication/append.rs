@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use kelson_proto::peer;
@@ -13,6 +12,7 @@ use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
 use tokio::time::Instant;
 
+use super::waiting_peers::{COMMIT_NOTIFY_DELAY, WaitingPeer};
 use super::{Channel, PeerClient, RpcResult, network_error};
 use crate::codec::{invalid, log_id_message, log_id_of, payload_bytes, vote_message, vote_of};
 use crate::network::frame::{Kind, Purpose};
@@ -26,10 +26,6 @@ pub(crate) const APPENDS_IN_FLIGHT_MAX: usize = 1024;
 
 /// Bytes of appends in flight to one peer at which sending pauses.
 const BYTES_IN_FLIGHT_MAX: usize = 16 * 1024 * 1024;
-
-/// Time for which a commit notification waits to share the next append, if the peer is not known to have
-/// waiting clients. It exceeds the interval between one client's sequential puts.
-const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(1);
 
 impl PeerClient {
     /// Sends the first request of `input`, and returns the stream that sends the others and yields the
@@ -77,6 +73,7 @@ impl PeerClient {
             channel.silent_since = Instant::now();
         }
         let pipeline = Pipeline {
+            waiting_peer: self.network.waiting_peers.follow(self.target, &first),
             client: self,
             vote: first.vote,
             channel: Some(channel),
@@ -182,6 +179,7 @@ struct Pipeline<'s, S> {
     read_round: Option<u64>,
     /// A request that only tells what is committed, and when it goes out even alone. The next one says the same.
     notification: Option<(peer::AppendRequest, Instant)>,
+    waiting_peer: WaitingPeer,
 }
 
 impl<S> Pipeline<'_, S>
@@ -228,14 +226,17 @@ where
                     let message = append_message(&self.client.network.vote_state, &request);
                     let notification = self.notification.take();
                     let is_notification = self.client.purpose == Purpose::Append && request.entries.is_empty();
-                    if is_notification && !self.client.network.waiting_peers.may_wait(self.client.target) {
+                    if is_notification && self.waiting_peer.can_wait() {
                         let due = notification.map_or_else(|| Instant::now() + COMMIT_NOTIFY_DELAY, |(_, due)| due);
                         self.notification = Some((message, due));
                         continue;
                     }
+                    if !request.entries.is_empty() {
+                        self.waiting_peer.appends(&request.entries, Instant::now());
+                    }
                     message
                 }
-                () = wait_until(notification_due), if notification_due.is_some() => {
+                () = wait_until(notification_due, &mut self.waiting_peer), if notification_due.is_some() => {
                     let Some((message, _)) = self.notification.take() else { continue };
                     message
                 }
@@ -247,6 +248,7 @@ where
                 // What is committed now answers clients of this member: they go first.
                 tokio::task::yield_now().await;
             }
+            self.waiting_peer.tells(message.commit.map(|id| id.index));
             channel.connection.writer.put(Kind::Append, &message);
             let bytes = channel.connection.writer.pending();
             channel.connection.writer.flush_within(timeout).await?;
@@ -273,11 +275,12 @@ impl<S> Drop for Pipeline<'_, S> {
     }
 }
 
-async fn wait_until(due: Option<Instant>) {
+/// Resolves when a delayed notification is due, or a read waits for it.
+async fn wait_until(due: Option<Instant>, peer: &mut WaitingPeer) {
     if let Some(due) = due {
         // A timer that is due before all others costs a system call: the clients that the commit answers go first.
         tokio::task::yield_now().await;
-        tokio::time::sleep_until(due).await;
+        let _ = tokio::time::timeout_at(due, peer.read_waits()).await;
     }
 }
 

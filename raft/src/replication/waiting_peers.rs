@@ -1,55 +1,161 @@
-//! [`WaitingPeers`]: the peers whose clients may be waiting for this leader's commits. They get commit
-//! notifications without delay.
+//! Decides which commit notifications can wait to share the next append.
+//!
+//! A notification of its own costs the leader a send and the follower a wake-up. It is sent immediately if a
+//! client of that follower waits for it, or if no append is likely to follow soon. Otherwise only the follower's
+//! watchers and serializable reads see the delay, which is at most [`COMMIT_NOTIFY_DELAY`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kelson_storage::command::codec::kinds;
+use openraft::EntryPayload;
+use openraft::entry::RaftEntry;
+use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Time for which a peer counts as waiting after its last request.
-const WAITING_WINDOW: Duration = Duration::from_secs(1);
+use crate::type_config::{Entry, LogId, TypeConfig};
 
-/// The time of each peer's last forwarded command or read index request.
+/// Maximum time for which a commit notification waits. It waits only if the last two appends were at most this
+/// far apart, which takes about 300 writes per second.
+pub(super) const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(3);
+
+/// The newest read index that each peer was given. Its linearizable reads wait until it knows that commit.
 #[derive(Default)]
 pub(crate) struct WaitingPeers {
-    last: Mutex<BTreeMap<u64, Instant>>,
+    read_indexes: Mutex<BTreeMap<u64, watch::Sender<Option<u64>>>>,
 }
 
 impl WaitingPeers {
-    /// Records that `peer` has forwarded commands or requested a read index.
-    pub(crate) fn asked(&self, peer: u64) {
-        self.last.lock().insert(peer, Instant::now());
+    /// Records that the reads of `peer` wait for `read_index`.
+    pub(crate) fn reads_at(&self, peer: u64, read_index: Option<LogId>) {
+        let index = read_index.map(|id| id.index());
+        let raise = |known: &mut Option<u64>| std::mem::replace(known, index.max(*known)) < index;
+        self.read_indexes
+            .lock()
+            .entry(peer)
+            .or_default()
+            .send_if_modified(raise);
     }
 
     /// Forgets a removed member.
     pub(crate) fn forget(&self, peer: u64) {
-        self.last.lock().remove(&peer);
+        self.read_indexes.lock().remove(&peer);
     }
 
-    /// Whether clients of the peer may be waiting.
-    pub(crate) fn may_wait(&self, peer: u64) -> bool {
-        let last = self.last.lock();
-        last.get(&peer)
-            .is_some_and(|asked| asked.elapsed() < WAITING_WINDOW)
+    /// Returns the state for a pipeline to `peer` that has sent `first`.
+    pub(super) fn follow(&self, peer: u64, first: &AppendEntriesRequest<TypeConfig>) -> WaitingPeer {
+        let newest = first.entries.last().map(RaftEntry::log_id).or(first.prev_log_id);
+        WaitingPeer {
+            peer,
+            read_index: self.read_indexes.lock().entry(peer).or_default().subscribe(),
+            // An earlier pipeline may have sent any of them.
+            own_entry: newest.map(|id| id.index()),
+            told: first.leader_commit.map(|id| id.index()),
+            last_append: None,
+            is_steady: false,
+        }
+    }
+}
+
+/// What one peer's clients wait for, and what it has been told.
+pub(super) struct WaitingPeer {
+    peer: u64,
+    read_index: watch::Receiver<Option<u64>>,
+    /// The newest entry that was sent with a command of this peer.
+    own_entry: Option<u64>,
+    /// The newest commit index that was sent.
+    told: Option<u64>,
+    last_append: Option<Instant>,
+    /// Whether the last two appends were close together.
+    is_steady: bool,
+}
+
+impl WaitingPeer {
+    /// Records that `entries` are about to be sent.
+    pub(super) fn appends(&mut self, entries: &[Entry], now: Instant) {
+        let is_own = |entry: &&Entry| match &entry.payload {
+            EntryPayload::Normal(batch) => kinds(&batch.proposals()).any(|(id, _)| id.origin == self.peer),
+            _ => true,
+        };
+        if let Some(entry) = entries.iter().rfind(is_own) {
+            self.own_entry = Some(entry.index());
+        }
+        let before = self.last_append.replace(now);
+        self.is_steady = before.is_some_and(|before| now - before <= COMMIT_NOTIFY_DELAY);
+    }
+
+    /// Records that commit index `index` was sent.
+    pub(super) fn tells(&mut self, index: Option<u64>) {
+        self.told = self.told.max(index);
+    }
+
+    /// Whether a notification may wait for the next append.
+    pub(super) fn can_wait(&self) -> bool {
+        self.is_steady && self.told >= self.own_entry.max(*self.read_index.borrow())
+    }
+
+    /// Resolves when a read waits for a commit that was not sent.
+    pub(super) async fn read_waits(&mut self) {
+        let told = self.told;
+        // An error means that the peer was removed.
+        let _ = self.read_index.wait_for(|index| *index > told).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+    use kelson_storage::command::codec::encode_batch;
+    use kelson_storage::command::{Command, CommandId, Proposal};
+
     use super::*;
+    use crate::type_config::{Batch, Vote};
+
+    const PEER: u64 = 2;
+
+    fn entry(index: u64, origin: u64) -> Entry {
+        let proposal = Proposal {
+            id: CommandId {
+                origin,
+                session: 1,
+                seq: index,
+            },
+            low: 1,
+            command: Command::Compact { revision: 1 },
+        };
+        let batch = Batch::of([encode_batch(&[proposal])].iter());
+        Entry::new(LogId::new_term_index(1, index), EntryPayload::Normal(batch))
+    }
 
     #[tokio::test(start_paused = true)]
-    async fn a_peer_asks_for_a_while_after_it_has() {
-        let waiting_peers = WaitingPeers::default();
-        assert!(!waiting_peers.may_wait(1));
-        waiting_peers.asked(1);
-        assert!(waiting_peers.may_wait(1) && !waiting_peers.may_wait(2));
-        tokio::time::advance(WAITING_WINDOW / 2).await;
-        waiting_peers.asked(1);
-        tokio::time::advance(WAITING_WINDOW / 2).await;
-        assert!(waiting_peers.may_wait(1));
-        tokio::time::advance(WAITING_WINDOW / 2).await;
-        assert!(!waiting_peers.may_wait(1));
+    async fn a_notification_waits_only_if_no_client_does_and_an_append_is_likely() {
+        let (peers, now) = (WaitingPeers::default(), Instant::now());
+        let first = AppendEntriesRequest {
+            vote: Vote::new_committed(1, 1),
+            prev_log_id: None,
+            entries: vec![entry(0, 1)],
+            leader_commit: None,
+        };
+        let mut peer = peers.follow(PEER, &first);
+        peer.appends(&[entry(1, 1)], now);
+        peer.appends(&[entry(2, 1)], now);
+        assert!(!peer.can_wait(), "its clients may wait for what was sent before");
+        peer.tells(Some(1));
+        assert!(peer.can_wait());
+
+        peer.appends(&[entry(3, PEER), entry(4, 1)], now);
+        assert!(!peer.can_wait());
+        peer.tells(Some(3));
+        assert!(peer.can_wait() && peer.read_waits().now_or_never().is_none());
+
+        peers.reads_at(PEER, Some(LogId::new_term_index(1, 4)));
+        assert!(!peer.can_wait() && peer.read_waits().now_or_never().is_some());
+        peer.tells(Some(4));
+        assert!(peer.can_wait());
+
+        peer.appends(&[entry(5, 1)], now + 2 * COMMIT_NOTIFY_DELAY);
+        assert!(!peer.can_wait(), "the next append may be far off");
     }
 }

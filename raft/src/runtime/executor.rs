@@ -66,6 +66,29 @@ impl Executor {
         }
     }
 
+    /// Runs two pieces of blocking work in parallel. A simulation runs them in order, as does a process that cannot
+    /// start a thread.
+    pub(crate) fn both<A, B: Send>(
+        &self,
+        first: impl FnOnce() -> A,
+        second: impl Fn() -> B + Sync,
+    ) -> (A, B) {
+        std::thread::scope(|scope| {
+            let spawn = || std::thread::Builder::new().spawn_scoped(scope, &second).ok();
+            let thread = self.process.is_none().then(spawn).flatten();
+            let first = first();
+            match thread {
+                Some(thread) => (
+                    first,
+                    thread
+                        .join()
+                        .unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+                ),
+                None => (first, second()),
+            }
+        })
+    }
+
     /// Returns a random number, which in a simulation comes from the process's seed.
     pub(crate) fn random(&self) -> u64 {
         self.process

@@ -1,6 +1,7 @@
 //! The replicated state machine: openraft's interface to [`Store`].
 //!
 //! This file applies committed entries in memory, and delivers their outcomes, lease changes and [`hashes`].
+//! An entry that can take long is applied on the blocking pool, so that heartbeats and reads go on.
 //! [`storage_thread`] writes the applied state to the database in the background. [`snapshot`] presents its
 //! durable checkpoints to openraft as snapshots, and installs those from the leader.
 
@@ -23,7 +24,7 @@ use kelson_storage::fail_point;
 use kelson_storage::limits::{CacheBudget, UNWRITTEN_BYTES_MAX};
 use kelson_storage::revision::LogPosition;
 use kelson_storage::store::outcome::Outcome;
-use kelson_storage::store::{ApplySink, MemberRecord, ResponseReads, Store};
+use kelson_storage::store::{ApplySink, DecodedBatch, MemberRecord, ResponseReads, Store};
 use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
@@ -39,7 +40,7 @@ use crate::environment::{Environment, Observer};
 use crate::log::LogStorage;
 use crate::metrics::{Metrics, Tally};
 use crate::pending::PendingProposals;
-use crate::runtime::executor::Executor;
+use crate::runtime::executor::{Blocked, Executor};
 use crate::runtime::fault::FaultSignal;
 use crate::type_config::{LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig, log_id, position};
 
@@ -88,9 +89,9 @@ pub(crate) struct Feeds {
 
 /// Applies committed entries to the store. openraft owns it and calls one method at a time.
 pub(crate) struct StateMachine {
-    /// None only while a snapshot is being installed on another thread.
+    /// None only while another thread installs a snapshot or applies a long entry.
     store: Option<Store>,
-    feeds: Feeds,
+    feeds: Arc<Feeds>,
     log: LogStorage,
     storage: StorageThread,
     disk: Arc<dyn Disk>,
@@ -139,6 +140,25 @@ impl Memberships {
 struct Sink<'a> {
     feeds: &'a Feeds,
     tally: Tally<'a>,
+}
+
+/// One entry of commands, with all that applying it needs besides the store.
+struct Commands {
+    at: LogPosition,
+    proposals: Bytes,
+    decoded: DecodedBatch,
+    began: Instant,
+}
+
+impl Commands {
+    fn apply(self, store: &mut Store, feeds: &Feeds, metrics: &Metrics) -> Result<(), Fault> {
+        fail_point!("beforeApplyOneEntryNormal");
+        let tally = Tally::of(&self.proposals);
+        let mut sink = Sink { feeds, tally };
+        store.apply_decoded(self.at, self.decoded, &mut sink)?;
+        metrics.apply.observe(&sink.tally, self.began.elapsed());
+        Ok(())
+    }
 }
 
 impl ApplySink for Sink<'_> {
@@ -206,7 +226,7 @@ impl StateMachine {
         }
         Ok(Self {
             store: Some(store),
-            feeds,
+            feeds: Arc::new(feeds),
             log,
             storage,
             disk: environment.disk,
@@ -224,35 +244,34 @@ impl StateMachine {
     fn store(&mut self) -> &mut Store {
         self.store
             .as_mut()
-            .expect("openraft calls one method at a time, and install_snapshot puts the store back")
+            .expect("openraft calls one method at a time, and each puts the store back")
     }
 
-    fn apply_entry(&mut self, id: LogId, payload: Payload) -> Result<(), Fault> {
+    async fn apply_entry(&mut self, id: LogId, payload: Payload) -> Result<(), Blocked> {
         let at = position(&id);
         self.log.watermarks().applying(at.index);
         let began = Instant::now();
-        let store = self
-            .store
-            .as_mut()
-            .expect("the store is absent only during install_snapshot");
-        let proposals = match &payload {
-            EntryPayload::Normal(batch) => batch.proposals(),
-            _ => Bytes::new(),
-        };
-        let mut sink = Sink {
-            feeds: &self.feeds,
-            tally: Tally::of(&proposals),
-        };
-        let membership = apply_entry(store, id, payload, &mut sink)?;
-        if let Some(membership) = membership {
+        if let EntryPayload::Normal(batch) = payload {
+            let proposals = batch.proposals();
+            let decoded = DecodedBatch::of(&proposals);
+            self.apply_commands(Commands {
+                at,
+                proposals,
+                decoded,
+                began,
+            })
+            .await?;
+        } else if let Some(membership) =
+            apply_entry(self.store(), id, payload, &mut ()).map_err(Blocked::Fault)?
+        {
             self.memberships.add(StoredMembership::new(Some(id), membership));
             self.feeds
                 .membership
                 .send_replace(Arc::new(self.memberships.newest()));
         }
-        self.feeds.hashes.record(at, store.rolling_hash());
+        let hash = self.store().rolling_hash();
+        self.feeds.hashes.record(at, hash);
         let took = began.elapsed();
-        self.metrics.apply.observe(&sink.tally, took);
         if took > self.warning_apply_duration {
             self.metrics.slow_applies.add(1);
             tracing::warn!(
@@ -263,8 +282,24 @@ impl StateMachine {
             );
         }
         if let Some(observer) = &self.observer {
-            observer.applied(at, store.rolling_hash());
+            observer.applied(at, hash);
         }
+        Ok(())
+    }
+
+    async fn apply_commands(&mut self, commands: Commands) -> Result<(), Blocked> {
+        if !commands.decoded.is_long() {
+            let store = self.store.as_mut().expect("no other method is in progress");
+            return commands
+                .apply(store, &self.feeds, &self.metrics)
+                .map_err(Blocked::Fault);
+        }
+        // Reads that wait for the preceding entries need not wait for this one.
+        self.publish();
+        let mut store = self.store.take().expect("no other method is in progress");
+        let (feeds, metrics) = (self.feeds.clone(), self.metrics.clone());
+        let apply = move || commands.apply(&mut store, &feeds, &metrics).map(|()| store);
+        self.store = Some(self.executor.blocking(apply).await?);
         Ok(())
     }
 
@@ -348,7 +383,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let (entry, responder) = item?;
             let id = entry.log_id();
             self.apply_entry(id, entry.payload)
-                .map_err(|fault| self.stop(fault))?;
+                .await
+                .map_err(|blocked| match blocked {
+                    Blocked::Fault(fault) => self.stop(fault),
+                    interrupted => interrupted.into(),
+                })?;
             if let Some(responder) = responder {
                 responder.send(());
             }
@@ -368,6 +407,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
         SnapshotBuilder {
             storage: self.storage.clone(),
+            durable: *self.storage.durable().borrow(),
             memberships: self.memberships.clone(),
         }
     }

@@ -78,9 +78,11 @@ impl SnapshotSource {
     }
 }
 
-/// Builds a snapshot for openraft by forcing a durable checkpoint and reporting its position.
+/// Builds a snapshot for openraft by reporting the position of a durable checkpoint.
 pub(crate) struct SnapshotBuilder {
     pub(super) storage: StorageThread,
+    /// The newest durable checkpoint at the time of the request. Only if there is none is one forced.
+    pub(super) durable: Option<LogPosition>,
     pub(super) memberships: Memberships,
 }
 
@@ -90,11 +92,11 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     async fn build_snapshot(
         &mut self,
     ) -> Result<openraft::alias::SnapshotOf<TypeConfig, SnapshotData>, io::Error> {
-        let durable = self
-            .storage
-            .checkpoint()
-            .await
-            .ok_or_else(|| io::Error::other("the storage thread has stopped"))?;
+        let durable = match self.durable {
+            Some(durable) => Some(durable),
+            None => self.storage.checkpoint().await,
+        };
+        let durable = durable.ok_or_else(|| io::Error::other("the storage thread has stopped"))?;
         let last_membership = self.memberships.at(Some(durable));
         Ok(Snapshot {
             meta: SnapshotMeta {

@@ -72,8 +72,18 @@ pub(super) fn open(environment: Environment, config: &NodeConfig, joined: bool) 
             ),
         ));
     }
+    let options = WalOptions {
+        directory: log_directory.clone(),
+        cluster_id: config.cluster_id,
+        member_id: config.id,
+        segment_bytes: environment.wal_segment_bytes,
+    };
+    let open_log = || Wal::open_growing(disk.clone(), options.clone(), !has_log);
     let began = Instant::now();
-    let store = Store::open(disk.clone(), store_options)?;
+    // An existing log is read meanwhile. A new one is created only once the database has been accepted.
+    let open_store = || Store::open(disk.clone(), store_options);
+    let (store, log) = environment.executor.both(open_store, || has_log.then(open_log));
+    let store = store?;
     log_opening(store.opening(), began.elapsed());
     check_owner(&store, config, joined)?;
     if !has_log && store.applied().is_some() {
@@ -85,13 +95,7 @@ pub(super) fn open(environment: Environment, config: &NodeConfig, joined: bool) 
             ),
         ));
     }
-    let options = WalOptions {
-        directory: log_directory.clone(),
-        cluster_id: config.cluster_id,
-        member_id: config.id,
-        segment_bytes: environment.wal_segment_bytes,
-    };
-    let (mut wal, mut recovered) = Wal::open(disk, options, !has_log)?;
+    let (mut wal, mut recovered) = log.unwrap_or_else(open_log)?;
     if let Some(upto) = store.applied()
         && recovered.last < Some(upto)
         && (recovered.committed == Some(upto) || has_all_it_held(&recovered, &store))

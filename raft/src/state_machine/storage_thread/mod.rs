@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use self::pacing::{
     BATCH_PAUSE, DURABLE_BYTES_MAX, DURABLE_EVERY, INDEX_FILE_POLL, IndexFiles, Pacer, QUIET_PAUSE_PART,
-    SCAN_PAUSE, STEP_PAUSE, THROTTLED_BYTES_MAX, compaction_pause, durable_every, is_quiet,
+    SCAN_PAUSE, STEP_PAUSE, THROTTLED_BYTES_MAX, compaction_pause, durable_every, is_quiet, step_pause,
 };
 use self::reclaim::Progress;
 use crate::environment::IndexFilePolicy;
@@ -165,6 +165,8 @@ struct Writer {
     is_write_heavy: bool,
     /// There were fewer than `QUIET_BYTES` a second to write between the last two durable checkpoints.
     is_quiet: bool,
+    /// The pause before new rows are written, by the write rate before the last step.
+    step_pause: Duration,
     /// Durable steps will free more of the database's space.
     space_pending: bool,
     /// A compaction has more to delete, an index file more to write, a check more to read, or there is space to give back.
@@ -200,6 +202,7 @@ impl Writer {
             unsynced: false,
             is_write_heavy: false,
             is_quiet: false,
+            step_pause: STEP_PAUSE,
             space_pending: false,
             pending: true,
             batch_pause: BATCH_PAUSE,
@@ -212,6 +215,7 @@ impl Writer {
                 began: Instant::now(),
                 took: Duration::ZERO,
                 in_progress: false,
+                row_bytes: 0,
             },
         }
     }
@@ -234,11 +238,15 @@ impl Writer {
         } else if self.pending && inbox.reclaims > 0 && !self.compaction_waits {
             // A deferred compaction keeps its pauses: they add up to the time that a long read is granted.
             Some(Duration::ZERO)
+        } else if self.index_file.in_progress && self.index_file.lags() && self.compaction_pause.is_none() {
+            Some(Duration::ZERO)
         } else if self.pending {
             Some(self.batch_pause)
         } else if inbox.dirty {
             // Gather what apply does in the next moments into one transaction.
-            Some(STEP_PAUSE)
+            // After an idle time the rate is unknown, and the quota check needs the size of a burst soon.
+            let is_steady = self.last_write.elapsed() < DURABLE_EVERY;
+            Some(if is_steady { self.step_pause } else { STEP_PAUSE })
         } else if self.unsynced || self.space_pending {
             Some(self.durable_every())
         } else if self.index_file.is_owed() {
@@ -268,6 +276,7 @@ impl Writer {
             || self.last_durable.elapsed() >= self.durable_every();
         let is_write_heavy = self.unsynced_bytes > THROTTLED_BYTES_MAX;
         let is_quiet = is_quiet(self.unsynced_bytes, self.last_durable.elapsed());
+        let since_last_write = self.last_write.elapsed();
         if is_write_heavy || self.is_write_heavy || stop || reclaims || !checkpoints.is_empty() {
             throttle::disable();
         }
@@ -297,6 +306,7 @@ impl Writer {
                 .compaction
                 .record_step(began, rows, has_finished, step.compaction_pending);
             self.progress.send_replace(Progress::after(&step, &checkpointer));
+            self.index_file.row_bytes = checkpointer.mean_row_bytes();
             if stop {
                 checkpointer.finish_index_file();
             }
@@ -306,6 +316,12 @@ impl Writer {
             step
         };
         self.metrics.backend_commit.observe(began.elapsed());
+        if !durable {
+            self.step_pause = step_pause(
+                step.unsynced_bytes.saturating_sub(self.unsynced_bytes),
+                since_last_write,
+            );
+        }
         self.unsynced_bytes = step.unsynced_bytes;
         self.unsynced_file_bytes = step.unsynced_file_bytes;
         self.unsynced = !durable;

@@ -17,6 +17,13 @@ use crate::runtime::executor::Next;
 /// client's puts.
 pub(super) const STEP_PAUSE: Duration = Duration::from_millis(50);
 
+/// Pause between two steps while their rows are few. At 500 puts of 2 KiB per second, the fixed cost of a step
+/// is otherwise most of the thread's work.
+const STEP_PAUSE_MAX: Duration = Duration::from_millis(250);
+
+/// Bytes of rows that a step should write. Its pause lies between [`STEP_PAUSE`] and [`STEP_PAUSE_MAX`].
+const STEP_BYTES: u64 = 256 * 1024;
+
 /// Minimum pause between two batches of a compaction under normal write load. A longer one delays space
 /// reclamation, and a shorter one leaves less time for other work.
 pub(super) const BATCH_PAUSE: Duration = Duration::from_millis(4);
@@ -87,6 +94,19 @@ const INDEX_FILE_SPEEDUP_FROM: u64 = 10;
 /// Divisor of the interval between index files while many rows are newer than the last one.
 const INDEX_FILE_SPEEDUP: u32 = 6;
 
+/// Backlog from which an index file is urgent, as a multiple of `IndexFilePolicy::from_rows`. By default a startup
+/// then spends about half a second on rows.
+const INDEX_FILE_URGENT_FROM: u64 = 20;
+
+/// Divisor of the number of keys in the threshold for an urgent index file. It bounds the cost per row written.
+const INDEX_FILE_URGENT_KEYS_PART: u64 = 16;
+
+/// Bytes of a row that take a startup as long to read as the row's fixed cost.
+const ROW_COST_BYTES: u64 = 1024;
+
+/// [`INDEX_FILE_SHARE`] for an urgent index file.
+const INDEX_FILE_URGENT_SHARE: u32 = 3;
+
 /// Interval between two checks of whether a needed index file is due.
 pub(super) const INDEX_FILE_POLL: Duration = Duration::from_secs(1);
 
@@ -129,6 +149,8 @@ pub(super) struct IndexFiles {
     pub(super) began: Instant,
     pub(super) took: Duration,
     pub(super) in_progress: bool,
+    /// Mean size of the database's rows.
+    pub(super) row_bytes: u64,
 }
 
 impl IndexFiles {
@@ -139,8 +161,28 @@ impl IndexFiles {
         self.age.rows >= from_rows && !self.in_progress && (self.age.void || self.age.behind >= enough.max(1))
     }
 
+    /// Whether reading so many `rows` would make a startup slow.
+    fn is_slow(&self, rows: u64) -> bool {
+        let urgent = self.policy.from_rows * INDEX_FILE_URGENT_FROM;
+        rows.saturating_mul(1 + self.row_bytes / ROW_COST_BYTES)
+            >= urgent.max(self.age.keys / INDEX_FILE_URGENT_KEYS_PART)
+    }
+
+    /// Whether rows arrive so fast, as in a bulk load, that an index file must be written without pauses to keep up.
+    pub(super) fn lags(&self) -> bool {
+        self.is_slow(self.age.behind)
+    }
+
     /// Whether a new index file is needed and may be started now.
     pub(super) fn is_due(&self) -> bool {
+        // A compaction that passes the file's revision makes a startup read all rows.
+        let is_urgent = self.lags() || (self.age.void && self.is_slow(self.age.rows));
+        if is_urgent
+            && self.is_owed()
+            && self.began.elapsed() >= INDEX_FILE_POLL.max(self.took * INDEX_FILE_URGENT_SHARE)
+        {
+            return true;
+        }
         let every = if self.age.behind >= self.policy.from_rows * INDEX_FILE_SPEEDUP_FROM {
             self.policy.every / INDEX_FILE_SPEEDUP
         } else {
@@ -160,6 +202,12 @@ pub(super) fn durable_every(row_bytes: u64, file_bytes: Option<u64>) -> Duration
     } else {
         DURABLE_EVERY
     }
+}
+
+/// Returns the pause before the next step, given that `row_bytes` were written in `time`.
+pub(super) fn step_pause(row_bytes: u64, time: Duration) -> Duration {
+    let millis = time.as_millis() * u128::from(STEP_BYTES) / u128::from(row_bytes.max(1));
+    Duration::from_millis(millis.try_into().unwrap_or(u64::MAX)).clamp(STEP_PAUSE, STEP_PAUSE_MAX)
 }
 
 /// Whether `row_bytes` in `time` is a write rate below [`QUIET_BYTES`].
@@ -236,6 +284,43 @@ mod tests {
             durable_every(0, None),
             DURABLE_EVERY,
             "the file system does not say"
+        );
+    }
+
+    #[test]
+    fn steps_are_further_apart_while_rows_are_few() {
+        let pause = |kib: u64| step_pause(kib * 1024, Duration::from_secs(1)).as_millis();
+        assert_eq!([0, 1024, 2048, 100_000].map(pause), [250, 250, 125, 50]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_index_file_is_due_early_if_a_startup_would_read_much() {
+        let began = Instant::now();
+        tokio::time::advance(Duration::from_secs(3)).await;
+        let is_due = |behind, void, row_bytes, took| {
+            let (keys, rows) = (2_000_000, 3_000_000);
+            let files = IndexFiles {
+                policy: IndexFilePolicy::default(),
+                age: IndexFileAge {
+                    behind,
+                    void,
+                    keys,
+                    rows,
+                },
+                began,
+                took: Duration::from_secs(took),
+                in_progress: false,
+                row_bytes,
+            };
+            files.is_due()
+        };
+        assert!(!is_due(100_000, false, 300, 1));
+        assert!(is_due(400_000, false, 300, 1), "many rows");
+        assert!(is_due(100_000, false, 10_000, 1), "large rows");
+        assert!(is_due(0, true, 300, 1), "a compaction has passed it");
+        assert!(
+            !is_due(400_000, false, 300, 2),
+            "it would take too much of the time"
         );
     }
 
