@@ -26,7 +26,7 @@
 //! | [`convert`], [`response_budget`] | wire messages to commands and back; the bound on response memory |
 //! | [`status`] | every error that a client can receive |
 //! | [`watch`], [`lease`], [`descriptors`], [`version`] | the watch hub; lease expiry; the descriptor budget |
-//! | `socket`, `key_text` | binding, dialing and reverse name lookups; keys as printable text |
+//! | `socket`, `workers`, `key_text` | binding, dialing and reverse name lookups; the threads that serve connections; keys as printable text |
 //!
 //! # A put
 //!
@@ -84,6 +84,7 @@ mod status_page;
 pub mod tls;
 pub mod version;
 pub mod watch;
+mod workers;
 
 // Paths of release 6d19d9b.
 #[cfg(debug_assertions)]

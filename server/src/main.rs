@@ -135,7 +135,7 @@ fn run(Loaded { config, notes }: Loaded, arguments: &[String]) -> ExitCode {
     if let Err(cause) = server::fail_points::start() {
         return end(Ending::Invalid(cause));
     }
-    descriptors::start(config.max_wals);
+    descriptors::start(config.extra_descriptors());
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {

@@ -81,6 +81,8 @@ pub struct Config {
     pub cache_bytes: u64,
     /// `--response-memory-bytes`: the budget for responses that clients have not read yet.
     pub response_memory_bytes: u64,
+    /// `--worker-threads`: the threads that serve client connections; 0 if the main thread does.
+    pub worker_threads: usize,
     /// `--auto-backup-dir` and its related flags; `None`: no scheduled backups.
     pub auto_backup: Option<AutoBackup>,
     /// `--watch-progress-notify-interval`, never zero.
@@ -102,6 +104,12 @@ pub struct Config {
 }
 
 impl Config {
+    /// Returns the descriptors that the settings add to the reserve for the member's own files.
+    pub fn extra_descriptors(&self) -> u64 {
+        self.max_wals
+            .saturating_add((self.worker_threads * crate::workers::DESCRIPTORS_EACH) as u64)
+    }
+
     /// `--reclaim-space`: whether free pages of the database are returned to the file system.
     pub fn reclaims_space(&self) -> bool {
         self.feature_gates.reclaim_space

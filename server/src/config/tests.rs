@@ -39,6 +39,19 @@ fn the_response_budget_has_a_default_and_a_minimum() {
 }
 
 #[test]
+fn the_number_of_workers_is_automatic_or_bounded() {
+    let workers = |flag| loaded(flag).config.worker_threads;
+    assert_eq!(workers(""), crate::workers::default_count());
+    assert_eq!(
+        ["--worker-threads=0", "--worker-threads=256"].map(workers),
+        [0, 256]
+    );
+    for wrong in ["257", "-1", "many", ""] {
+        assert!(refused(&format!("--worker-threads={wrong}")).contains("auto or a number from 0 to 256"));
+    }
+}
+
+#[test]
 fn defaults_are_etcds() {
     let Loaded { config, notes } = loaded("");
     assert_eq!(config.name, "default");

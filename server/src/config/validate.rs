@@ -16,6 +16,7 @@ use super::tls::Security;
 use super::urls::Url;
 use super::{AutoCompaction, ClusterSettings, Config, Keepalive, Limits, Listen, MembershipSettings, log};
 use crate::response_budget::{RESPONSE_MEMORY_BYTES_DEFAULT, RESPONSE_MEMORY_BYTES_MIN};
+use crate::workers::WORKERS_MAX;
 
 /// Longest election timeout, in milliseconds. Source: etcd `maxElectionMs`.
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
@@ -100,6 +101,7 @@ pub(super) fn config(
         max_wals: values.uint("max-wals"),
         cache_bytes: or_default(values.uint("cache-bytes"), CACHE_BYTES_DEFAULT),
         response_memory_bytes: response_memory_bytes(values)?,
+        worker_threads: worker_threads(values)?,
         auto_backup: auto_backup(values)?,
         watch_progress_notify_interval: non_zero(values.duration("watch-progress-notify-interval").length())
             .unwrap_or(WATCH_PROGRESS_INTERVAL_DEFAULT)
@@ -159,6 +161,17 @@ fn response_memory_bytes(values: &Values) -> Result<u64, String> {
         ));
     }
     Ok(bytes)
+}
+
+fn worker_threads(values: &Values) -> Result<usize, String> {
+    let text = values.text("worker-threads");
+    if text == "auto" {
+        return Ok(crate::workers::default_count());
+    }
+    let count = text.parse().ok().filter(|count| *count <= WORKERS_MAX);
+    count.ok_or_else(|| {
+        format!("--worker-threads must be auto or a number from 0 to {WORKERS_MAX} (set to {text:?})")
+    })
 }
 
 fn auto_backup(values: &Values) -> Result<Option<super::AutoBackup>, String> {

@@ -33,10 +33,10 @@ pub(crate) struct Budget {
 }
 
 /// Raises the soft limit on open files to the hard limit, as Go's runtime does, and splits it. Call it before any
-/// listener accepts. `max_wals` is `--max-wals`: each WAL segment stays open.
-pub fn start(max_wals: u64) {
+/// listener accepts. `extra` is added to the reserve, for WAL segments and worker threads.
+pub fn start(extra: u64) {
     limit::raise();
-    BUDGET.get_or_init(|| Budget::measure(max_wals));
+    BUDGET.get_or_init(|| Budget::measure(extra));
 }
 
 /// The budget of this process. Without a call of [`start`], it is derived from the soft limit at the first use.
@@ -45,10 +45,10 @@ pub(crate) fn budget() -> &'static Budget {
 }
 
 impl Budget {
-    fn measure(max_wals: u64) -> Self {
+    fn measure(extra: u64) -> Self {
         let limit = limit::current();
         let available = limit.saturating_sub(limit::in_use());
-        let shares = Shares::of(available, usize::try_from(max_wals).unwrap_or(usize::MAX));
+        let shares = Shares::of(available, usize::try_from(extra).unwrap_or(usize::MAX));
         tracing::info!(
             "fd-limit" = limit,
             "reserved-for-files" = shares.files,

@@ -191,6 +191,7 @@ impl Builder {
             format!("--initial-advertise-peer-urls={}", peers[index].url()),
             format!("--initial-cluster={}", initial_cluster.join(",")),
             "--unsafe-no-fsync".to_owned(),
+            "--worker-threads=0".to_owned(),
         ];
         arguments.extend_from_slice(&self.flags);
         let loaded = config::load(&arguments, &[], || None).map_err(|ending| match ending {

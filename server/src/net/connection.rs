@@ -18,6 +18,7 @@ use http_body_util::{Either as EitherBody, Full};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
+use kelson_raft::runtime::wakeups::batched;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -33,6 +34,7 @@ use crate::config::Keepalive;
 use crate::gateway::{self, GatewayBody, Session};
 use crate::grpc::is_endless;
 use crate::http::{Endpoints, Surface};
+use crate::workers::Pool;
 
 /// Bytes a client may send on one stream before we take them. Larger than the largest default request, so that a put
 /// never waits for a window update.
@@ -129,11 +131,12 @@ type ResponseBody<B> = EitherBody<SiteBody<B>, GatewayBody>;
 impl<G: Grpc> Site<G> {
     /// Serves `listener` until the drain begins. Connections live on in `tasks`.
     pub async fn serve(self, listener: Listener) {
-        self.serve_with(listener, None).await;
+        self.serve_with(listener, None, Pool::default()).await;
     }
 
     /// As [`serve`](Self::serve). With `web`, plain HTTP requests pass its access rules and can reach its gateway.
-    pub(crate) async fn serve_with(self, listener: Listener, web: Option<Arc<Web>>) {
+    /// Connections are served by `workers`, if there are any.
+    pub(crate) async fn serve_with(self, listener: Listener, web: Option<Arc<Web>>, workers: Pool) {
         let builder = Arc::new(builder(self.http2));
         let site = Arc::new(self);
         loop {
@@ -142,8 +145,20 @@ impl<G: Grpc> Site<G> {
                 () = site.stop.drain.cancelled() => return,
                 accepted = listener.accept() => accepted,
             };
-            site.tasks
-                .spawn(connection(accepted, builder.clone(), site.clone(), web.clone()));
+            let (builder, shared, web) = (builder.clone(), site.clone(), web.clone());
+            let Some(worker) = workers.place() else {
+                site.tasks.spawn(connection(accepted, builder, shared, web));
+                continue;
+            };
+            let placed = worker.clone();
+            let serving = async move {
+                match accepted.reregister() {
+                    Ok(accepted) => connection(accepted, builder, shared, web).await,
+                    Err(error) => tracing::warn!(%error, "cannot pass a connection to a worker thread"),
+                }
+                drop(placed);
+            };
+            site.tasks.spawn_on(batched(serving), &worker);
         }
     }
 
@@ -211,8 +226,18 @@ fn is_grpc(request: &Request<Incoming>) -> bool {
         && !gateway::owns(request.uri().path())
 }
 
-fn builder(settings: Http2Settings) -> Builder<TokioExecutor> {
-    let mut builder = Builder::new(TokioExecutor::new());
+/// Spawns the task of an HTTP/2 stream on the connection's thread.
+#[derive(Clone, Copy)]
+struct StreamExecutor;
+
+impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for StreamExecutor {
+    fn execute(&self, stream: F) {
+        TokioExecutor::new().execute(batched(stream));
+    }
+}
+
+fn builder(settings: Http2Settings) -> Builder<StreamExecutor> {
+    let mut builder = Builder::new(StreamExecutor);
     builder
         .http1()
         .timer(TokioTimer::new())
@@ -236,7 +261,7 @@ fn builder(settings: Http2Settings) -> Builder<TokioExecutor> {
 /// Serves one connection to its end.
 async fn connection<G: Grpc>(
     mut accepted: Accepted,
-    builder: Arc<Builder<TokioExecutor>>,
+    builder: Arc<Builder<StreamExecutor>>,
     site: Arc<Site<G>>,
     web: Option<Arc<Web>>,
 ) {

@@ -146,6 +146,12 @@ impl Accepted {
         self.permit.take()
     }
 
+    /// Moves the connection to the current runtime.
+    pub(super) fn reregister(mut self) -> io::Result<Self> {
+        self.socket = self.socket.reregister()?;
+        Ok(self)
+    }
+
     /// Shakes hands where TLS is spoken. None: the client was turned away, and the log knows why.
     pub async fn handshake(self) -> Option<Stream> {
         let Some(site) = self.security else {

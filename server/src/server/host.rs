@@ -11,9 +11,8 @@ use tracing::{error, info};
 use super::signals::Signals;
 use super::systemd;
 
-/// Size of an embedded member's WAL segments. Startup fills the first segment with zeros, which at the daemon's
-/// 64 MiB takes most of its time. Smaller segments need more open files for the same log.
-const EMBEDDED_WAL_SEGMENT_BYTES: u64 = 2 << 20;
+/// Maximum size of an embedded member's WAL segments. Startup fills the first segment, an eighth of this, with zeros.
+const EMBEDDED_WAL_SEGMENT_BYTES: u64 = 16 << 20;
 
 /// What a member runs in.
 pub(crate) enum Host {
@@ -37,7 +36,7 @@ impl Host {
         }
     }
 
-    /// Returns the size of a WAL segment, in bytes.
+    /// Returns the maximum size of a WAL segment, in bytes.
     pub(super) fn wal_segment_bytes(&self) -> u64 {
         match self {
             Self::Process(_) => WAL_SEGMENT_BYTES,

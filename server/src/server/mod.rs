@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use kelson_raft::environment::Environment;
 use kelson_raft::node::Node;
+use kelson_raft::runtime::wakeups::batched;
 use kelson_storage::error::Fault;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -58,6 +59,7 @@ use crate::status_page::StatusPage;
 use crate::tls::Rejections;
 use crate::version::{KELSON_VERSION, SERVER_VERSION};
 use crate::watch::{WatchHub, WatchOptions};
+use crate::workers::{Pool, Workers};
 
 use self::listeners::Listeners;
 
@@ -151,6 +153,7 @@ struct Server {
     /// Tasks that live as long as the server; whoever ends first ends it.
     vital: JoinSet<ServerError>,
     faults: mpsc::UnboundedReceiver<Fault>,
+    workers: Workers,
 }
 
 impl Server {
@@ -164,6 +167,8 @@ impl Server {
         restore::refuse_unfinished(&config.data_dir)
             .map_err(|fault| ServerError::Start(fault.to_string()))?;
 
+        let workers = Workers::start(config.worker_threads)
+            .map_err(|cause| ServerError::Start(format!("cannot start the worker threads: {cause}")))?;
         let stop = Stop::default();
         let connections = TaskTracker::new();
         let endpoints = Endpoints::new();
@@ -213,7 +218,7 @@ impl Server {
             data_dir.record(plan.identity, true).map_err(ServerError::Start)?;
         }
         let mut vital = JoinSet::new();
-        let (context, faults) = services(&config, &node, authenticator, &mut vital);
+        let (context, faults) = services(&config, &node, authenticator, workers.pool(), &mut vital);
         context.set_response_memory_bytes(config.response_memory_bytes);
         endpoints.serve(Running {
             node: node.clone(),
@@ -238,6 +243,7 @@ impl Server {
             accepting,
             vital,
             faults,
+            workers,
         };
         let may_start_over = plan::may_start_over(&server.config) && !is_refused;
         match server.join(host).await {
@@ -275,6 +281,7 @@ impl Server {
     async fn start_over(mut self) -> Result<Startup, ServerError> {
         self.drain().await;
         self.node.shutdown().await;
+        self.workers.stop().await;
         if !self.node.is_empty() {
             return Err(ServerError::Start(
                 "the cluster refused this member; the log above says why".into(),
@@ -356,8 +363,11 @@ impl Server {
                         address, "serving client traffic insecurely; this is strongly discouraged!"
                     );
                 }
-                self.accepting
-                    .spawn(site.clone().serve_with(listener, Some(web.clone())));
+                self.accepting.spawn(site.clone().serve_with(
+                    listener,
+                    Some(web.clone()),
+                    self.workers.pool().clone(),
+                ));
             }
         }
         if let Some(settings) = self.config.cluster.auto_compaction {
@@ -405,6 +415,8 @@ impl Server {
             error!(took = ?NODE_STOP_TIMEOUT, "the node did not stop in time; its log is safe on disk");
             return Err("the node did not stop in time".into());
         }
+        // Their tasks keep the database open.
+        let _ = tokio::time::timeout(LAST_TASKS_TIMEOUT, self.workers.stop()).await;
         info!(name, "data-dir" = data_dir, "closed etcd server");
         Ok(())
     }
@@ -437,6 +449,7 @@ fn services(
     config: &Config,
     node: &Node,
     authenticator: Authenticator,
+    workers: &Pool,
     vital: &mut JoinSet<ServerError>,
 ) -> (ServiceContext, mpsc::UnboundedReceiver<Fault>) {
     let watch_options = WatchOptions::new(
@@ -445,17 +458,24 @@ fn services(
     );
     let (watch_hub, watching) = WatchHub::start(node.clone(), watch_options);
     // Both end well only when the node has stopped or nobody is left to serve; neither is a failure.
-    vital.spawn(async move {
+    let worker = workers.place();
+    let runtime = worker
+        .as_deref()
+        .cloned()
+        .unwrap_or_else(tokio::runtime::Handle::current);
+    let watching = async move {
+        let _placed = worker;
         match watching.await {
             Ok(()) => std::future::pending().await,
             Err(fault) => fault.into(),
         }
-    });
+    };
+    vital.spawn_on(batched(watching), &runtime);
     let (leases, expiring) = LeaseKeeper::start(node.clone());
-    vital.spawn(async move {
+    vital.spawn(batched(async move {
         expiring.await;
         std::future::pending().await
-    });
+    }));
     let limits = Limits {
         max_request_bytes: config.limits.max_request_bytes,
         max_txn_ops: config.limits.max_txn_ops,
@@ -520,6 +540,7 @@ fn log_configuration(config: &Config) {
         "snapshot-catchup-entries" = config.snapshot_catchup_entries,
         "max-wals" = config.max_wals,
         "cache-bytes" = config.cache_bytes,
+        "worker-threads" = config.worker_threads,
         "reclaim-space" = config.reclaims_space(),
         "heartbeat-interval" = ?config.cluster.heartbeat,
         "election-timeout" = ?config.cluster.election_timeout,

@@ -110,7 +110,9 @@ pub async fn defragment(
 /// A digest of the live state, equal on members that have applied the same commands. Not etcd's number.
 pub async fn hash(context: &ServiceContext, _: pb::HashRequest) -> Result<pb::HashResponse, ClientError> {
     let began = Instant::now();
-    let (_, digest) = context.reader().rolling_hash();
+    let reader = context.reader().clone();
+    // It waits for the entry that is being applied.
+    let (_, digest) = context.long_read(move || Ok(reader.rolling_hash())).await?;
     context.requests.hash.observe(began.elapsed());
     let (high, low) = (digest >> 32, digest & u64::from(u32::MAX));
     Ok(pb::HashResponse {

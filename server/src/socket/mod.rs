@@ -29,6 +29,14 @@ pub enum Socket {
 }
 
 impl Socket {
+    /// Moves the socket to the I/O driver of the current runtime.
+    pub(crate) fn reregister(self) -> io::Result<Self> {
+        Ok(match self {
+            Self::Tcp(stream) => Self::Tcp(TcpStream::from_std(stream.into_std()?)?),
+            Self::Unix(stream) => Self::Unix(UnixStream::from_std(stream.into_std()?)?),
+        })
+    }
+
     /// Waits for the next byte and returns it without consuming it. Fails at the end of the stream.
     pub(crate) async fn peek(&self) -> io::Result<u8> {
         let peek = |socket: SockRef<'_>| {

@@ -100,6 +100,15 @@ impl Hub {
         true
     }
 
+    /// Skips the revisions up to `present` if there is no watcher. Returns whether it did.
+    pub(crate) fn skip_unwatched(&mut self, present: Present) -> bool {
+        let is_unwatched = self.watcher_count() == 0;
+        if is_unwatched {
+            self.next = self.current(present) + 1;
+        }
+        is_unwatched
+    }
+
     /// Handles a ring that no longer holds revision `next`, because the hub lagged or a snapshot replaced the
     /// store. Every synced watcher that has missed a revision becomes unsynced.
     pub(crate) fn ring_lost(&mut self, present: Present) {

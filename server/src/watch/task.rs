@@ -1,6 +1,6 @@
 //! [`HubTask`]: the task that owns the hub. It wakes when apply advances, when a stream sends a message, or
 //! when a progress notification or a history batch is due. It works in bounded slices so that it never blocks
-//! the runtime for long.
+//! the runtime for long. A revision is never split, so a large one is handled on the blocking pool.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -28,6 +28,9 @@ use super::unsynced::{BATCH_BYTES, BATCH_BYTES_DURING_EVENTS};
 /// Number of events after which the task yields to the runtime. A revision is never split.
 const SLICE_EVENTS: usize = 1024;
 
+/// Number of events above which a revision is handled on the blocking pool. Each can take a read from the disk.
+const LARGE_REVISION_EVENTS: u64 = 4096;
+
 /// Maximum number of stream messages handled before the task yields to the runtime.
 const SLICE_MESSAGES: usize = 256;
 
@@ -39,7 +42,7 @@ const SLICE_MESSAGES: usize = 256;
 const PAUSE_FACTOR_DURING_EVENTS: RangeInclusive<u32> = 3..=20;
 
 /// The source of the hub's events: the store, or a model of it in tests.
-pub(crate) trait Source: Past {
+pub(crate) trait Source: Past + Send + 'static {
     /// Returns the store's current revision and term.
     fn present(&self) -> Present;
     /// Reads the event ring from revision `from` on. `present` is the store's revision, read before this
@@ -49,6 +52,10 @@ pub(crate) trait Source: Past {
     fn history(&self, from: u64, bytes: usize) -> Result<HistoryBatch, ReadError>;
     /// Returns the compaction revision, below which history cannot be read; 0 if there is none.
     fn compacted(&self) -> u64;
+    /// Returns the number of events of `revision`; 0 if it is not known.
+    fn events_in(&self, _revision: u64) -> u64 {
+        0
+    }
     /// Returns the users and roles; `None` if the source has none.
     fn auth(&self) -> Option<Arc<Auth>> {
         None
@@ -93,6 +100,10 @@ impl Source for StoreSource {
         self.reader.compacted().unwrap_or(0)
     }
 
+    fn events_in(&self, revision: u64) -> u64 {
+        self.reader.changes_in(revision)
+    }
+
     fn auth(&self) -> Option<Arc<Auth>> {
         Some(self.reader.auth())
     }
@@ -133,6 +144,8 @@ pub(crate) struct HubTask<S> {
     source: S,
     applied: watch::Receiver<u64>,
     inbox: mpsc::UnboundedReceiver<Message>,
+    /// Messages taken from the inbox and not yet handled; at most [`SLICE_MESSAGES`].
+    messages: Vec<Message>,
     /// The earliest time for the next history batch: see [`pause_after_batch`].
     next_batch: Instant,
     /// When the last history batch began, and the hub's next revision at that time.
@@ -165,6 +178,7 @@ impl<S: Source> HubTask<S> {
             source,
             applied,
             inbox,
+            messages: Vec::new(),
             next_batch: Instant::now(),
             batch_deferred: false,
             pending: VecDeque::new(),
@@ -178,8 +192,10 @@ impl<S: Source> HubTask<S> {
     pub(crate) async fn run(mut self) -> Result<(), Fault> {
         loop {
             self.applied.borrow_and_update();
-            let busy = self
+            let busy;
+            (self, busy) = self
                 .work()
+                .await
                 .inspect_err(|fault| error!(%fault, "watch hub cannot read the store"))?;
             self.gauges.write(&self.hub);
             if busy {
@@ -197,7 +213,7 @@ impl<S: Source> HubTask<S> {
                     return Ok(());
                 },
                 message = self.inbox.recv() => match message {
-                    Some(message) => self.on_message(message),
+                    Some(message) => self.messages.push(message),
                     None => return Ok(()),
                 },
                 () = sleep_until(due) => {}
@@ -206,14 +222,44 @@ impl<S: Source> HubTask<S> {
     }
 
     /// Does one bounded slice of each kind of work. Returns whether work remains.
-    fn work(&mut self) -> Result<bool, Fault> {
+    async fn work(mut self) -> Result<(Self, bool), Fault> {
+        // In this order, a progress notification covers the writes that its client saw complete before it asked.
+        self.take_messages();
         self.take_ring();
         self.enforce_permissions();
-        self.deliver_pending()?;
-        self.take_messages();
-        let read_history = self.read_history()?;
+        let events = self.pending.front().map_or(0, |batch| batch.events.len() as u64);
+        (self, ()) = self.handle_revision(events, Self::deliver_pending).await?;
+        for message in std::mem::take(&mut self.messages) {
+            self.on_message(message);
+        }
+        let mut read_history = false;
+        if let Some(from) = self.history_due() {
+            let events = self.source.events_in(from);
+            (self, read_history) = self
+                .handle_revision(events, move |task| task.read_history(from))
+                .await?;
+        }
         self.progress_ticks();
-        Ok(read_history || !self.pending.is_empty() || !self.inbox.is_empty())
+        let busy = read_history || !self.pending.is_empty() || !self.inbox.is_empty();
+        Ok((self, busy))
+    }
+
+    /// Runs `step`, which begins with a revision of so many `events`: on the blocking pool if that is large.
+    async fn handle_revision<T: Send + 'static>(
+        mut self,
+        events: u64,
+        step: impl FnOnce(&mut Self) -> Result<T, Fault> + Send + 'static,
+    ) -> Result<(Self, T), Fault> {
+        let run = move || step(&mut self).map(|done| (self, done));
+        if events <= LARGE_REVISION_EVENTS {
+            return run();
+        }
+        match tokio::task::spawn_blocking(run).await {
+            Ok(done) => done,
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            // The runtime is shutting down.
+            Err(_) => std::future::pending().await,
+        }
     }
 
     /// Must run between reading events and delivering them.
@@ -228,6 +274,9 @@ impl<S: Source> HubTask<S> {
             return;
         }
         let present = self.source.present();
+        if self.hub.skip_unwatched(present) {
+            return;
+        }
         match self.source.ring(self.hub.next(), present.revision) {
             RingRead::Batches(batches) => self.pending.extend(batches),
             RingRead::Behind => {
@@ -248,6 +297,10 @@ impl<S: Source> HubTask<S> {
             let Some(batch) = self.pending.pop_front() else {
                 break;
             };
+            if events > 0 && batch.events.len() as u64 > LARGE_REVISION_EVENTS {
+                self.pending.push_front(batch);
+                break;
+            }
             events += batch.events.len().max(1);
             self.hub.applied(&batch, present, &self.source)?;
         }
@@ -255,11 +308,10 @@ impl<S: Source> HubTask<S> {
     }
 
     fn take_messages(&mut self) {
-        for _ in 0..SLICE_MESSAGES {
-            let Ok(message) = self.inbox.try_recv() else {
-                break;
-            };
-            self.on_message(message);
+        while self.messages.len() < SLICE_MESSAGES
+            && let Ok(message) = self.inbox.try_recv()
+        {
+            self.messages.push(message);
         }
     }
 
@@ -281,16 +333,18 @@ impl<S: Source> HubTask<S> {
         }
     }
 
-    /// Reads one history batch for the next unsynced watcher, if one is due. Returns whether to continue.
-    fn read_history(&mut self) -> Result<bool, Fault> {
-        let began = Instant::now();
-        self.batch_deferred = began < self.next_batch;
+    /// Returns the revision from which the next unsynced watcher reads history, if a batch is due.
+    fn history_due(&mut self) -> Option<u64> {
+        self.batch_deferred = Instant::now() < self.next_batch;
         if self.batch_deferred {
-            return Ok(false);
+            return None;
         }
-        let Some(from) = self.hub.wants_history() else {
-            return Ok(false);
-        };
+        self.hub.wants_history()
+    }
+
+    /// Reads one history batch from revision `from` on. Returns whether to continue.
+    fn read_history(&mut self, from: u64) -> Result<bool, Fault> {
+        let began = Instant::now();
         let (last, last_next) = std::mem::replace(&mut self.last_batch, (began, self.hub.next()));
         let came = self.hub.next().saturating_sub(last_next);
         let bytes = if came > 0 {
@@ -376,7 +430,8 @@ impl<S> Drop for HubTask<S> {
     /// Ends the streams whose `Open` message is still in the inbox; the hub ends the others.
     fn drop(&mut self) {
         self.inbox.close();
-        while let Ok(message) = self.inbox.try_recv() {
+        let unread = std::iter::from_fn(|| self.inbox.try_recv().ok());
+        for message in self.messages.drain(..).chain(unread) {
             if let Message::Open(_, send_queue, _) = message {
                 send_queue.end();
             }

@@ -148,7 +148,7 @@ impl Patient {
 
 /// Bytes of a segment: what is kept of it here has no zeros at the end.
 fn length_of(path: &Path, bytes: &[u8]) -> u64 {
-    const SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
+    const SEGMENT_BYTES: u64 = 8 * 1024 * 1024;
     let is_segment = path.extension().is_some_and(|extension| extension == "wal");
     if is_segment {
         SEGMENT_BYTES

@@ -84,7 +84,7 @@ fn sample<T>(points: &[T]) -> impl Iterator<Item = &T> {
 }
 
 /// One HTTP request to a member's fail points: status and body.
-async fn ask(address: &str, method: &str, path: &str, body: &str) -> (u16, String) {
+pub async fn ask(address: &str, method: &str, path: &str, body: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).await.expect("fail points listen");
     let request = format!(
         "{method} /{path} HTTP/1.1\r\nHost: {address}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",

@@ -32,6 +32,7 @@ mod kills;
 mod leader_changes;
 mod left_behind;
 mod load;
+mod long_apply;
 mod lost_disk;
 mod members;
 mod membership;

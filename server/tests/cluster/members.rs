@@ -192,6 +192,8 @@ impl Members {
             }
         }
         command
+            // Each cluster has members with and without worker threads.
+            .env("ETCD_WORKER_THREADS", ["0", "2", "4"][index % 3])
             .env("KELSON_REACHED", member.marks())
             .env("GOFAIL_HTTP", &member.fail_points)
             .env("GOFAIL_FAILPOINTS", fail_points);

@@ -157,6 +157,13 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 "Memory for responses that clients have not read yet; 0: 1 GiB; at least 16 MiB. Kelson only.",
             ),
             flag(
+                "worker-threads",
+                Text,
+                "auto",
+                Served,
+                "Threads that serve client connections; 0: the main thread does; auto: none below 4 cores, else the cores minus 2, up to 16. Kelson only.",
+            ),
+            flag(
                 "cache-bytes",
                 Uint,
                 "0",

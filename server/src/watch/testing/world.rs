@@ -249,7 +249,7 @@ impl<T: Past> Past for Arc<T> {
     }
 }
 
-impl<T: Source> Source for Arc<T> {
+impl<T: Source + Sync> Source for Arc<T> {
     fn present(&self) -> Present {
         self.as_ref().present()
     }

@@ -26,6 +26,8 @@ impl Process {
             .expect("the scratch directory is writable");
         let child = Command::new(target_binary())
             .args(flags)
+            // The default has none on a small machine. etcd ignores the variable.
+            .env("ETCD_WORKER_THREADS", "2")
             .stdin(Stdio::null())
             .stdout(output.try_clone().expect("a file handle can be cloned"))
             .stderr(output)
