@@ -6,7 +6,7 @@
 //! openraft type leaves the crate.
 //!
 //! A node runs as tasks on one current-thread tokio runtime, plus two threads that block on the disk: the log
-//! thread and the storage thread. `docs/internals/tasks.md` lists them all.
+//! thread and the storage thread. Its callers may be on other threads. `docs/internals/tasks.md` lists them all.
 //!
 //! # Layers
 //!
@@ -15,7 +15,7 @@
 //! | module | role |
 //! |---|---|
 //! | [`config`], [`error`], [`metrics`], `progress` | settings, errors, metrics and progress reports |
-//! | [`runtime`] | tasks, threads and fatal errors, real or simulated |
+//! | [`runtime`] | tasks, threads, wake-ups between them and fatal errors, real or simulated |
 //! | `type_config`, `codec` | openraft's type parameters; the encoding of entries and votes |
 //! | `vote_state` | the current vote and commit index, readable without openraft's core |
 //! | `pending` | this member's proposals that await their outcome |

@@ -47,8 +47,9 @@
 //!
 //! # Threads and errors
 //!
-//! Connections, handlers and the Raft node share one single-threaded Tokio runtime. Reads of more than 1,000
-//! keys and the encoding of large responses run on its blocking pool. `docs/internals/tasks.md` lists the
+//! The Raft node runs on the main thread's single-threaded Tokio runtime. Connections and their handlers run on
+//! worker threads with one such runtime each, or on the main thread if there are no workers. Reads of more than
+//! 1,000 keys and the encoding of large responses run on a blocking pool. `docs/internals/tasks.md` lists the
 //! long-running tasks.
 //!
 //! Rejections (deterministic) and refusals (transient) reach the client as a [`status::ClientError`]. A
