@@ -43,7 +43,13 @@ async fn assert_responsive_at(cluster: &Members, point: &str, expected: usize) {
             ..single("k/0")
         };
         assert_eq!(
-            cluster.client(member).range(request).await.unwrap().kvs.len(),
+            cluster
+                .client(member)
+                .range(request)
+                .await
+                .expect("the read is served")
+                .kvs
+                .len(),
             expected
         );
         assert_eq!(ask(endpoint, "GET", "livez", "").await.0, 200);
