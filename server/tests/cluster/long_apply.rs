@@ -14,7 +14,7 @@ use crate::members::{Members, wait_for};
 use crate::settings::{MEMBERS, kelson};
 
 /// Stalls the first hit of a fail point for several election timeouts.
-const STALL: &str = "1*sleep(8000)->off";
+const STALL: &str = "1*sleep(12000)->off";
 
 /// Longer than any election timeout, and shorter than [`STALL`].
 const WATCHED: Duration = Duration::from_secs(3);
@@ -85,7 +85,16 @@ async fn a_long_apply_stops_neither_heartbeats_nor_reads() {
     // It may time out, and is applied in any case.
     let delete = client.delete_request(delete_between("k/", "k0"));
     let (_, ()) = tokio::join!(delete, assert_responsive_at(&cluster, POINT, 1));
-    assert!(client.get("k/0").await.is_none());
+    let is_deleted = || async {
+        client
+            .range(single("k/0"))
+            .await
+            .ok()?
+            .kvs
+            .is_empty()
+            .then_some(())
+    };
+    wait_for("the delete", is_deleted).await;
     assert_eq!(term(&cluster).await, before);
 }
 
@@ -110,6 +119,9 @@ async fn the_events_of_a_large_revision_stop_neither_heartbeats_nor_reads() {
     stall_all_at(&cluster, POINT).await;
     client.delete_request(delete_between("k/", "k0")).await.unwrap();
     assert_responsive_at(&cluster, POINT, 0).await;
+    // Member 0 has no workers, so its hub shares the thread that has just responded.
+    let early = tokio::time::timeout(Duration::from_millis(100), watchers[0].next()).await;
+    assert!(early.is_err(), "the requests waited for the hub");
     for watching in &mut watchers {
         assert_eq!(events(&watching.next().await).len(), KEYS);
     }

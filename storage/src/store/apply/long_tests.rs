@@ -84,7 +84,7 @@ fn readers_see_all_of_a_long_revision_or_nothing() {
             let (reader, reads) = (reader.clone(), reads.clone());
             move || {
                 for view in [reader.view(), reader.pinned_view()] {
-                    assert_eq!(view.revision(), before);
+                    assert_eq!((view.revision(), view.key_count()), (before, KEYS));
                     assert_eq!(view.range(&range(0)).unwrap().kvs.len() as u64, KEYS);
                     assert_eq!(view.range(&range(before - 10)).unwrap().count, KEYS - 10);
                 }
