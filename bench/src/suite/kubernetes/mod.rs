@@ -173,7 +173,7 @@ async fn live(name: &str, binary: &str, plan: &Plan) -> anyhow::Result<()> {
         println!(
             "| {what} | {} | {:.0} | {:.2?} | {:.2?} | {:.2?} | {:.2?} | {} |",
             summary.count(),
-            summary.count() as f64 / seconds,
+            summary.count() as f64 / plan.time.as_secs_f64(),
             summary.quantile(0.5),
             summary.quantile(0.99),
             summary.quantile(0.999),
