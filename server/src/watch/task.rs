@@ -244,7 +244,7 @@ impl<S: Source> HubTask<S> {
         Ok((self, busy))
     }
 
-    /// Runs `step`, which begins with a revision of so many `events`: on the blocking pool if that is large.
+    /// Runs `step`, which begins with a revision of `events` events: on the blocking pool if that is large.
     async fn handle_revision<T: Send + 'static>(
         mut self,
         events: u64,

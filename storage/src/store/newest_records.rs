@@ -61,7 +61,7 @@ impl NewestRecords {
     fn newest_in_key_order(&self) -> Vec<usize> {
         let mut order: Vec<(u64, usize)> = (0..self.records.len()).map(|number| (0, number)).collect();
         let mut newest = Vec::new();
-        // Parts of `order` whose keys have so many bytes in common; `None` if they are equal. The first is on top.
+        // Parts of `order` with the length of their keys' common prefix; `None` if they are equal. The first is on top.
         let mut parts = vec![(0..order.len(), Some(0))];
         while let Some((part, depth)) = parts.pop() {
             let (mut end, part) = (part.end, &mut order[part]);

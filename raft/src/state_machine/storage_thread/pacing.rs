@@ -161,7 +161,7 @@ impl IndexFiles {
         self.age.rows >= from_rows && !self.in_progress && (self.age.void || self.age.behind >= enough.max(1))
     }
 
-    /// Whether reading so many `rows` would make a startup slow.
+    /// Whether reading `rows` rows would make a startup slow.
     fn is_slow(&self, rows: u64) -> bool {
         let urgent = self.policy.from_rows * INDEX_FILE_URGENT_FROM;
         rows.saturating_mul(1 + self.row_bytes / ROW_COST_BYTES)

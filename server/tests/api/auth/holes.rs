@@ -282,7 +282,8 @@ async fn a_jwt_without_claims_is_an_invalid_token() {
 async fn permissions_are_current_after_a_snapshot_install() {
     let (mut cluster, root, user) = start(3, &["--snapshot-count=10", "--snapshot-catchup-entries=1"]).await;
     let stale = user.on(cluster.client(2));
-    stale.put("a").await.unwrap();
+    // An etcd member knows a token only once it has applied the login.
+    eventually("the token", || async { stale.put("a").await.ok() }).await;
     cluster.kill(2);
     eventually("the revocation", || async {
         // An attempt that failed with the leader may have taken effect.
