@@ -126,7 +126,7 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 Uint,
                 "5",
                 Served,
-                "Maximum number of WAL segments (64 MiB each) with checkpointed entries; 0: unlimited.",
+                "Maximum size of the checkpointed log, in units of 64 MiB; 0: unlimited.",
             ),
             flag(
                 "auto-backup-dir",
