@@ -1,9 +1,9 @@
 //! The backend quota. As in etcd, the member that receives a request checks the quota before it validates the
 //! arguments or replicates anything. Exceeding it raises the NOSPACE alarm, which apply enforces.
 //!
-//! The quota counts the bytes in use by rows, both live and historical. Freed pages are reused before the
-//! file grows, so no defragmentation is needed to get below the quota. Once there is space again, the member
-//! clears the alarm that it raised; etcd leaves that to the operator.
+//! The quota counts the bytes in use by rows, both live and historical, from the moment they are applied. Freed
+//! pages are reused before the file grows, so no defragmentation is needed to get below the quota. Once there is
+//! space again, the member clears the alarm that it raised; etcd leaves that to the operator.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -47,7 +47,7 @@ pub(super) async fn admit(context: &ServiceContext, cost: u64) -> Result<(), Cli
     let Some(quota) = context.quota_bytes().filter(|_| cost > 0) else {
         return Ok(());
     };
-    if context.reader().size().in_use + cost < quota {
+    if context.reader().projected_in_use() + cost < quota {
         return Ok(());
     }
     raise_alarm(context, quota).await;
@@ -95,7 +95,7 @@ pub async fn watch(context: Arc<ServiceContext>) {
             continue;
         }
         let raised_here = context.shared.quota_used_up.load(Ordering::Relaxed);
-        let in_use_bytes = context.reader().size().in_use;
+        let in_use_bytes = context.reader().projected_in_use();
         if easing.look(raised_here, in_use_bytes, quota) {
             tracing::info!(
                 in_use_bytes,

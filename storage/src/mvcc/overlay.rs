@@ -23,6 +23,7 @@ pub struct Overlay {
     slots: VecDeque<Slot>,
     bytes: usize,
     unwritten_bytes: usize,
+    unwritten_rows: usize,
     /// Everything up to this main revision is in the database.
     written: u64,
     bytes_max: usize,
@@ -59,6 +60,7 @@ impl Overlay {
             slots: VecDeque::new(),
             bytes: 0,
             unwritten_bytes: 0,
+            unwritten_rows: 0,
             written,
             bytes_max,
         }
@@ -69,6 +71,7 @@ impl Overlay {
         let bytes = row_bytes(&row);
         self.bytes += bytes;
         self.unwritten_bytes += bytes;
+        self.unwritten_rows += 1;
         let next_main = self.first_main + self.slots.len() as u64;
         if revision.main == next_main {
             assert_eq!(revision.sub, 0, "first change of revision {revision} is missing");
@@ -139,14 +142,21 @@ impl Overlay {
         self.unwritten_bytes
     }
 
+    /// Encoded size of the records that the database does not hold yet: slightly less than they will add to it.
+    pub(crate) fn unwritten_encoded_bytes(&self) -> usize {
+        self.unwritten_bytes - self.unwritten_rows * ROW_OVERHEAD_BYTES
+    }
+
     /// Notes that the database holds everything up to main revision `main`.
     pub fn mark_written(&mut self, main: u64) {
         assert!(main >= self.written, "the written revision decreased");
         let newly = usize::try_from(main - self.written).unwrap_or(usize::MAX);
         let skipped =
             usize::try_from((self.written + 1).saturating_sub(self.first_main)).unwrap_or(usize::MAX);
-        let bytes: usize = self.slots.iter().skip(skipped).take(newly).map(Slot::bytes).sum();
-        self.unwritten_bytes -= bytes;
+        for slot in self.slots.iter().skip(skipped).take(newly) {
+            self.unwritten_bytes -= slot.bytes();
+            self.unwritten_rows -= slot.rows().len();
+        }
         self.written = main;
         self.trim();
     }

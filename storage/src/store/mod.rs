@@ -9,6 +9,7 @@
 //! | [`event_ring`] | Recent events, for watchers |
 //! | `checkpoint`, `index_file` | Background writes, compaction and verification |
 //! | `recovery`, `newest_records` | Rebuilding the state from a checkpoint |
+//! | `projected_size` | The size that the quota limits |
 //! | `builder` | Building a checkpoint from imported rows |
 //! | `hash` | HashKV, and the rolling hash that members compare |
 //!
@@ -35,6 +36,7 @@ pub mod leases;
 mod newest_records;
 pub mod outcome;
 mod pins;
+mod projected_size;
 mod query;
 mod reader;
 mod recovery;
@@ -78,6 +80,7 @@ use apply::guard::Applying;
 use event_ring::EventRing;
 use outcome::{EventBatch, Outcome};
 use pins::Pins;
+use projected_size::ProjectedSize;
 use response::Responder;
 use state_lock::StateLock;
 
@@ -191,6 +194,7 @@ struct Shared {
     state: StateLock,
     /// Copies of what every write request checks, so that its thread does not wait for apply.
     is_auth_enabled: AtomicBool,
+    projected_size: ProjectedSize,
     tables: RwLock<Arc<Tables>>,
     /// Revisions that long reads still need.
     pins: Arc<Pins>,
@@ -215,6 +219,7 @@ impl Store {
             shared: Arc::new(Shared {
                 entry: Mutex::new(()),
                 is_auth_enabled: state.auth.is_enabled().into(),
+                projected_size: ProjectedSize::of(&state),
                 tables: RwLock::new(Arc::clone(&state.tables)),
                 state: StateLock::new(state),
                 pins: Arc::default(),
@@ -251,6 +256,7 @@ impl Store {
             self.shared
                 .is_auth_enabled
                 .store(state.auth.is_enabled(), Ordering::Release);
+            self.shared.projected_size.checkpointed(&state);
             *self.shared.tables.write() = Arc::clone(&state.tables);
             let old = std::mem::replace(&mut *current, state);
             (current.operations, current.put_bytes) = (old.operations, old.put_bytes);
@@ -340,6 +346,7 @@ impl Store {
             self.shared
                 .is_auth_enabled
                 .store(state.auth.is_enabled(), Ordering::Release);
+            self.shared.projected_size.applied(&state);
             // The ring follows the state without a gap even for a reader that sees the one before the other: both
             // are only ever asked "what is there from revision r on".
             state.unlock();

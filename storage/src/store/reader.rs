@@ -181,6 +181,11 @@ impl StoreReader {
         self.shared.tables.read().size()
     }
 
+    /// The bytes in use, including applied rows that the database does not hold yet. The quota limits this figure.
+    pub fn projected_in_use(&self) -> u64 {
+        self.shared.projected_size.get()
+    }
+
     /// Counts one client range request in [`StoreReader::operations`]. Reads do not count themselves, because
     /// one request can consist of many.
     pub fn count_range(&self) {

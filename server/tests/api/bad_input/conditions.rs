@@ -44,6 +44,7 @@ async fn what_does_not_fit_the_quota_is_stored_nowhere() {
         if !Difference::PutOverQuotaIsNotStored.applies() {
             continue;
         }
+        assert_eq!(stored, QUOTA / large.len() - 1, "{door:?}: puts that fit");
         let revision = client.revision().await;
         for member in 0..size {
             let key = format!("k{stored}");

@@ -395,6 +395,7 @@ impl Checkpointer {
             return false;
         }
         state.overlay.mark_written(captured.batch.meta.revision);
+        self.shared.projected_size.checkpointed(&state);
         if let Some(finished) = self.finished {
             // A tombstone at this revision is for the next compaction.
             state.history.truncate_before(finished);
