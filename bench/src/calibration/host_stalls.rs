@@ -36,7 +36,7 @@ impl fmt::Display for HostStalls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "with rests of {} us on all cores beside syncs nothing ran for {:.0} % of the time, {} us at once",
+            "with fsyncs and sleeps of {} us on all cores, {:.0}% of the time, up to {} us each",
             SLEEP.as_micros(),
             self.percent,
             self.longest_us

@@ -90,17 +90,17 @@ impl fmt::Display for Calibration {
         write!(
             f,
             "fdatasync of {WRITE_BYTES} B: p50 {sync_p50} us, p99 {sync_p99} us; with {WRITERS} writers p50 \
-             {shared_sync_p50} us, p99 {shared_sync_p99} us; beside {WRITERS} files that get 3 MiB of scattered blocks a \
-             second p50 {busy_sync_p50} us, p99 {busy_sync_p99} us, p99.9 {busy_sync_p999} us; {stops}; {large_values:.0} \
-             values of {LARGE_VALUE_BYTES} B a second from {WRITERS} members, to a log and a database each; a scattered block from the \
-             system's memory {page_read:.1} us; a server that does nothing: one client p50 {lone_p50} us, \
-             {lone_asked_p50} us if it asks another one; ceiling of this generator {ceiling:.0} puts/s"
+             {shared_sync_p50} us, p99 {shared_sync_p99} us; during 3 MiB/s of random writes to each of {WRITERS} files \
+             p50 {busy_sync_p50} us, p99 {busy_sync_p99} us, p99.9 {busy_sync_p999} us. Host stalls: {stops}. Disk limit for \
+             {WRITERS} members, each writing a WAL and a database: {large_values:.0} values/s of {LARGE_VALUE_BYTES} B. Random \
+             read from the page cache: {page_read:.1} us. Null server: p50 {lone_p50} us for one client, or \
+             {lone_asked_p50} us with a peer round trip; {ceiling:.0} puts/s with this generator"
         )?;
         for (row, ceiling) in tool_ceilings {
-            write!(f, ", of {row} {ceiling:.0}/s")?;
+            write!(f, "; {row}: {ceiling:.0}/s")?;
         }
         for (row, p99) in beside_p99s {
-            write!(f, "; {row}, of three that ask each other, p99 {p99} us")?;
+            write!(f, "; {row}, with peer round trips: p99 {p99} us")?;
         }
         Ok(())
     }

@@ -34,9 +34,9 @@ impl fmt::Display for Report {
         writeln!(f, "A: `{}`; B: `{}`", self.a, self.b)?;
         writeln!(
             f,
-            "\n{} of {} pairs in turns, three members each with equal flags, {} s for each load; ratios are A to B: median \
-             (least-most) of the pairs; rates, latencies and CPU are medians; CPU is of all members for each request; stolen is \
-             what the machine's host gave to others while there was work here.\n\n{}\n",
+            "\n{} of {} interleaved pairs, three members each with equal flags, {} s per load. Ratios are A/B: the median and \
+             range of the pairs. Rates, latencies and CPU are medians. CPU is per request, summed over all members. Steal is \
+             CPU time that the hypervisor withheld.\n\n{}\n",
             self.measured_pairs(),
             self.pairs,
             self.seconds,
@@ -45,7 +45,7 @@ impl fmt::Display for Report {
         writeln!(
             f,
             "| load | rate | CPU | p50 | p99 | p99.9 | A: rate, p50/p99/p99.9 us, CPU us | B | generator CPU us | disk B \
-             | peak MiB | grown MiB | files MiB | database/in use | p99/calm | errors | stolen % |\n\
+             | peak MiB | growth MiB | files MiB | database/in use | p99/baseline | errors | steal % |\n\
              |---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|"
         )?;
         for row in &self.rows {
@@ -57,7 +57,7 @@ impl fmt::Display for Report {
             let caught_up = |side| row.median(side, |figures| figures.caught_up_rate.unwrap_or(f64::NAN));
             for (side, name) in ["A", "B"].into_iter().enumerate() {
                 if let Some(rate) = caught_up(side).filter(|rate| !rate.is_nan()) {
-                    write!(f, "; that one was told {rate:.0} events/s by {name}")?;
+                    write!(f, "; it caught up at {rate:.0} events/s on {name}")?;
                 }
             }
             let share = |of: fn(ThreadShares) -> f64| {
@@ -80,8 +80,8 @@ impl fmt::Display for Report {
                 if let (Some(meanwhile), Some(at_rest)) = (run.disk_meanwhile, run.disk_at_rest) {
                     write!(
                         f,
-                        "; the slowest took {} us, the slowest sync of somebody else's file {} us meanwhile and {} us in a \
-                         minute in which the members rested (p99.9 {} and {} us)",
+                        "; the slowest put took {} us, and the probe's slowest fsync {} us, or {} us with idle members (p99.9 {} \
+                         and {} us)",
                         run.slowest_us,
                         meanwhile.slowest_us,
                         at_rest.slowest_us,
@@ -92,7 +92,7 @@ impl fmt::Display for Report {
                 if let Some(times) = run.p99_over_calm_beside_others {
                     write!(
                         f,
-                        "; p99 was {times:.2}x the calm one when another cluster had that to do"
+                        "; p99 was {times:.2}x the baseline during another cluster's compaction"
                     )?;
                 }
             }

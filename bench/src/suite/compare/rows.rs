@@ -425,18 +425,18 @@ pub fn describe(row: &Row, plan: &Plan) -> String {
             let beside =
                 laggard.map(|revisions| {
                     format!(
-                        ", beside a watcher that is {revisions} revisions behind, in turns with the same without it; CPU is over both"
+                        ", beside a watcher that is {revisions} revisions behind, alternating with a baseline; CPU covers both"
                     )
                 });
             format!("{fanout}{}", beside.unwrap_or_default())
         }
         Measured::IdleWatchers(fanout) => format!(
-            "{} watchers of {} keys on {} streams that are told nothing; the rate is that of creating them",
+            "{} watchers of {} keys on {} streams, without events; the rate counts creations",
             fanout.watchers, fanout.keys, fanout.streams
         ),
         Measured::Expiry(expiry) => expiry.to_string(),
         Measured::List(mode) => format!(
-            "all of {} keys {mode}, again and again",
+            "all of {} keys {mode}, repeatedly",
             row.filled.unwrap_or_default().0
         ),
         Measured::LeaderKilled(times) => format!(
@@ -446,7 +446,7 @@ pub fn describe(row: &Row, plan: &Plan) -> String {
             "kill -9 right after loading {} keys; latency is the time until the member serves again",
             row.filled.unwrap_or_default().0
         ),
-        Measured::Idle(time) => format!("nothing for {time:?}; CPU is of all members for each second"),
+        Measured::Idle(time) => format!("idle for {time:?}; CPU is per second, summed over all members"),
         Measured::Compaction { load, at_half_of } => {
             format!(
                 "{load}{}, for a minute, while history is compacted in which each key was written three times",

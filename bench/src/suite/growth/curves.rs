@@ -139,10 +139,10 @@ impl fmt::Display for Growth {
         writeln!(
             f,
             "; the median of {READS} serial reads, or of fewer after {FIGURE_TIME_MAX:?}; the past is {PAST} revisions ago, or the \
-             oldest; puts at {PUTS_PER_SECOND}/s for {PUTS_TIME:?}, in turns with a member that stays at the first size: the median of \
-             the pairs, with its 95 % confidence interval; both restarts come straight after puts.\n\n\
-             | server | {unit} | limit=1, us: now / past | count, us: now / past | pages, us a key | put p99, us | CPU per put, us \
-             | both against the first size | pairs | MiB: at work / peak / after a start | B at work for each of the {unit} \
+             oldest; puts at {PUTS_PER_SECOND}/s for {PUTS_TIME:?}, alternating with a member of the first size: the median of \
+             the pairs, with its 95 % confidence interval; both restarts directly follow puts.\n\n\
+             | server | {unit} | limit=1, us: now / past | count, us: now / past | pages, us per key | put p99, us | CPU per put, us \
+             | both against the first size | pairs | MiB: under load / peak / after startup | B under load / {unit} \
              | SIGTERM to serving, s | kill -9 to serving, s |\n\
              |---|---|---|---|---|---|---|---|---|---|---|---|---|"
         )?;

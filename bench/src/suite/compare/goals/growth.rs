@@ -92,7 +92,7 @@ fn of_keys(growth: &Growth) -> Vec<Goal> {
             0.1,
         ),
         over_b(
-            "P12 memory at work",
+            "P12 memory under load",
             |point| point.resident_bytes as f64,
             greatest,
             0.3,
@@ -147,7 +147,7 @@ mod tests {
             "P8 limit=1, p50 | at 1000000 keys over that at 10000 | at most 2x | 1.5000 | met",
             "P8 limit=1, p50 | at 1000000 keys over B's | at most 0.01x | 0.0500 | **not met**",
             "P11 kill -9 to serving | at 1000000 keys over B's | at most 0.1x | 0.0500 | met",
-            "P12 memory at work | at 5000000 keys over B's | at most 0.3x | - | **not measured**",
+            "P12 memory under load | at 5000000 keys over B's | at most 0.3x | - | **not measured**",
             "CPU | at the worst size over that at the first | at most 1.25x | 1.5000 | **not met**",
         ] {
             assert!(lines.contains(line), "{line} is not in\n{lines}");

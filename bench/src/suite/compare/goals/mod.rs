@@ -88,10 +88,10 @@ fn goals() -> Vec<Goal> {
         "P9 list by RangeStream",
         "P9 list in pages",
     ] {
-        goals.push(goal(row, "MiB grown", GROWN, Wanted::AtMost(32.0)));
+        goals.push(goal(row, "growth, MiB", GROWN, Wanted::AtMost(32.0)));
         goals.push(cpu(row, 0.5));
     }
-    let over_calm = |row, most| goal(row, "p99 over calm", OVER_CALM, Wanted::AtMost(most));
+    let over_calm = |row, most| goal(row, "p99 over baseline", OVER_CALM, Wanted::AtMost(most));
     goals.extend([
         over_calm("P10 put at 500/s, compaction", COMPACTION_OVER_CALM_MAX),
         goal(
@@ -123,7 +123,7 @@ fn goals() -> Vec<Goal> {
         over_calm("P13 events, 8 writers, beside a laggard", LAGGARD_OVER_CALM_MAX),
         goal(
             "P13 events, 8 writers, beside a laggard",
-            "puts' p99 over calm",
+            "puts' p99 over baseline",
             PUTS_OVER_CALM,
             Wanted::AtMost(LAGGARD_OVER_CALM_MAX),
         ),
@@ -236,8 +236,10 @@ impl Goal {
                 tails.map(|tail| tail.slowest_us as f64).max_by(f64::total_cmp)
             }
             // Beside somebody else's compaction or laggard: what members share with those is the cores and the disk.
-            (_, "p99 over calm") => row.median(0, |run| run.p99_over_calm_beside_others.unwrap_or(f64::NAN)),
-            (_, "puts' p99 over calm") => {
+            (_, "p99 over baseline") => {
+                row.median(0, |run| run.p99_over_calm_beside_others.unwrap_or(f64::NAN))
+            }
+            (_, "puts' p99 over baseline") => {
                 row.median(0, |run| run.put_p99_over_calm_beside_others.unwrap_or(f64::NAN))
             }
             (name, "rate") => {
@@ -258,8 +260,7 @@ impl Goal {
 /// A table of all goals whose rows were measured.
 pub fn table(rows: &[RowReport], calibration: &Calibration) -> String {
     let mut table =
-        "| goal | figure | wanted | measured | | a server that does nothing |\n|---|---|---|---|---|---|\n"
-            .to_owned();
+        "| goal | figure | wanted | measured | | reference |\n|---|---|---|---|---|---|\n".to_owned();
     for goal in goals() {
         let Some((measured, is_met)) = goal.judge(rows) else {
             continue;
@@ -307,7 +308,7 @@ mod tests {
         );
         assert!(table.contains("| P1 put, etcd's tool | CPU | at most 0.25x | 1.00 | **not met** | - |"));
         assert!(
-            table.contains("| P9 list in one reply | MiB grown | at most 32 | 40.00 | **not met** | - |")
+            table.contains("| P9 list in one reply | growth, MiB | at most 32 | 40.00 | **not met** | - |")
         );
         assert!(!table.contains("P3"), "it was not measured");
     }
@@ -375,7 +376,7 @@ mod tests {
         for row in [
             "| P4 put at half | p99.9 | at most 0.2x | 1.00 | **not met** | 0.20 |",
             "| P7 put 16 KiB | rate | at least 2x | 1.00 | **not met** | 5.00 |",
-            "| P10 put at 500/s, compaction | p99 over calm | at most 1.3 | 1.40 | **not met** | 1.25 |",
+            "| P10 put at 500/s, compaction | p99 over baseline | at most 1.3 | 1.40 | **not met** | 1.25 |",
         ] {
             assert!(table.contains(row), "{table}");
         }
