@@ -33,8 +33,7 @@ pub struct Environment {
 /// When index files are written. Small values let a simulation write many of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexFilePolicy {
-    /// Number of database rows below which no index file is written. Startup takes 2 to 3 µs per row without
-    /// one.
+    /// Number of database rows below which no index file is written. Without one, startup reads every row.
     pub from_rows: u64,
     /// Minimum time from startup, or from the last index file, to the next. Under heavy writes it is divided
     /// by 6. A longer time leaves more rows to read after a crash. A shorter one writes the file, about 40
