@@ -323,16 +323,20 @@ impl Members {
 
     /// Fails unless all running members hash the history up to `revision` alike. Returns the hash.
     pub async fn assert_equal_hashes(&self, revision: i64) -> u32 {
-        let mut hashes = Vec::new();
-        for index in 0..self.members.len() {
-            if self.members[index].child.is_none() {
-                continue;
+        // HashKV is local. A member refuses a revision that it has not applied, and hashes more history until it has
+        // applied the latest compaction.
+        let hashes = wait_for("hashes at one compact revision", || async {
+            let mut hashes = Vec::new();
+            for index in (0..self.members.len()).filter(|index| self.members[*index].child.is_some()) {
+                let reply = self.client(index).hash_kv(revision).await.ok()?;
+                hashes.push((index, reply.hash, reply.hash_revision, reply.compact_revision));
             }
-            let client = self.client(index);
-            // A member that has not applied the revision yet refuses.
-            let reply = wait_for("a hash", || async { client.hash_kv(revision).await.ok() }).await;
-            hashes.push((index, reply.hash, reply.hash_revision, reply.compact_revision));
-        }
+            hashes
+                .iter()
+                .all(|found| found.3 == hashes[0].3)
+                .then_some(hashes)
+        })
+        .await;
         let (_, hash, at, compacted) = hashes[0];
         assert!(
             hashes
