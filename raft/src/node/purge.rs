@@ -1,6 +1,8 @@
 //! Log purging (log compaction in the Raft paper): decides how many of the entries that a durable checkpoint
 //! covers are discarded. It also evicts those that every follower has from the log's cache.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kelson_storage::revision::LogPosition;
@@ -9,6 +11,7 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 
 use crate::log::LogStorage;
+use crate::replication::receivers::SnapshotReceivers;
 use crate::state_machine::Raft;
 
 /// Factor by which `--max-wals` grows while a follower still needs the entries. Without it, under many large
@@ -61,15 +64,14 @@ impl Retention {
     }
 }
 
-/// Index up to which every other member has the log, if this one leads; 0: one has nothing that is known of.
-fn slowest_follower(raft: &Raft) -> Option<u64> {
+/// Returns the index up to which each member has the log, or 0 if that is unknown. It is empty unless this one leads.
+fn matched_indexes(raft: &Raft) -> BTreeMap<u64, u64> {
     let data = raft.data_metrics();
     let data = data.borrow_watched();
-    let replication = data.replication.as_ref()?;
-    let matched = replication
-        .values()
-        .map(|matched| matched.as_ref().map_or(0, |id| id.index()));
-    matched.min()
+    let members = data.replication.iter().flatten();
+    members
+        .map(|(member, matched)| (*member, matched.as_ref().map_or(0, |id| id.index())))
+        .collect()
 }
 
 /// Follows the durable checkpoints until the node stops. When a purge is due, it registers a checkpoint with
@@ -79,6 +81,7 @@ pub(crate) async fn purge_log(
     log: LogStorage,
     store: StoreReader,
     mut durable: watch::Receiver<Option<LogPosition>>,
+    receivers: Arc<SnapshotReceivers>,
     retention: Retention,
 ) {
     let mut last = durable.borrow_and_update().map_or(0, |at| at.index);
@@ -87,11 +90,14 @@ pub(crate) async fn purge_log(
         let Some(at) = *durable.borrow_and_update() else {
             continue;
         };
-        let slowest = slowest_follower(&raft);
+        let matched = matched_indexes(&raft);
+        let slowest = matched.values().copied().min();
         log.evict_up_to(slowest.unwrap_or(at.index).min(at.index));
         let is_due = at.index >= last.saturating_add(retention.snapshot_count);
-        let by_count = Some(at.index).filter(|_| is_due);
-        let by_count = by_count.and_then(|index| index.checked_sub(retention.catchup_entries));
+        // Only the purge by count yields to snapshot receivers, so the byte limits still bound the log.
+        let by_count = at.index.checked_sub(retention.catchup_entries);
+        let by_count = by_count.map(|wanted| receivers.limit(wanted, |peer| matched.get(&peer).copied()));
+        let by_count = by_count.filter(|_| is_due);
         let by_bytes = retention.beyond_bytes(&log, store.size().in_use, slowest);
         let upto = by_count.max(by_bytes.map(|index| index.min(at.index)));
         let upto = upto.filter(|_| upto > purged);

@@ -380,6 +380,7 @@ async fn start_consensus(
     let network = Network {
         context: context.clone(),
         snapshots,
+        snapshot_receivers: Arc::default(),
         acknowledged: Arc::default(),
         waiting_peers: waiting_peers.clone(),
         vote_connections: Arc::default(),
@@ -525,6 +526,7 @@ fn start_maintenance(
         log.log.clone(),
         state.reader.clone(),
         state.storage.durable(),
+        consensus.network.snapshot_receivers.clone(),
         retention,
     ));
     tasks.spawn(check.run());

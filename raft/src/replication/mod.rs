@@ -3,10 +3,12 @@
 //! openraft creates a [`PeerClient`] for each peer and purpose. [`append`] pipelines appends and heartbeats,
 //! [`vote`] sends the one-shot RPCs, and [`snapshot`] streams snapshots. [`acked`] detects a peer that has
 //! lost acknowledged entries, and [`waiting_peers`] tracks which peers need commit notifications without
-//! delay. [`crate::peer_service`] is the other end.
+//! delay. [`receivers`] keeps the log for followers that catch up from a snapshot. [`crate::peer_service`] is
+//! the other end.
 
 mod acked;
 pub(crate) mod append;
+pub(crate) mod receivers;
 mod snapshot;
 mod vote;
 pub(crate) mod waiting_peers;
@@ -31,6 +33,7 @@ use tokio::time::Instant;
 
 use self::acked::Acknowledged;
 use self::append::{append_message, append_result};
+use self::receivers::SnapshotReceivers;
 use self::vote::VoteConnections;
 use self::waiting_peers::WaitingPeers;
 use crate::codec::{log_id_message, log_id_of, vote_message, vote_of};
@@ -48,6 +51,7 @@ use crate::vote_state::VoteState;
 pub(crate) struct Network {
     pub(crate) context: Arc<PeerContext>,
     pub(crate) snapshots: SnapshotSource,
+    pub(crate) snapshot_receivers: Arc<SnapshotReceivers>,
     pub(crate) acknowledged: Arc<Acknowledged>,
     pub(crate) waiting_peers: Arc<WaitingPeers>,
     pub(crate) vote_connections: Arc<VoteConnections>,
@@ -256,14 +260,15 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        _snapshot: SnapshotOf<TypeConfig, SnapshotData>,
+        snapshot: SnapshotOf<TypeConfig, SnapshotData>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let named = snapshot.meta.last_log_id.map_or(0, |id| id.index());
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = self.send_counted(&vote) => {
+            sent = self.send_counted(&vote, named) => {
                 let vote = sent.map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
                 Ok(SnapshotResponse::new(vote))
             }

@@ -17,11 +17,11 @@ use crate::type_config::Vote;
 
 impl PeerClient {
     /// Sends a snapshot, records the transfer in the peer's metrics, and returns the peer's vote.
-    pub(super) async fn send_counted(&mut self, vote: &Vote) -> io::Result<Vote> {
+    pub(super) async fn send_counted(&mut self, vote: &Vote, named: u64) -> io::Result<Vote> {
         let peer = self.network.context.metrics.peer(self.target);
         let _in_flight = InFlight::new(&peer.snapshots_on_the_way);
         let began = Instant::now();
-        let sent = self.send_snapshot(vote).await;
+        let sent = self.send_snapshot(vote, named).await;
         match &sent {
             Ok(_) => peer.snapshots_sent.observe(began.elapsed()),
             Err(_) => peer.snapshot_failures.add(1),
@@ -29,8 +29,9 @@ impl PeerClient {
         sent
     }
 
-    /// Streams the image of the present durable checkpoint, which is at or after the one openraft named.
-    async fn send_snapshot(&mut self, vote: &Vote) -> io::Result<Vote> {
+    /// Streams the image of the present durable checkpoint, which is at or after the index that openraft `named`.
+    /// openraft resumes replication from that index, so the log is kept from there.
+    async fn send_snapshot(&mut self, vote: &Vote, named: u64) -> io::Result<Vote> {
         let mut channel = match self.channel.take() {
             Some(channel) => channel,
             None => {
@@ -40,6 +41,8 @@ impl PeerClient {
         };
         let connection = &mut channel.connection;
         let bound = self.network.context.reply_timeout;
+        // Opening the image forces a checkpoint, which can start a purge.
+        let transfer = self.network.snapshot_receivers.begin(self.target, named);
         let mut image = self.network.snapshots.open().await?;
         let size = peer::SnapshotBeginExtension {
             bytes: image.estimated_bytes(),
@@ -66,6 +69,7 @@ impl PeerClient {
             )));
         }
         kelson_storage::cover!("snapshot_sent");
+        transfer.installed();
         self.channel = Some(channel);
         vote_of(reply.vote.as_ref())
     }

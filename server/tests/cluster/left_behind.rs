@@ -75,6 +75,28 @@ async fn a_member_left_behind_comes_back_through_a_snapshot() {
     assert_eq!(seen, Seen::Revisions((compacted + 1..=last).collect()));
 }
 
+/// The install is slow enough for a durable checkpoint, and thus a purge, to happen on the leader meanwhile.
+#[tokio::test]
+async fn one_snapshot_is_enough_under_steady_writes() {
+    let mut cluster = Members::start_light(&kelson(), &SHORT_LOG).await;
+    let away = (cluster.leader(0, None).await + 1) % MEMBERS;
+    let writer = cluster.client((away + 1) % MEMBERS);
+    write_past(&mut cluster, away, "k/away").await;
+
+    cluster.spawn_armed(away, "raftBeforeApplySnap=1*sleep(6000)");
+    for part in 0.. {
+        assert!(part < PARTS_MAX, "no snapshot is installed");
+        write(&writer, "k/meanwhile").await;
+        if cluster.log(away).contains(INSTALLED) {
+            break;
+        }
+        tokio::time::sleep(PART_PAUSE).await;
+    }
+    cluster.assert_equal_hashes(writer.revision().await).await;
+    let log = cluster.log(away);
+    assert_eq!(log.matches(INSTALLED).count(), 1, "{log}");
+}
+
 /// Kills the member and writes until the leader's log does not reach back to where it stood.
 pub async fn write_past(cluster: &mut Members, away: usize, prefix: &str) {
     let stood = cluster
