@@ -244,9 +244,7 @@ impl Writer {
             Some(self.batch_pause)
         } else if inbox.dirty {
             // Gather what apply does in the next moments into one transaction.
-            // After an idle time the rate is unknown, and the quota check needs the size of a burst soon.
-            let is_steady = self.last_write.elapsed() < DURABLE_EVERY;
-            Some(if is_steady { self.step_pause } else { STEP_PAUSE })
+            Some(self.step_pause)
         } else if self.unsynced || self.space_pending {
             Some(self.durable_every())
         } else if self.index_file.is_owed() {
