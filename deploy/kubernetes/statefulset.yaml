@@ -69,7 +69,7 @@ spec:
       containers:
         - name: kelson
           # Prefix the registry that you pushed the image to.
-          image: kelson:3.7.1-kelson.0.1.0
+          image: kelson:3.7.1-kelson.0.3.0
           args:
             - --name=$(POD_NAME)
             - --data-dir=/var/lib/kelson/data
