@@ -14,6 +14,7 @@
 mod direct_io;
 pub mod os;
 pub mod read_only;
+mod small_file;
 mod write_back;
 
 use std::io;
@@ -21,6 +22,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+
+pub use self::small_file::SmallFile;
 
 /// Files and directories below some root. Paths are whole paths.
 pub trait Disk: Send + Sync + 'static {
