@@ -19,7 +19,8 @@
 //! | `type_config`, `codec` | openraft's type parameters; the encoding of entries and votes |
 //! | `vote_state` | the current vote and commit index, readable without openraft's core |
 //! | `pending` | this member's proposals that await their outcome |
-//! | `amnesia` | detection of a member that has lost durable state |
+//! | `amnesia` | detection of a member that has lost durable state; the restore of all members from copies |
+//! | `quarantine` | the durable verdict that this member's state has diverged |
 //! | [`network`] | transport, frames, the directory of peers and the outbound handshake |
 //! | [`environment`] | the disk, transport and executor that a node runs on |
 //! | `log` | the Raft log: cache, log thread, and the order of log positions |
@@ -102,6 +103,7 @@ pub mod offline;
 mod peer_service;
 mod pending;
 mod progress;
+mod quarantine;
 mod replication;
 pub mod runtime;
 mod state_machine;

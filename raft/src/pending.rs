@@ -48,8 +48,7 @@ pub(crate) struct PendingProposals {
 }
 
 impl PendingProposals {
-    /// Creates an empty queue for member `origin`. `session` is its incarnation, which keeps command ids
-    /// unique across restarts.
+    /// Creates an empty queue for member `origin`. `session` keeps command ids unique across restarts.
     pub(crate) fn new(origin: u64, session: u64) -> Self {
         Self {
             origin,
@@ -61,6 +60,12 @@ impl PendingProposals {
             progressed: false,
             last_progress: None,
         }
+    }
+
+    /// Sets the session of all commands. None may have been pushed yet.
+    pub(crate) fn begin_session(&mut self, session: u64) {
+        assert_eq!(self.next_id().0.seq, 1, "a command precedes its session");
+        self.session = session;
     }
 
     /// Returns the id of the next command, and the low mark to send with it: the lowest sequence number

@@ -11,7 +11,7 @@ use kelson_storage::mutant;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::type_config::{LogId, StoredMembership, Vote};
+use crate::type_config::{LogId, StoredMembership, Vote, position};
 
 /// This member's vote, commit index and newest membership index. They are never older than what any peer or
 /// client has seen.
@@ -95,6 +95,30 @@ impl VoteState {
     pub(crate) fn commits(&self, upto: LogId) {
         let mut known = self.known.lock();
         known.committed = known.committed.max(Some(upto));
+    }
+
+    /// Returns this member's newest committed entry if one of `ids`, from the log of the leader of `vote`, shows
+    /// that the leader lacks it. Raft rules that out, unless the others were restored from older data.
+    pub(crate) fn contradicted_commit(
+        &self,
+        vote: &Vote,
+        ids: impl IntoIterator<Item = LogId>,
+    ) -> Option<LogId> {
+        let known = *self.known.lock();
+        // The leader of an earlier term need not have it, and is refused anyway.
+        let committed = known.committed.filter(|_| {
+            known
+                .vote
+                .is_none_or(|own| own.leader_id.term <= vote.leader_id.term)
+        })?;
+        let own = position(&committed);
+        // Within one log, terms do not decrease.
+        let contradicts = |id: LogId| {
+            let other = position(&id);
+            other.index <= own.index && other.term > own.term
+                || other.index >= own.index && other.term < own.term
+        };
+        ids.into_iter().any(contradicts).then_some(committed)
     }
 
     /// Records a membership before it enters the log at `index`.
@@ -254,6 +278,32 @@ mod tests {
         let again = VoteState::new(Some(vote));
         again.commits(LogId::new_term_index(7, 30));
         assert_eq!(answer(&again), None);
+    }
+
+    #[test]
+    fn a_leader_that_lacks_a_committed_entry_is_noticed() {
+        let follower = vote_state(Vote::new_committed(7, LEADER), 5);
+        for (leaders_term, term, index, expected) in [
+            (7, 5, 40, false),
+            (7, 3, 39, false),
+            (7, 5, 41, false),
+            (9, 9, 41, false),
+            (9, 9, 40, true),
+            (9, 9, 12, true),
+            (9, 4, 40, true),
+            (9, 4, 99, true),
+            (6, 6, 12, false),
+        ] {
+            let (vote, id) = (
+                Vote::new_committed(leaders_term, LEADER),
+                LogId::new_term_index(term, index),
+            );
+            assert_eq!(
+                follower.contradicted_commit(&vote, [id]).is_some(),
+                expected,
+                "{vote} {id}"
+            );
+        }
     }
 
     #[test]

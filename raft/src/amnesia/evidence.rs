@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use kelson_proto::peer;
 use kelson_storage::revision::LogPosition;
 
+use super::restore;
+
 /// Number of its own incarnations that a member remembers. An older sighting is checked by its progress
 /// alone.
 pub(super) const HISTORY_MAX: usize = 64;
@@ -52,6 +54,32 @@ pub(super) fn contradicts(history: &[peer::Incarnation], sighting: &peer::Sighti
     next.is_some_and(|next| progress_of(next.start) < progress_of(sighting.progress))
 }
 
+/// Whether `sighting` is of the running incarnation in `history`, and beyond its present `progress`. Progress never
+/// decreases, so the process was reverted together with its memory, as a virtual machine can be.
+///
+/// Only the member itself can check that: a peer may receive its reports out of order.
+pub(super) fn is_beyond(
+    history: &[peer::Incarnation],
+    progress: LogPosition,
+    sighting: &peer::Sighting,
+) -> bool {
+    let is_running = |own: &peer::Incarnation| (own.number, own.nonce) == (sighting.number, sighting.nonce);
+    history.last().is_some_and(is_running) && progress < progress_of(sighting.progress)
+}
+
+/// Whether `sighting` is from before a restore that a quorum has admitted the sender of `report` to. The operator has
+/// given up what it proves.
+pub(super) fn is_void(sighting: &peer::Sighting, report: &peer::IncarnationReport) -> bool {
+    report.admitted && restore::lies_between(progress_of(sighting.progress), progress_of(report.progress))
+}
+
+/// Returns a position that the log of the sender of `report` has reached. Progress with index 0 is only a vote.
+pub(super) fn log_of(report: &peer::IncarnationReport) -> LogPosition {
+    let starts = report.own.iter().map(|own| own.start);
+    let positions = starts.chain([report.progress]).map(progress_of);
+    positions.filter(|at| at.index > 0).max().unwrap_or(NO_PROGRESS)
+}
+
 /// What [`Sightings::merge`] changed.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Merged {
@@ -83,12 +111,18 @@ impl Sightings {
     }
 
     /// Keeps `sighting` if it is newer than the known one. Of two with equal numbers and different nonces,
-    /// the first stays.
+    /// the first stays. Numbers go back at a restore, so across one the terms decide.
     pub(super) fn merge(&mut self, sighting: peer::Sighting) -> Merged {
+        let is_restored = |earlier: &peer::Sighting, later: &peer::Sighting| {
+            restore::lies_between(progress_of(earlier.progress), progress_of(later.progress))
+        };
         let merged = match self.by_member.get(&sighting.member) {
             None if self.by_member.len() >= SIGHTINGS_MAX => return Merged::Nothing,
             None => Merged::Incarnation,
-            Some(known) if known.number < sighting.number => Merged::Incarnation,
+            Some(known) if is_restored(&sighting, known) => return Merged::Nothing,
+            Some(known) if known.number < sighting.number || is_restored(known, &sighting) => {
+                Merged::Incarnation
+            }
             Some(known)
                 if (known.number, known.nonce) == (sighting.number, sighting.nonce)
                     && progress_of(known.progress) < progress_of(sighting.progress) =>
@@ -163,6 +197,22 @@ mod tests {
         ] {
             assert!(contradicts(&own, &sighting), "{why}");
         }
+    }
+
+    #[test]
+    fn a_sighting_after_a_restore_replaces_one_with_a_higher_number() {
+        let restored = peer::Sighting {
+            progress: progress_message(LogPosition {
+                term: restore::term_after(1, 0),
+                index: 0,
+            }),
+            ..seen(2, 22, 0)
+        };
+        let mut sightings = Sightings::default();
+        for sighting in [seen(9, 99, 25), restored, seen(9, 99, 25)] {
+            sightings.merge(sighting);
+        }
+        assert_eq!(sightings.of(7), Some(&restored));
     }
 
     #[test]

@@ -3,12 +3,11 @@
 //! The checksum covers the protobuf message. The file is replaced by a rename, so a crash leaves the old or
 //! the new one.
 
-use std::io;
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 
 use kelson_proto::peer;
-use kelson_storage::disk::Disk;
+use kelson_storage::disk::{Disk, SmallFile};
 use kelson_storage::error::Fault;
 use prost::Message;
 
@@ -19,36 +18,30 @@ const VERSION: u32 = 1;
 /// Size of the magic, version and checksum, in bytes.
 const HEADER_BYTES: usize = 16;
 
-/// Size above which the file is corrupt, in bytes. A full history with all sightings takes less than 8 KiB.
-const FILE_BYTES_MAX: u64 = 64 * 1024;
-
 /// Reads and replaces the file. Every call blocks.
 pub(super) struct IncarnationFile {
-    pub(super) disk: Arc<dyn Disk>,
-    pub(super) path: PathBuf,
+    /// A full history with all sightings takes less than 8 KiB.
+    pub(super) file: SmallFile,
 }
 
 impl IncarnationFile {
-    /// Returns the content, which is empty if there is no file: release 6d19d9b writes none.
+    /// Names the file of `data_dir`.
+    pub(super) fn of(disk: Arc<dyn Disk>, data_dir: &Path) -> Self {
+        let file = SmallFile::new(disk, data_dir.join("member").join("incarnations"));
+        Self { file }
+    }
+
+    /// Returns the content, which is empty if there is no file: release 0.1.0 writes none.
     pub(super) fn read(&self) -> Result<peer::IncarnationFile, Fault> {
-        let failed = |source| Fault::io("read", &self.path, source);
-        let file = match self.disk.open(&self.path, false) {
-            Ok(file) => file,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Ok(peer::IncarnationFile::default());
-            }
-            Err(error) => return Err(failed(error)),
-        };
         // A truncated read fails the checksum.
-        let mut bytes = vec![0; file.length().map_err(failed)?.min(FILE_BYTES_MAX) as usize];
-        file.read_exact_at(&mut bytes, 0).map_err(failed)?;
-        self.decode(&bytes)
+        let content = self.file.read()?.map(|bytes| self.decode(&bytes));
+        content.unwrap_or_else(|| Ok(peer::IncarnationFile::default()))
     }
 
     fn decode(&self, bytes: &[u8]) -> Result<peer::IncarnationFile, Fault> {
         let corrupt = |what: &str| {
             let remedy = "delete this file if the rest of the data directory is the member's latest";
-            Fault::damaged(&self.path, 0, format!("{what}; {remedy}"))
+            Fault::damaged(self.file.path(), 0, format!("{what}; {remedy}"))
         };
         let Some((header, body)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
             return Err(corrupt("the header is truncated"));
@@ -60,7 +53,7 @@ impl IncarnationFile {
         }
         if number(8) != VERSION {
             return Err(Fault::Unusable {
-                path: self.path.clone(),
+                path: self.file.path().to_owned(),
                 what: format!(
                     "the file has format {}, and this release reads format {VERSION}; start the release that wrote it",
                     number(8)
@@ -75,23 +68,12 @@ impl IncarnationFile {
         let body = content.encode_to_vec();
         let checksum = crc32fast::hash(&body).to_le_bytes();
         let bytes = [MAGIC.as_slice(), &VERSION.to_le_bytes(), &checksum, &body].concat();
-        let temporary = self.path.with_extension("tmp");
-        let write = || {
-            let file = self.disk.open(&temporary, true)?;
-            file.set_length(0)?;
-            file.write_all_at(&bytes, 0)?;
-            file.sync()?;
-            self.disk.rename(&temporary, &self.path)?;
-            self.disk.sync_directory(self.path.parent().unwrap_or(&self.path))
-        };
-        write().map_err(|source| Fault::io("write", &self.path, source))
+        self.file.replace(&bytes)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use kelson_storage::testing::FaultyDisk;
 
     use super::*;
@@ -123,10 +105,7 @@ mod tests {
 
     fn on(disk: &FaultyDisk) -> IncarnationFile {
         disk.create_directory(Path::new("/member")).unwrap();
-        IncarnationFile {
-            disk: Arc::new(disk.clone()),
-            path: "/member/incarnations".into(),
-        }
+        IncarnationFile::of(Arc::new(disk.clone()), Path::new("/"))
     }
 
     #[test]
@@ -135,7 +114,7 @@ mod tests {
         let file = on(&disk);
         assert_eq!(file.read().unwrap(), peer::IncarnationFile::default());
         file.write(&content()).unwrap();
-        assert_eq!(disk.bytes(&file.path).unwrap(), FORMAT_1);
+        assert_eq!(disk.bytes(file.file.path()).unwrap(), FORMAT_1);
         for seed in 0..20 {
             assert_eq!(on(&disk.crash(seed)).read().unwrap(), content());
         }

@@ -19,10 +19,13 @@
 //!   real directory.
 //!
 //! A member that a peer contradicts marks its directory and stops. `docs/operations.md` lists what no peer
-//! can detect.
+//! can detect. `restore.rs` covers the restore of all members from copies.
 
 mod evidence;
 mod file;
+pub(crate) mod restore;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -40,7 +43,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use self::evidence::{
-    HISTORY_MAX, Merged, NO_PROGRESS, SIGHTINGS_MAX, Sightings, contradicts, progress_message, progress_of,
+    HISTORY_MAX, Merged, NO_PROGRESS, SIGHTINGS_MAX, Sightings, contradicts, is_beyond, is_void, log_of,
+    progress_message, progress_of,
 };
 use self::file::IncarnationFile;
 use crate::error::replacement_steps;
@@ -55,11 +59,13 @@ const SAVE_EVERY: Duration = Duration::from_secs(5);
 pub(crate) struct GuardParts {
     pub(crate) id: u64,
     pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) path: PathBuf,
+    pub(crate) data_dir: PathBuf,
     /// Number of this incarnation, already durable in the WAL.
     pub(crate) incarnation: u64,
     /// Returns this member's durable progress.
     pub(crate) progress: Box<dyn Fn() -> LogPosition + Send + Sync>,
+    /// The end of the log, if this member was restored and has not voted since.
+    pub(crate) restored: Option<LogPosition>,
     /// Returns whether the store holds the name of a member. This covers a peer that last ran release
     /// 6d19d9b, of which there is no sighting.
     pub(crate) has_published: Box<dyn Fn(u64) -> bool + Send + Sync>,
@@ -95,6 +101,10 @@ struct Records {
     refusal: String,
     /// By peer: the nonce of the last incarnation whose loss of state was logged.
     logged: BTreeMap<u64, u64>,
+    /// By connected peer: a position that its log has reached. It is kept only on a restored member.
+    logs: BTreeMap<u64, LogPosition>,
+    /// Whether a restored member has accepted an entry since.
+    has_left_copy: bool,
     /// Counts changes.
     version: u64,
     /// The version that must be durable before a connection is used: that of the last new incarnation.
@@ -116,7 +126,13 @@ impl AmnesiaGuard {
         if !content.refusal.is_empty() {
             return Err(parts.unusable(content.refusal));
         }
-        let start = (parts.progress)();
+        let progress = (parts.progress)();
+        // The term of a restore must not hide from a witness that the copy lacks entries.
+        let start = parts
+            .restored
+            .filter(|_| content.own.is_empty())
+            .unwrap_or(progress);
+        let is_admitted = progress > NO_PROGRESS && parts.restored.is_none();
         // If the WAL alone was replaced, the peers' sightings contradict what remains.
         content.own.retain(|own| own.number < parts.incarnation);
         content
@@ -139,7 +155,7 @@ impl AmnesiaGuard {
             saved: Arc::default(),
             writing: Arc::default(),
             refused: Notify::new(),
-            admitted: watch::Sender::new(start > NO_PROGRESS || mutant!("M48")),
+            admitted: watch::Sender::new(is_admitted || mutant!("M48")),
             contacts: watch::Sender::default(),
         })
     }
@@ -179,9 +195,20 @@ impl AmnesiaGuard {
 
     /// Records a failed attempt to reach `peer`.
     pub(crate) fn unreachable(&self, peer: u64) {
+        self.records.lock().logs.remove(&peer);
         self.contacts.send_modify(|contacts| {
             contacts.entry(peer).or_default();
         });
+    }
+
+    /// Returns one of `voters` that is connected and has a newer log, if this member was restored and has accepted no
+    /// entry since. This member then leaves the election to that peer, which would stop if it lost.
+    pub(crate) fn newer_copy(&self, mut voters: impl Iterator<Item = u64>) -> Option<u64> {
+        let own = self.parts.restored?;
+        let has_entry = (self.parts.progress)().index > 0;
+        let mut records = self.records.lock();
+        records.has_left_copy |= has_entry;
+        voters.find(|voter| !records.has_left_copy && records.logs.get(voter) > Some(&own))
     }
 
     /// Whether `peer` is known to have taken part in the cluster.
@@ -195,17 +222,26 @@ impl AmnesiaGuard {
             .send_if_modified(|contacts| contacts.remove(&peer).is_some());
         let mut records = self.records.lock();
         records.logged.remove(&peer);
+        records.logs.remove(&peer);
         records.version += u64::from(records.sightings.forget(peer));
     }
 
     /// Returns this member's side of an exchange with `peer`.
     pub(crate) fn report_for(&self, peer: u64) -> peer::IncarnationReport {
+        let own = self.own_report();
         peer::IncarnationReport {
             own: self.history.clone(),
-            progress: progress_message((self.parts.progress)()),
-            admitted: self.is_admitted(),
             sightings: self.records.lock().sightings.to_vec(),
             receiver_published: (self.parts.has_published)(peer),
+            ..own
+        }
+    }
+
+    /// Returns the part of a report that describes this member's present state.
+    fn own_report(&self) -> peer::IncarnationReport {
+        peer::IncarnationReport {
+            progress: progress_message((self.parts.progress)()),
+            admitted: self.is_admitted(),
             ..peer::IncarnationReport::default()
         }
     }
@@ -251,7 +287,7 @@ impl AmnesiaGuard {
         }
         let is_empty = progress_of(report.progress) == NO_PROGRESS;
         let sighting = self.records.lock().sightings.of(peer).copied();
-        if sighting.is_some_and(|sighting| contradicts(&report.own, &sighting))
+        if sighting.is_some_and(|sighting| !is_void(&sighting, report) && contradicts(&report.own, &sighting))
             || is_empty && (self.parts.has_published)(peer)
         {
             let nonce = report.own.last().map_or(0, |running| running.nonce);
@@ -271,11 +307,15 @@ impl AmnesiaGuard {
     fn is_contradicted_by(&self, report: &peer::IncarnationReport) -> bool {
         // A member publishes its name through a leader, whose term it has saved before.
         let is_wiped = report.receiver_published && self.is_empty();
+        let own = self.own_report();
         let mut of_this_member = report
             .sightings
             .iter()
-            .filter(|seen| seen.member == self.parts.id);
-        is_wiped || of_this_member.any(|sighting| contradicts(&self.history, sighting))
+            .filter(|seen| seen.member == self.parts.id && !is_void(seen, &own));
+        let progress = progress_of(own.progress);
+        is_wiped
+            || of_this_member
+                .any(|seen| contradicts(&self.history, seen) || is_beyond(&self.history, progress, seen))
     }
 
     fn record(&self, peer: u64, report: &peer::IncarnationReport) {
@@ -290,6 +330,10 @@ impl AmnesiaGuard {
             ![self.parts.id, peer].contains(&seen.member) && !(self.parts.is_removed)(seen.member)
         });
         let mut records = self.records.lock();
+        if self.parts.restored.is_some() && records.logs.len() < SIGHTINGS_MAX {
+            let log = records.logs.entry(peer).or_default();
+            *log = log_of(report).max(*log);
+        }
         for sighting in direct.into_iter().chain(indirect.copied()) {
             let merged = records.sightings.merge(sighting);
             records.version += u64::from(merged != Merged::Nothing);
@@ -306,15 +350,29 @@ impl AmnesiaGuard {
         let finding = if self.is_empty() {
             "this data directory was empty"
         } else {
-            "this data directory is older than that run: it is an old copy, was recreated, or lost writes after an fsync"
+            "this data directory is older than that run: it is an old copy, was recreated, or lost writes after an fsync \
+             (to restore all members from copies, see docs/operations.md)"
         };
-        let refusal = format!(
+        self.refuse(format!(
             "member {:x} has already been bootstrapped: member {witness:x} knows it from an earlier run, but {finding}. \
              Its vote could erase acknowledged writes. Start it on the data directory that it last ran on. If that is \
              lost, it can only return as a new member with a new id: {}",
             self.parts.id,
             replacement_steps(self.parts.id)
-        );
+        ))
+    }
+
+    /// Like [`Self::stop`], because `peer`, which leads or has followed a leader, lacks this member's committed entry at `committed`.
+    pub(crate) fn stop_ahead(&self, peer: u64, committed: LogPosition) -> String {
+        self.refuse(format!(
+            "this member has committed the log up to {committed}, and member {peer:x} has another history: the \
+             others were restored from older data, or have lost writes. Keep this data directory if it holds writes \
+             that are needed; `kelson snapshot export` reads it. To return to the cluster, {}",
+            replacement_steps(self.parts.id)
+        ))
+    }
+
+    fn refuse(&self, refusal: String) -> String {
         let mut records = self.records.lock();
         if records.refusal.is_empty() {
             records.refusal = refusal;
@@ -387,9 +445,9 @@ impl AmnesiaGuard {
     }
 }
 
-/// Returns the path of the records in `data_dir`.
-pub(crate) fn path_in(data_dir: &Path) -> PathBuf {
-    data_dir.join("member").join("incarnations")
+/// Whether `data_dir` has the file with the records. It blocks.
+pub(crate) fn has_records(disk: &Arc<dyn Disk>, data_dir: &Path) -> Result<bool, Fault> {
+    Ok(IncarnationFile::of(disk.clone(), data_dir).file.read()?.is_some())
 }
 
 /// Whether a peer has refused the stopped member of `data_dir` while that directory was still empty. Nothing is
@@ -398,21 +456,17 @@ pub(crate) fn path_in(data_dir: &Path) -> PathBuf {
 /// # Errors
 /// The records cannot be read.
 pub fn was_refused_empty(disk: Arc<dyn Disk>, data_dir: &Path) -> Result<bool, Fault> {
-    let path = path_in(data_dir);
-    Ok(IncarnationFile { disk, path }.read()?.was_empty)
+    Ok(IncarnationFile::of(disk, data_dir).read()?.was_empty)
 }
 
 impl GuardParts {
     fn file(&self) -> IncarnationFile {
-        IncarnationFile {
-            disk: self.disk.clone(),
-            path: self.path.clone(),
-        }
+        IncarnationFile::of(self.disk.clone(), &self.data_dir)
     }
 
     fn unusable(&self, what: String) -> Fault {
         Fault::Unusable {
-            path: self.path.parent().unwrap_or(&self.path).to_owned(),
+            path: self.data_dir.join("member"),
             what,
         }
     }

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::evidence::LeaderEvidence;
 use super::timer::{Situation, Timer};
 use super::vote_lease::release_openraft_lease;
+use crate::amnesia::AmnesiaGuard;
 use crate::state_machine::Raft;
 use crate::type_config::Vote;
 use crate::vote_state::VoteState;
@@ -21,6 +22,7 @@ pub(crate) struct Campaign {
     pub(crate) raft: Raft,
     pub(crate) evidence: Arc<LeaderEvidence>,
     pub(crate) vote_state: Arc<VoteState>,
+    pub(crate) amnesia: Arc<AmnesiaGuard>,
     pub(crate) election_timeout: Duration,
     pub(crate) pre_vote: bool,
     /// Seeds the randomized timeouts.
@@ -28,8 +30,8 @@ pub(crate) struct Campaign {
 }
 
 impl Campaign {
-    /// Campaigns whenever the timer is due, from the time `admitted` resolves until the node stops.
-    pub(crate) async fn run(self, admitted: impl Future<Output = ()>) {
+    /// Campaigns whenever the timer is due, from the admission of this member until the node stops.
+    pub(crate) async fn run(self) {
         let Self {
             raft,
             evidence,
@@ -43,7 +45,7 @@ impl Campaign {
             StdRng::seed_from_u64(self.seed),
             Instant::now(),
         );
-        admitted.await;
+        self.amnesia.admitted().await;
         if votes.borrow().vote.is_none() {
             let server = metrics.borrow_watched();
             let is_first = server.membership_config.voter_ids().min() == Some(server.id);
@@ -80,6 +82,17 @@ impl Campaign {
             };
             let due = timer.due(&situation);
             if due.is_some_and(|due| due <= now) {
+                let newer = self
+                    .amnesia
+                    .newer_copy(metrics.borrow_watched().membership_config.voter_ids());
+                if let Some(newer) = newer {
+                    tracing::info!(
+                        remote_peer_id = format!("{newer:x}"),
+                        "the data directory was restored; leaving the election to a peer with a newer log"
+                    );
+                    tokio::time::sleep(self.election_timeout).await;
+                    continue;
+                }
                 if timer.has_evidence(&situation) {
                     kelson_storage::cover!("campaign_on_evidence");
                 } else if !situation.alone {

@@ -79,6 +79,8 @@ pub(crate) struct Forwarder {
     election_timeout: Duration,
     max_request_bytes: usize,
     stopping: AtomicBool,
+    /// Whether proposals may proceed: the session has begun, or the node is stopping.
+    is_open: watch::Sender<bool>,
 }
 
 /// The arguments of [`Forwarder::new`].
@@ -119,7 +121,14 @@ impl Forwarder {
             election_timeout: parts.election_timeout,
             max_request_bytes: parts.max_request_bytes,
             stopping: AtomicBool::new(false),
+            is_open: watch::Sender::new(false),
         }
+    }
+
+    /// Lets commands be proposed, with `session` in their ids.
+    pub(crate) fn begin_session(&self, session: u64) {
+        self.pending.lock().begin_session(session);
+        self.is_open.send_replace(true);
     }
 
     /// Replicates `command`, and returns the outcome of this member's own apply.
@@ -128,6 +137,15 @@ impl Forwarder {
         command: Command,
         reads: ResponseReads,
     ) -> Result<Outcome, ProposeError> {
+        let since = Instant::now();
+        if !*self.is_open.borrow() {
+            let mut is_open = self.is_open.subscribe();
+            let opened = async { is_open.wait_for(|is_open| *is_open).await.is_ok() };
+            if tokio::time::timeout(self.request_timeout, opened).await.is_err() {
+                self.context.metrics.proposals_failed.add(1);
+                return Err(ProposeError::NoLeader);
+            }
+        }
         let wait = {
             let mut pending = self.pending.lock();
             if self.is_stopping() {
@@ -142,7 +160,7 @@ impl Forwarder {
             if !pending.has_room(bytes.len()) {
                 return Err(ProposeError::TooManyRequests);
             }
-            pending.push(bytes.freeze(), reads, Instant::now())
+            pending.push(bytes.freeze(), reads, since)
         };
         self.wake.notify_one();
         wait.await.unwrap_or(Err(ProposeError::Stopped))
@@ -182,6 +200,7 @@ impl Forwarder {
     /// Fails every queued and every later request, because the node is stopping.
     pub(crate) fn stop(&self) {
         self.stopping.store(true, Ordering::Relaxed);
+        self.is_open.send_replace(true);
         self.pending.lock().fail_all(&ProposeError::Stopped);
         self.reads.lock().fail_all(&ReadIndexError::Stopped);
         self.calls.lock().fail_all(&LeaderCallError::Stopped);
@@ -398,8 +417,15 @@ impl Forwarder {
     }
 
     fn finish_round(&self, watched: &Watched, token: u64, index: Option<Option<LogId>>) {
-        let applied = watched.applied.borrow().0.map(|at| at.index);
-        self.reads.lock().finish_round(token, index, applied);
+        let applied = watched.applied.borrow().0;
+        // A later term at an applied index is of another history, over which this member is about to stop. The reads
+        // wait for their deadline.
+        let is_foreign = |(read, own): (LogId, LogPosition)| read.index() <= own.index && read > log_id(own);
+        if !index.flatten().zip(applied).is_some_and(is_foreign) {
+            self.reads
+                .lock()
+                .finish_round(token, index, applied.map(|at| at.index));
+        }
     }
 
     fn on_applied(&self, watched: &mut Watched) {

@@ -1,10 +1,13 @@
 //! The requests of a member that has no ids yet: it asks a peer about the cluster, or has it replace a lost
-//! member.
+//! member. [`Standby`] responds to such requests on a member that runs no node yet.
 //!
-//! Neither function has a timeout of its own, and both may be cancelled.
+//! No request has a timeout of its own, and all may be cancelled.
 
 use std::io;
+use std::time::Duration;
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use kelson_proto::peer;
 use kelson_storage::feature_level::FeatureLevel;
 
@@ -13,8 +16,14 @@ use super::{MemberChange, Request};
 use crate::codec::invalid;
 use crate::network::connection::Connection;
 use crate::network::directory::feature_level_max;
-use crate::network::frame::{Kind, PROTOCOL_VERSION, Purpose};
-use crate::network::transport::Transport;
+use crate::network::frame::{FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
+use crate::network::transport::{Listener, Reader, Transport, Writer};
+
+/// Most connections that [`Standby::respond`] serves concurrently. The others wait in the listen backlog.
+const CONNECTIONS_MAX: usize = 256;
+
+/// Pause after a failed accept.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Asks the member at `url` for its cluster's id, feature level and members.
 ///
@@ -79,4 +88,59 @@ pub(crate) async fn connect(transport: &dyn Transport, url: &str) -> io::Result<
         return Err(invalid(format!("it refused: {}", answer.refusal)));
     }
     Ok(connection)
+}
+
+/// The fixed response of a member that runs no node yet to one kind of request.
+pub(crate) struct Standby<'r, M> {
+    pub(crate) cluster_id: u64,
+    pub(crate) member_id: u64,
+    /// The kinds of the request and of the response.
+    pub(crate) kinds: (Kind, Kind),
+    pub(crate) reply: &'r M,
+    /// The longest that a connection lasts.
+    pub(crate) timeout: Duration,
+}
+
+impl<M: prost::Message> Standby<'_, M> {
+    /// Responds until the future is dropped. Every other connection is closed.
+    pub(crate) async fn respond(&self, listener: &mut dyn Listener) {
+        let mut connections = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                biased;
+                Some(_) = connections.next() => {}
+                accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
+                    Ok((reader, writer)) => connections.push(tokio::time::timeout(self.timeout, self.serve(reader, writer))),
+                    Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+                },
+            }
+        }
+    }
+
+    async fn serve(&self, reader: Reader, writer: Writer) -> io::Result<()> {
+        let (mut reader, mut writer) = (FrameReader::new(reader), FrameWriter::new(writer));
+        let not_running = || Err(invalid("this member is not running yet".to_owned()));
+        let (hello, _) = reader.require().await?.hello()?;
+        if (Purpose::of(hello.purpose), hello.version) != (Some(Purpose::Join), PROTOCOL_VERSION) {
+            return not_running();
+        }
+        let response = peer::Hello {
+            cluster_id: self.cluster_id,
+            from: self.member_id,
+            version: PROTOCOL_VERSION,
+            purpose: hello.purpose,
+            ..peer::Hello::default()
+        };
+        let extension = peer::HelloExtension {
+            feature_level_max: FeatureLevel::MAX.number(),
+            ..peer::HelloExtension::default()
+        };
+        writer.put_extended(Kind::Hello, &response, &extension);
+        writer.flush().await?;
+        if reader.require().await?.kind != self.kinds.0 {
+            return not_running();
+        }
+        writer.put(self.kinds.1, self.reply);
+        writer.flush().await
+    }
 }

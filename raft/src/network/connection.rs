@@ -15,15 +15,17 @@ use super::transport::{Reader, Transport, Writer};
 use crate::amnesia::AmnesiaGuard;
 use crate::codec::invalid;
 use crate::metrics::{Metrics, OpenConnection};
+use crate::quarantine::Quarantine;
 
-/// What every peer connection needs: this member's ids, the transport, the directory, the amnesia guard and the
-/// timeouts.
+/// What every peer connection needs: this member's ids, the transport, the directory, the amnesia guard, the
+/// quarantine and the timeouts.
 pub(crate) struct PeerContext {
     pub(crate) cluster_id: u64,
     pub(crate) id: u64,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) amnesia: Arc<AmnesiaGuard>,
+    pub(crate) quarantine: Quarantine,
     pub(crate) directory: Directory,
     /// Time after which a second connection attempt starts alongside the first. The kernel retransmits a SYN
     /// only after 1, 3 and 7 s, so a new attempt finds a repaired link sooner.
@@ -89,7 +91,7 @@ impl Connection {
     async fn dial(context: &PeerContext, target: u64, url: &str, purpose: Purpose) -> io::Result<Self> {
         if purpose != Purpose::Incarnations && !context.amnesia.is_admitted() {
             return Err(io::Error::other(
-                "this member started empty and is not admitted yet",
+                "this member started empty or was restored, and is not admitted yet",
             ));
         }
         let (reader, writer) = open(context, url).await?;

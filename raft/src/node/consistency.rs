@@ -4,7 +4,7 @@
 //! the hashes of its newest positions and periodically requests its peers'. If a hash differs, a member
 //! continues only if a quorum shares its own, because otherwise it could serve responses that no other member
 //! would. Without any such quorum the correct state is unknown, and every member that sees the difference
-//! stops.
+//! stops. [`crate::quarantine`] keeps the verdict across restarts.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,8 +14,10 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt};
 use kelson_proto::peer;
 use kelson_storage::error::Fault;
+use kelson_storage::revision::LogPosition;
 use tokio::time::Instant;
 
+use crate::amnesia::restore;
 use crate::error::replacement_steps;
 use crate::network::connection::{Connection, PeerContext};
 use crate::network::frame::{Kind, Purpose};
@@ -29,10 +31,14 @@ const ROUND_EVERY: Duration = Duration::from_secs(1);
 /// What a round came to.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
-    /// Nobody who answered differs, or a quorum holds what this member holds and these do not.
-    Sound(Vec<u64>),
-    /// These members hold something else, and this one must not go on.
-    Differs(Vec<u64>),
+    /// A quorum has this member's state, and these members have another.
+    Confirmed(Vec<u64>),
+    /// No member that responded differs, but they are no quorum.
+    Unopposed,
+    /// These members differ, and no quorum agrees on any state.
+    Undecided(Vec<u64>),
+    /// These members differ, and a quorum of them agrees.
+    Outvoted(Vec<u64>),
 }
 
 /// Term and hash at one index, as one member holds them.
@@ -45,15 +51,20 @@ fn evaluate(own: Held, is_voter: bool, others: &[(u64, Held)], quorum: usize) ->
         holders.entry(held).or_default().push(member);
     }
     let alike = usize::from(is_voter) + holders.remove(&own).map_or(0, |members| members.len());
+    let is_outvoted = holders.values().any(|members| members.len() >= quorum);
     let mut differing: Vec<u64> = holders.into_values().flatten().collect();
     differing.sort_unstable();
     if !differing.is_empty() {
         kelson_storage::cover!("member_differs");
     }
-    if differing.is_empty() || alike >= quorum {
-        Verdict::Sound(differing)
+    if alike >= quorum {
+        Verdict::Confirmed(differing)
+    } else if differing.is_empty() {
+        Verdict::Unopposed
+    } else if is_outvoted {
+        Verdict::Outvoted(differing)
     } else {
-        Verdict::Differs(differing)
+        Verdict::Undecided(differing)
     }
 }
 
@@ -87,14 +98,26 @@ impl ConsistencyCheck {
                 .filter(|id| *id != self.context.id)
                 .collect();
             connections.retain(|id, _| peers.contains(id));
-            let others = self.ask(&peers, &mut connections, at.index).await;
-            match evaluate(
+            let mut others = self.ask(&peers, &mut connections, at.index).await;
+            // Of two histories that a restore has parted, the later one is the cluster's, whoever is running.
+            let theirs = |(term, _): Held| LogPosition { term, ..at };
+            others.retain(|(_, held)| !restore::lies_between(theirs(*held), at));
+            if let Some((peer, _)) = others
+                .iter()
+                .find(|(_, held)| restore::lies_between(at, theirs(*held)))
+            {
+                self.context.amnesia.stop_ahead(*peer, at);
+                return;
+            }
+            let verdict = evaluate(
                 (at.term, hash),
                 peers.len() < voters.len(),
                 &others,
                 voters.len() / 2 + 1,
-            ) {
-                Verdict::Sound(differing) => {
+            );
+            let quarantine = &self.context.quarantine;
+            match verdict {
+                Verdict::Confirmed(differing) => {
                     if differing != known_to_differ && !differing.is_empty() {
                         tracing::error!(
                             index = at.index,
@@ -103,23 +126,54 @@ impl ConsistencyCheck {
                         );
                     }
                     known_to_differ = differing;
+                    if quarantine.is_in_doubt() {
+                        match quarantine.lift().await {
+                            Ok(()) => {
+                                tracing::info!(index = at.index, "a quorum has confirmed this member's state")
+                            }
+                            Err(error) => {
+                                tracing::warn!(%error, "cannot record that this member's state is confirmed")
+                            }
+                        }
+                    }
                 }
-                Verdict::Differs(members) => {
-                    self.fault.raise(Fault::Unusable {
-                        path: self.data_dir,
-                        what: format!(
-                            "the state at log index {} is not the one of member {}: this member may be wrong and \
-                             stops; compare `etcdctl endpoint hashkv --cluster`, and replace the member that differs. If it is this \
-                             one, {}",
-                            at.index,
-                            hexadecimal(&members),
-                            replacement_steps(self.context.id)
-                        ),
-                    });
-                    return;
-                }
+                Verdict::Unopposed => {}
+                // It serves nothing, and stays so that the others can form a quorum and decide.
+                Verdict::Undecided(_) if quarantine.is_in_doubt() => {}
+                Verdict::Undecided(members) => return self.stop(at.index, &members, false).await,
+                Verdict::Outvoted(members) => return self.stop(at.index, &members, true).await,
             }
         }
+    }
+
+    /// Records that `members` have another state at `index`, and raises a fault. `is_final` says that a quorum of them
+    /// agrees.
+    async fn stop(&self, index: u64, members: &[u64], is_final: bool) {
+        let quarantine = &self.context.quarantine;
+        let remedy = if is_final {
+            format!(
+                "a quorum agrees on theirs, so this member is wrong; {}",
+                replacement_steps(self.context.id)
+            )
+        } else {
+            format!(
+                "no quorum agrees on either, so this member may be wrong. After a restart it serves no client until a \
+                 quorum confirms its state, so start all members. If there are too few, compare them with `kelson \
+                 db-hash`, and delete {} on the one that is right",
+                quarantine.path().display()
+            )
+        };
+        let what = format!(
+            "the state at log index {index} is not the one of member {}: {remedy}",
+            hexadecimal(members)
+        );
+        // A disk that hangs must not keep this member serving.
+        let recording = tokio::time::timeout(ROUND_EVERY, quarantine.impose(&what, is_final)).await;
+        if !matches!(recording, Ok(Ok(()))) {
+            tracing::error!(result = ?recording, "cannot record that this member has diverged; do not restart it");
+        }
+        let path = self.data_dir.clone();
+        self.fault.raise(Fault::Unusable { path, what });
     }
 
     /// What the others hold at `index`. Who cannot be reached, or does not know, is left out.
@@ -196,15 +250,15 @@ mod tests {
     #[test]
     fn who_differs_from_a_quorum_stops_and_who_has_one_goes_on() {
         for (others, verdict) in [
-            (vec![], Verdict::Sound(vec![])),
-            (vec![(2, OWN)], Verdict::Sound(vec![])),
-            (vec![(2, OWN), (3, OTHER)], Verdict::Sound(vec![3])),
-            (vec![(2, OTHER), (3, OTHER)], Verdict::Differs(vec![2, 3])),
+            (vec![], Verdict::Unopposed),
+            (vec![(2, OWN)], Verdict::Confirmed(vec![])),
+            (vec![(2, OWN), (3, OTHER)], Verdict::Confirmed(vec![3])),
+            (vec![(2, OTHER), (3, OTHER)], Verdict::Outvoted(vec![2, 3])),
             // Nobody can tell who is right.
-            (vec![(2, OTHER)], Verdict::Differs(vec![2])),
-            (vec![(2, OTHER), (3, (3, 9))], Verdict::Differs(vec![2, 3])),
+            (vec![(2, OTHER)], Verdict::Undecided(vec![2])),
+            (vec![(2, OTHER), (3, (3, 9))], Verdict::Undecided(vec![2, 3])),
             // The same hash of another term's entry is another state.
-            (vec![(2, (4, 7)), (3, (4, 7))], Verdict::Differs(vec![2, 3])),
+            (vec![(2, (4, 7)), (3, (4, 7))], Verdict::Outvoted(vec![2, 3])),
         ] {
             assert_eq!(evaluate(OWN, true, &others, 2), verdict, "{others:?}");
         }
@@ -212,7 +266,7 @@ mod tests {
 
     #[test]
     fn a_learner_is_no_part_of_the_quorum_that_it_needs() {
-        assert_eq!(evaluate(OWN, false, &[(2, OTHER)], 1), Verdict::Differs(vec![2]));
-        assert_eq!(evaluate(OWN, false, &[(2, OWN)], 1), Verdict::Sound(vec![]));
+        assert_eq!(evaluate(OWN, false, &[(2, OTHER)], 1), Verdict::Outvoted(vec![2]));
+        assert_eq!(evaluate(OWN, false, &[(2, OWN)], 1), Verdict::Confirmed(vec![]));
     }
 }

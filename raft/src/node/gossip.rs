@@ -1,5 +1,5 @@
 //! The task that stays in contact with every peer. It exchanges incarnation reports, keeps the directory's list of
-//! connected peers current, and admits a member that started empty.
+//! connected peers current, and admits a member that started empty or was restored.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -123,7 +123,12 @@ impl Gossip {
                         remote_peer_id = peer,
                         remote_peer = label(),
                         %error,
-                        "the data directory is empty; waiting for a quorum to confirm that this member is new"
+                        "{}",
+                        if guard.is_empty() {
+                            "the data directory is empty; waiting for a quorum to confirm that this member is new"
+                        } else {
+                            "the data directory was restored; waiting for a quorum that has no record of a later run"
+                        }
                     );
                 }
                 tracing::debug!(remote_peer_id = peer, %error, "cannot exchange incarnation reports");

@@ -3,7 +3,8 @@
 //! `recovery/` opens the data directory, and `start.rs` builds the layers on it. This folder also holds the
 //! tasks that use several layers: log purging (`purge.rs`), the state hash comparison (`consistency.rs`), the
 //! contact with every peer (`gossip.rs`), the effects of applied membership changes (`roster.rs`) and of the
-//! feature level (`downgrade.rs`), and a joiner's progress reports (`catch_up.rs`).
+//! feature level (`downgrade.rs`), a joiner's progress reports (`catch_up.rs`), and the choice of the session in
+//! command ids (`session.rs`).
 
 mod catch_up;
 mod consistency;
@@ -12,6 +13,7 @@ mod gossip;
 mod purge;
 mod recovery;
 mod roster;
+mod session;
 mod start;
 
 use std::sync::Arc;
@@ -338,7 +340,10 @@ impl Node {
     /// Resolves once this member has the role that it was added for: immediately for a founding member, and for a
     /// joiner when its log has reached its addition as a learner, or its promotion. It should publish its name only
     /// then, because the checks of membership changes take a voter with a name for one that votes.
+    ///
+    /// On a member that has stopped over a difference in state, it also waits until a quorum has confirmed that state.
     pub async fn joined(&self) {
+        self.inner.changes.local.context.quarantine.lifted().await;
         let mut server = self.inner.raft.server_metrics();
         loop {
             let role = Role::of(

@@ -25,10 +25,12 @@ use super::consistency::ConsistencyCheck;
 use super::downgrade::LevelWatch;
 use super::gossip::Gossip;
 use super::purge::{Retention, purge_log};
-use super::recovery::{Opened, Replay, bootstrap, force_new_cluster, open, parent, unusable};
+use super::recovery::{Opened, Replay, parent, recover, unusable};
 use super::roster::RosterWatch;
+use super::session::SessionStart;
 use super::{Inner, Threads};
-use crate::amnesia::{self, AmnesiaGuard, GuardParts};
+use crate::amnesia::restore::NO_CANDIDATE;
+use crate::amnesia::{AmnesiaGuard, GuardParts};
 use crate::config::{MembershipOptions, NodeConfig};
 use crate::election::campaign::Campaign;
 use crate::election::evidence::LeaderEvidence;
@@ -51,6 +53,7 @@ use crate::network::directory::Directory;
 use crate::network::transport::{Listener, Transport};
 use crate::peer_service::PeerService;
 use crate::pending::PendingProposals;
+use crate::quarantine::Quarantine;
 use crate::replication::Network;
 use crate::replication::waiting_peers::WaitingPeers;
 use crate::runtime::executor::{Blocked, Running, Tasks};
@@ -60,7 +63,7 @@ use crate::state_machine::hashes::StateHashes;
 use crate::state_machine::snapshot::SnapshotSource;
 use crate::state_machine::storage_thread::StorageThread;
 use crate::state_machine::{Feeds, LeaseChange, Raft, StateMachine, StateMachineParts};
-use crate::type_config::{MembershipNow, StoredMembership, TypeConfig};
+use crate::type_config::{MembershipNow, StoredMembership, TypeConfig, log_id};
 use crate::vote_state::VoteState;
 
 /// Time added to the dial and hello timeouts, beyond their multiple of the election timeout. Source: etcd's
@@ -123,13 +126,19 @@ pub(super) async fn start(
     options: MembershipOptions,
 ) -> Result<Inner, Fault> {
     // Ports first: a port in use must not leave half a data directory behind.
-    let listeners = listen(&config, environment.transport.as_ref()).await?;
+    let mut listeners = listen(&config, environment.transport.as_ref()).await?;
+    let quarantine = open_quarantine(&environment, &config).await?;
+    let opened = recover(&environment, &config, &options, &mut listeners).await;
+    let opened = opened.map_err(|blocked| fault_of(blocked, &config))?;
+    let is_restored = opened
+        .vote(&config)?
+        .is_some_and(|vote| vote.leader_id.voted_for == NO_CANDIDATE);
     let Opened {
         wal,
         recovered,
         store,
         ..
-    } = recover(&environment, &config, &options).await?;
+    } = opened;
     let base = Base {
         tasks: environment.executor.tasks(),
         fault: FaultSignal::default(),
@@ -140,18 +149,19 @@ pub(super) async fn start(
     };
 
     let log = start_log(&base, wal, &recovered).await?;
-    let amnesia = open_amnesia_guard(&base, &log, store.reader()).await?;
+    let restored = is_restored.then(|| recovered.last.unwrap_or_default());
+    let amnesia = open_amnesia_guard(&base, &log, store.reader(), restored).await?;
     let replay = Replay::announce(&recovered, &store);
     let (state, state_machine) = start_state_machine(&base, &log, store)?;
     if let Some(replay) = replay {
         base.tasks.spawn(replay.report(state.applied.clone()));
     }
-    let consensus = start_consensus(&base, &log, &state, state_machine, amnesia).await?;
+    let consensus = start_consensus(&base, &log, &state, state_machine, amnesia, quarantine).await?;
     tracing::info!(incarnation = log.incarnation, "serving peer traffic");
     start_leader(&base, &consensus);
     let election = start_election(&base, &consensus);
     let is_ready_to_downgrade = start_maintenance(&base, &log, &state, &consensus);
-    let forwarder = start_forwarder(&base, &state, &consensus, &election);
+    let forwarder = start_forwarder(&base, &log, &state, &consensus, &election);
     let changes = start_membership(&base, &state, &consensus, &election, &forwarder);
     start_peer_service(&base, &state, &consensus, &forwarder, &changes, listeners);
     let leader_changes = derive(&base.tasks, election.leadership.clone(), |now| {
@@ -186,25 +196,13 @@ pub(super) async fn start(
     })
 }
 
-/// Opens the data directory off the runtime. It bootstraps a founding member's if that is new, and forces a new
-/// cluster on request.
-async fn recover(
-    environment: &Environment,
-    config: &NodeConfig,
-    options: &MembershipOptions,
-) -> Result<Opened, Fault> {
-    let opening = {
-        let (owned, config, options) = (environment.clone(), config.clone(), options.clone());
-        environment.executor.blocking(move || {
-            let mut opened = open(owned, &config, options.joined)?;
-            if opened.is_new && !options.joined {
-                bootstrap(&mut opened, &config)?;
-            } else if options.force_new_cluster {
-                force_new_cluster(&mut opened, &config)?;
-            }
-            Ok(opened)
-        })
-    };
+/// Reads the verdict of an earlier state comparison, off the runtime.
+async fn open_quarantine(environment: &Environment, config: &NodeConfig) -> Result<Quarantine, Fault> {
+    let (disk, data_dir) = (environment.disk.clone(), config.data_dir.clone());
+    let executor = environment.executor.clone();
+    let opening = environment
+        .executor
+        .blocking(move || Quarantine::open(disk, &data_dir, executor));
     opening.await.map_err(|blocked| fault_of(blocked, config))
 }
 
@@ -237,6 +235,7 @@ async fn open_amnesia_guard(
     base: &Base,
     log: &LogLayer,
     reader: StoreReader,
+    restored: Option<LogPosition>,
 ) -> Result<Arc<AmnesiaGuard>, Fault> {
     let Base {
         environment, config, ..
@@ -245,7 +244,8 @@ async fn open_amnesia_guard(
     let parts = GuardParts {
         id: config.id,
         disk: environment.disk.clone(),
-        path: amnesia::path_in(&config.data_dir),
+        data_dir: config.data_dir.clone(),
+        restored,
         incarnation,
         progress: Box::new(move || log.progress()),
         is_removed: Box::new({
@@ -329,7 +329,12 @@ fn start_state_machine(
 }
 
 /// Returns what peer connections need, with the timeouts derived from the election timeout.
-fn peer_context(base: &Base, amnesia: Arc<AmnesiaGuard>, directory: Directory) -> Arc<PeerContext> {
+fn peer_context(
+    base: &Base,
+    amnesia: Arc<AmnesiaGuard>,
+    quarantine: Quarantine,
+    directory: Directory,
+) -> Arc<PeerContext> {
     let config = &base.config;
     Arc::new(PeerContext {
         cluster_id: config.cluster_id,
@@ -337,6 +342,7 @@ fn peer_context(base: &Base, amnesia: Arc<AmnesiaGuard>, directory: Directory) -
         transport: base.environment.transport.clone(),
         metrics: base.metrics.clone(),
         amnesia,
+        quarantine,
         directory,
         redial_after: config.election_timeout / 2,
         dial_timeout: 3 * config.election_timeout + DIAL_EXTRA,
@@ -355,6 +361,7 @@ async fn start_consensus(
     state: &StateLayer,
     state_machine: StateMachine,
     amnesia: Arc<AmnesiaGuard>,
+    quarantine: Quarantine,
 ) -> Result<ConsensusLayer, Fault> {
     let config = &base.config;
     let reader = state.reader.clone();
@@ -370,7 +377,7 @@ async fn start_consensus(
     let server_metrics = Arc::<OnceLock<ServerMetrics>>::default();
     let membership = membership_of(server_metrics.clone());
     let directory = Directory::new(config.id, &base.options, membership.clone(), state.reader.clone());
-    let context = peer_context(base, amnesia, directory);
+    let context = peer_context(base, amnesia, quarantine, directory);
     let leader_reads = Arc::new(LeaderReads::new(
         config.id,
         vote_state.clone(),
@@ -400,6 +407,9 @@ async fn start_consensus(
     .await
     .map_err(|error| unusable(&config.data_dir, format!("consensus did not start: {error}")))?;
     server_metrics.get_or_init(|| raft.server_metrics());
+    if let Some(applied) = state.applied.borrow().0 {
+        vote_state.commits(log_id(applied));
+    }
     Ok(ConsensusLayer {
         raft,
         context,
@@ -481,6 +491,7 @@ fn start_election(base: &Base, consensus: &ConsensusLayer) -> ElectionLayer {
         raft: raft.clone(),
         evidence: consensus.evidence.clone(),
         vote_state: consensus.vote_state.clone(),
+        amnesia: context.amnesia.clone(),
         election_timeout: config.election_timeout,
         pre_vote: config.pre_vote,
         seed: base.environment.executor.random(),
@@ -490,7 +501,7 @@ fn start_election(base: &Base, consensus: &ConsensusLayer) -> ElectionLayer {
         raft: raft.clone(),
         election_timeout: config.election_timeout,
     };
-    tasks.spawn(campaign.run(context.amnesia.admitted()));
+    tasks.spawn(campaign.run());
     tasks.spawn(context.amnesia.clone().run());
     tasks.spawn(gossip.run());
     tasks.spawn(send_heartbeats(raft.clone(), config.heartbeat));
@@ -604,9 +615,11 @@ fn start_membership(
     })
 }
 
-/// Starts the task that takes the requests of this member's clients to the leader.
+/// Starts the task that takes the requests of this member's clients to the leader, and the one that begins their
+/// session.
 fn start_forwarder(
     base: &Base,
+    log: &LogLayer,
     state: &StateLayer,
     consensus: &ConsensusLayer,
     election: &ElectionLayer,
@@ -630,6 +643,15 @@ fn start_forwarder(
     let running = forwarder.clone();
     base.tasks
         .spawn(batched(async move { running.run(watched).await }));
+    let session = SessionStart {
+        id: base.config.id,
+        incarnation: log.incarnation,
+        log: log.log.clone(),
+        store: state.reader.clone(),
+        forwarder: forwarder.clone(),
+        leadership: election.leadership.clone(),
+    };
+    base.tasks.spawn(session.run());
     forwarder
 }
 

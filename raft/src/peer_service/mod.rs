@@ -38,6 +38,7 @@ use crate::replication::waiting_peers::WaitingPeers;
 use crate::runtime::executor::{Executor, Tasks};
 use crate::state_machine::Raft;
 use crate::state_machine::hashes::StateHashes;
+use crate::type_config::{LogId, Vote, position};
 
 /// The state that the handlers of inbound connections share.
 pub(crate) struct PeerService {
@@ -234,7 +235,7 @@ impl PeerService {
         tokio::time::timeout(self.context.redial_after, guard.admitted())
             .await
             .map_err(|_| {
-                "this member started empty, and no quorum has confirmed yet that it is new".to_owned()
+                "this member started empty or was restored, and no quorum has admitted it yet".to_owned()
             })
     }
 
@@ -255,6 +256,20 @@ impl PeerService {
             met.map_err(invalid)?;
         }
         Ok(())
+    }
+
+    /// Stops this member if `ids`, from the log of the leader of `vote`, contradict an entry that it has committed.
+    /// openraft takes every id at a committed index for a match, so the member would keep its other history.
+    fn check_history(&self, vote: &Vote, ids: impl IntoIterator<Item = LogId>) -> io::Result<()> {
+        match self.vote_lease.vote_state.contradicted_commit(vote, ids) {
+            Some(committed) => {
+                let leader = vote.leader_id.voted_for;
+                Err(invalid(
+                    self.context.amnesia.stop_ahead(leader, position(&committed)),
+                ))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Members alone are remembered: whoever knows the cluster's id can say hello under any number of names.

@@ -77,6 +77,8 @@ impl PeerService {
                     match frame.kind {
                         Kind::Append => {
                             let Append { request, quiet } = append_request(frame, self.context.id)?;
+                            let ids = request.entries.iter().map(RaftEntry::log_id);
+                            self.check_history(&request.vote, request.prev_log_id.into_iter().chain(ids))?;
                             *replicates = true;
                             self.evidence.leader_committed(request.leader_commit.map_or(0, |id| id.index()));
                             // The response may wait for a slow fsync, which must not look like a silent leader.

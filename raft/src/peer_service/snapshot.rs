@@ -98,6 +98,7 @@ impl PeerService {
             last_log_id: begin.last.as_ref().map(log_id_of),
             last_membership: StoredMembership::new(begin.membership_at.as_ref().map(log_id_of), membership),
         };
+        self.check_history(&vote, meta.last_log_id)?;
         let path = snapshot_path(&*self.disk, &self.snapshot_directory);
         let installed = self
             .install_snapshot(vote, meta, &path, total_bytes, reader)

@@ -32,6 +32,11 @@ impl PeerClient {
     /// Streams the image of the present durable checkpoint, which is at or after the index that openraft `named`.
     /// openraft resumes replication from that index, so the log is kept from there.
     async fn send_snapshot(&mut self, vote: &Vote, named: u64) -> io::Result<Vote> {
+        if self.network.context.quarantine.is_in_doubt() {
+            return Err(io::Error::other(
+                "no quorum has confirmed this member's state yet",
+            ));
+        }
         let mut channel = match self.channel.take() {
             Some(channel) => channel,
             None => {

@@ -96,6 +96,17 @@ impl Executor {
             .map_or_else(rand::random, |process| process.random())
     }
 
+    /// Returns the wall clock in microseconds since the Unix epoch. A simulation has none, and gets 0.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "this is where the wall clock is injected"
+    )]
+    pub(crate) fn unix_micros(&self) -> u64 {
+        let now = self.process.is_none().then(std::time::SystemTime::now);
+        let since = now.and_then(|now| now.duration_since(std::time::UNIX_EPOCH).ok());
+        since.map_or(0, |since| u64::try_from(since.as_micros()).unwrap_or(0))
+    }
+
     /// Creates the signal for a worker that this executor will run.
     pub(crate) fn signal(&self) -> Signal {
         match self.process {

@@ -149,6 +149,12 @@ impl StoreReader {
         self.shared.state.lock().removed_members.contains(&id)
     }
 
+    /// Returns the newest session of member `origin` that has been applied, or 0. Commands of earlier sessions are
+    /// dropped.
+    pub fn newest_session(&self, origin: u64) -> u64 {
+        self.shared.state.lock().sessions.newest(origin)
+    }
+
     /// The cluster's feature level. A command of a higher level must not be proposed.
     pub fn feature_level(&self) -> FeatureLevel {
         self.shared.state.lock().feature_level

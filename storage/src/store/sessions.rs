@@ -40,6 +40,11 @@ impl Sessions {
         session.admit(id.seq)
     }
 
+    /// Returns the newest session in which a command of `origin` was admitted, or 0.
+    pub fn newest(&self, origin: u64) -> u64 {
+        self.by_origin.get(&origin).map_or(0, |session| session.session)
+    }
+
     /// Forgets the session of `origin`. The caller must not admit its commands afterwards.
     pub fn forget(&mut self, origin: u64) {
         self.by_origin.remove(&origin);

@@ -1,5 +1,10 @@
 //! `--force-new-cluster`: makes this member the only one of its cluster, after the quorum is lost for good.
+//!
+//! The former members exit when they learn of it, so a flag that was forgotten must not take effect. `survey.rs`
+//! refuses it while they respond. For the case that they are down, as when a whole cluster restarts, the file
+//! `member/forced` records that the previous start had the flag too.
 
+use kelson_storage::disk::SmallFile;
 use kelson_storage::error::Fault;
 use kelson_storage::mutant;
 use kelson_storage::revision::LogPosition;
@@ -8,103 +13,136 @@ use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 
 use super::{Opened, unusable};
-use crate::codec::{decode_membership, decode_vote, encode_vote, entry_of, payload_bytes};
+use crate::codec::payload_bytes;
 use crate::config::NodeConfig;
+use crate::environment::Environment;
 use crate::type_config::{Entry, Membership, PeerNode, Vote, log_id};
 
-/// Size of one read of the log, in bytes.
-const READ_BYTES: usize = 4 * 1024 * 1024;
+/// What a forced cluster keeps of this member's log.
+pub(crate) struct Survivor {
+    /// The last entry to keep.
+    pub(super) last: LogPosition,
+    /// The newest membership that has this member.
+    pub(super) membership: Membership,
+    /// This member in that membership.
+    pub(super) node: PeerNode,
+}
+
+impl Survivor {
+    /// Finds the newest membership. The log is kept up to its end or, if it holds this member's own removal, up to the
+    /// entry before that: a removed id cannot return, and the leader sent this member next to nothing afterwards.
+    /// It blocks.
+    pub(super) fn of(opened: &Opened, config: &NodeConfig) -> Result<Self, Fault> {
+        let has_self = |membership: &Membership| membership.get_node(&config.id).is_some();
+        let mut newest = opened.stored_membership(config)?.filter(has_self);
+        let mut last = opened.store.applied();
+        // M51: the entries beyond the saved commit index are dropped, as etcd drops them.
+        let end = if mutant!("M51") {
+            opened.recovered.committed
+        } else {
+            opened.recovered.last
+        };
+        opened.scan_unapplied(config, end, |position, payload| {
+            if let EntryPayload::Membership(membership) = payload {
+                if !has_self(&membership) && newest.is_some() {
+                    tracing::warn!(
+                        index = position.index,
+                        "dropping this member's own removal from the log"
+                    );
+                    return false;
+                }
+                newest = Some(membership).filter(has_self);
+            }
+            last = Some(position);
+            true
+        })?;
+        let survivor = last.zip(newest).and_then(|(last, membership)| {
+            let node = membership.get_node(&config.id)?.clone();
+            Some(Self {
+                last,
+                membership,
+                node,
+            })
+        });
+        survivor.ok_or_else(|| {
+            let what = "cannot force a new cluster: this member has not caught up with its own addition, so it lacks \
+                        data; use the data directory of another member";
+            unusable(&config.data_dir, what.to_owned())
+        })
+    }
+
+    /// Refuses the flag if the cluster has gained voters since a start that had it, with no start without it in
+    /// between. It blocks.
+    pub(super) fn refuse_leftover_flag(&self, mark: &SmallFile, id: u64) -> Result<(), Fault> {
+        if self.membership.voter_ids().all(|voter| voter == id) || mark.read()?.is_none() {
+            return Ok(());
+        }
+        let what = "cannot force a new cluster: --force-new-cluster is still set from this member's previous start, \
+                    and would remove the cluster's other voters. Remove the flag. If the quorum is lost for good, \
+                    delete this file and start again";
+        Err(unusable(mark.path(), what.to_owned()))
+    }
+
+    /// Warns if the membership names this member by URLs that it does not advertise, as on a copy of its directory.
+    pub(super) fn check_urls(&self, id: u64, advertised: &[String]) {
+        if !advertised.is_empty() && !self.node.urls.iter().all(|url| advertised.contains(url)) {
+            let advertised = advertised.join(",");
+            tracing::warn!(
+                "member-peer-urls" = self.node.urls.join(","),
+                "advertise-peer-urls" = advertised,
+                remedy = format!("etcdctl member update {id:x} --peer-urls={advertised}"),
+                "the forced member's peer URLs are not its own; update them before adding members, or those will dial \
+                 the former address"
+            );
+        }
+    }
+}
+
+/// Returns the file that exists if this member's previous start had `--force-new-cluster`.
+pub(super) fn mark(environment: &Environment, config: &NodeConfig) -> SmallFile {
+    SmallFile::new(
+        environment.disk.clone(),
+        config.data_dir.join("member").join("forced"),
+    )
+}
 
 /// Appends and commits, in a new term, a membership of this member alone. It blocks.
 ///
 /// The whole log is kept and so committed. The saved commit index cannot tell which entries were acknowledged: it
 /// is written lazily, and the leader may not have sent it. A crash at any point is safe to repeat.
-pub(crate) fn force_new_cluster(opened: &mut Opened, config: &NodeConfig) -> Result<(), Fault> {
-    let unreadable = |error| Fault::damaged(&config.log_directory(), 0, format!("{error}"));
-    let (Some(last), Some((membership, node))) = newest_with(opened, config)? else {
-        let what = "cannot force a new cluster: this member has not caught up with its own addition, so it lacks \
-                    data; use the data directory of another member";
-        return Err(unusable(&config.data_dir, what.to_owned()));
-    };
-    let Opened { wal, recovered, .. } = opened;
-    let is_alone = membership.nodes().count() == 1 && Some(last) == recovered.last;
+pub(super) fn force_new_cluster(
+    opened: &mut Opened,
+    config: &NodeConfig,
+    survivor: Survivor,
+) -> Result<(), Fault> {
+    let Survivor {
+        last,
+        membership,
+        node,
+    } = survivor;
     tracing::warn!(
         "cluster-id" = format!("{:x}", config.cluster_id),
         "local-member-id" = format!("{:x}", config.id),
         "commit-index" = last.index,
         "removed-members" = membership.nodes().count() - 1,
-        "forcing restart member; remove --force-new-cluster before adding members, or the next start removes them"
+        "forcing restart member; remove --force-new-cluster before adding members"
     );
-    if is_alone {
+    if membership.nodes().count() == 1 && Some(last) == opened.recovered.last {
         return Ok(());
     }
-    let vote = recovered
-        .vote
-        .clone()
-        .map(decode_vote)
-        .transpose()
-        .map_err(unreadable)?;
-    let newest_term = recovered.last.map_or(0, |last| last.term);
     let position = LogPosition {
-        term: vote.map_or(0, |vote| vote.leader_id.term).max(newest_term) + 1,
+        term: opened.term(config)? + 1,
         index: last.index + 1,
     };
     let alone = Membership::from(std::collections::BTreeMap::from([(config.id, node)]));
     let payload = payload_bytes(&Entry::new(log_id(position), EntryPayload::Membership(alone)));
-    let vote = encode_vote(&Vote::new_committed(position.term, config.id));
-    wal.save_vote(vote.clone());
+    opened.save_vote(&Vote::new_committed(position.term, config.id));
+    let Opened { wal, recovered, .. } = opened;
     wal.truncate_after(Some(last))?;
     wal.append(&WalEntry { position, payload })?;
     wal.save_committed(position);
     wal.flush(true)?;
-    (recovered.vote, recovered.last, recovered.committed) = (Some(vote), Some(position), Some(position));
+    (recovered.last, recovered.committed) = (Some(position), Some(position));
     kelson_storage::cover!("new_cluster_forced");
     Ok(())
-}
-
-/// The last entry to keep, and the newest membership that has this member, with its node.
-type Newest = (Option<LogPosition>, Option<(Membership, PeerNode)>);
-
-/// Finds the newest membership. The log is kept up to its end or, if it holds this member's own removal, up to the
-/// entry before that: a removed id cannot return, and the leader sent this member next to nothing afterwards.
-fn newest_with(opened: &Opened, config: &NodeConfig) -> Result<Newest, Fault> {
-    let unreadable = |error| Fault::damaged(&config.log_directory(), 0, format!("{error}"));
-    let with_node = |membership: Membership| {
-        let node = membership.get_node(&config.id)?.clone();
-        Some((membership, node))
-    };
-    let stored = opened
-        .store
-        .membership()
-        .map(|(_, bytes)| decode_membership(bytes));
-    let mut newest = stored.transpose().map_err(unreadable)?.and_then(with_node);
-    let mut last = opened.store.applied();
-    let next = |last: Option<LogPosition>| last.map_or(0, |last| last.index + 1);
-    // M51: the entries beyond the saved commit index are dropped, as etcd drops them.
-    let end = next(if mutant!("M51") {
-        opened.recovered.committed
-    } else {
-        opened.recovered.last
-    });
-    let reader = opened.wal.reader();
-    while next(last) < end {
-        for WalEntry { position, payload } in reader.read(next(last), end, READ_BYTES)? {
-            if let EntryPayload::Membership(membership) =
-                entry_of(log_id(position), payload).map_err(unreadable)?.payload
-            {
-                match with_node(membership) {
-                    None if newest.is_some() => {
-                        tracing::warn!(
-                            index = position.index,
-                            "dropping this member's own removal from the log"
-                        );
-                        return Ok((last, newest));
-                    }
-                    found => newest = found,
-                }
-            }
-            last = Some(position);
-        }
-    }
-    Ok((last, newest))
 }

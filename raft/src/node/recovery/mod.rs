@@ -4,9 +4,14 @@
 //! may end before it only after a snapshot installation, or if a quorum committed entries that this member
 //! had not synced. Any other gap means that acknowledged entries are missing, and the member refuses to
 //! start.
+//!
+//! `copy.rs` handles a directory that was restored, and `force.rs` and `survey.rs` handle `--force-new-cluster`.
 
+mod copy;
 mod force;
+mod opened;
 mod replay;
+mod survey;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,20 +27,63 @@ use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use tokio::time::Instant;
 
-pub(super) use self::force::force_new_cluster;
+use self::force::{Survivor, force_new_cluster};
+pub(super) use self::opened::Opened;
 pub(super) use self::replay::Replay;
 use crate::codec::{decode_membership, payload_bytes};
-use crate::config::NodeConfig;
+use crate::config::{MembershipOptions, NodeConfig};
 use crate::environment::Environment;
 use crate::error::replacement_steps;
+use crate::network::transport::Listener;
+use crate::runtime::executor::Blocked;
 use crate::type_config::{Entry, Membership, PeerNode, log_id};
 
-/// The opened WAL and store of a data directory.
-pub(crate) struct Opened {
-    pub(super) wal: Wal,
-    pub(super) recovered: Recovered,
-    pub(super) store: Store,
-    pub(super) is_new: bool,
+/// Opens the data directory off the runtime. It bootstraps a founding member's if that is new, and forces a new
+/// cluster on request, unless the other members object. `listeners` are this member's peer ports.
+pub(super) async fn recover(
+    environment: &Environment,
+    config: &NodeConfig,
+    options: &MembershipOptions,
+    listeners: &mut [Box<dyn Listener>],
+) -> Result<Opened, Blocked> {
+    let executor = &environment.executor;
+    let owned = || (environment.clone(), config.clone(), options.clone());
+    let opening = {
+        let (environment, config, options) = owned();
+        executor.blocking(move || {
+            let mut opened = open(environment.clone(), &config, options.joined)?;
+            if opened.is_new && !options.joined {
+                bootstrap(&mut opened, &config)?;
+            } else if options.force_new_cluster {
+                let survivor = Survivor::of(&opened, &config)?;
+                survivor.refuse_leftover_flag(&force::mark(&environment, &config), config.id)?;
+                return Ok((opened, Some(survivor)));
+            }
+            Ok((opened, None))
+        })
+    };
+    let (mut opened, survivor) = opening.await?;
+    if let Some(survivor) = &survivor {
+        let surveying =
+            survey::refuse_live_cluster(survivor, config, options, &*environment.transport, listeners);
+        surveying.await.map_err(Blocked::Fault)?;
+        survivor.check_urls(config.id, &options.advertised_urls);
+    }
+    let (environment, config, options) = owned();
+    let finishing = executor.blocking(move || {
+        copy::begin_restore(&mut opened, &environment, &config, options.adopted.is_some())?;
+        if let Some(survivor) = survivor {
+            force_new_cluster(&mut opened, &config, survivor)?;
+        }
+        let mark = force::mark(&environment, &config);
+        if options.force_new_cluster {
+            mark.replace(b"")?;
+        } else {
+            mark.remove()?;
+        }
+        Ok(opened)
+    });
+    finishing.await
 }
 
 /// Opens the WAL and the database, or creates them if neither exists. It blocks.
@@ -43,7 +91,7 @@ pub(crate) struct Opened {
 /// A WAL without its database, or a used database without its WAL, is refused: the member would return
 /// without the votes and entries that it has acknowledged. `joined` says that the member was added to
 /// a running cluster.
-pub(super) fn open(environment: Environment, config: &NodeConfig, joined: bool) -> Result<Opened, Fault> {
+fn open(environment: Environment, config: &NodeConfig, joined: bool) -> Result<Opened, Fault> {
     let disk = environment.disk;
     let database = config.database();
     let log_directory = config.log_directory();
@@ -133,7 +181,7 @@ pub(super) fn open(environment: Environment, config: &NodeConfig, joined: bool) 
 ///
 /// openraft's `initialize` writes the same entry but also starts an election. A member with an empty directory
 /// must not campaign before it is admitted ([`crate::amnesia`]).
-pub(super) fn bootstrap(opened: &mut Opened, config: &NodeConfig) -> Result<(), Fault> {
+fn bootstrap(opened: &mut Opened, config: &NodeConfig) -> Result<(), Fault> {
     let nodes = config.bootstrap.iter().map(|member| {
         let urls = member.peer_urls.clone();
         (

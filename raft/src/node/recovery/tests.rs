@@ -97,7 +97,9 @@ fn forced(entries: &[&[u64]]) -> Result<Vec<(u64, Vec<u64>)>, Fault> {
     opened.wal.flush(true).unwrap();
     drop(opened);
     for _ in 0..2 {
-        force_new_cluster(&mut reopen(), &config)?;
+        let mut opened = reopen();
+        let survivor = Survivor::of(&opened, &config)?;
+        force_new_cluster(&mut opened, &config, survivor)?;
     }
     let Opened { wal, recovered, .. } = reopen();
     assert_eq!(recovered.committed, recovered.last);

@@ -1,0 +1,99 @@
+use kelson_storage::testing::FaultyDisk;
+
+use super::*;
+
+/// A guard whose progress the test sets.
+struct Member {
+    guard: AmnesiaGuard,
+    progress: Arc<Mutex<LogPosition>>,
+}
+
+fn at(term: u64, index: u64) -> LogPosition {
+    LogPosition { term, index }
+}
+
+/// Starts member `id` on a directory without records.
+fn start(id: u64, incarnation: u64, progress: LogPosition, restored: Option<LogPosition>) -> Member {
+    let disk = FaultyDisk::new();
+    disk.create_directory(Path::new("/member")).unwrap();
+    let progress = Arc::new(Mutex::new(progress));
+    let shared = progress.clone();
+    let parts = GuardParts {
+        id,
+        disk: Arc::new(disk),
+        data_dir: "/".into(),
+        incarnation,
+        progress: Box::new(move || *shared.lock()),
+        restored,
+        has_published: Box::new(|_| false),
+        is_removed: Box::new(|_| false),
+        clears_refusal: false,
+        executor: Executor::default(),
+        fault: FaultSignal::default(),
+    };
+    let guard = AmnesiaGuard::open(parts).unwrap();
+    Member { guard, progress }
+}
+
+/// Starts member `id` on a copy whose log ends at `last`.
+fn restore(id: u64, incarnation: u64, last: LogPosition) -> Member {
+    start(
+        id,
+        incarnation,
+        at(restore::term_after(last.term, 0), 0),
+        Some(last),
+    )
+}
+
+impl Member {
+    async fn hears(&self, peer: &Member) -> Result<(), String> {
+        let report = peer.guard.report_for(self.guard.parts.id);
+        self.guard.meet(peer.guard.parts.id, Some(&report)).await
+    }
+}
+
+#[tokio::test]
+async fn a_process_that_is_reverted_with_its_memory_stops() {
+    let (witness, reverted) = (start(1, 1, at(2, 9), None), start(2, 1, at(2, 5), None));
+    let delayed = reverted.guard.report_for(1);
+    *reverted.progress.lock() = at(2, 9);
+    witness.hears(&reverted).await.unwrap();
+    witness.guard.meet(2, Some(&delayed)).await.unwrap();
+    reverted.hears(&witness).await.unwrap();
+
+    *reverted.progress.lock() = at(2, 5);
+    let refusal = reverted.hears(&witness).await.unwrap_err();
+    assert!(refusal.contains("older than that run"), "{refusal}");
+}
+
+#[tokio::test]
+async fn a_witness_refuses_a_restored_member_until_a_quorum_has_admitted_it() {
+    let witness = start(1, 1, at(2, 9), None);
+    witness.hears(&start(2, 5, at(2, 9), None)).await.unwrap();
+    // More starts than the witness knows of, so that only the log gives the copy away.
+    let alone = restore(2, 8, at(2, 5));
+    assert!(!alone.guard.is_admitted());
+    witness.hears(&alone).await.unwrap_err();
+    alone.hears(&witness).await.unwrap_err();
+
+    let admitted = restore(2, 3, at(2, 5));
+    admitted.guard.admit();
+    admitted.hears(&witness).await.unwrap();
+    witness.hears(&admitted).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_restored_member_leaves_the_election_to_a_connected_voter_with_a_newer_copy() {
+    let (older, newer) = (restore(1, 2, at(2, 5)), restore(2, 2, at(2, 9)));
+    older.hears(&newer).await.unwrap();
+    newer.hears(&older).await.unwrap();
+    assert_eq!(older.guard.newer_copy(1..=3), Some(2));
+    assert_eq!(older.guard.newer_copy([1, 3].into_iter()), None);
+    assert_eq!(newer.guard.newer_copy(1..=3), None);
+    older.guard.unreachable(2);
+    assert_eq!(older.guard.newer_copy(1..=3), None);
+
+    older.hears(&newer).await.unwrap();
+    older.progress.lock().index = 10;
+    assert_eq!(older.guard.newer_copy(1..=3), None);
+}

@@ -1,0 +1,62 @@
+//! Recognizes a data directory that was restored from a copy, and moves its member to an unused term.
+//! `amnesia/restore.rs` explains why.
+
+use kelson_storage::command::{Command, codec};
+use kelson_storage::error::Fault;
+use kelson_storage::feature_level::FeatureLevel;
+use kelson_storage::mutant;
+use openraft::EntryPayload;
+
+use super::Opened;
+use crate::amnesia::{self, restore};
+use crate::config::NodeConfig;
+use crate::environment::Environment;
+use crate::type_config::Vote;
+
+/// Starts a new term if the directory has been used and lacks its incarnation records. It blocks.
+///
+/// `is_adopted` says that the data was converted from a running etcd cluster's, whose terms continue.
+pub(crate) fn begin_restore(
+    opened: &mut Opened,
+    environment: &Environment,
+    config: &NodeConfig,
+    is_adopted: bool,
+) -> Result<(), Fault> {
+    let term = opened.term(config)?;
+    // M53: a restored member continues in the terms of its copy.
+    if term == 0 || amnesia::has_records(&environment.disk, &config.data_dir)? || mutant!("M53") {
+        return Ok(());
+    }
+    let is_restored = match opened.recovered.incarnation {
+        // Written by a restore from a snapshot, which can reuse the ids of a member that still has its old data.
+        0 => !is_adopted && opened.voters(config)? > 1,
+        _ => is_beyond_level_1(opened, config)?,
+    };
+    if is_restored {
+        let term = restore::term_after(term, environment.executor.unix_micros());
+        tracing::warn!(
+            term,
+            "the data directory was restored; continuing in a term that no other copy has used"
+        );
+        opened.save_vote(&Vote::new(term, restore::NO_CANDIDATE));
+        opened.wal.flush(true)?;
+    }
+    Ok(())
+}
+
+/// Whether the cluster has left feature level 1. At that level the records may be missing because release 0.1.0
+/// writes none, and a new term would depose the leader at each step of an upgrade.
+fn is_beyond_level_1(opened: &Opened, config: &NodeConfig) -> Result<bool, Fault> {
+    let mut level = opened.store.reader().feature_level();
+    opened.scan_unapplied(config, opened.recovered.last, |_, payload| {
+        if let EntryPayload::Normal(batch) = payload {
+            for proposal in codec::decode_batch(&batch.proposals()).flatten() {
+                if let Command::SetFeatureLevel { level: set } = proposal.command {
+                    level = set;
+                }
+            }
+        }
+        true
+    })?;
+    Ok(level > FeatureLevel::One)
+}

@@ -1,0 +1,53 @@
+//! [`SessionStart`]: chooses the session number in the ids of this process's commands.
+//!
+//! The incarnation in the WAL grows with every start, but a copy of the data directory repeats the numbers of the
+//! runs after it, which the cluster's log may hold. Apply would take their outcomes for those of new commands, and
+//! drop the new ones as duplicates. So no command is proposed until this member has applied everything that was
+//! committed before, and has chosen a number above all that it has used there.
+
+use std::sync::Arc;
+
+use kelson_storage::mutant;
+use kelson_storage::store::StoreReader;
+use tokio::sync::watch;
+
+use crate::election::leadership::Leadership;
+use crate::error::ReadIndexError;
+use crate::forward::Forwarder;
+use crate::log::LogStorage;
+
+/// The task that opens the forwarder for proposals.
+pub(crate) struct SessionStart {
+    pub(crate) id: u64,
+    /// The number of this process lifetime, durable in the WAL.
+    pub(crate) incarnation: u64,
+    pub(crate) log: LogStorage,
+    pub(crate) store: StoreReader,
+    pub(crate) forwarder: Arc<Forwarder>,
+    pub(crate) leadership: watch::Receiver<Leadership>,
+}
+
+impl SessionStart {
+    /// Runs until the session has begun or the node stops.
+    pub(crate) async fn run(mut self) {
+        // M52: the incarnation is the session, whatever the log holds.
+        if mutant!("M52") {
+            return self.forwarder.begin_session(self.incarnation);
+        }
+        loop {
+            if self.leadership.wait_for(|now| now.leader != 0).await.is_err() {
+                return;
+            }
+            match self.forwarder.read_index().await {
+                Ok(()) => break,
+                Err(ReadIndexError::Stopped) => return,
+                Err(ReadIndexError::Timeout | ReadIndexError::LeaderChanged) => {}
+            }
+        }
+        let session = self.incarnation.max(self.store.newest_session(self.id) + 1);
+        // The log thread reports its own failure.
+        if session == self.incarnation || self.log.save_incarnation(session).await.is_ok() {
+            self.forwarder.begin_session(session);
+        }
+    }
+}
