@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kelson_raft::environment::Environment;
+use kelson_raft::network::transport::Transport;
 use kelson_raft::node::Node;
 use kelson_raft::runtime::wakeups::batched;
 use kelson_storage::error::Fault;
@@ -193,14 +194,15 @@ impl Server {
             None => return Ok(Startup::Ended(Ok(()))),
         }
         let mut data_dir = DataDir::claim(&config).map_err(ServerError::Start)?;
-        let planning = plan::plan(&config, &mut data_dir, &transport, is_refused);
+        let planning = plan::plan(&config, &mut data_dir, &transport);
         let Some(plan) = unless_stopped(host, planning).await else {
             return Ok(Startup::Ended(Ok(())));
         };
         let plan = plan.map_err(ServerError::Start)?;
+        let transport = Arc::new(transport);
         let environment = Environment {
             disk: Arc::new(config.disk()),
-            transport: Arc::new(transport),
+            transport: transport.clone(),
             wal_segment_bytes: host.wal_segment_bytes(),
             ..Environment::real(&plan.node)
         };
@@ -246,8 +248,10 @@ impl Server {
             workers,
         };
         let may_start_over = plan::may_start_over(&server.config) && !is_refused;
-        match server.join(host).await {
-            Ok(true) => {}
+        match server.join(host, &*transport).await {
+            Ok(true) => join::Known::of(&server.config)
+                .clear()
+                .map_err(ServerError::Start)?,
             Ok(false) => return Ok(Startup::Ended(server.end().await)),
             Err(ServerError::Fault(Fault::Removed | Fault::Unusable { .. }))
                 if may_start_over && server.node.is_empty() =>
@@ -287,8 +291,7 @@ impl Server {
                 "the cluster refused this member; the log above says why".into(),
             ));
         }
-        warn!("discarding the data directory, which was empty when the cluster refused it");
-        self.data_dir.discard().map_err(ServerError::Start)?;
+        plan::discard_refused(&self.config, &mut self.data_dir).map_err(ServerError::Start)?;
         Ok(Startup::Refused)
     }
 
@@ -302,10 +305,14 @@ impl Server {
     }
 
     /// Waits until the cluster knows this member by name; false: told to stop first.
-    async fn join(&mut self, host: &mut Host) -> Result<bool, ServerError> {
+    async fn join(&mut self, host: &mut Host, transport: &dyn Transport) -> Result<bool, ServerError> {
         let publication = publish::publish(self.node.clone(), self.config.clone());
         tokio::select! {
             () = publication => Ok(true),
+            () = plan::founded_in_vain(&self.config, &self.node, transport), if !self.data_dir.has_joined() => {
+                let what = "the peers run a cluster that this member does not belong to".to_owned();
+                Err(Fault::Unusable { path: self.config.data_dir.clone(), what }.into())
+            }
             cause = first_failure(&self.node, &mut self.vital, &mut self.faults) => Err(cause),
             signal = host.stop_signal() => {
                 info!(signal, "received signal; shutting down");

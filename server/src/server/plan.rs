@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use kelson_raft::config::{BootstrapMember, MembershipOptions, NodeConfig};
 use kelson_raft::network::transport::Transport;
+use kelson_raft::node::Node;
 use kelson_raft::offline::was_refused_empty;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::join::{self, Entry, RESOLVE_TIMEOUT};
+use super::join::{self, Entry, Known, NEVER_FOUNDS, RESOLVE_TIMEOUT};
 use crate::config::Config;
 use crate::config::bootstrap::{Bootstrap, BootstrapError};
 use crate::data_dir::{DataDir, Identity};
@@ -31,28 +32,48 @@ pub(super) fn may_start_over(config: &Config) -> bool {
     config.membership.self_heal || config.cluster.joins_existing
 }
 
+/// Deletes the data of a member that was still empty when its cluster refused it, and records that the cluster exists.
+pub(super) fn discard_refused(config: &Config, data_dir: &mut DataDir) -> Result<(), String> {
+    warn!("discarding the data directory, which was empty when the cluster refused it");
+    Known::of(config).set()?;
+    data_dir.discard()
+}
+
+/// Resolves if `node` has started as a founder with `--self-heal`, and its peers turn out to run another cluster while
+/// it is still empty.
+pub(super) async fn founded_in_vain(config: &Config, node: &Node, transport: &dyn Transport) {
+    if config.membership.self_heal
+        && node.is_empty()
+        && let Ok(initial) = initial_cluster(config).await
+    {
+        join::superseded(config, &initial, transport).await;
+        if node.is_empty() {
+            return;
+        }
+    }
+    std::future::pending().await
+}
+
 /// Reads the member's ids from `data_dir`, or else derives them from the flags or learns them from the peers, and
-/// records them. `is_refused` says that the cluster has just refused this member's founding id.
+/// records them.
 pub(super) async fn plan(
     config: &Config,
     data_dir: &mut DataDir,
     transport: &dyn Transport,
-    mut is_refused: bool,
 ) -> Result<Plan, String> {
     if may_start_over(config)
         && was_refused_empty(Arc::new(config.disk()), &config.data_dir).map_err(|fault| fault.to_string())?
     {
-        warn!("discarding the data directory, which was empty when the cluster refused it");
-        data_dir.discard()?;
-        is_refused = true;
+        discard_refused(config, data_dir)?;
     }
     let (identity, bootstrap) = match data_dir.recorded() {
         Some(recorded) if recorded.started => (recorded.identity, Vec::new()),
         unstarted => {
             let initial = initial_cluster(config).await?;
             let entry = if may_start_over(config) {
-                let may_found = !config.cluster.joins_existing && !is_refused;
-                join::find_entry(config, &initial, transport, may_found).await?
+                join::find_entry(config, &initial, transport).await?
+            } else if Known::of(config).is_set()? {
+                return Err(format!("{}: {NEVER_FOUNDS}", config.data_dir.display()));
             } else {
                 Entry::Found
             };

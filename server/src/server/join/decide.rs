@@ -18,6 +18,9 @@ pub(super) struct Applicant {
     /// Its ids as a founding member, if it may start as one.
     pub(super) founder: Option<Identity>,
     pub(super) self_heal: bool,
+    /// Whether a peer has reported that the cluster exists. Only a quorum can then let this member in, because a
+    /// single peer may have lost its data too.
+    pub(super) is_known: bool,
 }
 
 /// The next step of an [`Applicant`].
@@ -65,18 +68,10 @@ impl Applicant {
         };
         let (id, cluster_id) = (member.id, cluster.cluster_id);
         match (member.has_run, cluster.is_current) {
-            (false, _)
-                if self.founder
-                    == Some(Identity {
-                        member_id: id,
-                        cluster_id,
-                    }) =>
-            {
-                Step::Found
-            }
+            (false, _) if !self.is_known && self.is_founder(id, cluster_id) => Step::Found,
             (false, true) => Step::Join(id),
             // A founding member that has never run may be what the quorum is waiting for.
-            (false, false) if member.is_voter => Step::Join(id),
+            (false, false) if member.is_voter && !self.is_known => Step::Join(id),
             (true, true) if self.self_heal => Step::Replace(id),
             (true, _) if !self.self_heal => objection(format!(
                 "member {id:x} has already been bootstrapped, but this data directory is empty. Start it on the data \
@@ -88,6 +83,31 @@ impl Applicant {
                  has lost its data, start a survivor with --force-new-cluster and add the others to it"
             )),
         }
+    }
+
+    /// Whether `cluster` proves that this member must not found one: the member has run in it or, for a member that
+    /// would otherwise found, it runs without that founder. It may block on name resolution.
+    pub(super) fn must_not_found(&self, cluster: &ClusterReply) -> bool {
+        let has_run = self
+            .find_self(&cluster.members)
+            .is_ok_and(|found| found.is_some_and(|member| member.has_run));
+        has_run || self.is_superseded_by(cluster)
+    }
+
+    /// Whether this member may found a cluster, and `cluster` runs without its founding ids.
+    pub(super) fn is_superseded_by(&self, cluster: &ClusterReply) -> bool {
+        let mut ids = cluster.members.iter().map(|member| member.id);
+        self.founder.is_some()
+            && cluster.applied > 0
+            && !ids.any(|id| self.is_founder(id, cluster.cluster_id))
+    }
+
+    fn is_founder(&self, member_id: u64, cluster_id: u64) -> bool {
+        self.founder
+            == Some(Identity {
+                member_id,
+                cluster_id,
+            })
     }
 
     /// Finds this member by its peer URLs or, if it heals itself, by a name that no other member has. Fails if it
@@ -147,6 +167,7 @@ mod tests {
                 cluster_id: 9,
             }),
             self_heal,
+            is_known: false,
         }
     }
 
@@ -215,6 +236,31 @@ mod tests {
             let step = format!("{:?}", applicant(self_heal).next_step(&cluster));
             assert!(step.starts_with(expected), "{self_heal} {cluster:?}: {step}");
         }
+    }
+
+    #[test]
+    fn a_member_that_was_told_of_its_cluster_follows_only_a_quorum() {
+        let running = |cluster| ClusterReply {
+            applied: 7,
+            ..cluster
+        };
+        assert!(applicant(true).must_not_found(&cluster(false, 2, URL, true, true)));
+        assert!(applicant(true).must_not_found(&running(cluster(true, 5, URL, false, false))));
+        assert!(!applicant(true).must_not_found(&running(cluster(true, 2, URL, true, false))));
+        assert!(!applicant(false).must_not_found(&running(cluster(true, 5, URL, false, false))));
+        let known = Applicant {
+            is_known: true,
+            ..applicant(true)
+        };
+        // The description of another member that has lost its data, and has started as a founder.
+        assert!(matches!(
+            known.next_step(&cluster(false, 2, URL, true, false)),
+            Step::Wait(_)
+        ));
+        assert_eq!(
+            known.next_step(&cluster(true, 5, URL, false, false)),
+            Step::Join(5)
+        );
     }
 
     #[test]

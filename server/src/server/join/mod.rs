@@ -1,9 +1,11 @@
 //! How a member without data enters a running cluster. It asks the peers in `--initial-cluster` for its ids
 //! (`--initial-cluster-state=existing`), or has them replace its lost predecessor (`--self-heal`).
 //!
-//! This file does the asking and waiting. `decide.rs` chooses the next step from a peer's response.
+//! This file does the asking and waiting. `decide.rs` chooses the next step from a peer's response, and `known.rs`
+//! remembers that the cluster exists.
 
 mod decide;
+mod known;
 
 use std::time::Duration;
 
@@ -16,6 +18,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use self::decide::{Applicant, Step};
+pub(super) use self::known::{Known, NEVER_FOUNDS};
 use crate::config::Config;
 use crate::config::bootstrap::Bootstrap;
 use crate::data_dir::Identity;
@@ -52,38 +55,26 @@ pub(super) fn founding_identity(initial: &Bootstrap) -> Identity {
 /// Asks the other members of `initial` until it is clear how this member starts. With `--self-heal` it waits for
 /// as long as that takes, and logs why.
 ///
-/// If `may_found` is set and no peer responds, the cluster may be new, so the member founds it. That is safe in
-/// any case: its node takes no part in Raft until a quorum confirms that it is new.
+/// If no peer responds and none ever has, the cluster may be new, so a member that is not told to join founds it.
+/// Its node takes no part in Raft until a quorum confirms that it is new.
 pub(super) async fn find_entry(
     config: &Config,
     initial: &Bootstrap,
     transport: &dyn Transport,
-    may_found: bool,
 ) -> Result<Entry, String> {
-    let (own, others): (Vec<_>, Vec<_>) = initial
-        .members
-        .iter()
-        .partition(|member| member.id == initial.member_id);
-    let peers: Vec<&str> = others
-        .iter()
-        .flat_map(|member| &member.peer_urls)
-        .map(String::as_str)
-        .collect();
-    let applicant = Applicant {
-        name: config.name.clone(),
-        peer_urls: own.iter().flat_map(|member| member.peer_urls.clone()).collect(),
-        listed: initial.members.len(),
-        founder: may_found.then(|| founding_identity(initial)),
-        self_heal: config.membership.self_heal,
-    };
-    // A dial, a TLS handshake and the peer's read barrier; a replacement also takes the peer's request timeout.
-    let timeout = 4 * config.cluster.election_timeout + Duration::from_secs(1);
+    let (peers, known) = (peer_urls(initial), Known::of(config));
+    let mut applicant = applicant(config, initial);
+    let timeout = request_timeout(config);
     let started = Instant::now();
     let mut deadline = started + JOIN_TIMEOUT;
     let mut logged: Option<(String, Instant)> = None;
     loop {
+        applicant.is_known = known.is_set()?;
         let reason = match ask(transport, &peers, timeout).await {
-            Err(_) if may_found => return Ok(Entry::Found),
+            Err(_) if applicant.founder.is_some() && !applicant.is_known => return Ok(Entry::Found),
+            Err(errors) if applicant.founder.is_some() => {
+                format!("no peer responds ({errors}), but {NEVER_FOUNDS}")
+            }
             Err(errors) => format!(
                 "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given \
                  URLs ({errors})"
@@ -91,8 +82,13 @@ pub(super) async fn find_entry(
             Ok((url, cluster)) => {
                 let (cluster_id, asking) = (cluster.cluster_id, applicant.clone());
                 // Comparing URLs may resolve names.
-                let step = tokio::task::spawn_blocking(move || asking.next_step(&cluster)).await;
-                match step.map_err(|error| error.to_string())? {
+                let deciding = move || (asking.next_step(&cluster), asking.must_not_found(&cluster));
+                let decided = tokio::task::spawn_blocking(deciding).await;
+                let (step, must_not_found) = decided.map_err(|error| error.to_string())?;
+                if must_not_found && !applicant.is_known {
+                    known.set()?;
+                }
+                match step {
                     Step::Found => return Ok(Entry::Found),
                     Step::Join(member_id) => {
                         return Ok(Entry::Join(Identity {
@@ -146,6 +142,53 @@ pub(super) async fn find_entry(
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }
+}
+
+/// Resolves if the peers of a founding member turn out to run a cluster with other ids, as one that has grown does.
+/// They refuse its connections before any record of it is compared, so nothing else would tell it.
+pub(super) async fn superseded(config: &Config, initial: &Bootstrap, transport: &dyn Transport) {
+    let (peers, applicant) = (peer_urls(initial), applicant(config, initial));
+    // A record that is set already is from a start that crashed before it had discarded the directory.
+    while Known::of(config).is_set() != Ok(true) {
+        tokio::time::sleep(RETRY_PAUSE).await;
+        let response = ask(transport, &peers, request_timeout(config)).await;
+        if response.is_ok_and(|(_, cluster)| applicant.is_superseded_by(&cluster)) {
+            return;
+        }
+    }
+}
+
+/// Returns the URLs of the other members in `initial`.
+fn peer_urls(initial: &Bootstrap) -> Vec<&str> {
+    let others = initial
+        .members
+        .iter()
+        .filter(|member| member.id != initial.member_id);
+    others
+        .flat_map(|member| &member.peer_urls)
+        .map(String::as_str)
+        .collect()
+}
+
+fn applicant(config: &Config, initial: &Bootstrap) -> Applicant {
+    let own = initial
+        .members
+        .iter()
+        .filter(|member| member.id == initial.member_id);
+    Applicant {
+        name: config.name.clone(),
+        peer_urls: own.flat_map(|member| member.peer_urls.clone()).collect(),
+        listed: initial.members.len(),
+        founder: (!config.cluster.joins_existing).then(|| founding_identity(initial)),
+        self_heal: config.membership.self_heal,
+        is_known: false,
+    }
+}
+
+/// Returns the time for a dial, a TLS handshake and the peer's read barrier. A replacement also takes the peer's
+/// request timeout.
+fn request_timeout(config: &Config) -> Duration {
+    4 * config.cluster.election_timeout + Duration::from_secs(1)
 }
 
 /// Asks all `urls` at once. Returns the first response that a quorum has confirmed, or else the most advanced one.
