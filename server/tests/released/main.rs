@@ -1,9 +1,11 @@
-//! Data written by release 6d19d9b opens whole in this build. `README.md` describes the fixtures.
+//! Data written by earlier releases opens whole in this build. The tests here are those of 0.1.0.
+//! `README.md` describes the fixtures.
 
 mod fixtures;
 mod level_2;
 mod member;
 mod report;
+mod v0_2_0;
 mod write;
 
 use std::path::Path;

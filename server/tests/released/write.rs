@@ -145,7 +145,7 @@ async fn grant(member: &Member, id: i64, ttl: i64) {
     member.lease().lease_grant(request).await.expect("grant succeeds");
 }
 
-fn copy(from: &Path, to: &Path) {
+pub fn copy(from: &Path, to: &Path) {
     let status = Command::new("cp").arg("-a").args([from, to]).status();
     assert!(status.expect("cp is installed").success());
 }
