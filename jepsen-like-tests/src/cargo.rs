@@ -1,6 +1,9 @@
 //! Cargo within `cargo xtask` and within tests.
 
+use std::path::PathBuf;
 use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
 
 /// A cargo that builds what cargo on the command line would build. What `cargo run` and `cargo test` say of a package is
 /// taken out of its environment: build scripts of dependencies (ring's) ask for these names, and would be run, and all that
@@ -18,4 +21,35 @@ pub fn command() -> Command {
         }
     }
     command
+}
+
+/// Returns the server for the calling test: `KELSON_BIN`, or else the one of this build. That is built first, with the
+/// features that dependencies have in tests of the whole workspace, unless the variable is set and empty.
+///
+/// # Errors
+///
+/// If the build fails.
+pub fn server_binary() -> Result<PathBuf> {
+    match std::env::var_os("KELSON_BIN") {
+        Some(binary) if binary.is_empty() => {}
+        Some(binary) => return Ok(binary.into()),
+        None => {
+            // A test of the server brings its binary.
+            let mut build = command();
+            build.args(["test", "--quiet", "--locked", "--workspace"]);
+            build.args(["--test", "daemon", "--no-run"]);
+            if !cfg!(debug_assertions) {
+                build.arg("--release");
+            }
+            let status = build.status().context("cannot run cargo")?;
+            ensure!(status.success(), "{build:?}: {status}");
+        }
+    }
+    // TARGET/debug/deps/process-1234
+    let here = std::env::current_exe()?;
+    let profile = here
+        .ancestors()
+        .nth(2)
+        .context("a test binary is two levels down")?;
+    Ok(profile.join("kelson"))
 }

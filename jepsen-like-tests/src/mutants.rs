@@ -44,7 +44,7 @@ impl Mutant {
 impl Checker {
     /// Whether it hunts with whole members, which must then be built with the bugs too.
     pub fn takes_members(&self) -> bool {
-        [LEFT_ALONE.binary, SIMULATION.binary].contains(&self.binary)
+        [LEFT_ALONE.binary, SIMULATION.binary, procedures("").binary].contains(&self.binary)
     }
 }
 
@@ -53,6 +53,14 @@ const fn tests(binary: &'static str, tests: &'static str) -> Checker {
         binary,
         tests,
         settings: &[],
+    }
+}
+
+/// Recovery procedures on real members, with the server that was built together with the tests.
+const fn procedures(names: &'static str) -> Checker {
+    Checker {
+        settings: &["KELSON_BIN="],
+        ..tests("procedures", names)
     }
 }
 
@@ -309,6 +317,24 @@ pub const MUTANTS: &[Mutant] = &[
         "a forced new cluster keeps only what is known to be committed",
         tests("kelson_raft", "node::recovery::"),
         20,
+    ),
+    by(
+        "M52",
+        "a restored member reuses a session",
+        procedures("copies::with_the_oldest_copy_last"),
+        180,
+    ),
+    by(
+        "M53",
+        "a restored member continues in its copy's terms",
+        procedures("copies::with_the_newest_copy_last"),
+        180,
+    ),
+    by(
+        "M54",
+        "a waiting member founds an empty cluster",
+        procedures("self_heal_after_a_majority"),
+        180,
     ),
 ];
 

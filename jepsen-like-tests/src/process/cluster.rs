@@ -88,6 +88,8 @@ struct Member {
     is_absent: bool,
     /// The members in its `--initial-cluster`, if it joins a running cluster.
     joins: Option<Vec<usize>>,
+    /// Flags of this member alone.
+    flags: Vec<String>,
 }
 
 impl Cluster {
@@ -156,6 +158,11 @@ impl Cluster {
         self.member(index).is_absent = false;
         let present = self.present();
         self.member(index).joins = Some(present);
+    }
+
+    /// Sets the flags that the member's starts have beyond the cluster's.
+    pub fn set_flags(&self, index: usize, flags: &[&str]) {
+        self.member(index).flags = flags.iter().map(|&flag| flag.to_owned()).collect();
     }
 
     /// Records that a member was removed, and waits for it to exit by itself.
@@ -234,6 +241,7 @@ impl Cluster {
         };
         command
             .args(self.flags(index, member.joins.as_deref()))
+            .args(&member.flags)
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);

@@ -84,6 +84,14 @@ const STEPS: &[Step] = &[
         },
     },
     Step {
+        name: "procedures",
+        help: "the manual's recovery procedures, with more start orders and kills",
+        action: Action::Test {
+            targets: &["--test", "procedures"],
+            settings: &[("KELSON_PROCEDURE_SEEDS", "5")],
+        },
+    },
+    Step {
         name: "process",
         help: "episodes of faults in network namespaces, with all checkers (needs root)",
         action: Action::Test {

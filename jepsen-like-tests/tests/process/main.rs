@@ -8,7 +8,7 @@
 //!
 //! This is no libtest harness: namespaces are entered by a process of one thread, and members end with that thread.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -52,7 +52,7 @@ fn run() -> Result<()> {
     };
     println!("KELSON_SEED={seed} KELSON_EPISODES={episodes}");
     let plans = Plan::several("gate", seed, usize::try_from(episodes)?, 3, &SHORT)?;
-    let server = Server::of(&binary()?)?;
+    let server = Server::of(&kelson_jepsen::cargo::server_binary()?)?;
     println!("{} ({})", server.version, server.binary.display());
     let with_network = network::enter_or_say();
     if std::env::var_os("KELSON_REQUIRE_ALL").is_some() {
@@ -86,29 +86,6 @@ fn demand(plans: &[Plan]) -> Demand {
     // Membership changes are recorded as faults, not as calls; processes that are killed leave no torn tails, which power cuts do.
     (demand.least.membership_changes, demand.least.torn_tails) = (0, 0);
     demand
-}
-
-/// The server, built as this test was: with the features that dependencies have in tests of the whole workspace, or all of
-/// them would be compiled a second time. A test of the server brings its binary.
-fn binary() -> Result<PathBuf> {
-    if let Some(binary) = std::env::var_os("KELSON_BIN") {
-        return Ok(binary.into());
-    }
-    let mut build = kelson_jepsen::cargo::command();
-    build.args(["test", "--quiet", "--locked", "--workspace"]);
-    build.args(["--test", "daemon", "--no-run"]);
-    if !cfg!(debug_assertions) {
-        build.arg("--release");
-    }
-    let status = build.status().context("cannot run cargo")?;
-    ensure!(status.success(), "{build:?}: {status}");
-    // TARGET/debug/deps/process-1234
-    let here = std::env::current_exe()?;
-    let profile = here
-        .ancestors()
-        .nth(2)
-        .context("a test binary is two levels down")?;
-    Ok(profile.join("kelson"))
 }
 
 /// Any number will do where there is no git.

@@ -1,5 +1,7 @@
 //! A member whose state is not the others': it finds out by itself and stops, and the others go on.
 
+use std::collections::BTreeMap;
+use std::future::ready;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +17,7 @@ use crate::load::{Load, Route, errors, fresh_writers};
 use crate::members::{Members, wait_for};
 use crate::settings::{MEMBERS, kelson};
 use crate::verdict::judge;
+use crate::writer::Writer;
 
 /// Writes before the fault go on for longer than the database may lag behind, so that there is a checkpoint, however
 /// quick they are. It used to be a number of writes, and a faster server was killed before its first checkpoint each time.
@@ -28,9 +31,11 @@ const FOUND_WITHIN: Duration = Duration::from_secs(10);
 /// Times a member is killed in the hope that its log is ahead of its checkpoint.
 const ATTEMPTS: u64 = 20;
 
-#[tokio::test]
-async fn a_member_whose_state_differs_stops_and_the_others_go_on() {
-    let mut cluster = Members::start(&kelson(), &[]).await;
+/// What a member logs when it begins to serve clients.
+const SERVES: &str = "ready to serve client requests";
+
+/// Kills a follower and makes it skip a log entry. Returns it with the writers and that entry.
+async fn diverge(cluster: &mut Members) -> (usize, Vec<Writer>, LogPosition) {
     let victim = (cluster.leader(0, None).await + 1) % MEMBERS;
     let header = cluster.status(victim).await.and_then(|status| status.header);
     let ids = header
@@ -39,7 +44,7 @@ async fn a_member_whose_state_differs_stops_and_the_others_go_on() {
     let mut writers = fresh_writers();
     let mut skipped = None;
     for round in 0..ATTEMPTS {
-        let load = Load::start(&cluster, writers, round, Route::Pinned);
+        let load = Load::start(cluster, writers, round, Route::Pinned);
         let loaded = Instant::now();
         while loaded.elapsed() < LOADED {
             load.shared.progress(WRITES).await;
@@ -58,6 +63,13 @@ async fn a_member_whose_state_differs_stops_and_the_others_go_on() {
         cluster.wait_until_healthy().await;
     }
     let skipped = skipped.expect("a killed member's checkpoint is behind its log");
+    (victim, writers, skipped)
+}
+
+#[tokio::test]
+async fn a_member_whose_state_differs_stays_stopped_and_the_others_go_on() {
+    let mut cluster = Members::start(&kelson(), &[]).await;
+    let (victim, writers, skipped) = diverge(&mut cluster).await;
     cluster.spawn(victim);
     let started = Instant::now();
     let status = wait_for("the member that differs to stop", || {
@@ -70,6 +82,12 @@ async fn a_member_whose_state_differs_stops_and_the_others_go_on() {
     assert!(found_after < FOUND_WITHIN, "it went on for {found_after:?}");
     let said = cluster.log(victim);
     assert!(said.contains("is not the one of member"), "{said}");
+    let served = cluster.logged(victim, SERVES).len();
+    for _ in 0..2 {
+        cluster.spawn(victim);
+        assert_eq!(cluster.exit_code(victim).await, Some(1));
+    }
+    assert_eq!(cluster.logged(victim, SERVES).len(), served);
 
     let mut revision = 0;
     for member in (0..MEMBERS).filter(|&member| member != victim) {
@@ -81,6 +99,51 @@ async fn a_member_whose_state_differs_stops_and_the_others_go_on() {
         skipped.index,
         found_after.as_millis()
     );
+}
+
+#[tokio::test]
+async fn two_members_that_differ_serve_nothing_until_the_third_decides() {
+    let mut cluster = Members::start(&kelson(), &[]).await;
+    let (wrong, writers, _) = diverge(&mut cluster).await;
+    let [right, third] = [1, 2].map(|step| (wrong + step) % MEMBERS);
+    cluster.kill(third);
+    cluster.spawn(wrong);
+
+    // The one that notices first stops, and the other notices when it is back.
+    let mut served = BTreeMap::new();
+    wait_for("both members to stop once", || {
+        for member in [wrong, right] {
+            if cluster.ended(member).is_some() {
+                assert!(cluster.log(member).contains("no quorum agrees on either"));
+                assert!(
+                    served
+                        .insert(member, cluster.logged(member, SERVES).len())
+                        .is_none()
+                );
+                cluster.spawn(member);
+            }
+        }
+        ready((served.len() == 2).then_some(()))
+    })
+    .await;
+    tokio::time::sleep(LOADED).await;
+    for member in [wrong, right] {
+        assert_eq!(cluster.logged(member, SERVES).len(), served[&member]);
+    }
+
+    cluster.spawn(third);
+    assert_eq!(cluster.exit_code(wrong).await, Some(1));
+    assert_eq!(cluster.logged(wrong, SERVES).len(), served[&wrong]);
+    // The third member may have stopped too, if the wrong one was the first to respond to it.
+    wait_for("the right members to serve", || {
+        if cluster.ended(third).is_some() {
+            cluster.spawn(third);
+        }
+        ready((cluster.logged(right, SERVES).len() > served[&right]).then_some(()))
+    })
+    .await;
+    judge(&cluster.client(right), &writers, 0..=ATTEMPTS).await;
+    assert!(!cluster.data(right).join("member/diverged").exists());
 }
 
 /// Makes the database of a dead member hold one log entry as applied that it has not applied. None if the log has no

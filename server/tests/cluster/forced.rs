@@ -59,3 +59,21 @@ async fn a_forced_follower_keeps_every_acknowledged_write_and_grows_again() {
     assert_eq!(cluster.assert_equal_hashes(revision).await, states[0].2);
     assert_eq!(cluster.client(leader).put("z", "two members").await, revision + 1);
 }
+
+#[tokio::test]
+async fn a_copy_that_is_forced_at_another_address_says_how_to_update_its_peer_url() {
+    const WARNING: &str = "the forced member's peer URLs are not its own; update them before adding members, or those \
+                           will dial the former address";
+    let mut cluster = Members::start_single(&["--force-new-cluster"]).await;
+    let id = cluster.client(0).member_id().await;
+    cluster.kill(0);
+    cluster.spawn(0);
+    cluster.wait_until_healthy().await;
+    assert!(cluster.logged(0, WARNING).is_empty());
+
+    cluster.kill(0);
+    std::fs::rename(cluster.data(0), cluster.data(1)).expect("own data can be moved");
+    cluster.spawn(1);
+    let remedy = format!("etcdctl member update {id:x} --peer-urls={}", cluster.peer_url(1));
+    assert_eq!(cluster.wait_for_line(1, WARNING).await["remedy"], remedy);
+}

@@ -1,6 +1,6 @@
 //! `--self-heal`: a member whose volume is lost returns under a new id, with the flags that it always had.
 
-use crate::changes::SLOW_APPLY;
+use crate::changes::{LENIENT, SLOW_APPLY};
 use crate::harness::membership::ids;
 use crate::members::{Members, wait_for};
 use crate::settings::{MEMBERS, kelson};
@@ -111,4 +111,26 @@ async fn a_member_that_is_killed_or_wiped_while_it_heals_still_heals() {
         assert_eq!(id == interrupted, !is_wiped);
         lost.push(id);
     }
+}
+
+#[tokio::test]
+async fn a_wiped_member_of_a_grown_cluster_heals_when_its_peers_start_after_it() {
+    let mut cluster = Members::start_single(&["--self-heal", LENIENT]).await;
+    let mut lost = 0;
+    for member in 1..MEMBERS {
+        cluster.add(0, member).await;
+        lost = cluster.start_voter(member).await;
+    }
+    for member in 0..MEMBERS {
+        cluster.kill(member);
+    }
+    cluster.wipe(2);
+    // These flags yield ids that the cluster has never had.
+    cluster.set_flag(2, "initial-cluster-state", "new");
+    cluster.spawn(2);
+    cluster.wait_for_line(2, "serving peer traffic").await;
+    cluster.spawn(0);
+    cluster.spawn(1);
+    assert_healed(&mut cluster, 2, &[lost]).await;
+    assert!(!cluster.data(2).join("member/known").exists());
 }

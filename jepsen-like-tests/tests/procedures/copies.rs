@@ -1,0 +1,168 @@
+//! `docs/operations.md`, "Restore all members from copies".
+
+use crate::drill::{ALL, Drill, seeds};
+
+/// Why a member stops whose copy has writes that the running cluster lacks.
+const IS_AHEAD: &str = "has another history";
+
+/// Why a member stops that a peer knows from a later run.
+const IS_OLD: &str = "is older than that run";
+
+/// The members from the oldest copy to the newest, and a revision that two of the copies have.
+struct Copies {
+    members: [usize; 3],
+    floor: i64,
+}
+
+/// Copies the members one after the other, with elections and restarts in between, so that the copies differ in terms,
+/// sessions and entries.
+async fn take_copies(drill: &mut Drill) -> Copies {
+    let members = drill.shuffled();
+    let mut applied = Vec::new();
+    for member in members {
+        applied.push(drill.write_through(member).await);
+        drill.stop(member).await;
+        drill.copy_out(member, &format!("copy-{member}"));
+        drill.spawn(member);
+        drill.write_through_all(&ALL).await;
+        let leader = drill.cluster.leader().await.unwrap_or(member);
+        drill.stop(leader).await;
+        drill.write_through((leader + 1) % ALL.len()).await;
+        drill.spawn(leader);
+        drill.write_through_all(&ALL).await;
+    }
+    Copies {
+        members,
+        floor: applied[1],
+    }
+}
+
+fn delete_records(drill: &Drill, member: usize) {
+    std::fs::remove_file(drill.cluster.data(member).join("member/incarnations")).expect("the file exists");
+}
+
+async fn restore(drill: &mut Drill, copies: &Copies, members: &[usize]) {
+    drill.stop_and_lose(&ALL, copies.floor).await;
+    for member in members {
+        drill.copy_in(*member, &format!("copy-{member}"));
+        delete_records(drill, *member);
+    }
+}
+
+/// Requires that at most the newest copy is refused, and replaces it then.
+async fn finish(mut drill: Drill, [oldest, middle, newest]: [usize; 3]) {
+    drill.write_through_all(&[oldest, middle]).await;
+    if !drill.serves_or_is_refused(newest, IS_AHEAD).await {
+        // The verdict is durable.
+        drill.spawn(newest);
+        drill.assert_refused(newest, IS_AHEAD).await;
+        drill.replace(newest, oldest).await;
+    }
+    drill.finish().await;
+}
+
+#[tokio::test]
+async fn in_any_order() {
+    for seed in seeds() {
+        let mut drill = Drill::start(seed, &[]).await;
+        let copies = take_copies(&mut drill).await;
+        restore(&mut drill, &copies, &ALL).await;
+        drill.spawn_in_any_order(&ALL).await;
+        finish(drill, copies.members).await;
+    }
+}
+
+#[tokio::test]
+async fn with_the_oldest_copy_last() {
+    for seed in seeds() {
+        let mut drill = Drill::start(seed, &[]).await;
+        let copies = take_copies(&mut drill).await;
+        let [oldest, middle, newest] = copies.members;
+        restore(&mut drill, &copies, &ALL).await;
+        drill.spawn_in_any_order(&[middle, newest]).await;
+        drill.write_through_all(&[middle, newest]).await;
+        drill.spawn(oldest);
+        drill.finish().await;
+    }
+}
+
+#[tokio::test]
+async fn with_the_newest_copy_last() {
+    for seed in seeds() {
+        let mut drill = Drill::start(seed, &[]).await;
+        let copies = take_copies(&mut drill).await;
+        let [oldest, middle, newest] = copies.members;
+        restore(&mut drill, &copies, &ALL).await;
+        drill.spawn_in_any_order(&[oldest, middle]).await;
+        drill.write_through_all(&[oldest, middle]).await;
+        // Without the middle one, the newest copy would win an election against the writes after the restore.
+        drill.stop(middle).await;
+        drill.spawn(newest);
+        drill.assert_refused(newest, IS_AHEAD).await;
+        drill.spawn_with_a_kill(middle).await;
+        drill.spawn(newest);
+        finish(drill, copies.members).await;
+    }
+}
+
+#[tokio::test]
+async fn twice_and_with_one_member_forgotten() {
+    for seed in seeds() {
+        let mut drill = Drill::start(seed, &[]).await;
+        let copies = take_copies(&mut drill).await;
+        let [oldest, middle, newest] = copies.members;
+        restore(&mut drill, &copies, &ALL).await;
+        // The newest copy wins if it runs when the others start.
+        drill.spawn(newest);
+        drill.wait_for_log(newest, "serving peer traffic").await;
+        drill.spawn_in_any_order(&[oldest, middle]).await;
+        drill.write_through_all(&ALL).await;
+
+        restore(&mut drill, &copies, &[oldest, middle]).await;
+        drill.spawn_in_any_order(&[oldest, middle]).await;
+        drill.write_through_all(&[oldest, middle]).await;
+        drill.spawn(newest);
+        finish(drill, copies.members).await;
+    }
+}
+
+#[tokio::test]
+async fn without_deleting_the_records_at_first() {
+    for seed in seeds() {
+        let mut drill = Drill::start(seed, &[]).await;
+        let copies = take_copies(&mut drill).await;
+        let [oldest, middle, newest] = copies.members;
+        drill.stop_and_lose(&ALL, copies.floor).await;
+        for member in [newest, middle, oldest] {
+            drill.copy_in(member, &format!("copy-{member}"));
+            drill.spawn(member);
+        }
+        for member in [oldest, middle] {
+            drill.assert_refused(member, IS_OLD).await;
+        }
+        drill.stop(newest).await;
+        for member in ALL {
+            delete_records(&drill, member);
+        }
+        drill.spawn_in_any_order(&ALL).await;
+        finish(drill, copies.members).await;
+    }
+}
+
+#[tokio::test]
+async fn on_one_member_of_a_running_cluster() {
+    for seed in seeds() {
+        let mut drill = Drill::start(seed, &[]).await;
+        let [oldest, middle, _] = take_copies(&mut drill).await.members;
+        drill.stop(oldest).await;
+        drill.copy_in(oldest, &format!("copy-{oldest}"));
+        // Each attempt raises the incarnation and the term, until only the log gives the copy away.
+        for _ in 0..6 {
+            delete_records(&drill, oldest);
+            drill.spawn(oldest);
+            drill.assert_refused(oldest, IS_OLD).await;
+        }
+        drill.replace(oldest, middle).await;
+        drill.finish().await;
+    }
+}

@@ -1,0 +1,95 @@
+//! `docs/membership.md`, "After losing the quorum".
+
+use crate::drill::{ALL, Drill, REMOVED, seeds};
+
+/// The flag under test.
+pub const FORCE: &str = "--force-new-cluster";
+
+/// How every refusal of the flag begins.
+pub const NOT_FORCED: &str = "cannot force a new cluster";
+
+/// Gives the forced `survivor` two new members, on empty directories.
+async fn grow(drill: &mut Drill, survivor: usize) {
+    for member in ALL.into_iter().filter(|member| *member != survivor) {
+        drill.cluster.set_flags(member, &[]);
+        drill.replace(member, survivor).await;
+    }
+}
+
+#[tokio::test]
+async fn with_the_flag_left_on_while_the_cluster_grows() {
+    for seed in seeds() {
+        let mut drill = Drill::start(seed, &[]).await;
+        let [survivor, lost, other] = drill.shuffled();
+        let floor = drill.write_through(survivor).await;
+        drill.stop_and_lose(&[lost, other, survivor], floor).await;
+        drill.cluster.set_flags(survivor, &[FORCE]);
+        drill.spawn_with_a_kill(survivor).await;
+        drill.write_through(survivor).await;
+        drill.spawn(lost);
+        drill.assert_refused(lost, REMOVED).await;
+        grow(&mut drill, survivor).await;
+
+        // The whole cluster restarts, so no peer can object.
+        for member in [survivor, lost, other] {
+            drill.stop(member).await;
+        }
+        drill.spawn(survivor);
+        drill
+            .assert_refused(survivor, "is still set from this member's previous start")
+            .await;
+        drill.cluster.set_flags(survivor, &[]);
+        drill.spawn_in_any_order(&ALL).await;
+        drill.finish().await;
+    }
+}
+
+#[tokio::test]
+async fn beside_a_quorum() {
+    for seed in seeds() {
+        let mut drill = Drill::start(seed, &[]).await;
+        let [forced, running, other] = drill.shuffled();
+        drill.stop(forced).await;
+        drill.write_through(running).await;
+        drill.cluster.set_flags(forced, &[FORCE]);
+        drill.spawn_with_a_kill(forced).await;
+        drill
+            .assert_refused(forced, "the cluster is running with a quorum")
+            .await;
+        assert!(drill.log(forced).contains("To clone the cluster"));
+
+        // The one that is left would have a quorum with the forced member.
+        drill.stop(other).await;
+        drill.spawn(forced);
+        drill.assert_refused(forced, NOT_FORCED).await;
+        drill.cluster.set_flags(forced, &[]);
+        drill.spawn_in_any_order(&[forced, other]).await;
+        drill.finish().await;
+    }
+}
+
+#[tokio::test]
+async fn with_the_flag_on_every_member() {
+    for seed in seeds() {
+        let mut drill = Drill::start(seed, &[]).await;
+        let floor = drill.write_through_all(&ALL).await;
+        drill.stop_and_lose(&ALL, floor).await;
+        for member in drill.shuffled() {
+            drill.cluster.set_flags(member, &[FORCE]);
+            drill.spawn(member);
+        }
+        let mut forced = Vec::new();
+        for member in ALL {
+            if drill.serves_or_is_refused(member, NOT_FORCED).await {
+                forced.push(member);
+            }
+            drill.cluster.set_flags(member, &[]);
+        }
+        match forced[..] {
+            [] => drill.spawn_in_any_order(&ALL).await,
+            [survivor] => grow(&mut drill, survivor).await,
+            _ => panic!("{forced:?} have each become a cluster"),
+        }
+        drill.finish().await;
+    }
+}
