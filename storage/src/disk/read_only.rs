@@ -34,6 +34,12 @@ impl ReadOnlyDisk {
         Self::default()
     }
 
+    /// Returns a view in which `path` names `file`, which need not have a name on the real disk.
+    pub fn with_file(path: &Path, file: File) -> io::Result<Self> {
+        let files = BTreeMap::from([(path.to_owned(), Some(Arc::new(KeptFile::over(file)?)))]);
+        Ok(Self { files: files.into() })
+    }
+
     fn file(&self, path: &Path, create: bool) -> io::Result<Arc<KeptFile>> {
         let mut files = self.files.lock();
         let missing = match files.get(path) {
