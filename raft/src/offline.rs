@@ -1,4 +1,5 @@
-//! Offline access to the log of a stopped member: lists its entries and replays its state.
+//! Offline access to the log of a stopped member: lists its entries, replays its state, and rescues what a
+//! corrupt or missing log leaves of it.
 //!
 //! Nothing here needs a runtime. On a [`kelson_storage::disk::read_only::ReadOnlyDisk`], no file is modified.
 
@@ -12,7 +13,7 @@ use kelson_storage::error::Fault;
 use kelson_storage::limits::{CacheBudget, UNWRITTEN_BYTES_MAX, WAL_SEGMENT_BYTES};
 use kelson_storage::revision::LogPosition;
 use kelson_storage::store::{Checkpointer, Store, StoreOptions};
-use kelson_storage::wal::{Recovered, Wal, WalEntry, WalOptions, WalReader};
+use kelson_storage::wal::{Recovered, Salvaged, Wal, WalEntry, WalOptions, WalReader};
 use openraft::EntryPayload;
 
 use crate::codec::{decode_vote, entry_of};
@@ -52,13 +53,77 @@ pub struct Entry {
     pub crc: u32,
 }
 
+/// A database with all that its log can add to it.
+#[non_exhaustive]
+pub struct Rescued {
+    /// The state, whose position is the end of the usable log. All of it is in its tables.
+    pub store: Store,
+    /// The cluster id and the member id, if they are known.
+    pub owner: Option<(u64, u64)>,
+    /// Why entries that the member once had may be missing; `None` if none are.
+    pub loss: Option<Fault>,
+    /// File, offset and length of a torn write at the end of the log.
+    pub torn_tail: Option<(std::path::PathBuf, u64, u64)>,
+}
+
+impl Rescued {
+    /// Opens `database` and applies the entries of the log in `directory` that continue it, committed or not, up to
+    /// the first corrupt one. `owner` is the expected cluster id and member id. `disk` must keep writes in memory.
+    ///
+    /// # Errors
+    /// The database is missing or corrupt, an entry is of a newer release, or those of [`Salvaged::read`].
+    pub fn open(
+        disk: Arc<dyn Disk>,
+        database: &Path,
+        directory: Option<&Path>,
+        owner: Option<(u64, u64)>,
+    ) -> Result<Self, Fault> {
+        let unusable = |what: &str| Fault::Unusable {
+            path: database.to_owned(),
+            what: what.to_owned(),
+        };
+        if !kelson_storage::tables::Tables::try_exists(disk.as_ref(), database)? {
+            return Err(unusable("the database is missing"));
+        }
+        let options = StoreOptions {
+            database: database.to_owned(),
+            cache: CacheBudget::default(),
+        };
+        let mut store = Store::open(disk.clone(), options)?;
+        let Some(directory) = directory else {
+            return Ok(Self {
+                store,
+                owner,
+                loss: Some(unusable("this is a database without its log")),
+                torn_tail: None,
+            });
+        };
+        let salvaged = Salvaged::read(&*disk, directory, owner, store.applied(), store.log_end())?;
+        let log = Log {
+            directory: directory.to_owned(),
+            recovered: Recovered::default(),
+            committed: None,
+            reader: salvaged.reader,
+            _wal: None,
+        };
+        log.apply(&mut store, u64::MAX)?.step(false)?;
+        Ok(Self {
+            store,
+            owner: salvaged.owner,
+            loss: salvaged.loss,
+            torn_tail: salvaged.torn_tail,
+        })
+    }
+}
+
 /// The log of a stopped member.
 pub struct Log {
     directory: std::path::PathBuf,
     recovered: Recovered,
     committed: Option<LogPosition>,
     reader: WalReader,
-    _wal: Wal,
+    /// Holds the lock, unless the entries are salvaged.
+    _wal: Option<Wal>,
 }
 
 impl Log {
@@ -85,7 +150,7 @@ impl Log {
             committed: committed_in(&recovered, &reader)?,
             reader,
             recovered,
-            _wal: wal,
+            _wal: Some(wal),
         })
     }
 

@@ -139,6 +139,24 @@ impl Reader {
         self.cursor_at(bucket.root.clone())
     }
 
+    /// Returns a cursor before the first key of the last leaf of `bucket`.
+    ///
+    /// # Errors
+    /// As for [`Cursor::next_pair`].
+    pub(crate) fn last_leaf(&self, bucket: &Bucket) -> Result<Cursor<'_>, Fault> {
+        let mut cursor = self.cursor(bucket);
+        if let Root::Page(page) = bucket.root {
+            cursor.root = None;
+            cursor.descend(page)?;
+            while let Some(node) = cursor.path.last_mut().filter(|node| !node.is_leaf) {
+                node.next = node.count - 1;
+                let child = node.next_child();
+                cursor.descend(child)?;
+            }
+        }
+        Ok(cursor)
+    }
+
     fn cursor_at(&self, root: Root) -> Cursor<'_> {
         Cursor {
             reader: self,

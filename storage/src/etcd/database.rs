@@ -171,6 +171,26 @@ impl Database {
         }
     }
 
+    /// Returns the main revision of the database and its newest change, by reading only the last rows. There is no
+    /// change if a revision bump or a compaction has left none among them.
+    ///
+    /// # Errors
+    /// As for [`Changes::next_change`].
+    pub fn newest(&self) -> Result<(u64, Option<Change>), Fault> {
+        let mut changes = Changes {
+            cursor: self
+                .reader
+                .last_leaf(self.bucket(schema::KEY).expect("checked by open"))?,
+            ..self.changes()
+        };
+        let mut newest = None;
+        while let Some(change) = changes.next_change()? {
+            newest = Some(change);
+        }
+        let revision = changes.newest().max(self.header.compacted.unwrap_or(0)).max(1);
+        Ok((revision, newest))
+    }
+
     /// Returns the name of each bucket and a cursor over it, ordered by name.
     pub(super) fn cursors(&self) -> impl Iterator<Item = (&[u8], Cursor<'_>)> {
         self.buckets

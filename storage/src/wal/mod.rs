@@ -18,6 +18,7 @@
 //! | `growth` | The size of new segments |
 //! | `reader` | Entry lookup and reads |
 //! | `open`, `recovery` | Startup |
+//! | `salvage` | What a corrupt log still holds, for offline tools |
 //!
 //! `docs/internals/file-format.md` specifies the format.
 
@@ -27,6 +28,7 @@ mod open;
 mod reader;
 mod record;
 mod recovery;
+mod salvage;
 mod sector;
 mod segment;
 mod spares;
@@ -51,6 +53,7 @@ use segment::{Header, Segment};
 use spares::{Spare, Spares};
 
 pub use reader::WalReader;
+pub use salvage::Salvaged;
 
 /// Least bytes of a segment: its header, its state and some groups.
 const SEGMENT_BYTES_MIN: u64 = 4096;

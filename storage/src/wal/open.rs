@@ -183,7 +183,7 @@ impl Wal {
 }
 
 /// Takes the lock of a log's directory, held until the file closes.
-fn lock(disk: &dyn Disk, directory: &Path) -> Result<Arc<dyn DiskFile>, Fault> {
+pub(super) fn lock(disk: &dyn Disk, directory: &Path) -> Result<Arc<dyn DiskFile>, Fault> {
     let path = directory.join(Name::LOCK);
     let file = disk
         .open(&path, true)

@@ -51,7 +51,7 @@ pub(super) fn segment_numbers(names: &[String]) -> Vec<u64> {
 /// Reads all segments. `numbers` is not empty.
 pub(super) fn replay(disk: &dyn Disk, options: &WalOptions, numbers: &[u64]) -> Result<Replay, Fault> {
     let segments = open_all(disk, options, numbers)?;
-    let mut reading = Reading::new(&segments[0].1);
+    let mut reading = Reading::after(segments[0].1.base);
     let mut closed = VecDeque::new();
     let mut loaded = Sectors::default();
     for pair in segments.windows(2) {
@@ -120,13 +120,13 @@ fn load(sectors: &mut Sectors, segment: &Segment, header: &Header) -> Result<(),
 }
 
 /// Where the last segment ends.
-struct Tail {
+pub(super) struct Tail {
     /// Sectors from here on are not known to have been synced by the process that wrote them.
     unproven_sector: u64,
     /// The first sector after those kept.
     end_sector: u64,
     /// File offset and bytes of what did not reach the disk as a whole.
-    cut: Option<(u64, u64)>,
+    pub(super) cut: Option<(u64, u64)>,
 }
 
 /// Writes the newest sectors again, as they are, and syncs them. After a sync that failed, the system may show bytes
@@ -150,9 +150,9 @@ fn rewrite_tail(segment: &Segment, tail: &Tail) -> Result<(), Fault> {
 }
 
 /// What has been read so far.
-struct Reading {
-    state: State,
-    table: Table,
+pub(super) struct Reading {
+    pub(super) state: State,
+    pub(super) table: Table,
     /// Data offset after the last record, and its checksum.
     end: u64,
     crc: u32,
@@ -162,10 +162,11 @@ struct Reading {
 }
 
 impl Reading {
-    fn new(oldest: &Header) -> Self {
+    /// Starts to read at a segment that was begun when the log ended at `base`.
+    pub(super) fn after(base: Option<LogPosition>) -> Self {
         Self {
             state: State::default(),
-            table: Table::starting_after(oldest.base),
+            table: Table::starting_after(base),
             end: 0,
             crc: 0,
             state_seen: false,
@@ -181,7 +182,12 @@ impl Reading {
     }
 
     /// Reads a segment that is followed by one whose header is `next`.
-    fn read_closed(&mut self, segment: &Segment, sectors: &Sectors, next: &Header) -> Result<(), Fault> {
+    pub(super) fn read_closed(
+        &mut self,
+        segment: &Segment,
+        sectors: &Sectors,
+        next: &Header,
+    ) -> Result<(), Fault> {
         let mut at = self.begin(segment);
         while at < next.previous_end {
             let what = match record::read(sectors, segment.identity, at, Some(self.crc)) {
@@ -217,7 +223,7 @@ impl Reading {
     }
 
     /// Reads the newest segment up to its last whole record.
-    fn read_last(&mut self, segment: &Segment, sectors: &Sectors) -> Result<Tail, Fault> {
+    pub(super) fn read_last(&mut self, segment: &Segment, sectors: &Sectors) -> Result<Tail, Fault> {
         let mut at = self.begin(segment);
         let mut unproven_sector = 1;
         while at < sector_start(sectors.end()) {

@@ -71,6 +71,17 @@ pub(super) struct Segment {
     pub(super) file: Arc<dyn DiskFile>,
 }
 
+impl Segment {
+    /// Fails if a file of `length` bytes is shorter than the header specifies.
+    pub(super) fn check_length(&self, length: u64) -> Result<(), Fault> {
+        if length >= self.bytes {
+            return Ok(());
+        }
+        let what = format!("the segment is truncated: expected {} bytes", self.bytes);
+        Err(Fault::damaged(&self.path, length, what))
+    }
+}
+
 /// Sector 0 of a segment.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Header {
@@ -183,6 +194,19 @@ pub(super) fn open(
     number: u64,
     options: &WalOptions,
 ) -> Result<(Arc<Segment>, Header), Fault> {
+    let (segment, header) = open_header(file, path, number, Some((options.cluster_id, options.member_id)))?;
+    let length = segment.file.length();
+    segment.check_length(length.map_err(|error| Fault::io("measure", &segment.path, error))?)?;
+    Ok((segment, header))
+}
+
+/// As [`open`], but accepts a truncated file. `owner` is the expected cluster id and member id, if they are known.
+pub(super) fn open_header(
+    file: Arc<dyn DiskFile>,
+    path: PathBuf,
+    number: u64,
+    owner: Option<(u64, u64)>,
+) -> Result<(Arc<Segment>, Header), Fault> {
     let unusable = |what: String| Fault::Unusable {
         path: path.clone(),
         what,
@@ -209,10 +233,12 @@ pub(super) fn open(
             )));
         }
     };
-    if header.cluster_id != options.cluster_id || header.member_id != options.member_id {
+    if let Some((cluster_id, member_id)) =
+        owner.filter(|owner| *owner != (header.cluster_id, header.member_id))
+    {
         return Err(unusable(format!(
-            "the log belongs to member {:x} of cluster {:x}, not to member {:x} of cluster {:x}",
-            header.member_id, header.cluster_id, options.member_id, options.cluster_id
+            "the log belongs to member {:x} of cluster {:x}, not to member {member_id:x} of cluster {cluster_id:x}",
+            header.member_id, header.cluster_id
         )));
     }
     if header.number != number {
@@ -225,17 +251,10 @@ pub(super) fn open(
             ),
         ));
     }
-    if length / (SECTOR_BYTES as u64) < header.sectors {
-        let what = format!(
-            "the segment is truncated: expected {} bytes",
-            header.sectors * SECTOR_BYTES as u64
-        );
-        return Err(Fault::damaged(&path, length, what));
-    }
     let segment = Segment {
         number,
         identity,
-        bytes: header.sectors * SECTOR_BYTES as u64,
+        bytes: header.sectors.saturating_mul(SECTOR_BYTES as u64),
         path,
         file,
     };
