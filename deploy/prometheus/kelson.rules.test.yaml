@@ -13,6 +13,14 @@ tests:
         exp_samples: [{ labels: '{instance="bad"}', value: 1 }]
   - interval: 1m
     input_series:
+      - { series: 'kelson_backup_other_history_files{instance="bad"}', values: '3x90' }
+      - { series: 'kelson_backup_other_history_files{instance="good"}', values: '0x90' }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="KelsonBackupsOfAnotherHistory", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{instance="bad"}', value: 1 }]
+  - interval: 1m
+    input_series:
       - { series: 'etcd_mvcc_db_total_size_in_use_in_bytes{instance="bad"}', values: '90x90' }
       - { series: 'etcd_mvcc_db_total_size_in_use_in_bytes{instance="good"}', values: '90x90' }
       - { series: 'etcd_server_quota_backend_bytes{instance="bad"}', values: '100x90' }

@@ -13,6 +13,14 @@ groups:
         annotations:
           summary: The member has missed two scheduled backups.
           description: '{{ $labels.instance }} has no recent backup. Search its log for "scheduled backup failed".'
+      - alert: KelsonBackupsOfAnotherHistory
+        expr: kelson_backup_other_history_files > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: The member's data is not that of its earlier backups.
+          description: '{{ $labels.instance }} was restored, or runs on an empty or old data directory. Check its volume, and delete the earlier backups when you no longer need them.'
       - alert: KelsonQuotaNearlyUsed
         # The quota counts the bytes in use, and etcd's rules watch the file size.
         expr: |

@@ -6,11 +6,15 @@
 //! marked as started once they exist. A started identity without a WAL means that the member has lost its
 //! votes, so startup is refused.
 //!
+//! A restore can give a member the ids that it had before, so the ids in a WAL do not prove that it belongs to the
+//! database. A restore or an adoption therefore writes one random number to `wal-id` in both directories, and a WAL
+//! with another number is refused.
+//!
 //! A directory that holds nothing of value can be discarded, so that its member starts again under a new id. The
 //! file `member/discard` exists while that is in progress, and the next start completes it after a crash.
 
 use std::fs;
-use std::io::{Read, Seek, SeekFrom};
+use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,9 +33,15 @@ const FORMAT: u64 = 1;
 const IDENTITY_BYTES_MAX: u64 = 4096;
 /// bbolt's magic number, and where it stands in either of the two first pages.
 const BBOLT_MAGIC: [u8; 4] = [0xed, 0xda, 0x0c, 0xed];
-const BBOLT_MAGIC_AT: [u64; 2] = [16, 4096 + 16];
+const BBOLT_MAGIC_AT: [usize; 2] = [16, 4096 + 16];
+/// Bytes at the start of a file that identify its format.
+pub(crate) const HEAD_BYTES: u64 = 8192;
 /// What etcd and we put directly into a data directory.
 const KNOWN_ENTRIES: [&str; 4] = ["member", "member.etcd", "proxy", "fixtures"];
+/// The file in `member` and in the WAL directory that ties the two together.
+const WAL_ID: &str = "wal-id";
+/// The file in `member` that lists the scheduled backups of this directory's data.
+pub(crate) const BACKUP_CATALOG: &str = "backups.json";
 /// The mode nobody needs to worry about.
 const PRIVATE_MODE: u32 = 0o700;
 
@@ -98,7 +108,28 @@ impl DataDir {
             (claimed.recorded, claimed.joined) = (Some(recorded), joined);
         }
         check_whole(claimed.recorded, &claimed.member, &claimed.wal)?;
+        check_wal_id(&claimed.member, &claimed.wal)?;
+        if claimed.recorded.is_none() {
+            claimed.remove_leftovers()?;
+        }
         Ok(claimed)
+    }
+
+    /// Removes the files that describe earlier data, from a directory whose data was deleted without them.
+    fn remove_leftovers(&self) -> Result<(), String> {
+        for (directory, name) in [
+            (&self.member, BACKUP_CATALOG),
+            (&self.member, WAL_ID),
+            (&self.wal, WAL_ID),
+        ] {
+            let path = directory.join(name);
+            match self.disk.remove(&path) {
+                Err(error) if is_absent(&error) => Ok(()),
+                removed => removed.and_then(|()| self.disk.sync_directory(directory)),
+            }
+            .map_err(|error| format!("cannot remove {}: {error}", path.display()))?;
+        }
+        Ok(())
     }
 
     /// Whether the member was added to a running cluster, as opposed to founding one.
@@ -119,6 +150,7 @@ impl DataDir {
         } = &*self;
         let (marker, snap) = (member.join("discard"), member.join("snap"));
         let mut files = Vec::from(["identity", "incarnations"].map(|name| member.join(name)));
+        files.extend([BACKUP_CATALOG, WAL_ID].map(|name| member.join(name)));
         files.extend(names(&snap)?.iter().map(|name| snap.join(name)));
         // `--wal-dir` may be the root of a file system, or be shared with files that are not Kelson's.
         files.extend(
@@ -176,13 +208,69 @@ pub(crate) fn write_identity(
     if joined {
         value["joined"] = true.into();
     }
-    let fresh = member.join("identity.tmp");
+    replace_file(disk, member, "identity", &format!("{value}\n"))
+}
+
+/// Durably replaces the file `name` in `directory`. A crash leaves the old or the new content.
+pub(crate) fn replace_file(disk: &RealDisk, directory: &Path, name: &str, text: &str) -> std::io::Result<()> {
+    let fresh = directory.join(format!("{name}.tmp"));
     let file = disk.open(&fresh, true)?;
     file.set_length(0)?;
-    file.write_all_at(format!("{value}\n").as_bytes(), 0)?;
+    file.write_all_at(text.as_bytes(), 0)?;
     file.sync()?;
-    disk.rename(&fresh, &member.join("identity"))?;
-    disk.sync_directory(member)
+    disk.rename(&fresh, &directory.join(name))?;
+    disk.sync_directory(directory)
+}
+
+/// Durably marks the directories `member` and `wal` as belonging together.
+pub(crate) fn write_wal_id(disk: &RealDisk, member: &Path, wal: &Path) -> std::io::Result<()> {
+    let id = format!("{:032x}\n", rand::random::<u128>());
+    replace_file(disk, member, WAL_ID, &id)?;
+    replace_file(disk, wal, WAL_ID, &id)
+}
+
+/// Refuses a log in `wal` that was not created together with the database in `member`.
+pub(crate) fn check_wal_id(member: &Path, wal: &Path) -> Result<(), String> {
+    let read = |directory: &Path| {
+        let (path, mut id) = (directory.join(WAL_ID), Vec::new());
+        match fs::File::open(&path).and_then(|file| file.take(IDENTITY_BYTES_MAX).read_to_end(&mut id)) {
+            Err(error) if !is_absent(&error) => Err(unreadable(&path, &error)),
+            _ => Ok(id),
+        }
+    };
+    if !has_log(wal)? || read(member)? == read(wal)? {
+        return Ok(());
+    }
+    let remedy = misplaced_log(member, wal)?.unwrap_or_else(|| {
+        "one of them is from before a restore; use the --data-dir and the --wal-dir of the same restore"
+            .to_owned()
+    });
+    Err(format!(
+        "the write-ahead log in {} does not belong to the database in {} (their `{WAL_ID}` files differ): {remedy}",
+        wal.display(),
+        member.display()
+    ))
+}
+
+/// Returns the remedy for a member whose log is in `member/wal` although `--wal-dir` names `wal`.
+fn misplaced_log(member: &Path, wal: &Path) -> Result<Option<String>, String> {
+    let inside = member.join("wal");
+    Ok((inside != wal && has_log(&inside)?).then(|| misplaced_log_remedy(&inside, wal)))
+}
+
+/// Returns what to do about a log in `inside` that should be in `wal`.
+pub(crate) fn misplaced_log_remedy(inside: &Path, wal: &Path) -> String {
+    format!(
+        "the data directory has a log of its own, as after a restore without --wal-dir; move everything out of {1}, \
+         and then all files of {0} into it",
+        inside.display(),
+        wal.display()
+    )
+}
+
+/// Whether `directory` has a segment of Kelson's log.
+pub(crate) fn has_log(directory: &Path) -> Result<bool, String> {
+    Ok(names(directory)?.iter().any(|name| is_segment(name)))
 }
 
 /// Makes `directory` if it is missing, warns when others may look into it, and tries to write there.
@@ -213,7 +301,7 @@ fn warn_of_entries(data_dir: &Path) {
         let name = entry.file_name();
         // The log may be kept in a directory beside.
         let known = KNOWN_ENTRIES.iter().any(|known| name == *known) || name == "wal" || name == "lost+found";
-        if !known {
+        if !known && !name.to_string_lossy().starts_with("member.etcd.") {
             tracing::warn!(
                 filename = %name.display(),
                 "data-dir" = %data_dir.display(),
@@ -261,20 +349,20 @@ fn refuse_etcd(database: &Path, wal: &Path) -> Result<(), String> {
 
 /// Whether `path` starts like a bbolt database. A missing file does not.
 pub(crate) fn is_bbolt(path: &Path) -> std::io::Result<bool> {
-    let mut file = match fs::File::open(path) {
+    let file = match fs::File::open(path) {
         Err(error) if is_absent(&error) => return Ok(false),
         opened => opened?,
     };
-    for at in BBOLT_MAGIC_AT {
-        let mut magic = [0; 4];
-        file.seek(SeekFrom::Start(at))?;
-        match file.read_exact(&mut magic) {
-            Ok(()) if magic == BBOLT_MAGIC => return Ok(true),
-            Err(error) if error.kind() != std::io::ErrorKind::UnexpectedEof => return Err(error),
-            _ => {}
-        }
-    }
-    Ok(false)
+    let mut head = Vec::new();
+    file.take(HEAD_BYTES).read_to_end(&mut head)?;
+    Ok(starts_like_bbolt(&head))
+}
+
+/// Whether `head`, the first [`HEAD_BYTES`] of a file, is that of a bbolt database.
+pub(crate) fn starts_like_bbolt(head: &[u8]) -> bool {
+    BBOLT_MAGIC_AT
+        .iter()
+        .any(|at| head.get(*at..).is_some_and(|rest| rest.starts_with(&BBOLT_MAGIC)))
 }
 
 /// Whether `error` proves that a path does not exist, as opposed to a lookup that failed.
@@ -346,7 +434,7 @@ fn read_identity(path: &Path) -> Result<Option<(Recorded, bool)>, String> {
 /// promised.
 fn check_whole(recorded: Option<Recorded>, member: &Path, wal: &Path) -> Result<(), String> {
     let database = member.join("snap").join("db");
-    let has_log = names(wal)?.iter().any(|name| is_segment(name));
+    let has_log = has_log(wal)?;
     let has_database = database
         .try_exists()
         .map_err(|error| unreadable(&database, &error))?;
@@ -363,8 +451,9 @@ fn check_whole(recorded: Option<Recorded>, member: &Path, wal: &Path) -> Result<
             database.display()
         )),
         Some(Recorded { started: true, .. }) if !has_log => Err(format!(
-            "the write-ahead log in {} is missing; {remedy}",
-            wal.display()
+            "the write-ahead log in {} is missing; {}",
+            wal.display(),
+            misplaced_log(member, wal)?.unwrap_or(format!("check --wal-dir, {remedy}"))
         )),
         None if has_database || has_log => Err(format!(
             "{} is missing although the directory contains data; {remedy}",
@@ -374,10 +463,10 @@ fn check_whole(recorded: Option<Recorded>, member: &Path, wal: &Path) -> Result<
     }
 }
 
-/// Whether `name` is that of a file that the WAL creates.
+/// Whether `name` is that of a file that Kelson puts into a WAL directory, other than its lock.
 pub(crate) fn is_wal_file(name: &str) -> bool {
     let name = name.strip_suffix(".tmp").unwrap_or(name);
-    is_segment(name.strip_prefix("spare-").unwrap_or(name))
+    name == WAL_ID || is_segment(name.strip_prefix("spare-").unwrap_or(name))
 }
 
 /// Names of our own segments: `<16 hex>.wal`.
@@ -493,6 +582,18 @@ mod tests {
             let message = refusal(scratch.path());
             assert!(message.contains(words), "{part}: {message}");
         }
+    }
+
+    #[test]
+    fn a_new_member_inherits_nothing_from_deleted_data() {
+        let scratch = tempfile::tempdir().unwrap();
+        let (member, wal) = (scratch.path().join("member"), scratch.path().join("member/wal"));
+        fs::create_dir_all(&wal).unwrap();
+        write_wal_id(&RealDisk::new(), &member, &wal).unwrap();
+        fs::write(member.join(BACKUP_CATALOG), b"").unwrap();
+        DataDir::claim(&config(scratch.path())).unwrap();
+        assert_eq!(names(&member).unwrap(), ["lock", "wal"]);
+        assert!(names(&wal).unwrap().is_empty());
     }
 
     /// A symbolic link to itself makes every lookup fail with `ELOOP`.

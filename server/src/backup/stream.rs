@@ -15,6 +15,8 @@ use kelson_storage::store::StoreReader;
 use kelson_storage::sys::throttle;
 use tokio::sync::{mpsc, oneshot};
 
+use super::freshness::Freshness;
+
 /// Size of every block but the last, in bytes.
 pub(crate) const BLOCK_BYTES: usize = 512 * 1024;
 
@@ -33,12 +35,17 @@ pub(crate) enum SnapshotError {
     /// The member is stopping or is installing a snapshot, or it cannot start a thread.
     #[error("the member cannot take a snapshot now")]
     Unavailable,
+    /// The member knows a leader, and cannot confirm that it has the acknowledged writes.
+    #[error("the member has not caught up with its leader; try again, or use another member")]
+    Behind,
 }
 
 /// The consuming end of a snapshot. Dropping it cancels the snapshot.
 pub(crate) struct SnapshotStream {
     /// The main revision of the snapshot.
     pub revision: u64,
+    /// Whether the snapshot has every acknowledged write.
+    pub freshness: Freshness,
     /// Bytes that have not been taken, including the digest.
     pub remaining_bytes: u64,
     /// Holds at most [`BLOCKS_QUEUED_MAX`] blocks, and one error.
@@ -51,17 +58,13 @@ pub(crate) struct SnapshotStream {
 impl SnapshotStream {
     /// Starts a snapshot, and returns once its size is known. Corruption of the member's database is reported to
     /// `faults`. `guard` is dropped when the checkpoint is no longer pinned.
-    ///
-    /// If the member has a quorum, the snapshot has every write that was acknowledged before the call. Without
-    /// one it has what this member has applied, because that is when a backup is needed most.
+    /// `freshness` is the result of the [`Freshness::wait`] that must precede the call.
     pub async fn start(
         node: &Node,
+        freshness: Freshness,
         faults: mpsc::UnboundedSender<Fault>,
         guard: impl Send + 'static,
     ) -> Result<Self, SnapshotError> {
-        if node.status().leader != 0 {
-            let _ = tokio::time::timeout(2 * node.election_timeout(), node.read_index()).await;
-        }
         if !node.checkpoint().await {
             return Err(SnapshotError::Unavailable);
         }
@@ -80,6 +83,7 @@ impl SnapshotStream {
         let thread = std::thread::Builder::new().name("kelson-snapshot".to_owned());
         thread.spawn(produce).map_err(|_| SnapshotError::Unavailable)?;
         (stream.revision, stream.remaining_bytes) = size.await.map_err(|_| SnapshotError::Unavailable)?;
+        stream.freshness = freshness;
         Ok(stream)
     }
 
@@ -218,6 +222,7 @@ fn channel(stall_timeout: Duration) -> (Producer, SnapshotStream) {
     };
     let stream = SnapshotStream {
         revision: 0,
+        freshness: Freshness::Stale,
         remaining_bytes: 0,
         blocks,
         credits,

@@ -50,6 +50,11 @@ impl Restore {
         Ok(restore)
     }
 
+    /// Returns a directory for temporary files, on the file system of the data directory.
+    pub fn scratch(&self) -> &Path {
+        &self.staging.member
+    }
+
     /// Imports `source` for this member of `cluster`, and reports the bytes read so far to `progress`. If
     /// `verifies` is set, the digest is checked concurrently, and before anything is installed.
     pub fn run(

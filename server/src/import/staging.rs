@@ -98,6 +98,8 @@ impl Staging {
             identity.member_id,
             start,
         )?;
+        data_dir::write_wal_id(&RealDisk::new(), &self.member, &self.wal)
+            .map_err(|error| Fault::io("write the id of", &self.wal, error))?;
         data_dir::write_identity(&RealDisk::new(), &self.member, identity, true, start.is_none())
             .map_err(|error| Fault::io("write the identity in", &self.member, error))?;
         fail_point!("importAfterBuild");

@@ -8,10 +8,11 @@ use futures::{Stream, StreamExt, TryStreamExt};
 use kelson_proto::etcdserverpb as pb;
 use kelson_storage::etcd::{DIGEST_BYTES, STORAGE_VERSION};
 use tokio::time::Instant;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::ServiceContext;
 use crate::activity::Activity;
+use crate::backup::freshness::Freshness;
 use crate::backup::stream::{BLOCK_BYTES, BLOCKS_QUEUED_MAX, SnapshotError, SnapshotStream};
 use crate::response_budget::Reservation;
 use crate::status::{ClientError, Code};
@@ -46,7 +47,10 @@ pub(crate) async fn snapshot(
     };
     let reservation = context.reserve(STREAM_BYTES).await?;
     let activity = context.shared.activity.clone();
-    let started = async move { SnapshotStream::start(&context.node, context.faults.clone(), slot).await };
+    let started = async move {
+        let freshness = Freshness::wait(&context.node).await?;
+        SnapshotStream::start(&context.node, freshness, context.faults.clone(), slot).await
+    };
     let messages = stream::once(started)
         .map_ok(move |snapshot| messages(snapshot, activity.clone()))
         .try_flatten()
@@ -54,7 +58,7 @@ pub(crate) async fn snapshot(
             SnapshotError::Stalled => {
                 ClientError::other(Code::DeadlineExceeded, format!("etcdserver: {error}"))
             }
-            SnapshotError::Unavailable => {
+            SnapshotError::Unavailable | SnapshotError::Behind => {
                 ClientError::other(Code::Unavailable, format!("etcdserver: {error}"))
             }
         });
@@ -75,13 +79,21 @@ fn messages(
         "total-bytes" = total,
         revision, "sending database snapshot to client"
     );
+    if snapshot.freshness == Freshness::Stale {
+        warn!(
+            revision,
+            "sending a stale snapshot: this member has no leader, so it may lack acknowledged writes"
+        );
+    }
     stream::try_unfold(
         (snapshot, Bytes::new(), total, activity),
         move |(mut snapshot, mut block, remaining, activity)| async move {
             if block.is_empty() {
                 let Some(next) = snapshot.next().await? else {
                     info!("total-bytes" = total, took = ?began.elapsed(), "successfully sent database snapshot to client");
-                    activity.sent_snapshot(revision, total);
+                    if snapshot.freshness == Freshness::Current {
+                        activity.sent_snapshot(revision, total);
+                    }
                     return Ok(None);
                 };
                 block = next;

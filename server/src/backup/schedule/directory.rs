@@ -1,25 +1,37 @@
 //! [`Directory`]: one member's files in the backup directory, and the free space there. All calls block.
 //!
-//! A backup is named `kelson-<member id>-<UTC time>.db`. No other file is touched, so members can share a
-//! directory, and a restored cluster with new ids never deletes the backups that it came from.
+//! A backup is named `kelson-<member id>-<UTC time>.db`, followed by `.stale` if it was taken without a leader. No
+//! other file is touched, so members can share a directory.
 
-use std::ffi::CString;
 use std::fs;
-use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use kelson_storage::disk::Disk;
 use kelson_storage::disk::os::RealDisk;
 use kelson_storage::error::Fault;
+use serde::{Deserialize, Serialize};
 use time::{Date, Month, OffsetDateTime};
 
 use crate::backup::file::PART_SUFFIX;
+use crate::backup::space::free_bytes;
+
+/// What is appended to the name of a stale backup. A script that takes the newest `*.db` does not see it.
+const STALE_SUFFIX: &str = ".stale";
 
 /// Space that a backup leaves free on a file system that also holds the member's data, in bytes. A member stops
 /// when its disk is full.
 const RESERVE_BYTES: u64 = 1024 * 1024 * 1024;
+
+/// What the name of a backup says. Backups are ordered by time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Backup {
+    /// When it was begun, in Unix seconds.
+    pub time: u64,
+    /// Whether the member had no leader.
+    #[serde(rename = "stale")]
+    pub is_stale: bool,
+}
 
 /// The backup directory of a member.
 pub(super) struct Directory {
@@ -30,31 +42,33 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// Returns the path of the backup taken at `time`, in Unix seconds.
-    pub fn path_of(&self, time: u64) -> PathBuf {
+    /// Returns the path of a backup.
+    pub fn path_of(&self, Backup { time, is_stale }: Backup) -> PathBuf {
         let time =
             OffsetDateTime::from_unix_timestamp(time.cast_signed()).unwrap_or(OffsetDateTime::UNIX_EPOCH);
         let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
         let (id, month) = (self.member_id, u8::from(month));
+        let suffix = if is_stale { STALE_SUFFIX } else { "" };
         self.path.join(format!(
-            "kelson-{id:016x}-{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z.db"
+            "kelson-{id:016x}-{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z.db{suffix}"
         ))
     }
 
-    /// Returns the time of the backup with this name; `None` if it is not one of this member's.
-    fn time_of(&self, name: &str) -> Option<u64> {
+    /// Returns the backup with this name; `None` if it is not one of this member's.
+    fn parse(&self, name: &str) -> Option<Backup> {
         let text = name.rsplit_once('-')?.1;
         let number = |at: usize| text.get(at..at + 2)?.parse::<u8>().ok();
         let month = Month::try_from(number(4)?).ok()?;
         let date = Date::from_calendar_date(text.get(..4)?.parse().ok()?, month, number(6)?).ok()?;
         let time = date.with_hms(number(9)?, number(11)?, number(13)?).ok()?;
         let time = u64::try_from(time.assume_utc().unix_timestamp()).ok()?;
-        (self.path_of(time) == self.path.join(name)).then_some(time)
+        let is_stale = name.ends_with(STALE_SUFFIX);
+        Some(Backup { time, is_stale }).filter(|backup| self.path_of(*backup) == self.path.join(name))
     }
 
-    /// Creates the directory if it is missing, and removes incomplete backups. Returns the times of the complete
-    /// ones, oldest first.
-    pub fn scan(&self) -> Result<Vec<u64>, Fault> {
+    /// Creates the directory if it is missing, and removes incomplete backups. Returns the complete ones,
+    /// oldest first.
+    pub fn scan(&self) -> Result<Vec<Backup>, Fault> {
         let disk = RealDisk::new();
         let names = disk
             .create_directory(&self.path)
@@ -63,20 +77,17 @@ impl Directory {
         for name in &names {
             if name
                 .strip_suffix(PART_SUFFIX)
-                .is_some_and(|name| self.time_of(name).is_some())
+                .is_some_and(|name| self.parse(name).is_some())
             {
                 remove(&self.path.join(name))?;
             }
         }
-        Ok(names.iter().filter_map(|name| self.time_of(name)).collect())
+        Ok(names.iter().filter_map(|name| self.parse(name)).collect())
     }
 
-    /// Removes the oldest backups until `retention` remain. That of time `newest` stays even if the clock has
-    /// gone back.
-    pub fn prune(&self, newest: u64, retention: u64) -> Result<(), Fault> {
-        let others = self.scan()?.into_iter().rev().filter(|time| *time != newest);
-        let kept = usize::try_from(retention.saturating_sub(1)).unwrap_or(usize::MAX);
-        others.skip(kept).try_for_each(|time| remove(&self.path_of(time)))
+    /// Deletes a backup.
+    pub fn remove(&self, backup: Backup) -> Result<(), Fault> {
+        remove(&self.path_of(backup))
     }
 
     /// Fails unless `bytes` more fit without endangering the member's own files.
@@ -106,18 +117,6 @@ fn remove(path: &Path) -> Result<(), Fault> {
     fs::remove_file(path).map_err(|error| Fault::io("remove", path, error))
 }
 
-/// Returns the bytes that an unprivileged process may still write to the file system of `path`.
-fn free_bytes(path: &Path) -> io::Result<u64> {
-    let path = CString::new(path.as_os_str().as_bytes())?;
-    // SAFETY: the structure holds only numbers, for which zero is valid.
-    let mut stats: libc::statvfs = unsafe { std::mem::zeroed() };
-    // SAFETY: both pointers are to live values of the right type, and the path ends with a NUL.
-    if unsafe { libc::statvfs(path.as_ptr(), &raw mut stats) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(u64::try_from(u128::from(stats.f_bavail) * u128::from(stats.f_frsize)).unwrap_or(u64::MAX))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -132,30 +131,28 @@ mod tests {
     }
 
     #[test]
-    fn pruning_spares_the_new_backup_and_all_foreign_files() {
+    fn a_scan_finds_the_members_backups_and_spares_all_foreign_files() {
         let scratch = tempfile::tempdir().unwrap();
         let (own, other) = (directory(scratch.path(), 0xa), directory(scratch.path(), 0xb));
-        assert!(
-            own.path_of(1_700_000_000)
-                .ends_with("kelson-000000000000000a-20231114T221320Z.db")
-        );
-        let foreign = [
-            other.path_of(1),
-            own.path_of(1).with_extension("db.keep"),
+        let backups = [false, true].map(|is_stale| Backup {
+            time: 1_700_000_000,
+            is_stale,
+        });
+        let name = "kelson-000000000000000a-20231114T221320Z.db";
+        let named = |suffix| scratch.path().join(format!("{name}{suffix}"));
+        let kept = [
+            named(""),
+            named(".stale"),
+            named(".keep"),
+            other.path_of(backups[0]).with_extension("db.part"),
             scratch.path().join("-é"),
         ];
-        let part = own.path_of(7).with_extension("db.part");
-        for path in [10, 20, 30, 40]
-            .map(|time| own.path_of(time))
-            .iter()
-            .chain(&foreign)
-            .chain([&part])
-        {
+        let parts = [named(".part"), named(".stale.part")];
+        for path in kept.iter().chain(&parts) {
             fs::write(path, b"").unwrap();
         }
-        own.prune(10, 3).unwrap();
-        assert_eq!(own.scan().unwrap(), [10, 30, 40]);
-        assert!(foreign.iter().all(|path| path.exists()) && !part.exists());
+        assert_eq!(own.scan().unwrap(), backups);
+        assert!(kept.iter().all(|path| path.exists()) && !parts.iter().any(|path| path.exists()));
     }
 
     #[test]

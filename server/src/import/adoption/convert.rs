@@ -75,7 +75,7 @@ impl Conversion {
         conversion.finish()
     }
 
-    /// Refuses to overwrite the files that an earlier adoption has kept, and to move data to another disk unasked.
+    /// Refuses to move data to another disk unasked.
     pub fn check_paths(&self) -> Result<(), Fault> {
         if let Some(link) = [&self.member, &self.member.join("wal")]
             .into_iter()
@@ -85,6 +85,11 @@ impl Conversion {
                         place with --data-dir or --wal-dir";
             return Err(unusable(link, what));
         }
+        Ok(())
+    }
+
+    /// Refuses to overwrite the files that an earlier adoption has kept.
+    pub fn check_first(&self) -> Result<(), Fault> {
         for path in self.kept_wal().iter().chain([&self.kept]) {
             if exists(path)? {
                 return Err(unusable(
@@ -99,6 +104,9 @@ impl Conversion {
     /// Converts `source`. A lease that the tail grants gets at least `lease_ttl_min` seconds, as in etcd.
     pub fn run(self, source: &Source, role: Role, lease_ttl_min: i64) -> Result<(), Fault> {
         let _lock = self.staging.lock()?;
+        if role == Role::Restored {
+            self.rename_earlier()?;
+        }
         // etcd may have run since an earlier attempt, so nothing of that is reused.
         let built = self
             .staging
@@ -110,6 +118,28 @@ impl Conversion {
             return Err(fault);
         }
         self.finish()
+    }
+
+    /// Appends a number to the names of the files that an earlier adoption has kept. A restore that replaces only
+    /// `member` leaves them behind, and they can be the only copy of etcd's data.
+    fn rename_earlier(&self) -> Result<(), Fault> {
+        let kept: Vec<_> = self.kept_wal().into_iter().chain([self.kept.clone()]).collect();
+        let numbered = |path: &Path, number: u64| path.with_extension(format!("etcd.{number}"));
+        let is_free = |number: &u64| {
+            kept.iter()
+                .all(|path| numbered(path, *number).symlink_metadata().is_err())
+        };
+        let number = (1..)
+            .find(is_free)
+            .expect("a directory has finitely many entries");
+        for path in &kept {
+            if exists(path)? {
+                let renamed = numbered(path, number);
+                rename(path, &renamed)?;
+                warn!(path = %renamed.display(), "renamed the files of an earlier adoption; delete them when you no longer need them");
+            }
+        }
+        Ok(())
     }
 
     fn build(&self, source: &Source, role: Role, lease_ttl_min: i64) -> Result<(), Fault> {

@@ -16,6 +16,7 @@ mod source;
 mod tail;
 mod wait;
 
+use std::path::Path;
 use std::sync::Arc;
 
 use kelson_raft::network::transport::Transport;
@@ -28,7 +29,7 @@ use self::decide::Role;
 use self::source::Source;
 use super::unusable;
 use crate::config::Config;
-use crate::data_dir::is_bbolt;
+use crate::data_dir::{self, is_bbolt};
 use crate::lease::minimum_ttl;
 
 /// Converts the data directory if it is etcd's, which can take until all other members run Kelson too. It may be
@@ -43,8 +44,15 @@ pub(crate) async fn adopt(config: &Config, transport: &dyn Transport) -> Result<
     let conversion = Conversion::new(&config.data_dir, config.wal_dir.as_deref())?;
     conversion.check_paths()?;
     let wal = config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
-    let source = Arc::new(blocking(config, move || Source::open(&database, &wal)).await?);
+    let open = move || {
+        check_wal_dir(&database, &member.join("wal"), &wal)?;
+        Source::open(&database, &wal)
+    };
+    let source = Arc::new(blocking(config, open).await?);
     let summary = source.summary();
+    if !summary.is_restored {
+        conversion.check_first()?;
+    }
     info!(
         "local-member-id" = format_args!("{:x}", summary.member_id),
         "cluster-id" = format_args!("{:x}", summary.cluster_id),
@@ -66,6 +74,24 @@ pub(crate) async fn adopt(config: &Config, transport: &dyn Transport) -> Result<
     } else {
         wait::for_peers(config, transport, &source, convert).await
     }
+}
+
+/// Refuses a `--wal-dir` with a log from before the database was restored. `inside` is the default WAL directory.
+/// The ids do not reveal such a log, because a restore with the same flags derives the same ones. It blocks.
+fn check_wal_dir(database: &Path, inside: &Path, wal: &Path) -> Result<(), Fault> {
+    if inside.canonicalize().ok() != wal.canonicalize().ok() && source::is_restored(database, inside) {
+        let remedy = data_dir::misplaced_log_remedy(inside, wal);
+        return Err(unusable(
+            wal,
+            format!("this is not the log of the restored database: {remedy}"),
+        ));
+    }
+    if data_dir::has_log(wal).map_err(|what| unusable(wal, what))? {
+        let what = "it has Kelson's log, which does not belong to etcd's database in the data directory; move its \
+                    files away, except those that etcd or etcdutl wrote with that database";
+        return Err(unusable(wal, what));
+    }
+    Ok(())
 }
 
 /// Runs `work` off the runtime, which serves the metrics and the peers meanwhile.

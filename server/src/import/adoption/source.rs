@@ -142,6 +142,16 @@ impl Source {
     }
 }
 
+/// Whether `wal_path` has the unused log that `etcdutl snapshot restore` wrote with the database. It blocks.
+pub(super) fn is_restored(database_path: &Path, wal_path: &Path) -> bool {
+    let disk = Arc::new(ReadOnlyDisk::new());
+    let wal = Database::open(&*disk, database_path).and_then(|database| {
+        let header = database.header();
+        Wal::open(disk, wal_path, header.consistent_index, header.term)
+    });
+    wal.is_ok_and(|wal| wal.summary().is_restored)
+}
+
 /// Decodes a member without its name and client URLs. Each member publishes those when it starts, and one that is
 /// known by name may not start with an empty log.
 fn member_of(json: &[u8]) -> Option<MemberRecord> {

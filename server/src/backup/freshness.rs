@@ -1,0 +1,90 @@
+//! [`Freshness`]: whether a snapshot that starts now has every acknowledged write.
+//!
+//! Only a read barrier proves that. A member that knows a leader and fails the barrier takes no snapshot. One without
+//! a leader takes a stale snapshot, because that is when a backup is needed most. A follower that was paused and a
+//! leader that was deposed also know no leader for a moment, so its absence counts only once it has lasted.
+
+use std::time::Duration;
+
+use kelson_raft::error::ReadIndexError;
+use kelson_raft::node::Node;
+use tokio::time::Instant;
+
+use super::stream::SnapshotError;
+
+/// Election timeouts without a leader after which a snapshot is stale. An election takes less than 2. More delays
+/// the snapshot of a cluster that has lost its quorum.
+const LEADERLESS_TIMEOUTS: u32 = 3;
+
+/// Least time without a leader after which a snapshot is stale. A paused member must first connect again, which short
+/// election timeouts do not speed up.
+const LEADERLESS_MIN: Duration = Duration::from_secs(3);
+
+/// Time between two checks for a leader.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// What is known of a member's applied state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Freshness {
+    /// It has every write that was acknowledged before [`Freshness::wait`] was called.
+    Current,
+    /// The member has no leader, so it may lack any number of writes.
+    Stale,
+}
+
+impl Freshness {
+    /// Waits until `node` has caught up or proves to have no leader, for at most the request timeout plus the time
+    /// that this proof takes. Fails if it has a leader and is still behind then.
+    pub async fn wait(node: &Node) -> Result<Self, SnapshotError> {
+        let barrier = async {
+            loop {
+                match node.read_index().await {
+                    Ok(()) => return Ok(Self::Current),
+                    Err(ReadIndexError::Stopped) => return Err(SnapshotError::Unavailable),
+                    Err(ReadIndexError::Timeout | ReadIndexError::LeaderChanged) => {}
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            caught_up = barrier => caught_up,
+            given_up = give_up(node) => given_up,
+        }
+    }
+}
+
+/// Resolves when the read barrier is no longer worth waiting for.
+async fn give_up(node: &Node) -> Result<Freshness, SnapshotError> {
+    let leaderless_min = LEADERLESS_MIN.max(LEADERLESS_TIMEOUTS * node.election_timeout());
+    let wait_max = node.request_timeout() + leaderless_min;
+    let began = Instant::now();
+    // Counted in checks, so that a pause of this process is not taken for time without a leader.
+    let mut leaderless = Duration::ZERO;
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let has_leader = node.status().leader != 0;
+        leaderless = if has_leader {
+            Duration::ZERO
+        } else {
+            leaderless + POLL_INTERVAL
+        };
+        let is_late = began.elapsed() >= wait_max;
+        // A member that reaches a quorum is about to have a leader, so it waits for the full time.
+        if leaderless >= leaderless_min && (is_late || !reaches_quorum(node)) {
+            return Ok(Freshness::Stale);
+        }
+        if is_late {
+            return Err(SnapshotError::Behind);
+        }
+    }
+}
+
+/// Whether `node` is connected to a majority of the voters, counting itself.
+fn reaches_quorum(node: &Node) -> bool {
+    let mut voters = node.members();
+    voters.retain(|member| !member.is_learner);
+    let reached = voters
+        .iter()
+        .filter(|voter| voter.id == node.id() || node.is_connected_to(voter.id));
+    2 * reached.count() > voters.len()
+}
