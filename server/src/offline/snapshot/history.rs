@@ -6,7 +6,8 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::json;
 
-use super::{Arguments, Command, open, verify_if_possible};
+use super::input::Input;
+use super::{Arguments, Command};
 use crate::offline::{ToolError, say};
 
 pub(super) const COMMAND: Command = Command {
@@ -19,8 +20,11 @@ pub(super) const COMMAND: Command = Command {
   --from-revision '0'       First revision to list.
   --to-revision ''          Last revision to list.
   -w, --write-out 'simple'  Output format: simple, or json for one object per line with key and value in base64.
+  --from-wal-dir ''         WAL directory of FILE, if that is a data directory with a separate one.
+  --max-unpacked-bytes ''   Limit for compressed or piped input, which is unpacked in $TMPDIR. Empty: half of the
+                            free space, and at most 64 GiB.
 ",
-    valued: &["prefix", "from-revision", "to-revision", "write-out"],
+    valued: &["from-wal-dir", "max-unpacked-bytes", "prefix", "from-revision", "to-revision", "write-out"],
     boolean: &[],
     run,
 };
@@ -32,8 +36,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
         arguments.number("from-revision")?,
         arguments.number("to-revision")?,
     );
-    let database = open(arguments)?;
-    verify_if_possible(&database)?;
+    let database = Input::open_verified(arguments)?;
     // The state before a change at or below this revision is gone.
     let oldest = database.header().compacted.unwrap_or(0).max(1);
     let revisions = from.unwrap_or(0).max(oldest + 1)..=to.unwrap_or(u64::MAX);

@@ -4,15 +4,16 @@
 mod arguments;
 mod export;
 mod history;
+mod input;
 mod progress;
+mod rescue;
 mod restore;
+mod revision;
 mod status;
+mod unpack;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
-
-use kelson_storage::disk::read_only::ReadOnlyDisk;
-use kelson_storage::etcd::Database;
 
 use self::arguments::Arguments;
 use super::{Ran, ToolError, exit_code};
@@ -25,6 +26,8 @@ const USAGE: &str = "Usage: kelson snapshot COMMAND FILE [flags]
   export    Write a snapshot from the data directory of a stopped member.
 
 A snapshot is in etcd's format. Take one from a running member with `etcdctl snapshot save`.
+The FILE that is read may be compressed with gzip, zstd or zip, or be - for standard input. It may also be the
+data directory of a stopped member, or a copy of its member/snap/db.
 Run `kelson snapshot COMMAND --help` for the flags.
 ";
 
@@ -85,29 +88,4 @@ fn arm_fail_points() -> Result<(), ToolError> {
         crate::logging::die_of_panics();
     }
     Ok(())
-}
-
-/// Opens the snapshot that `arguments` names.
-fn open(arguments: &Arguments) -> Result<Database, ToolError> {
-    // Opening a FIFO would block, and a snapshot is read in several passes.
-    if arguments
-        .file
-        .metadata()
-        .is_ok_and(|metadata| !metadata.is_file())
-    {
-        return Err(ToolError::Data(format!(
-            "{} is not a regular file",
-            arguments.file.display()
-        )));
-    }
-    Ok(Database::open(&ReadOnlyDisk::new(), &arguments.file)?)
-}
-
-/// Verifies the digest of `database`, or says that it has none.
-fn verify_if_possible(database: &Database) -> Result<(), ToolError> {
-    if !database.has_digest() {
-        super::say("warning: the file has no SHA-256 digest, so corrupt values cannot be detected\n");
-        return Ok(());
-    }
-    Ok(database.verify_digest(&mut progress::bar("verifying", database.bytes()))?)
 }

@@ -4,7 +4,9 @@ use std::io::{self, Write};
 
 use kelson_storage::etcd::{Imported, ROLLED_BACK_LEASE_TTL_SECONDS, Rewrite};
 
-use super::{Arguments, Command, open, progress};
+use super::input::Input;
+use super::revision::Raise;
+use super::{Arguments, Command, progress};
 use crate::config::bootstrap::Bootstrap;
 use crate::config::{self, Config, Ending};
 use crate::import::restore::Restore;
@@ -15,9 +17,11 @@ pub(super) const COMMAND: Command = Command {
     usage: "Usage: kelson snapshot restore FILE [flags]
   Create the data directory of one member of a new cluster from a snapshot of Kelson or of etcd 3.4 to 3.7.
   Run it for each member with the same file, cluster flags and revision flags.
+  FILE may be compressed with gzip, zstd or zip, or be - for standard input. It may also be the data directory of
+  a stopped member, or a copy of its member/snap/db.
 
   --data-dir ''                Directory to create; it may exist if it is empty. Empty: '<name>.etcd'.
-  --wal-dir ''                 Separate directory for the write-ahead log.
+  --wal-dir ''                 Separate directory for the write-ahead log; required if the member runs with one.
   --name 'default'             Name of this member.
   --initial-cluster ''         All members, as name=peer-URL,...; empty: this member alone.
   --initial-cluster-token 'etcd-cluster'
@@ -25,10 +29,15 @@ pub(super) const COMMAND: Command = Command {
   --initial-advertise-peer-urls 'http://localhost:2380'
                                Peer URLs of this member.
   --skip-hash-check 'false'    Do not verify the SHA-256 digest. A copy of etcd's member/snap/db has none.
-  --bump-revision '0'          Raise the revision by this much. Needs --mark-compacted.
-  --mark-compacted 'false'     Compact at the raised revision, so that clients list again.
-  --to-revision ''             Drop all changes after this revision. Implies --mark-compacted, and a
-                               --bump-revision of 1000000000 unless one is given.
+  --new-revision ''            Start at this revision and compact there, so that clients list again. Use the Unix
+                               time in microseconds, read once for all members.
+  --bump-revision '0'          Raise the revision by this much instead, as etcdutl does. Needs --mark-compacted.
+  --mark-compacted 'false'     Compact at the raised revision.
+  --to-revision ''             Drop all changes after this revision. Always raises the revision and compacts; give
+                               --new-revision too if the cluster has several members.
+  --from-wal-dir ''            WAL directory of FILE, if that is a data directory with a separate one.
+  --max-unpacked-bytes ''      Limit for compressed or piped input, which is unpacked in --data-dir. Empty: half of
+                               the free space, and at most 64 GiB.
   --initial-memory-map-size '' No effect; accepted as by etcdutl.
 ",
     valued: &[
@@ -39,7 +48,10 @@ pub(super) const COMMAND: Command = Command {
         "initial-cluster-token",
         "initial-advertise-peer-urls",
         "bump-revision",
+        "new-revision",
         "to-revision",
+        "from-wal-dir",
+        "max-unpacked-bytes",
         "initial-memory-map-size",
     ],
     boolean: &["skip-hash-check", "mark-compacted"],
@@ -56,16 +68,16 @@ const MEMBER_FLAGS: [&str; 6] = [
     "initial-advertise-peer-urls",
 ];
 
-/// The default bump of a rollback. It must exceed the writes that clients saw after the snapshot was taken, and
-/// covers a week at 1,600 per second.
-const ROLLBACK_BUMP: u64 = 1_000_000_000;
-
 fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
-    let rewrite = rewrite(arguments)?;
+    let raise = Raise::parse(arguments)?;
     let verifies = !arguments.is_set("skip-hash-check")?;
     let config = member_config(arguments)?;
     let cluster = Bootstrap::new(&config.name, &config.cluster).map_err(ToolError::Data)?;
-    let source = open(arguments)?;
+    let restore = Restore::claim(&config.data_dir, config.wal_dir.as_deref())?;
+    let Input {
+        database: source,
+        rescued,
+    } = Input::open(arguments, restore.scratch())?;
     if verifies && !source.has_digest() {
         return Err(ToolError::Data(format!(
             "{} has no SHA-256 digest: it is truncated, or is a copy of etcd's member/snap/db, which needs \
@@ -73,7 +85,8 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
             arguments.file.display()
         )));
     }
-    let restore = Restore::claim(&config.data_dir, config.wal_dir.as_deref())?;
+    let raised = raise.map(|raise| raise.resolve(&source, &cluster)).transpose()?;
+    let rewrite = raised.map(|(rewrite, _)| rewrite);
     let imported = restore.run(
         &source,
         &cluster,
@@ -88,29 +101,23 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
         cluster.cluster_id,
         config.data_dir.display()
     )?;
-    Ok(report(&imported, rewrite, output)?)
-}
-
-fn rewrite(arguments: &Arguments) -> Result<Option<Rewrite>, ToolError> {
-    let (bump, to_revision) = (
-        arguments.number("bump-revision")?,
-        arguments.number("to-revision")?,
-    );
-    let marks = arguments.is_set("mark-compacted")?;
-    let refuse = |text: &str| Err(ToolError::Syntax(text.to_owned()));
-    match (bump, to_revision) {
-        (_, Some(0)) => refuse("--to-revision must be at least 1"),
-        (_, Some(_)) if bump == Some(0) || (!marks && arguments.text("mark-compacted").is_some()) => {
-            refuse("--to-revision always bumps and compacts the revision, or clients would keep stale caches")
-        }
-        (_, Some(_)) => Ok(Some(Rewrite {
-            bump: bump.unwrap_or(ROLLBACK_BUMP),
-            to_revision,
-        })),
-        (None | Some(0), None) if !marks => Ok(None),
-        (Some(bump @ 1..), None) if marks => Ok(Some(Rewrite { bump, to_revision })),
-        _ => refuse("--bump-revision and --mark-compacted must be given together"),
+    report(&imported, rewrite, output)?;
+    if raised.is_some_and(|(_, is_absolute)| !is_absolute) {
+        writeln!(
+            output,
+            "warning: if you restore this snapshot again, pass --new-revision, or clients may keep stale caches"
+        )?;
     }
+    if let Some(rescued) = rescued {
+        write!(output, "{rescued}")?;
+        if cluster.members.len() > 1 {
+            writeln!(
+                output,
+                "warning: restore every member from these same files, not each from its own"
+            )?;
+        }
+    }
+    Ok(())
 }
 
 fn member_config(arguments: &Arguments) -> Result<Config, ToolError> {

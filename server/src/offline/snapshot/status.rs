@@ -4,7 +4,8 @@ use std::io::{self, Write};
 
 use kelson_storage::etcd::Status;
 
-use super::{Arguments, Command, open, progress, verify_if_possible};
+use super::input::Input;
+use super::{Arguments, Command, progress};
 use crate::offline::ToolError;
 
 pub(super) const COMMAND: Command = Command {
@@ -13,16 +14,18 @@ pub(super) const COMMAND: Command = Command {
   Verify the digest and the rows of a snapshot. Print its hash, revision, live keys, size and storage version.
 
   -w, --write-out 'simple'  Output format: simple, json, table or fields.
+  --from-wal-dir ''         WAL directory of FILE, if that is a data directory with a separate one.
+  --max-unpacked-bytes ''   Limit for compressed or piped input, which is unpacked in $TMPDIR. Empty: half of the
+                            free space, and at most 64 GiB.
 ",
-    valued: &["write-out"],
+    valued: &["from-wal-dir", "max-unpacked-bytes", "write-out"],
     boolean: &[],
     run,
 };
 
 fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
     let format = arguments.format(&["simple", "json", "table", "fields"])?;
-    let database = open(arguments)?;
-    verify_if_possible(&database)?;
+    let database = Input::open_verified(arguments)?;
     let bytes = database.bytes();
     let Status {
         hash, revision, keys, ..
