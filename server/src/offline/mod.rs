@@ -195,6 +195,7 @@ impl Member {
         })?;
         let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk::new());
         let wal = flags.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
+        data_dir::check_wal_id(&member, &wal).map_err(ToolError::Data)?;
         let log = Log::open(disk.clone(), &wal, identity.cluster_id, identity.member_id)?;
         if let Some((path, offset, bytes)) = log.torn_tail() {
             say(&format!(
