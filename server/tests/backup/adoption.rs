@@ -9,7 +9,8 @@ use pb::lease_client::LeaseClient;
 
 use crate::data::{Client, State, put_request, save, state};
 use crate::member::{Member, cluster, eventually, start_all};
-use crate::tools::{command, etcd, import_points, kelson, run, tree};
+use crate::restore::saved;
+use crate::tools::{command, etcd, etcdutl, import_points, kelson, run, shell, tree};
 
 /// Makes etcd commit its database only when it must, so that a kill leaves writes that only its WAL has.
 const LAZY: &[&str] = &["--backend-batch-interval=1h"];
@@ -265,6 +266,32 @@ async fn a_survivor_is_adopted_alone_with_force_new_cluster() {
     members.iter_mut().for_each(Member::kill);
     start_all(&mut members[..1], &kelson(), &["--force-new-cluster"]).await;
     assert_eq!(state(&members[0]).await, expected);
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn restores_that_replace_only_member_keep_the_files_of_earlier_adoptions() {
+    let (scratch, _source, expected) = saved().await;
+    let [mut member] = cluster(scratch.path(), "m");
+    let volume = scratch.path().join("volume");
+    let mut originals = Vec::new();
+    for _ in 0..3 {
+        member.data_dir = scratch.path().join("fresh");
+        member.restore(&etcdutl(), "s.db").unwrap();
+        originals.push(tree(&member.data_dir.join("member")));
+        shell(
+            scratch.path(),
+            "mkdir -p volume; rm -rf volume/member; mv fresh/member volume",
+        );
+        member.data_dir = volume.clone();
+        member.start(&kelson(), &[]);
+        member.ready().await;
+        assert_eq!(state(&member).await, expected);
+        Client::of(&member).await.put("a", b"mistake", 0).await;
+        member.stop().await;
+    }
+    let kept = ["member.etcd.1", "member.etcd.2", "member.etcd"].map(|name| tree(&volume.join(name)));
+    assert_eq!(originals, kept);
 }
 
 #[tokio::test]

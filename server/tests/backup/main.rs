@@ -7,9 +7,14 @@
 mod adoption;
 mod auth;
 mod data;
+mod freshness;
+mod input;
 mod manual;
 mod member;
+mod rescue;
 mod restore;
+mod revisions;
 mod round_trips;
 mod schedule;
 mod tools;
+mod wal_dir;

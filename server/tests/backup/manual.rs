@@ -1,17 +1,20 @@
-//! Runs every shell block of `docs/backup.md` and `docs/migration.md`, in order, on a cluster of three.
+//! Runs every shell block of `docs/backup.md` and `docs/migration.md`, in order, on a cluster of three. One
+//! member has a separate WAL directory.
 
 use std::collections::VecDeque;
 use std::path::Path;
 
 use crate::data::{Client, state};
-use crate::member::{Member, cluster, start_all};
-use crate::tools::{command, etcd, kelson, outcome};
+use crate::member::{Member, cluster, eventually, start_all};
+use crate::tools::{command, etcd, kelson, number_after, outcome};
 
 /// The shell blocks of a page that have yet to run.
 struct Page {
     blocks: VecDeque<&'static str>,
     /// The value of `$REVISION`.
     revision: i64,
+    /// The value of `$NEW_REVISION`.
+    new_revision: i64,
 }
 
 impl Page {
@@ -23,6 +26,7 @@ impl Page {
         Self {
             blocks: blocks.collect(),
             revision: 0,
+            new_revision: 0,
         }
     }
 
@@ -30,6 +34,19 @@ impl Page {
     fn run(&mut self, words: &str, members: &[Member]) -> String {
         let block = self.blocks.pop_front().expect("another block");
         assert!(block.contains(words), "{block}");
+        self.run_block(block, members)
+    }
+
+    /// Sets `$NEW_REVISION` by running `block`, which has a resolution of 1 s.
+    async fn choose_revision(&mut self, block: &str, members: &[Member]) {
+        let later = eventually(async || {
+            let revision = number_after(&self.run_block(block, &members[..1]), "");
+            (revision > self.new_revision).then_some(revision)
+        });
+        self.new_revision = later.await.expect("the clock advances");
+    }
+
+    fn run_block(&self, block: &str, members: &[Member]) -> String {
         let directories =
             [kelson(), etcd("etcd")].map(|path| path.parent().expect("a file").display().to_string());
         let path = format!(
@@ -42,7 +59,9 @@ impl Page {
             shell
                 .args(["-euc", block])
                 .env("DATA_DIR", &member.data_dir)
+                .env("WAL_DIR", member.wal_dir.clone().unwrap_or_default())
                 .envs([
+                    ("NEW_REVISION", &self.new_revision.to_string()),
                     ("PATH", &path),
                     ("ETCDCTL_ENDPOINTS", &member.client_url),
                     ("NAME", &member.name),
@@ -68,6 +87,7 @@ async fn back_up_and_restore() {
     let mut page = Page::new(include_str!("../../../docs/backup.md"));
     let scratch = tempfile::tempdir().unwrap();
     let mut members = cluster::<3>(scratch.path(), "m");
+    members[0].wal_dir = Some(scratch.path().join("wal"));
     start_all(&mut members, &kelson(), &[]).await;
     let client = Client::of(&members[0]).await;
     client.fill(1).await;
@@ -75,29 +95,43 @@ async fn back_up_and_restore() {
     assert!(page.run("snapshot save", &members[1..2]).contains("TOTAL KEYS"));
     client.put("after", b"the backup", 0).await;
     stop_all(&mut members).await;
+    let clock = page.blocks.pop_front().unwrap();
+    page.choose_revision(clock, &members).await;
     page.run("snapshot restore", &members);
     start_all(&mut members, &kelson(), &[]).await;
     let client = Client::of(&members[0]).await;
     assert_eq!(client.keys_at(0).await, saved);
 
-    page.revision = client.put("/registry/namespaces/shop", b"active", 0).await;
-    let wanted = client.keys_at(0).await;
-    let deleted = client.delete_prefix("/registry/").await;
+    let mut tries = Vec::new();
+    for value in ["created", "active"] {
+        let revision = client.put("/registry/namespaces/shop", value.as_bytes(), 0).await;
+        tries.push((revision, client.keys_at(0).await));
+    }
+    let mut seen = client.delete_prefix("/registry/").await;
     assert!(
         page.run("snapshot history", &members[..1])
-            .contains(&format!("{deleted}\tDELETE"))
+            .contains(&format!("{seen}\tDELETE"))
     );
-    stop_all(&mut members).await;
-    page.run("--to-revision", &members);
-    start_all(&mut members, &kelson(), &[]).await;
-    let restored = state(&members[2]).await;
-    assert_eq!(restored.keys, wanted);
+    let rollback = page.blocks.pop_front().unwrap();
+    for (revision, wanted) in tries {
+        stop_all(&mut members).await;
+        page.revision = revision;
+        page.choose_revision(clock, &members).await;
+        page.run_block(rollback, &members);
+        start_all(&mut members, &kelson(), &[]).await;
+        for member in &members {
+            let restored = state(member).await;
+            assert!(restored.keys == wanted && restored.compact_revision > seen);
+        }
+        seen = Client::of(&members[0])
+            .await
+            .put("after", b"the rollback", 0)
+            .await;
+    }
 
     stop_all(&mut members).await;
-    assert!(
-        page.run("snapshot export", &members[..1])
-            .contains(&format!("revision {}", restored.revision))
-    );
+    let exported = page.run("snapshot export", &members);
+    assert!(exported.contains(&format!("revision {seen}")) && !exported.contains("warning"));
     assert!(page.blocks.is_empty());
 }
 
@@ -107,6 +141,7 @@ async fn move_from_etcd_and_back() {
     let mut page = Page::new(include_str!("../../../docs/migration.md"));
     let scratch = tempfile::tempdir().unwrap();
     let mut members = cluster::<3>(scratch.path(), "m");
+    members[0].wal_dir = Some(scratch.path().join("wal"));
     start_all(&mut members, &etcd("etcd"), &[]).await;
     Client::of(&members[0]).await.fill(1).await;
     let original = state(&members[0]).await;
@@ -134,6 +169,9 @@ async fn move_from_etcd_and_back() {
     for member in &mut members {
         member.kill();
         member.data_dir.set_extension("kelson");
+        if let Some(wal_dir) = &mut member.wal_dir {
+            wal_dir.set_extension("kelson");
+        }
     }
     page.run("member.etcd", &members);
     start_all(&mut members, &etcd("etcd"), &[]).await;

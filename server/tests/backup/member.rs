@@ -53,6 +53,20 @@ pub async fn start_all(members: &mut [Member], program: &Path, flags: &[&str]) {
     }
 }
 
+/// Moves the leader of the running `members` to the first place.
+pub async fn leader_first(members: &mut [Member]) {
+    let leader = eventually(async || {
+        for (place, member) in members.iter().enumerate() {
+            if member.metric("etcd_server_is_leader").await == 1 {
+                return Some(place);
+            }
+        }
+        None
+    });
+    let leader = leader.await.expect("a leader");
+    members.swap(0, leader);
+}
+
 /// Polls `condition` until it returns a value; `None` after [`TIMEOUT`].
 pub async fn eventually<T>(mut condition: impl AsyncFnMut() -> Option<T>) -> Option<T> {
     let polling = async {
@@ -159,11 +173,20 @@ impl Member {
         self.log()
     }
 
-    pub async fn stop(&mut self) {
+    pub fn signal(&self, signal: i32) {
         let pid = self.child.as_ref().expect("running").id().cast_signed();
         // SAFETY: a plain system call on a child that has not been waited for.
-        assert_eq!(unsafe { libc::kill(pid, libc::SIGTERM) }, 0);
+        assert_eq!(unsafe { libc::kill(pid, signal) }, 0);
+    }
+
+    pub async fn stop(&mut self) {
+        self.signal(libc::SIGTERM);
         self.ended().await;
+    }
+
+    /// Removes the data directory.
+    pub fn wipe(&self) {
+        fs::remove_dir_all(&self.data_dir).expect("a data directory");
     }
 
     pub fn kill(&mut self) {

@@ -11,7 +11,7 @@ use crate::member::{Member, cluster, eventually, start_all};
 use crate::tools::{import_points, kelson, outcome, run, tree};
 
 /// Returns a running member with data, whose snapshot is `s.db`, and its state.
-async fn saved() -> (TempDir, Member, State) {
+pub async fn saved() -> (TempDir, Member, State) {
     let scratch = tempfile::tempdir().expect("a directory");
     let mut source = cluster::<1>(scratch.path(), "source");
     start_all(&mut source, &kelson(), &[]).await;
@@ -100,7 +100,10 @@ async fn history_finds_the_revision_to_roll_back_to() {
 
     let mut copy = cluster::<1>(scratch.path(), "copy");
     copy[0]
-        .restore(&kelson(), &format!("s.db --to-revision {kept}"))
+        .restore(
+            &kelson(),
+            &format!("s.db --to-revision {kept} --bump-revision 1000000000"),
+        )
         .unwrap();
     start_all(&mut copy, &kelson(), &[]).await;
     let (restored, bumped) = (state(&copy[0]).await, newest + 1_000_000_000);
@@ -150,9 +153,16 @@ async fn bad_input_is_named_and_leaves_nothing_behind() {
     let before = tree(&directory);
     for (line, expected) in [
         ("missing.db", "No such file"),
-        ("full", "not a regular file"),
+        ("full", "not a member's data directory"),
         ("empty.db", "not an etcd snapshot"),
-        ("../source0/member/snap/db", "not an etcd snapshot"),
+        ("s.db --from-wal-dir full", "only be read with a data directory"),
+        ("s.db --new-revision 3", "must be above"),
+        ("s.db --new-revision 18446744073709551615", "cannot be raised"),
+        ("s.db --new-revision 9999 --bump-revision 5", "exclude each other"),
+        (
+            "s.db --new-revision 9999 --mark-compacted=false",
+            "always compacts",
+        ),
         ("half.db", "truncated"),
         ("bare.db", "needs --skip-hash-check"),
         ("value.db", "digest does not match"),

@@ -58,6 +58,18 @@ pub fn run(program: &Path, directory: &Path, line: &str) -> Result<String, Strin
     outcome(command(program, directory).args(line.split_whitespace()))
 }
 
+/// Runs a shell script in `directory`, which must succeed.
+pub fn shell(directory: &Path, script: &str) {
+    outcome(command(Path::new("sh"), directory).args(["-euc", script])).expect(script);
+}
+
+/// The number that follows the first `word` in `text`.
+pub fn number_after(text: &str, word: &str) -> i64 {
+    let rest = text.split_once(word).expect(text).1.trim_start();
+    let digits = rest.split(|next: char| !next.is_ascii_digit()).next();
+    digits.and_then(|digits| digits.parse().ok()).expect(text)
+}
+
 /// The relative path of everything below `directory`, with the checksum of each file.
 pub fn tree(directory: &Path) -> BTreeMap<PathBuf, Option<u32>> {
     let (mut found, mut pending) = (BTreeMap::new(), vec![directory.to_owned()]);

@@ -1,0 +1,96 @@
+//! `Maintenance.Snapshot` on members that lag, were deposed, or have no leader.
+
+use std::fs;
+
+use futures::TryStreamExt;
+use kelson_proto::etcdserverpb as pb;
+
+use crate::data::Client;
+use crate::member::{Member, cluster, eventually, leader_first, start_all};
+use crate::tools::{command, kelson, number_after, run};
+
+const STALE: &str = "sending a stale snapshot";
+
+/// Requests a snapshot of `member` through `client`, and returns its revision.
+async fn snapshot_revision(member: &Member, client: &Client) -> Result<i64, tonic::Status> {
+    let messages = client.maintenance().snapshot(pb::SnapshotRequest {}).await?;
+    let blobs: Vec<_> = messages
+        .into_inner()
+        .map_ok(|message| message.blob)
+        .try_collect()
+        .await?;
+    fs::write(member.scratch.join("s.db"), blobs.concat()).expect("writable");
+    let status = run(&kelson(), &member.scratch, "snapshot status s.db -w json").expect("a snapshot");
+    Ok(number_after(&status, "\"revision\":"))
+}
+
+/// The follower receives the leader's state, and takes longer to install it than a snapshot waits.
+#[tokio::test]
+#[cfg_attr(not(debug_assertions), ignore = "needs fail points")]
+async fn a_follower_that_cannot_catch_up_refuses() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut members = cluster::<3>(scratch.path(), "m");
+    for member in &mut members {
+        let mut slow = command(&kelson(), scratch.path());
+        slow.env("GOFAIL_FAILPOINTS", "raftBeforeApplySnap=sleep(15000)");
+        member.start_with(slow.args(["--snapshot-count=10", "--snapshot-catchup-entries=2"]));
+    }
+    for member in &members {
+        member.ready().await;
+    }
+    leader_first(&mut members).await;
+    let [leader, _, follower] = &members;
+    let (writer, reader) = (Client::of(leader).await, Client::of(follower).await);
+    follower.signal(libc::SIGSTOP);
+    // More than the sockets buffer, so that the follower cannot catch up from them.
+    for _ in 0..12 {
+        writer.put("large", &vec![1; 1_000_000], 0).await;
+    }
+    let applied = leader.metric("etcd_server_proposals_applied_total").await as i64;
+    let acknowledged = eventually(async || {
+        let revision = writer.put("k", b"v", 0).await;
+        let log = leader.log();
+        let purge = log.lines().rfind(|line| line.contains("purge_index"))?;
+        (number_after(purge, "\"purge_index\":") > applied).then_some(revision)
+    });
+    let acknowledged = acknowledged.await.unwrap();
+    follower.signal(libc::SIGCONT);
+    let refusal = snapshot_revision(follower, &reader).await.unwrap_err();
+    assert_eq!(refusal.code(), tonic::Code::Unavailable);
+    assert!(refusal.message().contains("has not caught up"), "{refusal}");
+    let revision = eventually(async || snapshot_revision(follower, &reader).await.ok()).await;
+    assert_eq!(revision, Some(acknowledged));
+    assert!(!follower.log().contains(STALE));
+}
+
+#[tokio::test]
+async fn a_deposed_leader_catches_up_first_and_a_member_without_a_leader_sends_what_it_has() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut members = cluster::<3>(scratch.path(), "m");
+    start_all(&mut members, &kelson(), &[]).await;
+    leader_first(&mut members).await;
+    let reader = Client::of(&members[0]).await;
+    members[0].signal(libc::SIGSTOP);
+    leader_first(&mut members[1..]).await;
+    let writer = Client::of(&members[1]).await;
+    writer.fill(4).await;
+    let acknowledged = writer.put("last", b"v", 0).await;
+    // The request is waiting when the member resumes.
+    let resume = async {
+        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+        members[0].signal(libc::SIGCONT);
+    };
+    let (revision, ()) = tokio::join!(snapshot_revision(&members[0], &reader), resume);
+    assert_eq!(revision.unwrap(), acknowledged);
+    assert!(!members[0].log().contains(STALE));
+
+    // This leader loses its quorum, and still takes itself for the leader when the request arrives.
+    leader_first(&mut members).await;
+    let reader = Client::of(&members[0]).await;
+    members[1..].iter_mut().for_each(Member::kill);
+    assert_eq!(
+        snapshot_revision(&members[0], &reader).await.unwrap(),
+        acknowledged
+    );
+    members[0].logs(STALE).await;
+}

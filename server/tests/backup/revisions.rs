@@ -1,0 +1,66 @@
+//! The revision of a cluster that is restored from one file several times.
+
+use crate::data::{Client, state};
+use crate::member::{Member, cluster, start_all};
+use crate::restore::saved;
+use crate::tools::{kelson, number_after};
+
+/// Restores `members` from `s.db`, and returns their common revision and whether they were warned.
+fn restore(members: &[Member], flags: &str) -> (i64, bool) {
+    let restore = |member: &Member| {
+        if member.data_dir.exists() {
+            member.wipe();
+        }
+        let output = member.restore(&kelson(), &format!("s.db {flags}")).expect(flags);
+        (
+            number_after(&output, "revision:"),
+            output.contains("pass --new-revision"),
+        )
+    };
+    let results: Vec<_> = members.iter().map(restore).collect();
+    assert!(results.iter().all(|result| *result == results[0]), "{results:?}");
+    results[0]
+}
+
+#[tokio::test]
+async fn each_rollback_of_a_single_member_is_above_the_last() {
+    let (scratch, _source, saved) = saved().await;
+    let mut members = cluster::<1>(scratch.path(), "m");
+    let mut seen = saved.revision;
+    for dropped in [2, 4, 1, 1] {
+        let (revision, warned) = restore(&members, &format!("--to-revision {}", saved.revision - dropped));
+        start_all(&mut members, &kelson(), &[]).await;
+        assert!(revision > seen && !warned);
+        assert_eq!(state(&members[0]).await.compact_revision, revision);
+        seen = Client::of(&members[0]).await.put("k", b"v", 0).await;
+        members[0].kill();
+    }
+}
+
+#[tokio::test]
+async fn rollbacks_of_several_members_agree_and_share_no_revision() {
+    let (scratch, _source, saved) = saved().await;
+    let mut members = cluster::<3>(scratch.path(), "m");
+    let rollback = |dropped: i64, flags: &str| {
+        restore(
+            &members,
+            &format!("--to-revision {} {flags}", saved.revision - dropped),
+        )
+    };
+    let (first, warned) = rollback(1, "--initial-cluster-token a");
+    assert!(warned && first >= saved.revision + 1_000_000_000);
+    assert_ne!(rollback(1, "--initial-cluster-token b").0, first);
+    assert!(rollback(2, "--initial-cluster-token c").0 >= first + 1_000_000_000);
+    assert_eq!(
+        rollback(0, "--new-revision 1700000000000000"),
+        (1_700_000_000_000_000, false)
+    );
+    start_all(&mut members, &kelson(), &[]).await;
+    for member in &members {
+        let restored = state(member).await;
+        assert_eq!(
+            (restored.keys, restored.compact_revision),
+            (saved.keys, 1_700_000_000_000_000)
+        );
+    }
+}
