@@ -41,21 +41,31 @@ async fn a_follower_that_cannot_catch_up_refuses() {
     leader_first(&mut members).await;
     let [leader, _, follower] = &members;
     let (writer, reader) = (Client::of(leader).await, Client::of(follower).await);
-    follower.signal(libc::SIGSTOP);
-    // More than the sockets buffer, so that the follower cannot catch up from them.
-    for _ in 0..12 {
-        writer.put("large", &vec![1; 1_000_000], 0).await;
-    }
-    let applied = leader.metric("etcd_server_proposals_applied_total").await as i64;
-    let acknowledged = eventually(async || {
-        let revision = writer.put("k", b"v", 0).await;
-        let log = leader.log();
-        let purge = log.lines().rfind(|line| line.contains("purge_index"))?;
-        (number_after(purge, "\"purge_index\":") > applied).then_some(revision)
+    // A purge waits for entries in flight, so the follower can still catch up from the log. It then gets another pause.
+    let refused = eventually(async || {
+        follower.signal(libc::SIGSTOP);
+        // More than the sockets buffer, so that the follower cannot catch up from them.
+        for _ in 0..12 {
+            writer.put("large", &vec![1; 1_000_000], 0).await;
+        }
+        let applied = leader.metric("etcd_server_proposals_applied_total").await as i64;
+        let acknowledged = eventually(async || {
+            let revision = writer.put("k", b"v", 0).await;
+            let log = leader.log();
+            let purge = log.lines().rfind(|line| line.contains("purge_index"))?;
+            (number_after(purge, "\"purge_index\":") > applied).then_some(revision)
+        });
+        let acknowledged = acknowledged.await.unwrap();
+        follower.signal(libc::SIGCONT);
+        match snapshot_revision(follower, &reader).await {
+            Ok(revision) => {
+                assert_eq!(revision, acknowledged);
+                None
+            }
+            Err(refusal) => Some((refusal, acknowledged)),
+        }
     });
-    let acknowledged = acknowledged.await.unwrap();
-    follower.signal(libc::SIGCONT);
-    let refusal = snapshot_revision(follower, &reader).await.unwrap_err();
+    let (refusal, acknowledged) = refused.await.unwrap();
     assert_eq!(refusal.code(), tonic::Code::Unavailable);
     assert!(refusal.message().contains("has not caught up"), "{refusal}");
     let revision = eventually(async || snapshot_revision(follower, &reader).await.ok()).await;
