@@ -61,38 +61,32 @@ impl LevelKeeper {
     /// Returns the level to propose, if it differs from the present one.
     fn wanted(&self) -> Option<FeatureLevel> {
         let level = self.store.feature_level();
-        if self.store.is_downgrading() {
-            // Release 6d19d9b would never promote a joining voter.
+        let target = self.store.downgrade_target().unwrap_or(FeatureLevel::MAX);
+        if level > target {
+            // Release 0.1.0 would never promote a joining voter.
             let none_joins = Role::JoiningVoter
                 .members(self.membership.borrow().membership())
                 .is_empty();
-            // A user or role that was added while the downgrade was being enabled blocks it too.
-            (level > FeatureLevel::One && none_joins && self.store.auth().is_empty())
-                .then_some(FeatureLevel::One)
-        } else {
-            (level < FeatureLevel::MAX && obstacle(&self.store, &self.context).is_none())
-                .then_some(FeatureLevel::MAX)
+            // A user or role that was added while a downgrade to level 1 was being enabled blocks it too.
+            let fits = target > FeatureLevel::One || (none_joins && self.store.auth().is_empty());
+            return fits.then_some(target);
         }
+        // Members of several releases rise to the highest level that they share.
+        let higher = (level.number() + 1..=target.number()).filter_map(FeatureLevel::of);
+        higher
+            .rev()
+            .find(|level| member_in_the_way(&self.store, &self.context, *level).is_none())
     }
 }
 
-/// Returns what keeps the level from rising and how to remove it, as a message for the operator.
+/// Returns what keeps the level from rising to 2 and how to remove it, as a message for the operator.
 pub(crate) fn obstacle(store: &StoreReader, context: &PeerContext) -> Option<String> {
     if store.is_downgrading() {
         return Some(
             "this needs feature level 2, and a downgrade is enabled; run `etcdctl downgrade cancel`".into(),
         );
     }
-    let contacts = context.directory.contacts().borrow().clone();
-    let peers = store
-        .members()
-        .into_iter()
-        .filter(|member| member.id != context.id);
-    let mut reasons = peers.filter_map(|member| {
-        let supported = contacts.get(&member.id).map(|contact| contact.feature_level_max);
-        holds_back(&member, supported).map(|why| (member.id, why))
-    });
-    reasons.next().map(|(id, why)| {
+    member_in_the_way(store, context, FeatureLevel::Two).map(|(id, why)| {
         format!(
             "this needs feature level 2, and member {id:x} {why}; upgrade and start it, or run `etcdctl member \
              remove {id:x}`"
@@ -100,13 +94,30 @@ pub(crate) fn obstacle(store: &StoreReader, context: &PeerContext) -> Option<Str
     })
 }
 
-/// Returns why a member keeps the level down. `supported` is the level that it reports, if it is connected.
+/// Returns the id of a member that keeps the cluster below `level`, and why.
+fn member_in_the_way(
+    store: &StoreReader,
+    context: &PeerContext,
+    level: FeatureLevel,
+) -> Option<(u64, &'static str)> {
+    let contacts = context.directory.contacts().borrow().clone();
+    let mut peers = store
+        .members()
+        .into_iter()
+        .filter(|member| member.id != context.id);
+    peers.find_map(|member| {
+        let supported = contacts.get(&member.id).map(|contact| contact.feature_level_max);
+        holds_back(&member, supported, level).map(|why| (member.id, why))
+    })
+}
+
+/// Returns why a member keeps the cluster below `level`. `supported` is the level that it reports, if it is connected.
 ///
 /// Only a present connection counts, because a member can be rolled back while it is down. A member that has never
 /// started holds nothing back.
-fn holds_back(member: &MemberRecord, supported: Option<u32>) -> Option<&'static str> {
+fn holds_back(member: &MemberRecord, supported: Option<u32>, level: FeatureLevel) -> Option<&'static str> {
     match supported {
-        Some(level) if level < FeatureLevel::MAX.number() => Some("runs an older release"),
+        Some(supported) if supported < level.number() => Some("runs an older release"),
         None if !member.name.is_empty() => Some("cannot be reached and may run an older release"),
         _ => None,
     }
@@ -119,19 +130,21 @@ mod tests {
     #[test]
     fn an_old_or_absent_member_keeps_the_level_down_unless_it_never_started() {
         for (name, supported, expected) in [
-            ("a", Some(1), true),
-            ("", Some(1), true),
-            ("a", None, true),
-            ("", None, false),
-            ("a", Some(2), false),
-            ("a", Some(3), false),
+            ("a", Some(1), [true, true]),
+            ("", Some(1), [true, true]),
+            ("a", None, [true, true]),
+            ("", None, [false, false]),
+            ("a", Some(2), [false, true]),
+            ("a", Some(3), [false, false]),
+            ("a", Some(4), [false, false]),
         ] {
             let member = MemberRecord {
                 name: name.into(),
                 ..MemberRecord::default()
             };
             assert_eq!(
-                holds_back(&member, supported).is_some(),
+                [FeatureLevel::Two, FeatureLevel::Three]
+                    .map(|level| holds_back(&member, supported, level).is_some()),
                 expected,
                 "{name:?} {supported:?}"
             );

@@ -1,11 +1,10 @@
-//! [`LevelWatch`]: the task that logs changes of the feature level, and prepares this member's files for release
-//! 6d19d9b during a downgrade.
+//! [`LevelWatch`]: the task that logs changes of the feature level, and prepares this member's files for an
+//! older release during a downgrade.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kelson_storage::feature_level::{DOWNGRADE_VERSION, FeatureLevel};
 use kelson_storage::store::StoreReader;
 use openraft::async_runtime::WatchReceiver;
 
@@ -20,7 +19,7 @@ pub(crate) struct LevelWatch {
     pub(crate) raft: Raft,
     pub(crate) store: StoreReader,
     pub(crate) storage: StorageThread,
-    /// Set while a downgrade is enabled and this member's files hold only what level 1 allows.
+    /// Set while a downgrade is enabled and this member's files hold only what its target level allows.
     pub(crate) is_ready: Arc<AtomicBool>,
 }
 
@@ -40,20 +39,23 @@ impl LevelWatch {
                     "updated the cluster's feature level"
                 );
             }
-            if level > FeatureLevel::One || !self.store.is_downgrading() {
+            let is_held = self.store.downgrade_target() == Some(level);
+            if !is_held || level != before {
                 target = None;
                 self.is_ready.store(false, Ordering::Relaxed);
+            }
+            if !is_held {
                 continue;
             }
-            // A command of level 2 that was in flight is rejected, but is still in the log.
+            // A command of a higher level that was in flight is rejected, but is still in the log.
             let first = target.or_else(|| self.store.applied().map(|at| at.index));
-            target = first.max(self.store.newest_level_2_entry());
+            target = first.max(self.store.newest_entry_above(level));
             let Some(is_ready) = self.purge(target.unwrap_or(0)).await else {
                 return;
             };
             if !self.is_ready.swap(is_ready, Ordering::Relaxed) && is_ready {
                 tracing::info!(
-                    "target-version" = DOWNGRADE_VERSION,
+                    "target-version" = level.target_version(),
                     "The server is ready to downgrade"
                 );
             }

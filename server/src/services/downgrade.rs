@@ -1,13 +1,14 @@
-//! Maintenance.Downgrade, which maps etcd's downgrade to 3.6 onto the feature level.
+//! Maintenance.Downgrade, which lowers the feature level. etcd's target 3.6 stands for level 1 and release 0.1.0, and
+//! the target 0.2 for level 2 and release 0.2.0.
 //!
-//! Enabling it only replicates the cluster version `3.6.0`. The leader then lowers the level to 1, and each member
-//! reports when release 6d19d9b can open its files. The job stays until it is cancelled, because that release
+//! Enabling it only replicates a cluster version that marks the target. The leader then lowers the level, and each
+//! member reports when the older release can open its files. The job stays until it is cancelled, because that release
 //! cannot end it.
 
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use kelson_storage::command::Command;
-use kelson_storage::feature_level::DOWNGRADE_VERSION;
+use kelson_storage::feature_level::{DOWNGRADE_VERSION, DOWNGRADE_VERSION_OF_LEVEL_2, FeatureLevel};
 
 use super::ServiceContext;
 use crate::status::{ClientError, Code};
@@ -30,18 +31,25 @@ pub async fn downgrade(
         .as_deref()
         .and_then(major_minor)
         .ok_or(ClientError::ClusterVersionUnavailable)?;
-    let is_enabled = context.reader().is_downgrading();
+    let is_enabled = context.reader().downgrade_target().is_some();
+    let mut marker = None;
     if let Some(target) = target {
-        if Some(target) != minor.checked_sub(1).map(|minor| (major, minor)) {
+        let is_to_level_2 = Some(target) == major_minor(FeatureLevel::Two.target_version());
+        if !is_to_level_2 && Some(target) != minor.checked_sub(1).map(|minor| (major, minor)) {
             return Err(ClientError::InvalidDowngradeTargetVersion);
         }
         if is_enabled {
             return Err(ClientError::DowngradeInProcess);
         }
-        check_state(context)?;
+        marker = Some(if is_to_level_2 {
+            DOWNGRADE_VERSION_OF_LEVEL_2
+        } else {
+            check_state(context)?;
+            DOWNGRADE_VERSION
+        });
     }
     let next = match action {
-        DowngradeAction::Enable => Some(DOWNGRADE_VERSION),
+        DowngradeAction::Enable => marker,
         DowngradeAction::Cancel if is_enabled => Some(CLUSTER_VERSION),
         _ => None,
     };
@@ -56,14 +64,21 @@ pub async fn downgrade(
 
 /// Returns Status's description of the downgrade job.
 pub(super) fn info(context: &ServiceContext) -> pb::DowngradeInfo {
-    let enabled = context.reader().is_downgrading();
+    let target = context.reader().downgrade_target();
     pb::DowngradeInfo {
-        enabled,
-        target_version: if enabled { DOWNGRADE_VERSION } else { "" }.to_owned(),
+        enabled: target.is_some(),
+        target_version: target.map_or("", FeatureLevel::target_version).to_owned(),
     }
 }
 
-/// Refuses a downgrade while the state needs level 2.
+/// Returns the target of the job once the older release can open this member's files.
+pub(super) fn reached_version(context: &ServiceContext) -> Option<&'static str> {
+    let target = context.reader().downgrade_target()?;
+    let is_ready = context.reader().feature_level() == target && context.node.is_ready_to_downgrade();
+    is_ready.then(|| target.target_version())
+}
+
+/// Refuses a downgrade to level 1 while the state needs level 2.
 fn check_state(context: &ServiceContext) -> Result<(), ClientError> {
     let refusal = |why: String| {
         ClientError::other(

@@ -6,7 +6,6 @@ use std::time::Duration;
 use kelson_proto::etcdserverpb as pb;
 use kelson_raft::node::NodeStatus;
 use kelson_storage::command::{AlarmAction, AlarmKind, Command};
-use kelson_storage::feature_level::DOWNGRADE_VERSION;
 use kelson_storage::store::outcome::Applied;
 use tokio::time::Instant;
 
@@ -27,11 +26,7 @@ pub async fn status(
     let node = context.node.status();
     let size = context.reader().size();
     // etcd's runbook waits for this before it replaces a binary.
-    let storage_version = if context.node.is_ready_to_downgrade() {
-        DOWNGRADE_VERSION
-    } else {
-        STORAGE_VERSION
-    };
+    let storage_version = super::downgrade::reached_version(context).unwrap_or(STORAGE_VERSION);
     Ok(pb::StatusResponse {
         header: Some(context.header_now()),
         version: SERVER_VERSION.to_owned(),

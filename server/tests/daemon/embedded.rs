@@ -89,7 +89,7 @@ async fn members_stop_and_restart_with_their_data() {
     let endpoints = cluster.endpoints();
     for endpoint in &endpoints {
         let port = endpoint.rsplit(':').next().unwrap().parse().unwrap();
-        assert_eq!(metric(port, "kelson_cluster_feature_level").await, 2);
+        assert_eq!(metric(port, "kelson_cluster_feature_level").await, 3);
     }
     let mut leader = None;
     eventually("a leader", async || {

@@ -20,6 +20,14 @@ impl Auth {
         Ok(next)
     }
 
+    /// Returns this state without the key of simple tokens.
+    pub(crate) fn without_token_key(&self) -> Self {
+        let mut next = self.clone();
+        next.token_key = None;
+        next.seal();
+        next
+    }
+
     /// Returns whether the auth revision advances.
     fn change(&mut self, change: AuthChange) -> Result<bool, Denied> {
         let valid_from = self.revision + 1;
@@ -43,6 +51,10 @@ impl Auth {
                 }
                 return Ok(false);
             }
+            AuthChange::DiscardTokenKey => {
+                self.token_key = None;
+                return Ok(false);
+            }
             AuthChange::UserAdd { user, hash } => {
                 check_name(&user, Denied::UserEmpty)?;
                 let added = User {
@@ -62,6 +74,10 @@ impl Auth {
                 let user = self.user_mut(&user)?;
                 user.hash = user.hash.is_some().then_some(hash);
                 user.valid_from = valid_from;
+            }
+            AuthChange::UserSetPassword { user, hash } => {
+                let user = self.user_mut(&user)?;
+                (user.hash, user.valid_from) = (Some(hash), valid_from);
             }
             AuthChange::UserGrantRole { user, role } => {
                 let exists = role == ROOT || self.roles.contains_key(&role);

@@ -127,7 +127,8 @@ impl Auth {
         self.users.is_empty() && self.roles.is_empty()
     }
 
-    /// The key that authenticates simple tokens. Imported data has none until the first login.
+    /// The key that authenticates simple tokens. There is none after an import or once it has been
+    /// discarded, until the next login draws one.
     pub fn token_key(&self) -> Option<&Secret> {
         self.token_key.as_ref()
     }

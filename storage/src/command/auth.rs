@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::feature_level::FeatureLevel;
+
 /// A password hash or a key. `Debug` does not show it, so it cannot reach a log by accident.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secret(Bytes);
@@ -107,6 +109,8 @@ pub enum AuthChange {
         /// The key, drawn by the proposer.
         token_key: Secret,
     },
+    /// Discard the key of simple tokens, which voids them all. It needs feature level 3, and no permission.
+    DiscardTokenKey,
     /// Add a user.
     UserAdd {
         /// The user's name.
@@ -121,6 +125,13 @@ pub enum AuthChange {
     },
     /// Replace a user's password, unless it is a user without one.
     UserChangePassword {
+        /// The user's name.
+        user: String,
+        /// The bcrypt hash.
+        hash: Secret,
+    },
+    /// Set a user's password, also that of a user without one. It needs feature level 3.
+    UserSetPassword {
         /// The user's name.
         user: String,
         /// The bcrypt hash.
@@ -166,4 +177,19 @@ pub enum AuthChange {
         /// The permission's range end.
         range_end: Vec<u8>,
     },
+}
+
+impl AuthChange {
+    /// Returns the lowest feature level whose releases can decode this change.
+    pub fn feature_level(&self) -> FeatureLevel {
+        match self {
+            Self::DiscardTokenKey | Self::UserSetPassword { .. } => FeatureLevel::Three,
+            _ => FeatureLevel::Two,
+        }
+    }
+
+    /// Whether it concerns only the key of simple tokens. Members propose such a change by themselves; no RPC does.
+    pub(crate) fn is_about_token_key(&self) -> bool {
+        matches!(self, Self::SetTokenKey { .. } | Self::DiscardTokenKey)
+    }
 }

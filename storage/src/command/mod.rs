@@ -68,7 +68,7 @@ pub enum Command {
         /// The new level.
         level: FeatureLevel,
     },
-    /// Changes users, roles or the auth switch. It needs feature level 2.
+    /// Changes users, roles or the auth switch. It needs [`AuthChange::feature_level`].
     Auth(Box<AuthChange>),
     /// A command of an identified user. Any other is anonymous, and apply rejects it if it needs a permission. It
     /// needs feature level 2.
@@ -156,7 +156,9 @@ impl Command {
     /// Returns the lowest feature level whose releases can decode this command.
     pub fn feature_level(&self) -> FeatureLevel {
         match self {
-            Self::SetFeatureLevel { .. } | Self::Auth(_) | Self::AsUser { .. } => FeatureLevel::Two,
+            Self::SetFeatureLevel { level } => FeatureLevel::Two.max(*level),
+            Self::Auth(change) => change.feature_level(),
+            Self::AsUser { command, .. } => FeatureLevel::Two.max(command.feature_level()),
             _ => FeatureLevel::One,
         }
     }

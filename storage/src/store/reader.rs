@@ -109,6 +109,12 @@ impl StoreReader {
         Arc::clone(&self.shared.state.lock().auth)
     }
 
+    /// The present users and roles, and the feature level at the same log position, which decides the kind of token.
+    pub fn auth_and_level(&self) -> (Arc<Auth>, FeatureLevel) {
+        let state = self.shared.state.lock();
+        (Arc::clone(&state.auth), state.feature_level)
+    }
+
     /// [`Auth::version`] of the present users and roles.
     pub fn auth_version(&self) -> u64 {
         self.shared.state.lock().auth.version()
@@ -166,7 +172,12 @@ impl StoreReader {
         self.shared.state.lock().bump_row.is_some()
     }
 
-    /// Whether a downgrade is enabled. The level then falls to 1, and features of level 2 must be refused.
+    /// The level at which a downgrade holds the cluster; `None` if none is enabled.
+    pub fn downgrade_target(&self) -> Option<FeatureLevel> {
+        self.shared.state.lock().downgrade_target()
+    }
+
+    /// Whether a downgrade to level 1 is enabled. The level then falls to 1, and features of level 2 must be refused.
     pub fn is_downgrading(&self) -> bool {
         self.shared.state.lock().is_downgrading()
     }
@@ -174,7 +185,15 @@ impl StoreReader {
     /// The index of the newest entry that release 6d19d9b cannot decode, among those applied since the store was
     /// opened or replaced.
     pub fn newest_level_2_entry(&self) -> Option<u64> {
-        self.shared.state.lock().newest_level_2_entry
+        self.newest_entry_above(FeatureLevel::One)
+    }
+
+    /// The index of the newest entry that a release of `level` cannot decode, among those applied since the store was
+    /// opened or replaced.
+    pub fn newest_entry_above(&self, level: FeatureLevel) -> Option<u64> {
+        let state = self.shared.state.lock();
+        let above = state.newest_entries.iter().filter(|(needed, _)| **needed > level);
+        above.map(|(_, index)| *index).max()
     }
 
     /// The cluster version, as `major.minor.0`; `None` until it is set.

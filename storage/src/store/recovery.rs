@@ -171,7 +171,7 @@ pub(super) fn recover(
         compaction_hashes: Default::default(),
         operations: Operations::default(),
         put_bytes: 0,
-        newest_level_2_entry: None,
+        newest_entries: Default::default(),
         index_file: file_revision,
         generation,
     };

@@ -18,7 +18,7 @@ use crate::auth::Auth;
 use crate::command::codec::DecodeError;
 use crate::command::{AlarmKind, Command};
 use crate::error::Fault;
-use crate::feature_level::{DOWNGRADE_VERSION, FeatureLevel};
+use crate::feature_level::FeatureLevel;
 use crate::key_value::RecordArena;
 use crate::member::MemberRecord;
 use crate::mvcc::history::History;
@@ -74,8 +74,9 @@ pub(super) struct State {
     pub operations: Operations,
     /// Bytes of the keys and values that were put since the process started; not replicated.
     pub put_bytes: u64,
-    /// Index of the newest entry applied by this process that has a command of level 2; not replicated.
-    pub newest_level_2_entry: Option<u64>,
+    /// For each level above 1, the index of the newest entry applied by this process that has a command of that level;
+    /// not replicated.
+    pub newest_entries: BTreeMap<FeatureLevel, u64>,
 
     /// The revision of the index file on disk.
     pub index_file: Option<u64>,
@@ -112,7 +113,8 @@ impl State {
         row_missing(&self.tables, revision)
     }
 
-    /// Sets the member list from a membership entry. Existing members keep their published attributes.
+    /// Sets the member list from a membership entry. Existing members keep their published attributes. From level 3 on,
+    /// the same entry discards the token key if it removes a member, because that member's disk holds the key.
     pub fn set_members(&mut self, members: Vec<MemberRecord>) {
         let mut before = std::mem::take(&mut self.members);
         for mut member in members {
@@ -123,6 +125,9 @@ impl State {
             }
             self.hash.replace_member(old.as_ref(), Some(&member));
             self.members.insert(member.id, member);
+        }
+        if !before.is_empty() && self.feature_level >= FeatureLevel::Three {
+            self.discard_token_key();
         }
         for (id, gone) in before {
             self.hash.replace_member(Some(&gone), None);
@@ -142,9 +147,14 @@ impl State {
         }
     }
 
-    /// Whether a downgrade is enabled.
+    /// Returns the level at which a downgrade holds the cluster; `None` if none is enabled.
+    pub fn downgrade_target(&self) -> Option<FeatureLevel> {
+        FeatureLevel::downgrade_target(self.cluster_version.as_deref()?)
+    }
+
+    /// Whether a downgrade to level 1 is enabled.
     pub fn is_downgrading(&self) -> bool {
-        self.cluster_version.as_deref() == Some(DOWNGRADE_VERSION)
+        self.downgrade_target() == Some(FeatureLevel::One)
     }
 
     /// Returns the index at `revision`, for a reader.

@@ -17,6 +17,8 @@ const ROLE_ADD: u8 = 9;
 const ROLE_DELETE: u8 = 10;
 const ROLE_GRANT_PERMISSION: u8 = 11;
 const ROLE_REVOKE_PERMISSION: u8 = 12;
+const DISCARD_TOKEN_KEY: u8 = 13;
+const USER_SET_PASSWORD: u8 = 14;
 
 pub(super) fn put_change(out: &mut BytesMut, change: &AuthChange) {
     let mut put = |number: u8, fields: &[&[u8]]| {
@@ -30,6 +32,10 @@ pub(super) fn put_change(out: &mut BytesMut, change: &AuthChange) {
         }
         AuthChange::Disable => put(DISABLE, &[]),
         AuthChange::SetTokenKey { token_key } => put(SET_TOKEN_KEY, &[token_key.expose()]),
+        AuthChange::DiscardTokenKey => put(DISCARD_TOKEN_KEY, &[]),
+        AuthChange::UserSetPassword { user, hash } => {
+            put(USER_SET_PASSWORD, &[user.as_bytes(), hash.expose()])
+        }
         AuthChange::UserAdd { user, hash } => {
             put(USER_ADD, &[user.as_bytes()]);
             put_optional(out, hash.as_ref());
@@ -72,6 +78,11 @@ impl Input {
             DISABLE => AuthChange::Disable,
             SET_TOKEN_KEY => AuthChange::SetTokenKey {
                 token_key: self.secret()?,
+            },
+            DISCARD_TOKEN_KEY => AuthChange::DiscardTokenKey,
+            USER_SET_PASSWORD => AuthChange::UserSetPassword {
+                user: self.text()?,
+                hash: self.secret()?,
             },
             USER_ADD => AuthChange::UserAdd {
                 user: self.text()?,

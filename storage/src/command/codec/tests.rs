@@ -230,6 +230,11 @@ fn auth_commands_read_back_and_report_the_kind_inside_the_wrapper() {
             token_key: Some(secret()),
         },
         AuthChange::Disable,
+        AuthChange::DiscardTokenKey,
+        AuthChange::UserSetPassword {
+            user: name(),
+            hash: secret(),
+        },
         AuthChange::SetTokenKey { token_key: secret() },
         AuthChange::UserAdd {
             user: name(),

@@ -68,7 +68,7 @@ impl State {
                 id,
                 expiry_term: None,
             } => self.authorize_lease(actor, *id),
-            Command::Auth(change) if matches!(**change, AuthChange::SetTokenKey { .. }) => Ok(()),
+            Command::Auth(change) if change.is_about_token_key() => Ok(()),
             Command::Auth(_) => auth.check_root(actor),
             Command::AsUser { command, .. } => self.authorize(actor, command),
             Command::LeaseRevoke { .. }
@@ -95,11 +95,21 @@ impl State {
     }
 
     pub(super) fn change_auth(&mut self, change: AuthChange) -> Result<Applied, Rejected> {
-        if self.feature_level < FeatureLevel::Two || self.is_downgrading() {
+        // At level 3 the key can be missing at any time, and a downgrade cannot be cancelled without a login.
+        let is_exempt = self.feature_level >= FeatureLevel::Three && change.is_about_token_key();
+        if self.feature_level < change.feature_level() || (self.is_downgrading() && !is_exempt) {
             return Err(Rejected::FeatureLevel);
         }
         self.set_auth(self.auth.with(change)?);
         Ok(Applied::Done)
+    }
+
+    /// Voids all simple tokens, and what any copy of the state knows of their key. Apply cannot draw a new key, so the
+    /// next login does.
+    pub(in crate::store) fn discard_token_key(&mut self) {
+        if self.auth.token_key().is_some() {
+            self.set_auth(self.auth.without_token_key());
+        }
     }
 
     pub(super) fn set_auth(&mut self, auth: Auth) {

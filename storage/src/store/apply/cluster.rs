@@ -53,7 +53,8 @@ impl State {
 
     /// The direction is checked here, because a proposal can commit after the downgrade has begun or ended.
     pub(super) fn set_feature_level(&mut self, level: FeatureLevel) -> Result<Applied, Rejected> {
-        if level != self.feature_level && (level < self.feature_level) != self.is_downgrading() {
+        let target = self.downgrade_target().unwrap_or(FeatureLevel::MAX);
+        if !(self.feature_level.min(target)..=self.feature_level.max(target)).contains(&level) {
             return Err(Rejected::FeatureLevel);
         }
         if level < FeatureLevel::Two {
@@ -62,6 +63,10 @@ impl State {
             }
             // Level 1 has no place for the auth revision.
             self.set_auth(Auth::default());
+        }
+        // The kind of token changes here. Members that were removed below level 3 still have the key.
+        if (level >= FeatureLevel::Three) != (self.feature_level >= FeatureLevel::Three) {
+            self.discard_token_key();
         }
         self.hash.replace_feature_level(self.feature_level, level);
         self.feature_level = level;
@@ -75,8 +80,9 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+    use crate::auth::{AuthChange, ROOT, Secret};
     use crate::command::{Command, CommandId, Proposal};
-    use crate::feature_level::DOWNGRADE_VERSION;
+    use crate::feature_level::{DOWNGRADE_VERSION, DOWNGRADE_VERSION_OF_LEVEL_2};
     use crate::member::MemberRecord;
     use crate::store::tests::{Fixture, put};
     use crate::tables::schema::meta;
@@ -124,6 +130,91 @@ mod tests {
     }
 
     #[test]
+    fn a_downgrade_to_level_2_holds_the_level_there_from_both_sides() {
+        let mut fixture = Fixture::new();
+        fixture.run(version(DOWNGRADE_VERSION_OF_LEVEL_2)).unwrap();
+        assert_eq!(fixture.run(set(FeatureLevel::Three)), Err(Rejected::FeatureLevel));
+        // Release 0.2.0 applies these two in the same way.
+        fixture.run(set(FeatureLevel::Two)).unwrap();
+        assert_eq!(fixture.run(set(FeatureLevel::One)), Err(Rejected::FeatureLevel));
+
+        fixture.run(version("3.7.0")).unwrap();
+        fixture.run(set(FeatureLevel::Three)).unwrap();
+        let raised = fixture.store.applied().map(|at| at.index);
+        assert_eq!(fixture.run(set(FeatureLevel::Two)), Err(Rejected::FeatureLevel));
+        assert_eq!(
+            fixture.store.reader().newest_entry_above(FeatureLevel::Two),
+            raised
+        );
+        let (mut fixture, format) = reopen(fixture);
+        assert_eq!(format, 4);
+
+        fixture.run(version(DOWNGRADE_VERSION_OF_LEVEL_2)).unwrap();
+        fixture.run(set(FeatureLevel::Two)).unwrap();
+        assert_eq!(reopen(fixture).1, 3);
+    }
+
+    fn set_members(fixture: &mut Fixture, ids: &[u64]) {
+        let member = |id: &u64| MemberRecord {
+            id: *id,
+            ..MemberRecord::default()
+        };
+        let (at, members) = (fixture.next(), ids.iter().map(member).collect());
+        fixture.store.apply_membership(at, Bytes::new(), members).unwrap();
+    }
+
+    #[test]
+    fn the_token_key_ends_with_a_removal_at_level_3_and_with_a_change_of_that_level() {
+        let auth = |change| Command::Auth(Box::new(change));
+        let draw = || {
+            let token_key = Secret::new(b"key");
+            auth(AuthChange::SetTokenKey { token_key })
+        };
+        let has_key = |fixture: &Fixture| fixture.store.reader().auth().token_key().is_some();
+        let mut fixture = Fixture::new();
+        set_members(&mut fixture, &[1, 2, 3]);
+        let (user, role) = (ROOT.to_owned(), ROOT.to_owned());
+        for command in [
+            set(FeatureLevel::Two),
+            auth(AuthChange::UserAdd {
+                user: user.clone(),
+                hash: None,
+            }),
+            auth(AuthChange::UserGrantRole { user, role }),
+            auth(AuthChange::Enable { token_key: None }),
+            draw(),
+        ] {
+            fixture.run(command).unwrap();
+        }
+        set_members(&mut fixture, &[1, 2]);
+        let refused = fixture.run(auth(AuthChange::DiscardTokenKey));
+        assert_eq!(refused, Err(Rejected::FeatureLevel));
+        assert!(has_key(&fixture), "level 2 applies what 0.2.0 applies");
+
+        fixture.run(set(FeatureLevel::Three)).unwrap();
+        assert!(!has_key(&fixture));
+        fixture.run(draw()).unwrap();
+        set_members(&mut fixture, &[1, 2, 4]);
+        assert!(has_key(&fixture));
+        set_members(&mut fixture, &[1, 4]);
+        // Opening verifies the state hash.
+        let (mut fixture, _) = reopen(fixture);
+        assert!(!has_key(&fixture));
+
+        fixture.run(version(DOWNGRADE_VERSION)).unwrap();
+        fixture.run(draw()).unwrap();
+        fixture.run(auth(AuthChange::DiscardTokenKey)).unwrap();
+        assert!(!has_key(&fixture));
+
+        fixture.run(draw()).unwrap();
+        fixture.run(version(DOWNGRADE_VERSION_OF_LEVEL_2)).unwrap();
+        fixture.run(set(FeatureLevel::Two)).unwrap();
+        assert!(!has_key(&fixture));
+        fixture.run(draw()).unwrap();
+        assert!(has_key(&fixture));
+    }
+
+    #[test]
     fn level_2_drops_the_session_and_the_commands_of_a_removed_member() {
         let from_2 = |seq| Proposal {
             id: CommandId {
@@ -135,14 +226,8 @@ mod tests {
             command: put("k", "v"),
         };
         let mut fixture = Fixture::new();
-        for ids in [&[1, 2][..], &[1]] {
-            let member = |id: &u64| MemberRecord {
-                id: *id,
-                ..MemberRecord::default()
-            };
-            let (at, members) = (fixture.next(), ids.iter().map(member).collect());
-            fixture.store.apply_membership(at, Bytes::new(), members).unwrap();
-        }
+        set_members(&mut fixture, &[1, 2]);
+        set_members(&mut fixture, &[1]);
         assert!(fixture.admits(from_2(1)), "level 1 applies what 6d19d9b applies");
         fixture.run(put("k", "v")).unwrap();
         let session_bytes = |fixture: &Fixture| fixture.store.shared.state.lock().meta(None).sessions.len();

@@ -57,8 +57,10 @@ impl Applying<'_> {
         effects: &mut Vec<Effect>,
     ) -> Result<(), Fault> {
         let Proposal { id, low, command } = proposal;
-        if command.feature_level() > FeatureLevel::One {
-            self.newest_level_2_entry = Some(self.applied.map_or(0, |applied| applied.index + 1));
+        let level = command.feature_level();
+        if level > FeatureLevel::One {
+            let index = self.applied.map_or(0, |applied| applied.index + 1);
+            self.newest_entries.insert(level, index);
         }
         // M41: a command that was sent again to the next leader happens twice.
         let admitted = self.admit(id, low) || mutant!("M41");

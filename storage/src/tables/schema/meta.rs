@@ -22,10 +22,13 @@ use crate::revision::LogPosition;
 
 /// Newest version of the rows' and records' layout. A database with a higher one is refused. Format 1 had no pieces;
 /// what it wrote is read as it is.
-pub(in crate::tables) const FORMAT_VERSION: u32 = 3;
+pub(in crate::tables) const FORMAT_VERSION: u32 = 4;
 
 /// The version that is written at feature level 1, which release 6d19d9b reads.
 const FORMAT_VERSION_OF_LEVEL_1: u32 = 2;
+
+/// The version that is written at feature level 2, which release 0.2.0 reads.
+const FORMAT_VERSION_OF_LEVEL_2: u32 = 3;
 
 /// Everything but rows and leases that a checkpoint holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,7 +102,8 @@ pub(crate) fn encode(meta: &Meta, counts: Counts) -> Vec<u8> {
     let mut body = Vec::new();
     body.put_u32(match meta.feature_level() {
         FeatureLevel::One => FORMAT_VERSION_OF_LEVEL_1,
-        FeatureLevel::Two => FORMAT_VERSION,
+        FeatureLevel::Two => FORMAT_VERSION_OF_LEVEL_2,
+        FeatureLevel::Three => FORMAT_VERSION,
     });
     counts.encode(&mut body);
     body.put_optional(meta.applied, put_position);
