@@ -29,6 +29,7 @@ const SUBCOMMANDS: &[(&str, Subcommand)] = &[
     ("db-hash", offline_tool),
     ("dev", |arguments| dev::run(&arguments[1..])),
     ("help", help),
+    ("reset-root-password", offline_tool),
     ("snapshot", offline_tool),
     ("status", |arguments| status_command::run(&arguments[1..])),
     ("version", version),

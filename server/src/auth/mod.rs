@@ -2,12 +2,16 @@
 //! state in [`kelson_storage::auth`], and `services/access.rs` connects the two.
 //!
 //! [`policy`] says what each RPC and HTTP route requires. `tokens/` issues and verifies tokens, `passwords.rs` hashes
-//! and verifies passwords off the runtime, and [`audit`] writes the audit log.
+//! and verifies passwords off the runtime, and [`audit`] writes the audit log. [`startup`] makes the changes that a
+//! member's start calls for, among them a [`root_reset`]. [`prompt`] reads a password for the subcommands.
 
 pub mod audit;
 mod passwords;
 mod peer;
 pub mod policy;
+pub mod prompt;
+pub mod root_reset;
+pub mod startup;
 mod tokens;
 
 use std::sync::Arc;
@@ -15,9 +19,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use kelson_storage::auth::{Actor, Auth};
+use kelson_storage::feature_level::FeatureLevel;
 
 use self::audit::AuditLog;
-pub use self::passwords::Passwords;
+pub use self::passwords::{Passwords, hash_password};
 pub use self::peer::Peer;
 pub use self::tokens::{Tokens, new_token_key};
 use crate::config::LogRotation;
@@ -101,10 +106,15 @@ impl Authenticator {
         })
     }
 
-    /// Returns who `credentials` stand for. A token is ignored while auth is disabled.
-    pub fn identify(&self, auth: &Auth, credentials: &Credentials) -> Result<Identity, ClientError> {
+    /// Returns who `credentials` stand for in a cluster at `level`. A token is ignored while auth is disabled.
+    pub fn identify(
+        &self,
+        auth: &Auth,
+        level: FeatureLevel,
+        credentials: &Credentials,
+    ) -> Result<Identity, ClientError> {
         if let Some(token) = credentials.token().filter(|_| auth.is_enabled()) {
-            let identity = self.tokens.verify(auth, token, wall_time());
+            let identity = self.tokens.verify(auth, level, token, wall_time());
             return identity.ok_or(ClientError::InvalidAuthToken);
         }
         let peer = credentials

@@ -41,21 +41,10 @@ impl Passwords {
 
     /// Returns a salted hash in the form that etcd writes.
     pub async fn hash(&self, password: String) -> Result<Secret, ClientError> {
-        if password.len() > PASSWORD_BYTES_MAX {
-            return Err(ClientError::other(
-                Code::Unknown,
-                "bcrypt: password length exceeds 72 bytes",
-            ));
-        }
+        // Before the queue, which would otherwise hold passwords of any size.
+        check_length(&password)?;
         let cost = self.cost;
-        let hashed = self
-            .changes
-            .run(move || bcrypt::hash_with_result(password, cost))
-            .await?;
-        let hash = hashed.map_err(|_| ClientError::other(Code::Internal, "bcrypt: cannot draw a salt"))?;
-        Ok(Secret::new(
-            hash.format_for_version(bcrypt::Version::TwoA).as_bytes(),
-        ))
+        self.changes.run(move || hash_password(&password, cost)).await?
     }
 
     /// Returns whether `password` matches `hash`. Only its first 72 bytes count, because old releases of etcd accepted
@@ -69,6 +58,26 @@ impl Passwords {
         };
         self.logins.run(matches).await
     }
+}
+
+/// Returns a salted hash in the form that etcd writes. It blocks. `cost` must be within 4 to 31.
+pub fn hash_password(password: &str, cost: u32) -> Result<Secret, ClientError> {
+    check_length(password)?;
+    let hash = bcrypt::hash_with_result(password, cost)
+        .map_err(|_| ClientError::other(Code::Internal, "bcrypt: cannot draw a salt"))?;
+    Ok(Secret::new(
+        hash.format_for_version(bcrypt::Version::TwoA).as_bytes(),
+    ))
+}
+
+fn check_length(password: &str) -> Result<(), ClientError> {
+    if password.len() > PASSWORD_BYTES_MAX {
+        return Err(ClientError::other(
+            Code::Unknown,
+            "bcrypt: password length exceeds 72 bytes",
+        ));
+    }
+    Ok(())
 }
 
 impl Lane {

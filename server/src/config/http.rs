@@ -1,4 +1,4 @@
-//! The settings for plain HTTP on the client listeners: the JSON gateway, CORS and the host whitelist.
+//! The settings for plain HTTP on the client listeners: the JSON gateway, the status page, CORS and the host whitelist.
 
 use super::flags::merge::Values;
 
@@ -8,6 +8,8 @@ use super::flags::merge::Values;
 pub struct HttpSettings {
     /// `--enable-grpc-gateway`.
     pub gateway: bool,
+    /// `--enable-status-page`.
+    pub(crate) status_page: bool,
     /// `--cors`.
     pub origins: AllowList,
     /// `--host-whitelist`.
@@ -18,6 +20,7 @@ impl HttpSettings {
     pub(super) fn new(values: &Values) -> Self {
         Self {
             gateway: values.bool("enable-grpc-gateway"),
+            status_page: values.bool("enable-status-page"),
             origins: AllowList::parse(&values.text("cors")),
             hosts: AllowList::parse(&values.text("host-whitelist")),
         }

@@ -134,7 +134,7 @@ impl<G: Grpc> Site<G> {
         self.serve_with(listener, None, Pool::default()).await;
     }
 
-    /// As [`serve`](Self::serve). With `web`, plain HTTP requests pass its access rules and can reach its gateway.
+    /// As [`serve`](Self::serve). With `web`, requests pass its access rules, and plain ones can reach its gateway.
     /// Connections are served by `workers`, if there are any.
     pub(crate) async fn serve_with(self, listener: Listener, web: Option<Arc<Web>>, workers: Pool) {
         let builder = Arc::new(builder(self.http2));
@@ -168,6 +168,13 @@ impl<G: Grpc> Site<G> {
         context: &Arc<HttpContext>,
         request: Request<Incoming>,
     ) -> impl Future<Output = Response<ResponseBody<G::ReplyBody>>> + use<G> {
+        // Before gRPC is told from plain HTTP, because a web page chooses its content type.
+        if let Some(web) = context.web.as_ref().filter(|_| !context.is_secure)
+            && let Some(refusal) = web.refuse_host(&request)
+        {
+            let refusal = refusal.map(|body| EitherBody::Left(SiteBody::Plain(body)));
+            return Either::Right(std::future::ready(refusal).boxed());
+        }
         let is_call = self.endpoints.is_none() || is_grpc(&request);
         match self.grpc.clone().filter(|_| is_call) {
             Some(mut grpc) if !is_endless(request.uri().path()) => Either::Left(
@@ -190,7 +197,7 @@ impl<G: Grpc> Site<G> {
         let request = request.map(|body| RequestBody::new(body, self.tasks.clone(), self.stop.drain.clone()));
         let reply = match (&self.endpoints, &context.web) {
             (Some((_, endpoints)), Some(web)) => {
-                let (response, session) = web.answer(endpoints, context.is_secure, request).await;
+                let (response, session) = web.answer(endpoints, self.grpc.is_some(), request).await;
                 if session.is_some() {
                     *context.session.lock() = session;
                 }

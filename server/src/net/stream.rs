@@ -10,6 +10,7 @@ use tokio_rustls::server::TlsStream;
 use crate::auth::Peer;
 pub use crate::socket::Socket;
 use crate::socket::passed_on;
+use crate::tls;
 
 /// A connection, ready for HTTP.
 #[derive(Debug)]
@@ -32,7 +33,10 @@ impl Stream {
             Socket::Tcp(socket) => socket.peer_addr().ok(),
             Socket::Unix(_) => None,
         };
-        Peer::new(address, certificates.and_then(<[_]>::first).map(AsRef::as_ref))
+        let common_name = certificates
+            .and_then(<[_]>::first)
+            .map(|leaf| tls::common_name_in(leaf));
+        Peer::new(address, common_name.as_deref())
     }
 }
 

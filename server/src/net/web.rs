@@ -18,7 +18,7 @@ pub(crate) struct Web {
 }
 
 impl Web {
-    /// Serves `status_page`, and `gateway` if `settings` enable it.
+    /// Serves `status_page` and `gateway`, each if `settings` enable it.
     pub fn new(settings: HttpSettings, gateway: Gateway, status_page: StatusPage) -> Self {
         Self {
             settings,
@@ -27,18 +27,23 @@ impl Web {
         }
     }
 
-    /// Responds to one request. If the response accepts a WebSocket, the caller must run the session.
+    /// Returns the response to a request without TLS that `--host-whitelist` refuses, be it gRPC or plain HTTP.
+    pub(super) fn refuse_host<B>(&self, request: &Request<B>) -> Option<Reply> {
+        access::refuse_host(&self.settings.hosts, request)
+    }
+
+    /// Responds to one request that has passed [`Self::refuse_host`]. `has_grpc` says whether its listener also serves
+    /// gRPC. If the response accepts a WebSocket, the caller must run the session.
     pub(super) async fn answer(
         &self,
         endpoints: &Endpoints,
-        is_secure: bool,
+        has_grpc: bool,
         request: Request<RequestBody>,
     ) -> (Response<GatewayBody>, Option<Session>) {
-        if !is_secure && let Some(refusal) = access::refuse_host(&self.settings.hosts, &request) {
-            return (refusal.map(gateway::boxed), None);
-        }
-        if status_page::owns(request.uri().path()) {
-            return (self.status_page.answer(request).await.map(gateway::boxed), None);
+        if self.settings.status_page && status_page::owns(request.uri().path()) {
+            let serves_keys = has_grpc || self.settings.gateway;
+            let reply = self.status_page.answer(request, serves_keys).await;
+            return (reply.map(gateway::boxed), None);
         }
         let origin = access::allowed_origin(&self.settings.origins, request.headers());
         let (mut response, session) = if request.method() == Method::OPTIONS {

@@ -1,12 +1,13 @@
-//! The offline tools: `kelson wal-dump` and `kelson db-hash`, which inspect a stopped member's log and state, and
-//! `kelson snapshot`.
+//! The offline tools: `kelson wal-dump` and `kelson db-hash`, which inspect a stopped member's log and state,
+//! `kelson snapshot` and `kelson reset-root-password`.
 //!
 //! They are subcommands of the server, so the tools in a container always match the version that wrote the
 //! data. They read a member through a [`ReadOnlyDisk`]: they run the same recovery as startup, refuse the same data,
-//! and modify nothing. They refuse a running member, which holds its file locks.
+//! and modify neither log nor database. They refuse a running member, which holds its file locks.
 
 mod db_hash;
 mod raft_request;
+mod reset_root;
 mod snapshot;
 mod wal_dump;
 
@@ -72,6 +73,7 @@ struct Flags {
     to_index: Option<u64>,
     revision: i64,
     all: bool,
+    bcrypt_cost: Option<u32>,
 }
 
 /// The data of one member, opened for looking.
@@ -94,6 +96,11 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
             DB_HASH_USAGE,
             &["data-dir", "wal-dir", "to-index", "rev"],
             db_hash::print,
+        ),
+        "reset-root-password" => (
+            reset_root::USAGE,
+            &["data-dir", "wal-dir", "bcrypt-cost"],
+            reset_root::request,
         ),
         "snapshot" => return Some(snapshot::run(&arguments[1..])),
         _ => return None,
@@ -159,6 +166,9 @@ fn read_flags(arguments: &[String], names: &[&str]) -> Result<Result<Flags, Tool
         "from-index" | "to-index" => value.parse::<u64>().map(drop).map_err(|error| error.to_string()),
         "rev" => value.parse::<i64>().map(drop).map_err(|error| error.to_string()),
         "all" => value.parse::<bool>().map(drop).map_err(|error| error.to_string()),
+        "bcrypt-cost" if !matches!(value.parse::<u32>(), Ok(4..=31)) => {
+            Err("not a number from 4 to 31".to_owned())
+        }
         _ => Ok(()),
     };
     let line = parse::parse(arguments, arity, check)?;
@@ -174,6 +184,7 @@ fn read_flags(arguments: &[String], names: &[&str]) -> Result<Result<Flags, Tool
             "from-index" => flags.from_index = value.parse().unwrap_or_default(),
             "to-index" => flags.to_index = value.parse().ok(),
             "rev" => flags.revision = value.parse().unwrap_or_default(),
+            "bcrypt-cost" => flags.bcrypt_cost = value.parse().ok(),
             _ => flags.all = value == "true",
         }
     }

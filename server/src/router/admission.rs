@@ -45,6 +45,13 @@ impl Admission {
         }
     }
 
+    /// Tells the audit log which members `request` changes, with their peer URLs.
+    pub fn describe_members(&mut self, request: &dyn Any, context: &ServiceContext) {
+        if let Some(entry) = &mut self.audit {
+            entry.describe_members(request, || context.node.members());
+        }
+    }
+
     /// Checks the caller, and replaces `context` with one that acts for it.
     pub async fn admit(
         &mut self,
@@ -73,7 +80,7 @@ impl Admission {
         let decide = |auth: &Auth, identity: &Identity| decide(requirement, auth, identity);
         let (actor, decision) = context.judge(&credentials, decide).await;
         if let Some(entry) = &mut self.audit {
-            entry.identify(actor.as_ref(), decision.is_ok());
+            entry.identify(actor.as_ref(), &context.reader().auth(), decision.is_ok());
         }
         match decision {
             Err(error) if requirement == Requirement::Recipe => return Err(error.without_code()),

@@ -36,6 +36,7 @@ use crate::services::{
     ServiceContext, auth, cluster, health, kv, lease, maintenance, reflection, snapshot, watch,
 };
 use crate::status::ClientError;
+use crate::watch::Library;
 
 /// The gRPC service of a member, for any number of connections. Clones share all state.
 #[derive(Clone)]
@@ -89,6 +90,7 @@ where
     async fn request<M: Message + Default + 'static>(&mut self) -> Result<M, ClientError> {
         let request = decode_request(self.encoded_request().await?)?;
         self.admission.describe(&request);
+        self.admission.describe_members(&request, &self.context);
         Ok(request)
     }
 
@@ -256,7 +258,11 @@ where
             Ok(stream_reply(chunks).map(|body| body.holding(reservation)))
         }
 
-        "/etcdserverpb.Watch/Watch" => both_stream!(call, watch::watch, watch_reply),
+        "/etcdserverpb.Watch/Watch" => {
+            let library = Library::of(&call.headers);
+            let watch = |context, requests| watch::watch_of(library, context, requests);
+            both_stream!(call, watch, watch_reply)
+        }
 
         "/etcdserverpb.Lease/LeaseGrant" => unary!(call, lease::grant),
         "/etcdserverpb.Lease/LeaseRevoke" => unary!(call, lease::revoke),

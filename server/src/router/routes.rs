@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use http::request::Parts;
 use kelson_proto::etcdserverpb::AuthenticateRequest;
+use kelson_storage::auth::Actor;
 
 use super::admission::Admission;
 use super::{Router, unknown_path};
@@ -16,12 +17,12 @@ impl Router {
         &self.context
     }
 
-    /// Checks the caller of `request` against the policy's row for its path.
-    pub(crate) async fn admit_route(&self, request: &Parts) -> Result<(), ClientError> {
-        let mut admission = self.begin_route(request)?;
-        let admitted = admission.admit(&mut self.context.clone(), &request.headers).await;
+    /// Checks the caller of `request` against the policy's row for its path. Returns who it is, if it is not anonymous.
+    pub(crate) async fn admit_route(&self, request: &Parts) -> Result<Option<Actor>, ClientError> {
+        let (mut admission, mut context) = (self.begin_route(request)?, self.context.clone());
+        let admitted = admission.admit(&mut context, &request.headers).await;
         admission.finish(admitted.as_ref().err());
-        admitted
+        admitted.map(|()| context.actor().cloned())
     }
 
     /// Runs Authenticate for `request`, and returns the token. Unlike the RPC, a learner serves it too.

@@ -64,20 +64,21 @@ impl ServiceContext {
         decide: impl Fn(&Auth, &Identity) -> Result<(), ClientError>,
     ) -> Verdict {
         let authenticator = &self.shared.authenticator;
-        let attempt = |auth: &Auth| match authenticator.identify(auth, credentials) {
+        let attempt = |auth: &Auth, level| match authenticator.identify(auth, level, credentials) {
             Ok(identity) => {
                 let decision = decide(auth, &identity);
                 (identity.actor, decision)
             }
             Err(error) => (None, Err(error)),
         };
-        let auth = self.reader().auth();
-        let verdict = attempt(&auth);
+        let (auth, level) = self.reader().auth_and_level();
+        let verdict = attempt(&auth, level);
         if verdict.1.is_ok() && !authenticator.suggests_lag(&auth, credentials) {
             return verdict;
         }
         Box::pin(self.try_to_catch_up()).await;
-        attempt(&self.reader().auth())
+        let (auth, level) = self.reader().auth_and_level();
+        attempt(&auth, level)
     }
 
     /// Judges one message of a stream to `rpc`. The audit log gets the `request` if it is denied or `is_notable`.
@@ -101,7 +102,7 @@ impl ServiceContext {
         {
             let mut entry = log.begin(rpc, credentials.peer());
             entry.describe(request);
-            entry.identify(actor.as_ref(), decision.is_ok());
+            entry.identify(actor.as_ref(), &self.reader().auth(), decision.is_ok());
             entry.finish(decision.as_ref().err());
         }
         (actor, decision)

@@ -18,18 +18,31 @@ use super::ServiceContext;
 use super::access::Verdict;
 use crate::auth::Identity;
 use crate::grpc::repeated::RepeatedField;
-use crate::status::ClientError;
-use crate::watch::{WatchRequests, WatchResponses};
+use crate::status::{ClientError, Code};
+use crate::watch::{Client, Library, WatchRequests, WatchResponses, is_denial};
 
 /// Serves one watch stream. When the client closes its side, its watchers go on.
 pub fn watch(
     context: Arc<ServiceContext>,
     requests: impl Stream<Item = Result<pb::WatchRequest, ClientError>> + Send + Unpin + 'static,
 ) -> BoxStream<'static, Result<pb::WatchResponse, ClientError>> {
+    watch_of(Library::Other, context, requests)
+}
+
+/// As [`watch`], for a client that uses `library`.
+pub(crate) fn watch_of(
+    library: Library,
+    context: Arc<ServiceContext>,
+    requests: impl Stream<Item = Result<pb::WatchRequest, ClientError>> + Send + Unpin + 'static,
+) -> BoxStream<'static, Result<pb::WatchResponse, ClientError>> {
     let credentials = context.caller.credentials.as_ref();
     let remote = credentials.and_then(|credentials| credentials.peer()?.address());
-    let (hub, responses) = context.watch_hub.open_stream_from(remote).split();
+    let (hub, responses) = context
+        .watch_hub
+        .open_stream_from(Client { remote, library })
+        .split();
     Box::pin(WatchSession {
+        may_log_in: library == Library::EtcdClient && !context.reader().is_auth_enabled(),
         requests: Some(hand_over(context, requests, hub).boxed()),
         responses,
         ended: false,
@@ -50,12 +63,17 @@ async fn hand_over(
     mut requests: impl Stream<Item = Result<pb::WatchRequest, ClientError>> + Unpin,
     hub: WatchRequests,
 ) -> Result<(), ClientError> {
+    // While auth is disabled a token identifies no user, and the stream stays with the last one that it did identify.
+    let mut user = None;
     while let Some(request) = requests.next().await {
         let handed = match request? {
             pb::WatchRequest {
                 request_union: Some(RequestUnion::CreateRequest(create)),
             } => match Box::pin(judge_create(&context, &create)).await {
-                (actor, Ok(())) => hub.create_as(actor.map(|actor| actor.name), create).await,
+                (actor, Ok(())) => {
+                    user = actor.map(|actor| actor.name).or(user);
+                    hub.create_as(user.clone(), create).await
+                }
                 (_, Err(error)) => hub.deny_create(create, cancel_reason(&error)).await,
             },
             other => hub.request(other).await,
@@ -95,6 +113,9 @@ struct WatchSession {
     /// None once the client has closed its side.
     requests: Option<BoxFuture<'static, Result<(), ClientError>>>,
     responses: WatchResponses,
+    /// Whether the client may have a password that it could not use, because auth was disabled when it opened the stream.
+    /// A denial then ends the stream with Unavailable, so that the client logs in and resumes all its watchers.
+    may_log_in: bool,
     ended: bool,
 }
 
@@ -123,6 +144,12 @@ impl Stream for WatchSession {
             Some(error) => error,
             None => match self.responses.poll_next_unpin(cx) {
                 Poll::Pending => return Poll::Pending,
+                Poll::Ready(Some(response)) if self.may_log_in && is_denial(&response.cancel_reason) => {
+                    ClientError::other(
+                        Code::Unavailable,
+                        "etcdserver: auth has been enabled; open a new watch stream",
+                    )
+                }
                 Poll::Ready(Some(response)) => return Poll::Ready(Some(Ok(response))),
                 // The hub ends streams only when the member stops.
                 Poll::Ready(None) => ClientError::Stopped,

@@ -100,7 +100,8 @@ async fn exchange(
             " (--user or --cert must name a user with the root role)"
         }
         StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED => {
-            " (the status page is on Kelson's client URLs, or on its --listen-client-http-urls)"
+            " (the status page is on Kelson's client URLs, or on its --listen-client-http-urls, unless \
+             --enable-status-page is false)"
         }
         _ => "",
     };

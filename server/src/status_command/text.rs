@@ -7,16 +7,18 @@ const POINTS_SHOWN: usize = 30;
 
 /// Returns the report as sections of aligned columns.
 pub(super) fn render(report: &Report) -> String {
-    let sections = [
-        summary(report),
-        members(report),
-        requests(&report.requests),
-        breakdown(&report.keys, "KEYS"),
-        breakdown(&report.writes, &format!("WRITES IN {} s", report.writes_seconds)),
-        watchers(report),
-        slow_requests(report),
-    ];
-    sections.map(|rows| table(&rows)).join("\n")
+    let mut sections = vec![summary(report), members(report), requests(&report.requests)];
+    if report.keys_hidden {
+        let note = "Key names are hidden, because this URL serves no keys.";
+        sections.push(vec![vec![note.to_owned()]]);
+    } else {
+        sections.extend([
+            breakdown(&report.keys, "KEYS"),
+            breakdown(&report.writes, &format!("WRITES IN {} s", report.writes_seconds)),
+        ]);
+    }
+    sections.extend([watchers(report), slow_requests(report)]);
+    sections.iter().map(table).collect::<Vec<_>>().join("\n")
 }
 
 /// Escapes all that is not printable ASCII, so that a server's text cannot control the terminal.

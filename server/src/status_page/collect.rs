@@ -59,6 +59,7 @@ pub(super) async fn report(context: &ServiceContext, history: &History, prefix: 
         },
         backup: backup(context),
         requests: history.points(),
+        keys_hidden: false,
         keys: breakdown(prefix, KEY_ROWS_MAX, |row| row.bytes, |prefix| view.usage(prefix)),
         writes: breakdown(
             prefix,

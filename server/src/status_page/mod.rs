@@ -30,7 +30,7 @@ use serde::Serialize;
 
 use self::history::History;
 use self::report::{Failure, Login, Session};
-use crate::auth::policy;
+use crate::auth::{Peer, policy};
 use crate::http::query::Query;
 use crate::http::{Reply, not_found, reply};
 use crate::key_text;
@@ -107,8 +107,9 @@ impl StatusPage {
         (Self { router, history }, sampling)
     }
 
-    /// Responds to a request for a path that the page [`owns`].
-    pub async fn answer<B>(&self, request: Request<B>) -> Reply
+    /// Responds to a request for a path that the page [`owns`]. `serves_keys` says whether the request's listener
+    /// also serves the KV API, by gRPC or by the gateway.
+    pub async fn answer<B>(&self, request: Request<B>, serves_keys: bool) -> Reply
     where
         B: Body<Data = Bytes, Error: std::error::Error + Send + Sync + 'static>,
     {
@@ -121,7 +122,7 @@ impl StatusPage {
                 let refusal = failure(StatusCode::METHOD_NOT_ALLOWED, "method not allowed");
                 with_header(refusal, header::ALLOW, method)
             }
-            REPORT_PATH => self.report(&request).await,
+            REPORT_PATH => self.report(&request, serves_keys).await,
             LOGIN_PATH => self.log_in(&request, body).await,
             "/status/" => {
                 let mut redirect = with_header(Reply::default(), header::LOCATION, "../status");
@@ -141,14 +142,21 @@ impl StatusPage {
         response
     }
 
-    async fn report(&self, request: &Parts) -> Reply {
-        if let Err(error) = self.router.admit_route(request).await {
-            return refusal(&error);
-        }
+    async fn report(&self, request: &Parts, serves_keys: bool) -> Reply {
+        let is_identified = match self.router.admit_route(request).await {
+            Ok(actor) => actor.is_some(),
+            Err(error) => return refusal(&error),
+        };
+        let peer = request.extensions.get::<Arc<Peer>>();
+        // A listener for probes and metrics is often open to more hosts than the one for keys.
+        let shows_keys = serves_keys || is_identified || peer.is_some_and(|peer| peer.has_certificate());
         let query = Query::parse(request.uri.query().unwrap_or_default());
         match key_text::unescape(query.first("prefix")) {
             Some(prefix) if prefix.len() <= PREFIX_BYTES_MAX => {
-                let report = collect::report(self.router.context(), &self.history, &prefix).await;
+                let mut report = collect::report(self.router.context(), &self.history, &prefix).await;
+                if !shows_keys {
+                    report.hide_keys();
+                }
                 json(StatusCode::OK, &report)
             }
             Some(_) => failure(

@@ -26,11 +26,29 @@ pub struct Report {
     pub database: Database,
     pub backup: Backup,
     pub requests: Vec<Point>,
+    /// Whether [`Report::hide_keys`] was applied. Release 0.2.0 does not send it.
+    #[serde(default)]
+    pub keys_hidden: bool,
     pub keys: Breakdown,
     pub writes: Breakdown,
     pub writes_seconds: u64,
     pub watchers: Watchers,
     pub slow_requests: SlowRequests,
+}
+
+impl Report {
+    /// Removes all that names a key. The counts below the prefix go too, because they would let a client spell out a name.
+    pub fn hide_keys(&mut self) {
+        self.keys_hidden = true;
+        (self.keys, self.writes) = Default::default();
+        for watcher in &mut self.watchers.slowest {
+            watcher.range.clear();
+        }
+        for request in &mut self.slow_requests.recent {
+            request.content.clear();
+            request.error = None;
+        }
+    }
 }
 
 /// Something that needs an operator's attention.

@@ -5,13 +5,14 @@
 //!
 //! Every handshake verifies the whole chain at the current time. `trust.rs` decides: it gives webpki the copies
 //! that `normalize.rs` makes, and adds the checks of `issuer.rs`, `constraints.rs` and `revocation.rs`. `san.rs`
-//! matches a certificate to a host name or to the remote address.
+//! matches a certificate to a host name or to the remote address, and `name.rs` decodes its subject.
 
 mod bundle;
 mod certificate;
 mod constraints;
 mod issuer;
 mod key_pair;
+mod name;
 mod normalize;
 pub mod peers;
 mod refusal;
@@ -36,6 +37,7 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use self::key_pair::ReloadedPair;
+pub(crate) use self::name::common_name_in;
 // Also the path of release 6d19d9b.
 pub use self::rejections::{Endpoint, Rejections};
 use self::reload::Reloaded;

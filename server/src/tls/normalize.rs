@@ -8,6 +8,7 @@
 //!   version 1 certificate still cannot issue.
 //! * Extensions that restrict nothing are left out: an extended key usage with `anyExtendedKeyUsage`, and the
 //!   policy extensions unless they require an explicit policy.
+//! * A time before 1970, which webpki cannot represent, is the start of 1970.
 //! * URIs and email addresses are left out of the alternative names. `constraints.rs` checks those of the original.
 //!
 //! webpki still builds the chain and checks dates, purposes, constraints and signatures. [`OverOriginal`] makes it
@@ -35,6 +36,10 @@ const VERSION_3: &[u8] = &[VERSION_TAG, 0x03, 0x02, 0x01, 0x02];
 const HIDDEN_NAME_TAGS: [u8; 2] = [0x81, 0x86];
 /// The fields that are copied: serial number, signature algorithm, issuer, validity, subject and key.
 const COPIED_FIELDS: usize = 6;
+/// The place of the validity among the version and the copied fields.
+const VALIDITY_FIELD: usize = 4;
+/// The start of 1970 as a `UTCTime`.
+const UNIX_EPOCH: &[u8] = b"\x17\x0d700101000000Z";
 
 /// The place of a certificate in a chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +71,17 @@ impl<'a> Normalized<'a> {
             .into_iter()
             .chain(fields.take(COPIED_FIELDS))
             .collect();
+        let validity = body.get_mut(VALIDITY_FIELD);
+        let validity = validity.ok_or_else(|| Refusal::unreadable("it has no validity"))?;
+        let mut times = elements(validity)?;
+        let period = certificate.validity();
+        for (time, parsed) in times.iter_mut().zip([period.not_before, period.not_after]) {
+            if parsed.timestamp() < 0 {
+                *time = UNIX_EPOCH;
+            }
+        }
+        let times = encode(SEQUENCE, &times);
+        *validity = &times;
 
         let mut extensions = Vec::new();
         if certificate.version() != X509Version::V3 && !certificate.extensions().is_empty() {

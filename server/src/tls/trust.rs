@@ -14,9 +14,10 @@ use super::bundle::Bundle;
 use super::certificate::{check_key, name_of, parse};
 use super::constraints;
 use super::issuer::{self, Role};
+use super::name::Name;
 use super::normalize::{Normalized, OverOriginal};
 use super::refusal::{Defect, Refusal};
-use super::revocation::{Crl, CrlFile};
+use super::revocation::{CrlFile, Lists};
 use super::san::Names;
 use crate::config::tls::TlsSettings;
 
@@ -51,12 +52,17 @@ impl Trust {
         &self.algorithms
     }
 
-    /// Accepts a leaf that is in `bundle` or has a valid chain to it, if nothing presented is revoked and its name
-    /// is allowed.
+    /// Accepts a leaf that is in `bundle` or has a valid chain to it, if nothing presented is revoked or has a
+    /// malformed name, and its own name is allowed.
     pub(super) fn verify(&self, bundle: &Bundle, presented: Presented<'_>) -> Result<(), Error> {
         let revoked = self.revoked.as_ref().map(CrlFile::current).transpose()?;
         let leaf = parse(presented.leaf)?;
         check_key(&leaf)?;
+        let intermediates = presented.intermediates.iter().filter_map(|der| parse(der).ok());
+        for certificate in once(leaf.clone()).chain(intermediates) {
+            Name::of(certificate.subject())?;
+            Name::of(certificate.issuer())?;
+        }
         if bundle.certificates.contains(presented.leaf) {
             issuer::check_trusted(&leaf, presented.role, presented.now)
                 .map_err(|defect| blame(&leaf, defect))?;
@@ -80,7 +86,7 @@ impl Trust {
         &self,
         bundle: &Bundle,
         presented: Presented<'_>,
-        revoked: Option<&Crl>,
+        revoked: Option<&Lists>,
     ) -> Result<(), Error> {
         let chain = Normalized::chain(presented.leaf, presented.intermediates)?;
         let intermediates: Vec<_> = chain[1..].iter().map(|copy| copy.der.clone()).collect();
@@ -120,7 +126,7 @@ fn check_chain(
     bundle: &Bundle,
     chain: &VerifiedPath<'_>,
     copies: &[Normalized<'_>],
-    revoked: Option<&Crl>,
+    revoked: Option<&Lists>,
     Presented { leaf, role, now, .. }: Presented<'_>,
 ) -> Result<(), Refusal> {
     let mut below = vec![parse(leaf)?];
@@ -201,10 +207,9 @@ impl Allowed {
         Ok(match self {
             Self::Everyone => true,
             Self::CommonNames(names) => {
-                // Of several common names, Go keeps the last.
-                let name = leaf.subject().iter_common_name().last();
-                let name = name.and_then(|name| name.as_str().ok());
-                name.is_some_and(|name| names.iter().any(|allowed| allowed == name))
+                let subject = Name::of(leaf.subject())?;
+                let name = subject.common_name();
+                !name.is_empty() && names.iter().any(|allowed| allowed == name)
             }
             Self::Hostnames(hosts) => {
                 let names = Names::of(leaf)?;

@@ -9,7 +9,6 @@
 //! synced watcher, every matching event from its start revision to `next - 1` has been queued.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use kelson_proto::etcdserverpb::watch_create_request::FilterType;
@@ -20,6 +19,7 @@ use kelson_storage::cover;
 use kelson_storage::mutant;
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::client::Client;
 use super::index::GroupIndex;
 use super::permissions;
 use super::range::{EmptyRange, WatchedRange};
@@ -81,8 +81,7 @@ pub(super) struct StreamState {
     pub(super) send_queue: Arc<SendQueue>,
     /// Whose permissions the watchers have; `None`: anonymous.
     pub(super) actor: Option<Actor>,
-    /// The client's address, for display.
-    pub(super) remote: Option<SocketAddr>,
+    pub(super) client: Client,
     pub(super) watchers: BTreeMap<i64, Slot>,
     /// The first candidate for an automatically assigned watch id. It never decreases.
     next_id: i64,
@@ -139,7 +138,7 @@ impl Hub {
         let state = StreamState {
             send_queue,
             actor: None,
-            remote: None,
+            client: Client::default(),
             watchers: BTreeMap::new(),
             next_id: 0,
             unsynced: BTreeSet::new(),
@@ -147,6 +146,13 @@ impl Hub {
         };
         let former = self.streams.insert(stream, state);
         assert!(former.is_none(), "stream id {stream} used twice");
+    }
+
+    /// Records who has opened `stream`.
+    pub(crate) fn set_client(&mut self, stream: StreamId, client: Client) {
+        if let Some(state) = self.streams.get_mut(&stream) {
+            state.client = client;
+        }
     }
 
     /// Removes a stream and all its watchers.
@@ -208,11 +214,28 @@ impl Hub {
             created: true,
             ..WatchResponse::default()
         };
+        let is_proxied = state.client.is_proxy(create.prev_kv, create.progress_notify);
+        let start = u64::try_from(create.start_revision)
+            .ok()
+            .filter(|start| *start > 0);
         match state.admit(create, denied, &self.auth) {
             Ok((id, create)) => {
                 reply.watch_id = id;
                 push(&send_queue, reply, false, permit);
                 self.register(stream, id, create, current);
+            }
+            // The proxy would drop the refusal, and leave its clients waiting.
+            Err(reason) if is_proxied && permissions::is_denial(&reason) => {
+                reply.watch_id = state.next_free_id();
+                let mut cancellation = WatchResponse {
+                    created: false,
+                    canceled: true,
+                    cancel_reason: reason,
+                    ..reply.clone()
+                };
+                permissions::pass_through_proxy(&mut cancellation, start.unwrap_or(current + 1));
+                push(&send_queue, reply, false, None);
+                push(&send_queue, cancellation, false, permit);
             }
             Err(reason) => {
                 reply.watch_id = NO_WATCHER;
@@ -272,16 +295,26 @@ impl Hub {
         let Some(slot) = state.watchers.remove(&id) else {
             return;
         };
-        let send_queue = state.send_queue.clone();
+        let (send_queue, client) = (state.send_queue.clone(), state.client);
+        let watcher = self.watchers.at(slot);
+        let is_proxied = client.is_proxy(watcher.prev_kv, watcher.progress_notify);
+        let first_missing = match watcher.place {
+            Place::Synced { floor } => Some(floor.max(self.next)),
+            Place::Unsynced { position, .. } => Some(position),
+            Place::Ended => None,
+        };
         self.leave_groups(slot);
         self.watchers.remove(slot);
-        let reply = WatchResponse {
+        let mut reply = WatchResponse {
             header: Some(header(self.identity, current, present.term)),
             watch_id: id,
             canceled: true,
             cancel_reason: reason.to_owned(),
             ..WatchResponse::default()
         };
+        if let Some(revision) = first_missing.filter(|_| is_proxied && permissions::is_denial(reason)) {
+            permissions::pass_through_proxy(&mut reply, revision);
+        }
         push(&send_queue, reply, false, permit);
     }
 
@@ -435,16 +468,20 @@ impl StreamState {
     /// watcher would be indistinguishable from responses to all watchers, so it is rejected as a duplicate.
     fn assign_id(&mut self, asked: i64) -> Result<i64, String> {
         if asked == 0 {
-            while self.watchers.contains_key(&self.next_id) {
-                self.next_id += 1;
-            }
-            self.next_id += 1;
-            return Ok(self.next_id - 1);
+            return Ok(self.next_free_id());
         }
         if asked == NO_WATCHER || self.watchers.contains_key(&asked) {
             return Err(REASON_DUPLICATE_ID.to_owned());
         }
         Ok(asked)
+    }
+
+    fn next_free_id(&mut self) -> i64 {
+        while self.watchers.contains_key(&self.next_id) {
+            self.next_id += 1;
+        }
+        self.next_id += 1;
+        self.next_id - 1
     }
 }
 

@@ -12,9 +12,11 @@
 //! history until it has caught up. Apply never waits for a watcher.
 //!
 //! `hub.rs`, `synced.rs` and `unsynced.rs` are the state machine, which `task.rs` drives. `stream.rs` is a
-//! client's handle. `permissions.rs` cancels watchers that lose their permission. `index.rs` finds the watchers of a key, and `encode.rs` encodes an event once for all of
+//! client's handle. `permissions.rs` cancels watchers that lose their permission, in the form that `client.rs` says
+//! their client understands. `index.rs` finds the watchers of a key, and `encode.rs` encodes an event once for all of
 //! them. `slow.rs` describes unsynced watchers for the status page.
 
+mod client;
 mod encode;
 mod fragment;
 mod hub;
@@ -34,7 +36,6 @@ mod tests;
 mod unsynced;
 mod watchers;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -44,7 +45,9 @@ use kelson_raft::node::Node;
 use kelson_storage::error::Fault;
 use tokio::sync::{mpsc, oneshot, watch};
 
+pub(crate) use self::client::{Client, Library};
 use self::hub::Identity;
+pub(crate) use self::permissions::is_denial;
 pub(crate) use self::slow::SlowWatcher;
 use self::stream::Message;
 pub use self::stream::{WatchRequestError, WatchRequests, WatchResponses, WatchStream};
@@ -161,15 +164,15 @@ impl WatchHub {
 
     /// Opens a stream for one client.
     pub fn open_stream(&self) -> WatchStream {
-        self.open_stream_from(None)
+        self.open_stream_from(Client::default())
     }
 
-    /// Opens a stream for the client at `remote`.
-    pub(crate) fn open_stream_from(&self, remote: Option<SocketAddr>) -> WatchStream {
+    /// Opens a stream for `client`.
+    pub(crate) fn open_stream_from(&self, client: Client) -> WatchStream {
         let id = self.next_stream.fetch_add(1, Ordering::Relaxed);
         WatchStream::open(
             id,
-            remote,
+            client,
             self.messages.clone(),
             self.fragment_bytes,
             self.pending_events.clone(),

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use kelson_proto::etcdserverpb::WatchResponse;
 use kelson_storage::auth::{Actor, Auth};
 
 use super::hub::{Hub, Present};
@@ -12,6 +13,25 @@ use super::range::WatchedRange;
 
 /// The cancel reason. Source: etcd `rpctypes.ErrGRPCPermissionDenied`.
 const REASON_DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
+
+/// Whether auth is the cause of the cancel reason `reason`. Only such reasons are gRPC errors, as Go prints them.
+pub(crate) fn is_denial(reason: &str) -> bool {
+    reason.starts_with("rpc error: ")
+}
+
+/// Makes the `cancellation` of a watcher of `etcd grpc-proxy` reach the proxy's clients. `first_missing` is the first
+/// revision that the watcher has not received.
+///
+/// The proxy serves all its clients from one stream, under the token of the first, so a denial also hits permitted ones. It
+/// drops a cancellation without a compact revision, which would leave them without events and without an error. And while
+/// one of them keeps the ended watcher, it attaches new watchers to it, unless its last header is ahead of them. A client
+/// cannot rely on that header, because etcd leaves its revision 0 in a compaction's response. Source: `watcher.send`,
+/// `watchBroadcast.add` and `watchBroadcasts.coalesce` in etcd's `server/proxy/grpcproxy`.
+pub(super) fn pass_through_proxy(cancellation: &mut WatchResponse, first_missing: u64) {
+    cancellation.compact_revision = first_missing.cast_signed();
+    // The proxy adds 1.
+    cancellation.header.get_or_insert_default().revision = i64::MAX - 1;
+}
 
 /// Requires READ on all of `range`. The error is the cancel reason.
 pub(super) fn check(auth: &Auth, actor: Option<&Actor>, range: &WatchedRange) -> Result<(), &'static str> {

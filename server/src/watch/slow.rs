@@ -7,7 +7,6 @@ use bytes::Bytes;
 
 use super::hub::Hub;
 use super::range::WatchedRange;
-use super::stream::StreamId;
 
 /// Most watchers that are described.
 const DESCRIBED_MAX: usize = 10;
@@ -29,13 +28,6 @@ pub(crate) struct SlowWatcher {
 }
 
 impl Hub {
-    /// Records where the client of `stream` is.
-    pub(crate) fn set_remote(&mut self, stream: StreamId, remote: Option<SocketAddr>) {
-        if let Some(state) = self.streams.get_mut(&stream) {
-            state.remote = remote;
-        }
-    }
-
     /// Describes the 10 watchers that are furthest behind, in that order.
     pub(crate) fn slowest(&self) -> Vec<SlowWatcher> {
         let described = self.unsynced.by_position().filter_map(|(position, slot)| {
@@ -49,7 +41,7 @@ impl Hub {
                 ),
             };
             Some(SlowWatcher {
-                remote: stream.remote,
+                remote: stream.client.remote,
                 user: stream.actor.as_ref().map(|actor| actor.name.clone()),
                 key,
                 range_end,

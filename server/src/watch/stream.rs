@@ -1,7 +1,6 @@
 //! A client's watch stream as the gRPC service uses it: [`WatchRequests`] in, [`WatchResponses`] out.
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -11,6 +10,7 @@ use kelson_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse
 use kelson_raft::metrics::Gauge;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, mpsc, oneshot};
 
+use super::client::Client;
 use super::fragment;
 use super::send_queue::SendQueue;
 use super::slow::SlowWatcher;
@@ -25,8 +25,8 @@ pub(crate) type StreamId = u64;
 /// A message from a stream to the hub. The channel is unbounded, but a stream has at most
 /// [`STREAM_REQUESTS_MAX`] requests in it, and one of each other message. A status request adds one message.
 pub(crate) enum Message {
-    /// A stream was opened, by a client at this address.
-    Open(StreamId, Arc<SendQueue>, Option<SocketAddr>),
+    /// A stream was opened, by this client.
+    Open(StreamId, Arc<SendQueue>, Client),
     /// A stream was dropped.
     Close(StreamId),
     /// The client sent a request.
@@ -68,13 +68,13 @@ impl WatchStream {
     /// Creates a stream and registers it through the channel `hub`.
     pub(crate) fn open(
         id: StreamId,
-        remote: Option<SocketAddr>,
+        client: Client,
         hub: mpsc::UnboundedSender<Message>,
         fragment_bytes: usize,
         pending_events: Arc<Gauge>,
     ) -> Self {
         let send_queue = Arc::new(SendQueue::new(pending_events));
-        if hub.send(Message::Open(id, send_queue.clone(), remote)).is_err() {
+        if hub.send(Message::Open(id, send_queue.clone(), client)).is_err() {
             send_queue.end();
         }
         Self {

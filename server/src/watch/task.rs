@@ -317,9 +317,9 @@ impl<S: Source> HubTask<S> {
 
     fn on_message(&mut self, message: Message) {
         match message {
-            Message::Open(stream, send_queue, remote) => {
+            Message::Open(stream, send_queue, client) => {
                 self.hub.open(stream, send_queue);
-                self.hub.set_remote(stream, remote);
+                self.hub.set_client(stream, client);
                 self.schedule_progress(stream);
             }
             Message::Close(stream) => self.hub.close(stream),

@@ -10,7 +10,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kelson_storage::auth::Actor;
+use kelson_storage::auth::{Actor, Auth};
+use kelson_storage::member::MemberRecord;
 use serde_json::{Value, json};
 
 use self::targets::Targets;
@@ -51,6 +52,7 @@ impl AuditLog {
             rpc,
             remote: peer.and_then(Peer::address),
             user: None,
+            is_stranger: false,
             targets: Targets::default(),
             decision: "unknown",
             error: None,
@@ -65,6 +67,8 @@ pub struct Entry {
     rpc: &'static str,
     remote: Option<SocketAddr>,
     user: Option<Arc<str>>,
+    /// Whether auth is enabled and has no user of the caller's name, as with a certificate of any common name.
+    is_stranger: bool,
     targets: Targets,
     decision: &'static str,
     error: Option<String>,
@@ -76,8 +80,14 @@ impl Entry {
         self.targets = Targets::of(request);
     }
 
-    /// Records who the caller is, and whether it passed the check at the entrance.
-    pub fn identify(&mut self, actor: Option<&Actor>, is_admitted: bool) {
+    /// Records the member that `request` adds or changes, if it does. `members` lists the present ones.
+    pub fn describe_members(&mut self, request: &dyn Any, members: impl FnOnce() -> Vec<MemberRecord>) {
+        self.targets.add_membership_change(request, members);
+    }
+
+    /// Records who the caller is among the users of `auth`, and whether it passed the check at the entrance.
+    pub fn identify(&mut self, actor: Option<&Actor>, auth: &Auth, is_admitted: bool) {
+        self.is_stranger = auth.is_enabled() && actor.is_some_and(|actor| auth.user(&actor.name).is_none());
         self.user = actor.map(|actor| actor.name.clone());
         if !is_admitted {
             self.decision = "denied";
@@ -93,6 +103,8 @@ impl Entry {
             Some(error) if DENIALS.iter().any(|denial| denial.text() == error.text()) => {
                 self.decision = "denied"
             }
+            // That is how a handler's check for the root role refuses a stranger.
+            Some(ClientError::UserNotFound) if self.is_stranger => self.decision = "denied",
             Some(_) => {}
         }
     }

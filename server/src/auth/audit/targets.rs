@@ -4,6 +4,7 @@ use std::any::Any;
 
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::{v3electionpb as election, v3lockpb as lock};
+use kelson_storage::member::MemberRecord;
 use serde_json::{Value, json};
 
 /// Bytes of a key or name that are logged. A longer one ends in `\...`, which no escaped key does.
@@ -50,9 +51,6 @@ impl Targets {
             pb::LeaseRevokeRequest, lease => targets.id("lease", lease.id.cast_unsigned());
             pb::LeaseKeepAliveRequest, lease => targets.id("lease", lease.id.cast_unsigned());
             pb::LeaseTimeToLiveRequest, lease => targets.id("lease", lease.id.cast_unsigned());
-            pb::MemberRemoveRequest, member => targets.id("member", member.id);
-            pb::MemberUpdateRequest, member => targets.id("member", member.id);
-            pb::MemberPromoteRequest, member => targets.id("member", member.id);
             pb::MoveLeaderRequest, member => targets.id("member", member.target_id);
             lock::LockRequest, lock => targets.keys("lock", &lock.name, &[]);
             lock::UnlockRequest, lock => targets.keys("delete", &lock.key, &[]);
@@ -77,6 +75,35 @@ impl Targets {
             };
         }
         targets
+    }
+
+    /// Adds the member of a request that changes the membership, once for each peer URL: those that the request sets, or
+    /// else those that the member has in `members`.
+    pub fn add_membership_change(&mut self, request: &dyn Any, members: impl FnOnce() -> Vec<MemberRecord>) {
+        let present = |id| {
+            let member = members().into_iter().find(|member| member.id == id);
+            member.map(|member| member.peer_urls).unwrap_or_default()
+        };
+        if let Some(add) = request.downcast_ref::<pb::MemberAddRequest>() {
+            self.member(0, &add.peer_ur_ls);
+        } else if let Some(update) = request.downcast_ref::<pb::MemberUpdateRequest>() {
+            self.member(update.id, &update.peer_ur_ls);
+        } else if let Some(remove) = request.downcast_ref::<pb::MemberRemoveRequest>() {
+            self.member(remove.id, &present(remove.id));
+        } else if let Some(promote) = request.downcast_ref::<pb::MemberPromoteRequest>() {
+            self.member(promote.id, &present(promote.id));
+        }
+    }
+
+    /// `id` is 0 for a member that has none yet.
+    fn member(&mut self, id: u64, peer_urls: &[String]) {
+        if peer_urls.is_empty() {
+            self.id("member", id);
+        }
+        let id = if id == 0 { String::new() } else { format!("{id:x}") };
+        for url in peer_urls {
+            self.add(&[("member", id.as_bytes()), ("peer_url", url.as_bytes())]);
+        }
     }
 
     /// Adds an object with those of `fields` that are not empty.

@@ -1,13 +1,20 @@
 //! JSON Web Tokens with etcd's claims: `username`, `revision` and `exp`.
+//!
+//! A token that a member issues also has the claim `binding`, a digest of the user's password hash. So a login on a clone
+//! that shares the key files gives no access to a cluster with another password. A token without the claim is accepted,
+//! because etcd and external issuers do not know it.
 
 use std::path::Path;
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, digest};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
-use kelson_storage::auth::{Actor, NAME_BYTES_MAX};
+use kelson_storage::auth::{Actor, Auth, NAME_BYTES_MAX, Secret};
 use serde_json::{Value, json};
 
-use super::{Verified, jwt_keys};
+use super::{Verified, jwt_keys, password_hash};
 
 /// The keys of one algorithm. A token of any other is rejected.
 pub(super) struct Jwt {
@@ -35,26 +42,37 @@ impl Jwt {
             verifying,
             validation,
         };
-        let probe = jwt.issue("probe", 0, Duration::ZERO);
-        if jwt.signing.is_some()
-            && probe.is_none_or(|probe| jwt.verify(probe.as_bytes(), Duration::ZERO).is_none())
-        {
+        let probe = jwt.sign(&json!({}));
+        if jwt.signing.is_some() && probe.is_none_or(|probe| jwt.claims(probe.as_bytes()).is_none()) {
             return Err("public and private keys don't match".to_owned());
         }
         Ok(jwt)
     }
 
-    /// Signs a token; `None` without a private key.
-    pub fn issue(&self, name: &str, revision: u64, expires: Duration) -> Option<String> {
-        let claims = json!({ "username": name, "revision": revision, "exp": expires.as_secs() });
-        jsonwebtoken::encode(&Header::new(self.algorithm), &claims, self.signing.as_ref()?).ok()
+    /// Signs a token for the user `name` with the password hash `hash`; `None` without a private key.
+    pub fn issue(&self, name: &str, hash: &Secret, revision: u64, expires: Duration) -> Option<String> {
+        self.sign(&json!({
+            "username": name,
+            "revision": revision,
+            "exp": expires.as_secs(),
+            "binding": binding(hash),
+        }))
     }
 
-    /// Returns the content of a token that is authentic, has etcd's claims and has begun to be valid.
-    pub fn verify(&self, token: &[u8], now: Duration) -> Option<Verified> {
-        let claims: Value = jsonwebtoken::decode(token, &self.verifying, &self.validation)
-            .ok()?
-            .claims;
+    fn sign(&self, claims: &Value) -> Option<String> {
+        jsonwebtoken::encode(&Header::new(self.algorithm), claims, self.signing.as_ref()?).ok()
+    }
+
+    /// Returns the claims of an authentic token.
+    fn claims(&self, token: &[u8]) -> Option<Value> {
+        let decoded = jsonwebtoken::decode(token, &self.verifying, &self.validation);
+        Some(decoded.ok()?.claims)
+    }
+
+    /// Returns the content of a token that is authentic, has etcd's claims, has begun to be valid, and is not bound to
+    /// another password than the one in `auth`.
+    pub fn verify(&self, auth: &Auth, token: &[u8], now: Duration) -> Option<Verified> {
+        let claims = self.claims(token)?;
         let time = |name, absent| match claims.get(name) {
             Some(seconds) => Duration::try_from_secs_f64(seconds.as_f64()?).ok(),
             None => Some(absent),
@@ -62,15 +80,29 @@ impl Jwt {
         let name = claims["username"]
             .as_str()
             .filter(|name| (1..=NAME_BYTES_MAX).contains(&name.len()))?;
+        let hash = match claims.get("binding") {
+            Some(claimed) => Some(
+                password_hash(auth, name)
+                    .filter(|hash| *claimed == binding(hash))?
+                    .clone(),
+            ),
+            None => None,
+        };
         let verified = Verified {
             actor: Actor {
                 name: name.into(),
                 revision: revision_of(&claims)?,
             },
             expires: time("exp", Duration::MAX)?,
+            hash,
         };
         (time("nbf", Duration::ZERO)? <= now).then_some(verified)
     }
+}
+
+/// Returns the claim `binding`. It does not help to guess the password, because the hash has a secret salt of 128 bits.
+fn binding(hash: &Secret) -> String {
+    URL_SAFE_NO_PAD.encode(digest(&SHA256, hash.expose()))
 }
 
 pub(super) fn claimed_revision(token: &[u8]) -> Option<u64> {

@@ -11,7 +11,8 @@ mod tests;
 use std::collections::HashMap;
 use std::time::Duration;
 
-use kelson_storage::auth::{Actor, Auth};
+use kelson_storage::auth::{Actor, Auth, Secret};
+use kelson_storage::feature_level::FeatureLevel;
 use parking_lot::Mutex;
 
 use self::jwt::Jwt;
@@ -20,12 +21,12 @@ use super::Identity;
 use crate::config::auth::{AuthSettings, TokenKind};
 use crate::status::{ClientError, Code};
 
-/// Bytes of remembered tokens: about 50,000 simple ones. A token that does not fit is verified on each use, and its
+/// Bytes of remembered tokens: about 40,000 simple ones. A token that does not fit is verified on each use, and its
 /// use does not extend its life.
 const REMEMBERED_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Bytes that an entry takes besides its token.
-const ENTRY_BYTES: usize = 96;
+const ENTRY_BYTES: usize = 128;
 
 /// Shortest time between two scans for expired entries.
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
@@ -49,10 +50,14 @@ struct Verified {
     actor: Actor,
     /// When it expires, as time since the Unix epoch.
     expires: Duration,
+    /// The password hash that it was issued for; `None` for a JWT that is bound to none.
+    hash: Option<Secret>,
 }
 
 #[derive(Default)]
 struct Remembered {
+    /// The replicated key under which `tokens` were verified, if they are simple ones.
+    key: Option<Secret>,
     tokens: HashMap<Box<[u8]>, Verified>,
     bytes: usize,
     swept: Duration,
@@ -85,14 +90,19 @@ impl Tokens {
         matches!(self.kind, Kind::Simple) && auth.token_key().is_none()
     }
 
-    /// Issues a token for user `name`, whose password has been verified against `auth`.
-    pub fn issue(&self, auth: &Auth, name: &str, now: Duration) -> Result<String, ClientError> {
-        match (&self.kind, auth.token_key(), auth.user(name)) {
-            (Kind::Simple, Some(key), Some(user)) => {
-                Ok(simple::issue(key, name, user.valid_from, now + self.ttl))
-            }
-            (Kind::Jwt(jwt), _, Some(_)) => {
-                jwt.issue(name, auth.revision(), now + self.ttl).ok_or_else(|| {
+    /// Issues a token for user `name`, whose password has been verified against `auth`, in a cluster at `level`.
+    pub fn issue(
+        &self,
+        auth: &Auth,
+        level: FeatureLevel,
+        name: &str,
+        now: Duration,
+    ) -> Result<String, ClientError> {
+        let expires = now + self.ttl;
+        match (&self.kind, password_hash(auth, name)) {
+            (Kind::Simple, _) => simple::issue(auth, level, name, expires).ok_or(ClientError::AuthFailed),
+            (Kind::Jwt(jwt), Some(hash)) => {
+                jwt.issue(name, hash, auth.revision(), expires).ok_or_else(|| {
                     ClientError::other(
                         Code::Unknown,
                         "auth: token signing attempted with verify-only key",
@@ -105,12 +115,20 @@ impl Tokens {
 
     /// Returns who `token` stands for; `None` if it is malformed, forged, expired or void. Each use of a simple token
     /// extends its life on this member.
-    pub(super) fn verify(&self, auth: &Auth, token: &[u8], now: Duration) -> Option<Identity> {
+    pub(super) fn verify(
+        &self,
+        auth: &Auth,
+        level: FeatureLevel,
+        token: &[u8],
+        now: Duration,
+    ) -> Option<Identity> {
         let is_simple = matches!(self.kind, Kind::Simple);
+        let key = auth.token_key().filter(|_| is_simple);
         let accept = |verified: &mut Verified| {
             let Actor { name, revision } = &verified.actor;
-            // A new key comes only with a new `valid_from`, so this also rejects remembered tokens of an old key.
-            let is_void = is_simple && auth.user(name).is_none_or(|user| user.valid_from != *revision);
+            let user = auth.user(name);
+            let is_void = (is_simple && user.is_none_or(|user| user.valid_from != *revision))
+                || (verified.hash.is_some() && user.is_none_or(|user| user.hash != verified.hash));
             if is_void || now >= verified.expires {
                 return None;
             }
@@ -122,16 +140,16 @@ impl Tokens {
                 actor: Some(verified.actor.clone()),
             })
         };
-        if let Some(verified) = self.remembered.lock().tokens.get_mut(token) {
+        if let Some(verified) = self.remembered.lock().under(key).tokens.get_mut(token) {
             return accept(verified);
         }
         let mut verified = match &self.kind {
             Kind::None => None,
-            Kind::Simple => simple::verify(auth.token_key()?, token),
-            Kind::Jwt(jwt) => jwt.verify(token, now),
+            Kind::Simple => simple::verify(auth, level, token),
+            Kind::Jwt(jwt) => jwt.verify(auth, token, now),
         }?;
         let identity = accept(&mut verified)?;
-        self.remembered.lock().insert(token, verified, now);
+        self.remembered.lock().under(key).insert(token, verified, now);
         Some(identity)
     }
 
@@ -145,7 +163,24 @@ impl Tokens {
     }
 }
 
+/// Returns the password hash of user `name`; `None` if that user cannot log in, and so can have no token.
+fn password_hash<'a>(auth: &'a Auth, name: &str) -> Option<&'a Secret> {
+    let hash = auth.user(name)?.hash.as_ref();
+    hash.filter(|hash| !hash.expose().is_empty())
+}
+
 impl Remembered {
+    /// Discards the tokens unless they were verified under `key`. The key also changes with the kind of simple token.
+    fn under(&mut self, key: Option<&Secret>) -> &mut Self {
+        if self.key.as_ref() != key {
+            *self = Self {
+                key: key.cloned(),
+                ..Self::default()
+            };
+        }
+        self
+    }
+
     fn insert(&mut self, token: &[u8], verified: Verified, now: Duration) {
         if now.abs_diff(self.swept) >= SWEEP_EVERY {
             self.swept = now;

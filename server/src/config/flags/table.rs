@@ -265,6 +265,13 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 "Serve the JSON gateway under /v3/.",
             ),
             flag(
+                "enable-status-page",
+                Bool,
+                "true",
+                Served,
+                "Serve the status page and its data under /status. Kelson only.",
+            ),
+            flag(
                 "raft-read-timeout",
                 Duration,
                 "5s",
@@ -589,7 +596,7 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 Text,
                 "*",
                 Served,
-                "Host names accepted in HTTP requests without TLS, comma-separated; '*' or empty: all.",
+                "Host names accepted in HTTP/1 requests without TLS, comma-separated; '*' or empty: all.",
             ),
             flag(
                 "auth-token",

@@ -23,6 +23,9 @@ const COMMANDS: &str = "Usage:
   kelson wal-dump | db-hash
     Inspect the data of a stopped member.
 
+  kelson reset-root-password
+    Set a new password for root through a stopped member.
+
   kelson version | --version
     Show the version.
 

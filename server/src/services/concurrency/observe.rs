@@ -17,14 +17,18 @@ use crate::services::{ServiceContext, kv};
 use crate::status::ClientError;
 use crate::watch::WatchResponses;
 
-/// Tells who leads, from now on. Waits while nobody does; ends when the watch below it ends.
+/// Tells who leads, from now on. Waits while nobody does; ends when the watch below it ends. The first read precedes the
+/// stream, so that a denial is the outcome of the call, which the audit log records.
 pub async fn observe(
     context: Arc<ServiceContext>,
     request: LeaderRequest,
 ) -> Result<BoxStream<'static, Result<LeaderResponse, ClientError>>, ClientError> {
+    let prefix = wait_queue::prefix_of(&request.name);
+    let first_read = kv::range(&context, wait_queue::oldest(&prefix)).await;
     let observer = Observer {
         context,
-        prefix: wait_queue::prefix_of(&request.name),
+        prefix,
+        first_read: Some(first_read.map_err(ClientError::without_code)?),
         followed: None,
         changes: VecDeque::new(),
     };
@@ -42,6 +46,8 @@ pub async fn observe(
 struct Observer {
     context: Arc<ServiceContext>,
     prefix: Bytes,
+    /// The oldest key below the prefix when the call began, until the search for the first leader takes it.
+    first_read: Option<pb::RangeResponse>,
     /// The watch on the key of the present leader; none while looking for one.
     followed: Option<WatchResponses>,
     /// Values of the present leader that have not been told.
@@ -82,7 +88,10 @@ impl Observer {
     }
 
     async fn find_leader(&mut self) -> Result<Option<LeaderResponse>, ClientError> {
-        let read = kv::range(&self.context, wait_queue::oldest(&self.prefix)).await?;
+        let read = match self.first_read.take() {
+            Some(read) => read,
+            None => kv::range(&self.context, wait_queue::oldest(&self.prefix)).await?,
+        };
         let revision = wait_queue::revision_of(read.header.as_ref());
         let Some(encoded) = read.kvs.into_iter().next() else {
             return self.wait_for_leader(revision).await;

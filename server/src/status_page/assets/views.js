@@ -167,7 +167,10 @@ function breakdown(data, field, tone, columns) {
   return html("div", { class: "scroll" }, table("", rows, [["Prefix or key", "wide", label], ...columns]));
 }
 
-export function keys({ keys: data }) {
+const HIDDEN = "Key names are hidden, because this URL serves no keys.";
+
+export function keys({ keys: data, keys_hidden: isHidden }) {
+  if (isHidden) return [heading("Size by prefix", "not shown"), empty(HIDDEN)];
   return [
     heading("Size by prefix", `${plural(data.count, "key")}, ${bytes(data.bytes)} without history`),
     data.count === 0
@@ -179,7 +182,8 @@ export function keys({ keys: data }) {
   ];
 }
 
-export function writes({ writes: data, writes_seconds: span }) {
+export function writes({ writes: data, writes_seconds: span, keys_hidden: isHidden }) {
+  if (isHidden) return [heading("Written most", "not shown"), empty(HIDDEN)];
   return [
     heading("Written most", `whole cluster, sampled over ${seconds(span)}`),
     data.count === 0

@@ -1,0 +1,145 @@
+//! The changes to auth that a member proposes after it has joined its cluster and before it serves clients: a forced
+//! cluster discards its token key, and a [`RootReset`] is carried out.
+//!
+//! Each is retried for as long as there is no quorum, and is safe to repeat after a crash.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use kelson_raft::node::Node;
+use kelson_storage::auth::{Actor, AuthChange, ROOT};
+use kelson_storage::command::Command;
+use kelson_storage::feature_level::FeatureLevel;
+use tracing::{error, info, warn};
+
+use super::root_reset::RootReset;
+use crate::config::Config;
+
+/// Pause before a step is tried again.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Why a step has not been taken.
+enum Failure {
+    /// It may succeed later, or may have succeeded.
+    Transient(String),
+    /// It never will.
+    Final(String),
+}
+
+impl Failure {
+    fn transient(cause: impl ToString) -> Self {
+        Self::Transient(cause.to_string())
+    }
+}
+
+/// Makes the changes that this start calls for. A change that is refused is logged, and does not stop the member.
+pub async fn settle(node: &Node, config: &Config) {
+    if config.membership.force_new_cluster
+        && let Err(cause) = retry(|| discard_token_key(node)).await
+    {
+        warn!(
+            error = cause,
+            "cannot replace the token key, so this cluster and the one that it was forced from accept each other's \
+             tokens; run `etcdctl auth disable` and `etcdctl auth enable`"
+        );
+    }
+    reset_root(node, &config.data_dir).await;
+}
+
+async fn retry<F: Future<Output = Result<(), Failure>>>(step: impl Fn() -> F) -> Result<(), String> {
+    loop {
+        match step().await {
+            Ok(()) => return Ok(()),
+            Err(Failure::Final(cause)) => return Err(cause),
+            Err(Failure::Transient(cause)) => info!(error = cause, "retrying a change to auth at startup"),
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+async fn propose(node: &Node, command: Command) -> Result<(), Failure> {
+    let outcome = node.propose(command).await.map_err(Failure::transient)?;
+    let applied = outcome.result.map(drop);
+    applied.map_err(|rejected| Failure::Final(rejected.to_string()))
+}
+
+/// Discards the key that this cluster shares with the one that it was forced from. Apply does so when a member is
+/// removed, but forcing a cluster of one member removes none.
+async fn discard_token_key(node: &Node) -> Result<(), Failure> {
+    node.read_index().await.map_err(Failure::transient)?;
+    let (auth, level) = node.reader().auth_and_level();
+    if auth.token_key().is_none() {
+        return Ok(());
+    }
+    if level >= FeatureLevel::Three {
+        return propose(node, Command::Auth(Box::new(AuthChange::DiscardTokenKey))).await;
+    }
+    if node.reader().downgrade_target().is_some() || node.members().len() > 1 {
+        return Err(Failure::Final(format!(
+            "the cluster is held at feature level {level}"
+        )));
+    }
+    // A single member is about to raise the level, which discards the key.
+    Err(Failure::transient("waiting for feature level 3"))
+}
+
+/// Carries out the request in `data_dir`, if there is one, and deletes it.
+async fn reset_root(node: &Node, data_dir: &Path) {
+    let path = RootReset::path(data_dir).display().to_string();
+    let outcome = match RootReset::read(data_dir) {
+        Ok(None) => return,
+        Ok(Some(request)) => retry(|| set_password(node, &request)).await,
+        Err(cause) if cause.kind() == io::ErrorKind::InvalidData => Err(cause.to_string()),
+        Err(cause) => {
+            return error!(path, error = %cause, "cannot read the request to reset the root password");
+        }
+    };
+    if let Err(cause) = RootReset::remove(data_dir) {
+        error!(path, error = %cause, "cannot delete the request to reset the root password");
+    }
+    match outcome {
+        Ok(()) => warn!(path, "reset the root password"),
+        Err(cause) => error!(
+            path,
+            error = cause,
+            "refused the request to reset the root password"
+        ),
+    }
+}
+
+async fn set_password(node: &Node, request: &RootReset) -> Result<(), Failure> {
+    let refuse = |cause: &str| Err(Failure::Final(cause.to_owned()));
+    if (request.cluster_id, request.member_id) != (node.cluster_id(), node.id()) {
+        return refuse("it was made for another member");
+    }
+    node.read_index().await.map_err(Failure::transient)?;
+    let (auth, level) = node.reader().auth_and_level();
+    let Some(root) = auth.user(ROOT).filter(|_| auth.is_enabled()) else {
+        return refuse("auth is not enabled; use `etcdctl user passwd root`");
+    };
+    let (user, hash) = (ROOT.to_owned(), request.hash());
+    // Each hash has its own salt, so an earlier attempt with this very request has succeeded.
+    if root.hash.as_ref() == Some(&hash) {
+        return Ok(());
+    }
+    if root.valid_from != request.valid_from {
+        return refuse(
+            "the password has changed since the state that the request was made on; make it again",
+        );
+    }
+    let change = match root.hash {
+        Some(_) => AuthChange::UserChangePassword { user, hash },
+        None => AuthChange::UserSetPassword { user, hash },
+    };
+    if level < change.feature_level() {
+        return refuse("root has no password, and giving it one needs feature level 3");
+    }
+    // Apply rejects credentials from before a password change, so a concurrent change is not overwritten.
+    let actor = Actor {
+        name: ROOT.into(),
+        revision: request.valid_from,
+    };
+    let command = Box::new(Command::Auth(Box::new(change)));
+    propose(node, Command::AsUser { actor, command }).await
+}
