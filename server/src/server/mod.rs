@@ -306,7 +306,10 @@ impl Server {
 
     /// Waits until the cluster knows this member by name; false: told to stop first.
     async fn join(&mut self, host: &mut Host, transport: &dyn Transport) -> Result<bool, ServerError> {
-        let publication = publish::publish(self.node.clone(), self.config.clone());
+        let publication = async {
+            publish::publish(self.node.clone(), self.config.clone()).await;
+            crate::auth::startup::settle(&self.node, &self.config).await;
+        };
         tokio::select! {
             () = publication => Ok(true),
             () = plan::founded_in_vain(&self.config, &self.node, transport), if !self.data_dir.has_joined() => {
@@ -339,8 +342,10 @@ impl Server {
             self.stop.drain.clone(),
         );
         let (status_page, sampling) = StatusPage::start(front.clone());
-        self.service_tasks
-            .spawn(self.stop.drain.clone().run_until_cancelled_owned(sampling));
+        if self.config.http.status_page {
+            self.service_tasks
+                .spawn(self.stop.drain.clone().run_until_cancelled_owned(sampling));
+        }
         let web = Arc::new(Web::new(self.config.http.clone(), gateway, status_page));
         let grpc_site = Site {
             grpc: Some(front),
