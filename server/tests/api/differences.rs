@@ -51,6 +51,8 @@ pub enum Difference {
     GatewayRefusesEarly,
     /// A unary call over WebSocket. etcd waits for the end of its request body, which never comes.
     UnaryOverWebSocket,
+    /// Kelson serves a gRPC call over HTTP/1.1 too.
+    GrpcOverHttp1,
     /// The port and the protocol of members among themselves.
     PeerProtocol,
 }

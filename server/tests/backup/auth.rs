@@ -1,7 +1,15 @@
-//! Users, roles and passwords on their way from etcd to Kelson and back.
+//! Users, roles and passwords on their way from etcd to Kelson and back, and auth as etcd's own programs meet it.
 
-use crate::member::{Member, cluster, start_all};
-use crate::tools::{etcd, etcdutl, kelson, run};
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Child;
+
+use futures::{StreamExt, stream};
+use kelson_proto::etcdserverpb as pb;
+use tonic::transport::Channel;
+
+use crate::member::{Member, cluster, eventually, start_all};
+use crate::tools::{command, etcd, etcdutl, kelson, outcome, run};
 
 fn etcdctl(member: &Member, line: &str) -> Result<String, String> {
     let flags = format!(
@@ -119,4 +127,204 @@ async fn passwords_survive_snapshots_in_both_directions() {
         assert_eq!(check(&restored), expected, "{name}");
         source = restored;
     }
+}
+
+/// One of etcd's programs in the background, killed when it is dropped.
+struct Background {
+    child: Child,
+    output: PathBuf,
+}
+
+impl Background {
+    /// Runs `program` with the words of `line`. Its output goes to the file `name`.
+    fn start(member: &Member, name: &str, program: &str, line: &str) -> Self {
+        let output = member.scratch.join(name);
+        let file = File::create(&output).expect("writable");
+        let mut command = command(&etcd(program), &member.scratch);
+        command.args(line.split_whitespace());
+        command.stdout(file.try_clone().expect("a file")).stderr(file);
+        let child = command.spawn().expect("the program starts");
+        Self { child, output }
+    }
+
+    /// Runs `etcdctl watch` on the keys below `app/`, with `flags`.
+    fn watch(member: &Member, name: &str, endpoint: &str, flags: &str) -> Self {
+        let line = format!("--endpoints {endpoint} --dial-timeout 30s {flags} watch --prefix app/");
+        Self::start(member, name, "etcdctl", &line)
+    }
+
+    fn output(&self) -> String {
+        fs::read_to_string(&self.output).expect("text")
+    }
+
+    /// Puts `value` until this watch prints it, and returns true; or false if the watch ends first.
+    async fn receives(&mut self, member: &Member, value: &str) -> bool {
+        let outcome = eventually(async || {
+            etcdctl(member, &format!("--user root:r00t put app/k {value}")).expect("a put");
+            let has_ended = self.child.try_wait().expect("our own child").is_some();
+            let has_value = self.output().contains(value);
+            (has_value || has_ended).then_some(has_value)
+        });
+        outcome
+            .await
+            .expect("the watch gets neither an event nor an error")
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        let _ = self.child.kill().and_then(|()| self.child.wait());
+    }
+}
+
+/// Watches the keys below `app/` as the user app, like a client that does not cancel a watcher that has ended.
+async fn watch_without_cancelling(address: &str) -> tonic::Streaming<pb::WatchResponse> {
+    let endpoint = Channel::from_shared(format!("http://{address}")).expect("a URL");
+    let channel = endpoint.connect().await.expect("listening");
+    let (name, password) = ("app".into(), "s3cret".into());
+    let mut auth = pb::auth_client::AuthClient::new(channel.clone());
+    let login = auth
+        .authenticate(pb::AuthenticateRequest { name, password })
+        .await;
+    let create = pb::WatchCreateRequest {
+        key: "app/".into(),
+        range_end: "app0".into(),
+        ..Default::default()
+    };
+    let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
+    let mut request =
+        tonic::Request::new(stream::iter([pb::WatchRequest { request_union }]).chain(stream::pending()));
+    let token = login.expect("a login").into_inner().token;
+    request
+        .metadata_mut()
+        .insert("token", token.parse().expect("ASCII"));
+    let responses = pb::watch_client::WatchClient::new(channel).watch(request).await;
+    responses.expect("a stream").into_inner()
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn a_watch_through_the_proxy_gets_events_or_an_error_after_another_users_deletion() {
+    for server in [etcd("etcd"), kelson()] {
+        let scratch = tempfile::tempdir().unwrap();
+        let [mut member] = cluster(scratch.path(), "m");
+        member.start(&server, &["--bcrypt-cost=4"]);
+        member.ready().await;
+        enable(&member);
+        for line in ["user add old:pw", "user grant-role old app"] {
+            etcdctl(&member, &format!("--user root:r00t {line}")).unwrap();
+        }
+        let address = format!("127.0.0.1:{}", kelson_ports::free_ports(1).unwrap()[0]);
+        let line = format!(
+            "grpc-proxy start --endpoints {} --listen-addr {address}",
+            member.client_url
+        );
+        let _proxy = Background::start(&member, "proxy", "etcd", &line);
+        let mut old = Background::watch(&member, "old", &address, "--user old:pw");
+        assert!(old.receives(&member, "first").await);
+        let mut app = Background::watch(&member, "app", &address, "--user app:s3cret");
+        assert!(app.receives(&member, "second").await);
+
+        let _lingering = watch_without_cancelling(&address).await;
+        assert!(app.receives(&member, "coalesced").await);
+
+        etcdctl(&member, "--user root:r00t user delete old").unwrap();
+        // etcd goes on delivering, also to the deleted user.
+        for watch in [&mut old, &mut app] {
+            assert_eq!(watch.receives(&member, "third").await, server != kelson());
+        }
+        // With etcd this watch never begins, because the proxy keeps the deleted user's token.
+        if server == kelson() {
+            let mut again = Background::watch(&member, "again", &address, "--user app:s3cret");
+            for value in ["fourth", "fifth", "sixth"] {
+                assert!(again.receives(&member, value).await, "{}", again.output());
+            }
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn enabling_auth_keeps_the_watch_of_a_permitted_user() {
+    for server in [etcd("etcd"), kelson()] {
+        let scratch = tempfile::tempdir().unwrap();
+        let [mut member] = cluster(scratch.path(), "m");
+        member.start(&server, &["--bcrypt-cost=4"]);
+        member.ready().await;
+        let address = format!("127.0.0.1:{}", kelson_ports::free_ports(1).unwrap()[0]);
+        let line = format!(
+            "grpc-proxy start --endpoints {} --listen-addr {address}",
+            member.client_url
+        );
+        let _proxy = Background::start(&member, "proxy", "etcd", &line);
+        let mut watches = [
+            ("app", &member.client_url, "--user app:s3cret"),
+            ("anonymous", &member.client_url, ""),
+            ("proxied", &address, "--user app:s3cret"),
+        ]
+        .map(|(name, endpoint, flags)| Background::watch(&member, name, endpoint, flags));
+        for watch in &mut watches {
+            assert!(watch.receives(&member, "before").await);
+        }
+        enable(&member);
+        etcdctl(&member, "--user root:r00t put app/k once").unwrap();
+        let [app, others @ ..] = &mut watches;
+        assert!(app.receives(&member, "after").await, "{}", app.output());
+        assert_eq!(app.output().matches("once").count(), 1);
+        // etcd goes on delivering, also to an anonymous client.
+        for watch in others {
+            assert_eq!(watch.receives(&member, "after").await, server != kelson());
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn the_manuals_downgrades_reach_their_levels() {
+    let mut blocks = include_str!("../../../docs/upgrades.md").split("```sh\n").skip(1);
+    let scratch = tempfile::tempdir().unwrap();
+    let [mut member] = cluster(scratch.path(), "m");
+    member.start(&kelson(), &["--bcrypt-cost=4"]);
+    member.ready().await;
+    let reaches = async |level| {
+        let is_there = async || (member.metric("kelson_cluster_feature_level").await == level).then_some(());
+        assert!(eventually(is_there).await.is_some(), "level {level}");
+    };
+    let mut follow = async |level, version| {
+        let (block, _) = blocks.next().unwrap().split_once("```").unwrap();
+        let mut shell = command(Path::new("/bin/sh"), &member.scratch);
+        shell.args(["-euc", block]).env("PATH", etcd(""));
+        shell.envs([
+            ("ETCDCTL_ENDPOINTS", &*member.client_url),
+            ("ETCDCTL_USER", "root:r00t"),
+        ]);
+        outcome(&mut shell).unwrap();
+        reaches(level).await;
+        let status = || etcdctl(&member, "--user root:r00t endpoint status -w fields").unwrap();
+        let expected = format!(r#""StorageVersion" : "{version}""#);
+        assert!(
+            eventually(async || status().contains(&expected).then_some(()))
+                .await
+                .is_some(),
+            "{}",
+            status()
+        );
+        etcdctl(&member, "--user root:r00t downgrade cancel").unwrap();
+        reaches(3).await;
+    };
+    reaches(3).await;
+    enable(&member);
+    follow(2, "0.2.0").await;
+    for line in [
+        "auth disable",
+        "user delete root",
+        "user delete app",
+        "user delete certified",
+        "role delete app",
+        "role delete root",
+    ] {
+        etcdctl(&member, &format!("--user root:r00t {line}")).unwrap();
+    }
+    follow(1, "3.6.0").await;
+    assert!(blocks.next().is_none());
 }

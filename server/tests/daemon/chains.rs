@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use rcgen::{
-    BasicConstraints, CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, GeneralSubtree,
-    IsCa, KeyUsagePurpose, NameConstraints, date_time_ymd,
+    BasicConstraints, CertificateParams, CustomExtension, DnType, DnValue, ExtendedKeyUsagePurpose,
+    GeneralSubtree, IsCa, KeyUsagePurpose, NameConstraints, date_time_ymd,
 };
 use rustls_pki_types::{ServerName, UnixTime};
 use tempfile::TempDir;
@@ -97,6 +97,8 @@ impl Cases {
         cases.add_cas_as_leaves();
         cases.add_extensions(place);
         cases.add_uri_constraints();
+        cases.add_early_dates();
+        cases.add_string_types(place);
         cases
     }
 
@@ -278,6 +280,61 @@ impl Cases {
             ("issued by a leaf with CA:FALSE", no_ca(IsCa::ExplicitNoCa), false),
         ]);
         self.bundle.extend([all_in_one, outdated, pinned]);
+    }
+
+    fn add_early_dates(&mut self) {
+        // Years before 1950 are encoded as GeneralizedTime, and later ones as UTCTime.
+        let since =
+            |year| move |params: &mut CertificateParams| params.not_before = date_time_ymd(year, 1, 1);
+        let root = self.add_root("root since 1950", since(1950), true);
+        let ended = root.leaf(|params| {
+            since(1950)(params);
+            params.not_after = date_time_ymd(1969, 1, 1);
+        });
+        self.chains.extend([
+            ("leaf since 1969", root.leaf(since(1969)), true),
+            ("leaf since the year 1", root.leaf(since(1)), true),
+            (
+                "intermediate since 1900",
+                root.intermediate("old", since(1900)).leaf(sound),
+                true,
+            ),
+            ("leaf until 1969", ended, false),
+        ]);
+    }
+
+    fn add_string_types(&mut self, place: Place) {
+        let with = |kind, value| {
+            self.root
+                .leaf(|params| params.distinguished_name.push(kind, value))
+        };
+        let bmp = |name: &str| {
+            with(
+                DnType::CommonName,
+                DnValue::BmpString(name.try_into().expect("UCS-2")),
+            )
+        };
+        let teletex = DnValue::TeletexString(LEAF_NAME.try_into().expect("ASCII"));
+        let universal = DnValue::UniversalString("unit".try_into().expect("UCS-4"));
+        let chains = [
+            ("allowed name as a BMPString", bmp(LEAF_NAME), true),
+            (
+                "allowed name as a T61String",
+                with(DnType::CommonName, teletex),
+                true,
+            ),
+            (
+                "BMPString with the bytes of the allowed name",
+                bmp("\u{6d65}\u{6d62}\u{6572}"),
+                place == Place::ClientListener,
+            ),
+            (
+                "UniversalString",
+                with(DnType::OrganizationalUnitName, universal),
+                false,
+            ),
+        ];
+        self.chains.extend(chains);
     }
 
     fn add_uri_constraints(&mut self) {
@@ -556,6 +613,33 @@ async fn revoking_an_intermediate_takes_effect_despite_earlier_sessions() {
         }
         cases.root.revoke(&[9], &member.crl);
         assert!(!member.accepts(&presenter).await);
+    }
+}
+
+#[tokio::test]
+async fn every_list_of_a_pem_file_revokes_the_certificates_of_its_issuer() {
+    for place in [Place::ClientListener, Place::PeerListener, Place::Dialling] {
+        let mut cases = Cases::none();
+        let other = cases.add_root("other", sound, true);
+        let unlisted = cases.add_root("without a list", sound, true);
+        let (member, root) = (Member::start(&cases, place).await, &cases.root);
+        let lists = [root.list(&[7]), other.list(&[8]), root.list(&[9])].map(|list| list.pem().unwrap());
+        replace(&member.crl, lists.join("text between the lists\n"));
+        for (issuer, number, expected) in [
+            (root, 7, false),
+            (root, 8, true),
+            (root, 9, false),
+            (&other, 7, true),
+            (&other, 8, false),
+            (&unlisted, 8, false),
+            (&unlisted, 6, true),
+        ] {
+            let presenter = member.presenter(&issuer.leaf(serial(number)));
+            assert_eq!(member.accepts(&presenter).await, expected, "serial {number}");
+        }
+        replace(&member.crl, [&lists[0], &lists[1][..100]].concat());
+        let presenter = member.presenter(&root.leaf(serial(6)));
+        assert!(!member.accepts(&presenter).await, "the second list is truncated");
     }
 }
 

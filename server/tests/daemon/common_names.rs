@@ -4,10 +4,11 @@ use kelson_proto::authpb::UserAddOptions;
 use kelson_proto::etcdserverpb::auth_client::AuthClient;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use kelson_proto::etcdserverpb::{self as pb};
+use rcgen::{DnType, DnValue};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::transport::Channel;
 
-use crate::process::{Daemon, Ports};
+use crate::process::{Daemon, Ports, eventually};
 use crate::secure::{Authority, channel, connector, put, secured, shake_hands};
 
 /// A member under mutual TLS with auth enabled, whose only user is root.
@@ -75,6 +76,37 @@ async fn the_common_name_is_the_user_unless_a_token_or_a_gateway_speaks() {
         let refusal = KvClient::new(root.clone()).range(request).await.unwrap_err();
         assert_eq!(refusal.message(), error);
     }
+}
+
+#[tokio::test]
+async fn a_bmp_string_is_the_name_that_it_spells() {
+    let scratch = tempfile::tempdir().unwrap();
+    let audit = scratch.path().join("audit");
+    let member = Member::start(&[&format!("--audit-log={}", audit.display())]).await;
+    let connect = async |name: &str| {
+        let name = DnValue::BmpString(name.try_into().unwrap());
+        let change =
+            |params: &mut rcgen::CertificateParams| params.distinguished_name.push(DnType::CommonName, name);
+        let pair = member.authority.issue_with("bmp", change);
+        channel(member.ports.client, connector(&member.authority, Some(&pair)))
+            .await
+            .unwrap()
+    };
+    put(&connect("root").await, "k".into()).await.unwrap();
+    // Its bytes are those of "root" in ASCII.
+    let lookalike = connect("\u{726f}\u{6f74}").await;
+    let refusal = put(&lookalike, "k".into()).await.unwrap_err();
+    assert_eq!(refusal.message(), "etcdserver: permission denied");
+
+    let request = pb::AuthUserGetRequest { name: "root".into() };
+    let refusal = AuthClient::new(lookalike).user_get(request).await.unwrap_err();
+    assert_eq!(refusal.message(), "etcdserver: user name not found");
+    eventually("that refusal as a denial in the audit log", async || {
+        let log = std::fs::read_to_string(&audit).unwrap();
+        log.lines()
+            .any(|line| line.contains("UserGet") && line.contains(r#""decision":"denied""#))
+    })
+    .await;
 }
 
 #[tokio::test]

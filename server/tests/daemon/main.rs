@@ -1,5 +1,6 @@
 //! The `kelson` process as service managers, scripts and clients see it: flags, exit codes, ports, signals, data.
 
+mod auth;
 mod chains;
 mod command_line;
 mod common_names;

@@ -146,6 +146,11 @@ impl Certificate {
 
     /// Replaces `file` with this CA's list of the revoked `serials`.
     pub fn revoke(&self, serials: &[u64], file: &Path) {
+        replace(file, self.list(serials).der());
+    }
+
+    /// This CA's list of the revoked `serials`.
+    pub fn list(&self, serials: &[u64]) -> rcgen::CertificateRevocationList {
         let revoked = serials.iter().map(|&serial| RevokedCertParams {
             serial_number: serial.into(),
             revocation_time: date_time_ymd(2020, 1, 1),
@@ -160,10 +165,7 @@ impl Certificate {
             revoked_certs: revoked.collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        replace(
-            file,
-            list.signed_by(&self.as_issuer()).expect("a valid list").der(),
-        );
+        list.signed_by(&self.as_issuer()).expect("a valid list")
     }
 
     fn resolver(&self) -> Arc<SingleCertAndKey> {

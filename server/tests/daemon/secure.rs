@@ -59,7 +59,7 @@ impl Authority {
     }
 
     /// A certificate for 127.0.0.1 and localhost, with `name` as its common name.
-    fn issue_with(&self, name: &str, change: impl FnOnce(&mut CertificateParams)) -> Pair {
+    pub fn issue_with(&self, name: &str, change: impl FnOnce(&mut CertificateParams)) -> Pair {
         let hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
         let mut params = CertificateParams::new(hosts).expect("well made");
         params.distinguished_name.push(DnType::CommonName, name);

@@ -3,6 +3,7 @@
 
 mod fixtures;
 mod level_2;
+mod level_3;
 mod member;
 mod report;
 mod v0_2_0;

@@ -31,6 +31,11 @@ pub struct Member {
 impl Member {
     /// Starts `binary` and waits until it serves. The peer URL differs each time, so ids that stay the same come from the data.
     pub async fn start(binary: &str, data_dir: &Path) -> Self {
+        Self::start_with(binary, data_dir, &[]).await
+    }
+
+    /// As [`Member::start`], with further `flags`.
+    pub async fn start_with(binary: &str, data_dir: &Path, flags: &[&str]) -> Self {
         let ports = kelson_ports::free_ports(2).expect("a machine has free ports");
         let [client, peer] = [0, 1].map(|at| format!("http://127.0.0.1:{}", ports[at]));
         let log = NamedTempFile::new().expect("scratch space is writable");
@@ -42,6 +47,7 @@ impl Member {
             .arg(format!("--advertise-client-urls={client}"))
             .arg(format!("--listen-peer-urls={peer}"))
             .arg(format!("--initial-advertise-peer-urls={peer}"))
+            .args(flags)
             .stdin(Stdio::null())
             .stderr(log.reopen().expect("the log exists"))
             .kill_on_drop(true)

@@ -5,4 +5,5 @@ mod holes;
 mod management;
 mod session;
 mod tokens;
+mod verdicts;
 mod watchers;

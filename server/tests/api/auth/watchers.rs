@@ -1,6 +1,7 @@
 //! Watchers, locks and observers that lose their permission while they wait.
 
 use kelson_proto::authpb::permission::Type;
+use kelson_proto::etcdserverpb::WatchCreateRequest;
 use kelson_proto::v3electionpb::LeaderResponse;
 use kelson_proto::v3lockpb::LockResponse;
 
@@ -8,7 +9,7 @@ use super::session::{LOW_COST, Session, start};
 use crate::differences::Difference;
 use crate::harness::client::between;
 use crate::harness::watching::on_key;
-use crate::harness::{Cluster, Watching, eventually, in_time};
+use crate::harness::{Client, Cluster, Watching, eventually, in_time};
 
 async fn assert_cancelled(watch: &mut Watching, id: i64) {
     let response = watch.next().await;
@@ -53,6 +54,82 @@ async fn enabling_auth_cancels_anonymous_watchers() {
     anonymous.add_user_with_role("root").await;
     anonymous.auth("AuthEnable", ()).await.unwrap();
     assert_cancelled(&mut watch, id).await;
+}
+
+/// The user agent of etcd's Go client and of its proxy. `tests/backup/auth.rs` runs those programs themselves.
+const GO: &str = "grpc-go/1.0.0";
+
+#[tokio::test]
+async fn enabling_auth_makes_etcds_client_open_a_new_stream() {
+    if !Difference::WatchersFollowPermissions.applies() {
+        return;
+    }
+    let cluster = Cluster::fresh(1, &[LOW_COST]).await;
+    let client = Client::with_user_agent(cluster.endpoint(0), GO);
+    let open = || Watching::open_with(&client, Some(("client-api-version", "3.7")));
+    let mut watch = open();
+    watch.created(on_key("k")).await;
+    let anonymous = Session::anonymous(cluster.client(0));
+    anonymous.add_user_with_role("root").await;
+    anonymous.auth("AuthEnable", ()).await.unwrap();
+    let status = watch.next_or_end().await.unwrap().unwrap_err();
+    assert_eq!(status.code(), tonic::Code::Unavailable);
+    // Without a password, the client is refused for good.
+    let response = open().create(on_key("k")).await;
+    assert!(
+        response.cancel_reason.ends_with("user name is empty"),
+        "{response:?}"
+    );
+}
+
+#[tokio::test]
+async fn a_stream_keeps_its_user_while_auth_is_disabled() {
+    let (_cluster, root, user) = start(1, &[]).await;
+    let mut watch = user.watch();
+    watch.created(on_key("a")).await;
+    root.auth("AuthDisable", ()).await.unwrap();
+    watch.created(on_key("b")).await;
+    root.auth("AuthEnable", ()).await.unwrap();
+    let root = root.login("root").await;
+    for key in ["a", "b"] {
+        root.put(key).await.unwrap();
+        assert_eq!(watch.next().await.events.len(), 1, "{key}");
+    }
+}
+
+#[tokio::test]
+async fn only_a_watcher_of_the_proxy_is_denied_with_a_compact_revision() {
+    if !Difference::WatchersFollowPermissions.applies() {
+        return;
+    }
+    let (cluster, root, user) = start(1, &[]).await;
+    let as_proxy = WatchCreateRequest {
+        prev_kv: true,
+        progress_notify: true,
+        ..on_key("r")
+    };
+    let mut direct = user.watch();
+    let mut go = user.on(Client::with_user_agent(cluster.endpoint(0), GO)).watch();
+    direct.created(as_proxy.clone()).await;
+    go.created(on_key("r")).await;
+    let created = go.create(as_proxy.clone()).await;
+    let next_revision = created.header.unwrap().revision + 1;
+    root.revoke("user", "r", "").await.unwrap();
+    let cancelled = async |watch: &mut Watching| {
+        let response = watch.next().await;
+        assert!(
+            response.canceled && response.cancel_reason.ends_with("permission denied"),
+            "{response:?}"
+        );
+        (response.watch_id, response.compact_revision)
+    };
+    assert_eq!(cancelled(&mut direct).await, (0, 0));
+    assert_eq!(cancelled(&mut go).await, (0, 0));
+    assert_eq!(cancelled(&mut go).await, (created.watch_id, next_revision));
+
+    assert!(direct.create(as_proxy.clone()).await.canceled);
+    let id = go.created(as_proxy).await;
+    assert_eq!(cancelled(&mut go).await, (id, next_revision));
 }
 
 #[tokio::test]

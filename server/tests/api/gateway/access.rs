@@ -1,7 +1,9 @@
 //! `--cors`, `--host-whitelist` and `--enable-grpc-gateway`.
 
 use super::client::Connection;
+use crate::differences::Difference;
 use crate::harness::Cluster;
+use crate::harness::membership::unused_url;
 
 const ALLOW_ORIGIN: &str = "access-control-allow-origin";
 
@@ -58,6 +60,14 @@ async fn flags_restrict_origins_and_hosts_and_turn_the_gateway_off() {
             .await;
         assert_eq!(head.status, status, "{host}");
     }
+    // The gRPC message of a put of the key `k`.
+    let (path, put) = ("POST /etcdserverpb.KV/Put", "\0\0\0\0\x03\x0a\x01k");
+    let headers = ["Host: other:1", "Content-Type: application/grpc"];
+    let (head, _) = Connection::open(&cluster)
+        .await
+        .exchange(path, &headers, put)
+        .await;
+    assert_eq!((head.status, cluster.client(0).get("k").await), (421, None));
     let (head, body) = connection.exchange("GET /version", &["Host: other:1"], "").await;
     assert_eq!(head.header("x-content-type-options"), Some("nosniff"));
     assert!(
@@ -66,4 +76,22 @@ async fn flags_restrict_origins_and_hosts_and_turn_the_gateway_off() {
     );
     let (head, body) = connection.exchange("POST /v3/kv/range", &[], "{}").await;
     assert_eq!((head.status, body.as_str()), (404, "404 page not found\n"));
+}
+
+#[tokio::test]
+async fn the_host_whitelist_applies_on_a_listener_for_grpc_alone() {
+    if !Difference::GrpcOverHttp1.applies() {
+        return;
+    }
+    let separate = format!("--listen-client-http-urls={}", unused_url());
+    let cluster = Cluster::fresh(1, &["--host-whitelist=localhost", &separate]).await;
+    for (host, status) in [("Host: other", 421), ("Host: localhost", 200)] {
+        let mut connection = Connection::open(&cluster).await;
+        let headers = [host, "Content-Type: application/grpc"];
+        connection
+            .send("POST /etcdserverpb.KV/Put", &headers, "\0\0\0\0\x03\x0a\x01k")
+            .await;
+        assert_eq!(connection.head().await.status, status);
+        assert_eq!(cluster.client(0).get("k").await.is_some(), status == 200);
+    }
 }

@@ -35,6 +35,14 @@ impl Client {
         }
     }
 
+    /// A client of `endpoint` that calls itself `agent`.
+    pub fn with_user_agent(endpoint: &str, agent: &str) -> Client {
+        let endpoint = Endpoint::from_shared(format!("http://{endpoint}")).expect("host:port is a valid URI");
+        Client {
+            channel: endpoint.user_agent(agent).expect("ASCII").connect_lazy(),
+        }
+    }
+
     pub fn channel(&self) -> Channel {
         self.channel.clone()
     }

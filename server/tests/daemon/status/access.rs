@@ -54,6 +54,79 @@ async fn neither_another_origin_nor_the_metrics_listener_gets_the_page() {
 }
 
 #[tokio::test]
+async fn a_flag_turns_the_page_off() {
+    let member = Member::start(&["--enable-status-page=false"]).await;
+    for path in ["/status", "/status/json", "/status/app.js", "/status/login"] {
+        assert_eq!(get(member.ports.client, path).await.0, 404, "{path}");
+    }
+    assert_eq!(get(member.ports.client, "/health").await.0, 200);
+    assert!(member.command(&[]).await.stderr.contains("--enable-status-page"));
+}
+
+#[tokio::test]
+async fn a_listener_without_keys_names_them_only_to_a_client_with_credentials() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (authority, ports, http) = (Authority::new(scratch.path(), "ca"), Ports::free(), Ports::free());
+    let mut flags = secured(ports, &scratch.path().join("data"), &authority);
+    let [plain, secure] = [("http", http.client), ("https", http.peer)]
+        .map(|(scheme, port)| format!("{scheme}://127.0.0.1:{port}"));
+    flags.push(format!("--listen-client-http-urls={plain},{secure}"));
+    flags.extend(["--enable-grpc-gateway=false", "--bcrypt-cost=4", ALL_SLOW].map(str::to_owned));
+    let mut daemon = Daemon::start(&flags, &[]);
+    daemon.line("ready to serve client requests").await;
+    let pair = authority.issue("client");
+    let grpc = channel(ports.client, connector(&authority, Some(&pair)))
+        .await
+        .unwrap();
+    put(&grpc, b"/invitations/7f3a91", Vec::new()).await;
+
+    for prefix in ["", "/invitations/", "/invitations/7"] {
+        let report = report(http, &format!("?prefix={prefix}")).await;
+        assert!(!report.to_string().contains("invitations"), "{report}");
+        assert_eq!([&report["key_count"], &report["keys"]["count"]], [1, 0]);
+        assert_eq!(report["keys_hidden"], true);
+        assert_eq!(
+            report["slow_requests"]["recent"][0]["rpc"],
+            "/etcdserverpb.KV/Put"
+        );
+    }
+    let status = async |flags: &[&str]| run(&[&["status"], flags].concat(), &[]).await.stdout;
+    assert!(
+        status(&["--endpoints", &plain])
+            .await
+            .contains("Key names are hidden")
+    );
+    let [ca, certificate, key] =
+        [&scratch.path().join("ca.crt"), &pair.certificate, &pair.key].map(|path| path.display().to_string());
+    let certified = [
+        "--endpoints",
+        &secure,
+        "--cacert",
+        &ca,
+        "--cert",
+        &certificate,
+        "--key",
+        &key,
+    ];
+    assert!(status(&certified).await.contains("7f3a91"));
+    enable_auth(&grpc).await;
+    let root = format!("--user=root:{PASSWORD}");
+    assert!(status(&["--endpoints", &plain, &root]).await.contains("7f3a91"));
+}
+
+#[tokio::test]
+async fn a_listener_with_grpc_or_the_gateway_names_keys() {
+    let http = Ports::free();
+    let separate = format!("--listen-client-http-urls=http://127.0.0.1:{}", http.client);
+    for (flag, ports) in [(&*separate, Some(http)), ("--enable-grpc-gateway=false", None)] {
+        let member = Member::start(&[flag]).await;
+        member.put("shown").await;
+        let report = report(ports.unwrap_or(member.ports), "").await;
+        assert_eq!(report["keys"]["rows"][0]["name"], "shown", "{flag}");
+    }
+}
+
+#[tokio::test]
 async fn with_auth_the_data_needs_the_token_of_a_root_user() {
     let member = Member::start(&["--enable-grpc-gateway=false", "--audit-log=SCRATCH/audit"]).await;
     member.put("hidden").await;

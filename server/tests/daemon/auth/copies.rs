@@ -1,0 +1,95 @@
+//! What a copy of a data directory, or the disk of a removed member, can still sign.
+
+use super::*;
+
+#[tokio::test]
+async fn a_clone_signs_nothing_for_a_user_whose_password_has_changed() {
+    let scratch = tempfile::tempdir().unwrap();
+    let key = scratch.path().join("jwt.key");
+    std::fs::write(&key, "secret").unwrap();
+    let jwt = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.display());
+    for (kind, flag) in [("simple", "--auth-token=simple"), ("jwt", &jwt)] {
+        let [mut original] = cluster(scratch.path(), kind);
+        let [mut clone] = cluster(scratch.path(), &format!("{kind}-clone"));
+        original.start(KELSON, &[flag]).await;
+        all_reach(std::slice::from_ref(&original), 3).await;
+        original.enable_auth(FIRST).await;
+        original.stop().await;
+        original.copy_to(&clone);
+        original.start(KELSON, &[flag]).await;
+        // It is not forced, so it keeps the key.
+        clone.start(KELSON, &[flag]).await;
+        original.change_password(FIRST, "of the original").await;
+        clone.change_password(FIRST, "of the clone").await;
+        let token = clone.log_in("of the clone").await.unwrap();
+        clone.put(&token).await.unwrap();
+        assert_invalid(original.put(&token).await);
+    }
+}
+
+#[tokio::test]
+async fn a_forced_clone_of_a_single_member_has_a_key_of_its_own() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (mut original, [mut clone]) = (
+        cluster::<1>(scratch.path(), "m"),
+        cluster(scratch.path(), "clone"),
+    );
+    start_all(&mut original, KELSON, 3).await;
+    let [mut original] = original;
+    original.enable_auth(FIRST).await;
+    let token = original.log_in(FIRST).await.unwrap();
+    original.stop().await;
+    original.copy_to(&clone);
+    clone.start(KELSON, &["--force-new-cluster"]).await;
+    clone.kill().await;
+    clone.start(KELSON, &[]).await;
+    original.start(KELSON, &[]).await;
+
+    assert_invalid(clone.put(&token).await);
+    assert_invalid(original.put(&clone.log_in(FIRST).await.unwrap()).await);
+    original.put(&token).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_removal_ends_the_key_for_good_also_if_all_members_crash_right_after_it() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut members = cluster::<3>(scratch.path(), "m");
+    start_all(&mut members, KELSON, 3).await;
+    members[0].enable_auth(FIRST).await;
+    let token = members[2].log_in(FIRST).await.unwrap();
+    let removed = members[2].status(&token).await.header.unwrap().member_id;
+    for member in &members {
+        member.put(&token).await.unwrap();
+    }
+    members[0].must(&token, "Cluster/MemberRemove", removed).await;
+    assert_invalid(members[0].put(&token).await);
+    let members = &mut members[..2];
+    for member in &mut *members {
+        member.kill().await;
+    }
+
+    start_all(members, KELSON, 3).await;
+    let new = members[0].log_in(FIRST).await.unwrap();
+    for member in &*members {
+        member.put(&new).await.unwrap();
+        assert_invalid(member.put(&token).await);
+    }
+    assert_same_state(members, FIRST).await;
+}
+
+#[tokio::test]
+async fn a_member_that_heals_itself_ends_the_key() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut members = cluster::<3>(scratch.path(), "m");
+    start_all(&mut members, KELSON, 3).await;
+    members[0].enable_auth(FIRST).await;
+    let token = members[2].log_in(FIRST).await.unwrap();
+    members[2].stop().await;
+    std::fs::remove_dir_all(&members[2].data_dir).unwrap();
+    members[2].start(KELSON, &["--self-heal"]).await;
+    let new = members[2].log_in(FIRST).await.unwrap();
+    for member in &members {
+        member.put(&new).await.unwrap();
+        assert_invalid(member.put(&token).await);
+    }
+}

@@ -1,0 +1,111 @@
+//! The fixture of feature level 3, with state record 4: its test, and the workload that wrote it.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+
+use kelson_proto::authpb::UserAddOptions;
+use kelson_proto::etcdserverpb::{self as pb, auth_client::AuthClient};
+use kelson_storage::disk::read_only::ReadOnlyDisk;
+use kelson_storage::feature_level::FeatureLevel;
+use kelson_storage::tables::Tables;
+
+use crate::BINARY;
+use crate::fixtures::{Fixtures, database};
+use crate::member::{Member, put};
+
+const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/level-3/data.tar.gz");
+
+/// The password that the fixture's WAL gives root, and the one that its pending request sets.
+const PASSWORDS: [&str; 2] = ["applied", "requested"];
+
+async fn log_in(member: &Member, password: &str) -> String {
+    let (name, password) = ("root".into(), password.into());
+    let mut auth = AuthClient::new(member.channel.clone());
+    let response = auth
+        .authenticate(pb::AuthenticateRequest { name, password })
+        .await;
+    response.expect("a login").into_inner().token
+}
+
+/// Overwrites the one key, and returns its former value.
+async fn swap(member: &Member, token: &str) -> Result<bytes::Bytes, tonic::Status> {
+    let mut request = tonic::Request::new(pb::PutRequest {
+        prev_kv: true,
+        ..put("key", "new", 0)
+    });
+    request
+        .metadata_mut()
+        .insert("token", token.parse().expect("ASCII"));
+    let former = member.kv().put(request).await?.into_inner().prev_kv;
+    let former: kelson_proto::mvccpb::KeyValue = prost::Message::decode(former).expect("a valid pair");
+    Ok(former.value)
+}
+
+#[tokio::test]
+async fn a_directory_with_state_record_4_keeps_its_level_its_password_and_its_tokens() {
+    let fixtures = Fixtures::unpack_from(ARCHIVE);
+    let data_dir = fixtures.path("killed");
+    let tables = Tables::open(Arc::new(ReadOnlyDisk::default()), &database(&data_dir), 0);
+    let meta = tables.expect("the database opens").meta();
+    assert_eq!(meta.expect("a state record").feature_level(), FeatureLevel::Three);
+    let token = std::fs::read_to_string(fixtures.path("token")).unwrap();
+
+    let member = Member::start(BINARY, &data_dir).await;
+    assert_eq!(swap(&member, &token).await.unwrap(), "old");
+    log_in(&member, PASSWORDS[0]).await;
+    member.stop().await;
+
+    std::fs::rename(fixtures.path("root-reset"), data_dir.join("member/root-reset")).unwrap();
+    let member = Member::start(BINARY, &data_dir).await;
+    swap(&member, &token).await.unwrap_err();
+    assert_eq!(
+        swap(&member, &log_in(&member, PASSWORDS[1]).await).await.unwrap(),
+        "new"
+    );
+}
+
+fn request_reset(data_dir: &Path, password: &str) {
+    let mut command = Command::new(BINARY);
+    command.args(["reset-root-password", "--bcrypt-cost=4", "--data-dir"]);
+    let mut child = command.arg(data_dir).stdin(Stdio::piped()).spawn().unwrap();
+    child
+        .stdin
+        .take()
+        .unwrap()
+        .write_all(password.as_bytes())
+        .unwrap();
+    assert!(child.wait().unwrap().success());
+}
+
+#[tokio::test]
+#[ignore = "writes the fixture; see README.md"]
+async fn write_fixture() {
+    let output = PathBuf::from(std::env::var("KELSON_FIXTURES_DIR").expect("an empty directory"));
+    let data_dir = output.join("killed");
+    let member = Member::start(BINARY, &data_dir).await;
+    member.put("key", "old", 0).await;
+    let mut auth = AuthClient::new(member.channel.clone());
+    let request = pb::AuthUserAddRequest {
+        name: "root".into(),
+        options: Some(UserAddOptions { no_password: true }),
+        ..Default::default()
+    };
+    auth.user_add(request).await.unwrap();
+    let (user, role) = ("root".into(), "root".into());
+    auth.user_grant_role(pb::AuthUserGrantRoleRequest { user, role })
+        .await
+        .unwrap();
+    auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+    member.stop().await;
+
+    // This start logs both commands of level 3. Its token is valid for 100 years.
+    request_reset(&data_dir, PASSWORDS[0]);
+    let flags = ["--force-new-cluster", "--auth-token-ttl=3153600000"];
+    let member = Member::start_with(BINARY, &data_dir, &flags).await;
+    std::fs::write(output.join("token"), log_in(&member, PASSWORDS[0]).await).unwrap();
+    member.kill().await;
+    request_reset(&data_dir, PASSWORDS[1]);
+    std::fs::rename(data_dir.join("member/root-reset"), output.join("root-reset")).unwrap();
+}
