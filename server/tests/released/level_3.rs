@@ -69,14 +69,18 @@ async fn a_directory_with_state_record_4_keeps_its_level_its_password_and_its_to
 fn request_reset(data_dir: &Path, password: &str) {
     let mut command = Command::new(BINARY);
     command.args(["reset-root-password", "--bcrypt-cost=4", "--data-dir"]);
-    let mut child = command.arg(data_dir).stdin(Stdio::piped()).spawn().unwrap();
+    let mut child = command
+        .arg(data_dir)
+        .stdin(Stdio::piped())
+        .spawn()
+        .expect("the binary starts");
     child
         .stdin
         .take()
-        .unwrap()
+        .expect("piped")
         .write_all(password.as_bytes())
-        .unwrap();
-    assert!(child.wait().unwrap().success());
+        .expect("writable");
+    assert!(child.wait().expect("our own child").success());
 }
 
 #[tokio::test]

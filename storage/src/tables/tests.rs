@@ -304,10 +304,10 @@ fn a_database_in_use_is_refused() {
 #[test]
 fn a_newer_state_record_is_refused_as_newer() {
     let mut record = meta::encode(&Meta::default(), Counts::default());
-    record[7] = 4;
+    record[7] = 5;
     let crc = crc32fast::hash(&record[4..]);
     record[..4].copy_from_slice(&crc.to_be_bytes());
-    assert_eq!(meta::decode(&record), Err(meta::BadMeta::Newer(4)));
+    assert_eq!(meta::decode(&record), Err(meta::BadMeta::Newer(5)));
 }
 
 proptest! {

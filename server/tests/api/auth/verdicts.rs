@@ -71,11 +71,11 @@ impl Decoder for Encoded {
 /// Sends one message to the RPC at `path`, and waits for its first response.
 async fn call(session: &Session, path: &str, message: &[u8]) -> Result<(), tonic::Status> {
     let mut grpc = tonic::client::Grpc::new(session.client.channel());
-    grpc.ready().await.unwrap();
+    grpc.ready().await.expect("connected");
     let token = session.token.as_deref().map(|token| ("token", token));
     let request = with_metadata(message.to_vec(), token);
     let responses = grpc
-        .server_streaming(request, path.parse().unwrap(), Encoded)
+        .server_streaming(request, path.parse().expect("a path"), Encoded)
         .await?;
     in_time(path, responses.into_inner().message()).await.map(drop)
 }
@@ -89,7 +89,7 @@ struct Log {
 impl Log {
     /// Starts a member that writes one, and skips the lines of its setup.
     async fn start() -> (Self, Cluster, Session, Session) {
-        let file = NamedTempFile::new().unwrap();
+        let file = NamedTempFile::new().expect("scratch space");
         let flag = format!("--audit-log={}", file.path().display());
         let (cluster, root, user) = start(1, &[&flag]).await;
         let mut log = Self { file, read: 0 };
@@ -99,17 +99,17 @@ impl Log {
 
     async fn next(&mut self) -> Value {
         let line = eventually("a line of the audit log", || async {
-            let text = std::fs::read_to_string(&self.file).unwrap();
+            let text = std::fs::read_to_string(&self.file).expect("text");
             Some(text[self.read..].split_once('\n')?.0.to_owned())
         });
         let line = line.await;
         self.read += line.len() + 1;
-        serde_json::from_str(&line).unwrap()
+        serde_json::from_str(&line).expect("a line of JSON")
     }
 
     /// Skips the lines of all earlier requests.
     async fn skip(&mut self, root: &Session) {
-        root.send("KV/Range", single("marker")).await.unwrap();
+        root.send("KV/Range", single("marker")).await.expect("a range");
         while self.next().await["targets"][0]["key"] != "marker" {}
     }
 }
@@ -118,7 +118,7 @@ impl Log {
 fn declared_rpcs() -> BTreeSet<String> {
     let mut paths = BTreeSet::new();
     for file in prost_types::FileDescriptorSet::decode(kelson_proto::DESCRIPTORS)
-        .unwrap()
+        .expect("valid descriptors")
         .file
     {
         for service in &file.service {
@@ -226,7 +226,12 @@ async fn add_learner(root: &Session, url: &str) -> u64 {
         peer_ur_ls: vec![url.to_owned()],
         is_learner: true,
     };
-    added_id(&root.call("Cluster/MemberAdd", request).await.unwrap())
+    added_id(
+        &root
+            .call("Cluster/MemberAdd", request)
+            .await
+            .expect("the addition"),
+    )
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use crate::process::run;
 
 async fn downgrade(member: &Member, password: &str, action: DowngradeAction) {
     let (action, version) = (action.into(), "0.2".to_owned());
-    let token = member.log_in(password).await.unwrap();
+    let token = member.log_in(password).await.expect("a login");
     member
         .must(
             &token,
@@ -26,13 +26,18 @@ async fn go_to_level_2(members: &[Member], password: &str) {
     downgrade(&members[0], password, Enable).await;
     all_reach(members, 2).await;
     for member in members {
-        let token = member.log_in(password).await.unwrap();
+        let token = member.log_in(password).await.expect("a login");
         eventually("the storage version", async || {
             member.status(&token).await.storage_version == "0.2.0"
         })
         .await;
         assert_eq!(
-            member.status(&token).await.downgrade_info.unwrap().target_version,
+            member
+                .status(&token)
+                .await
+                .downgrade_info
+                .expect("a job")
+                .target_version,
             "0.2.0"
         );
     }
@@ -42,9 +47,9 @@ async fn go_to_level_2(members: &[Member], password: &str) {
 async fn share_tokens(members: &[Member], password: &str) -> String {
     let mut token = String::new();
     for issuer in members {
-        token = issuer.log_in(password).await.unwrap();
+        token = issuer.log_in(password).await.expect("a login");
         for member in members {
-            member.put(&token).await.unwrap();
+            member.put(&token).await.expect("the call succeeds");
         }
     }
     token
@@ -52,14 +57,21 @@ async fn share_tokens(members: &[Member], password: &str) -> String {
 
 /// Adds and removes a learner, which needs level 2.
 async fn change_members(member: &Member, password: &str) {
-    let token = member.log_in(password).await.unwrap();
+    let token = member.log_in(password).await.expect("a login");
     let request = pb::MemberAddRequest {
         peer_ur_ls: vec![format!("http://127.0.0.1:{}", Ports::free().peer)],
         is_learner: true,
     };
-    let added: pb::MemberAddResponse = member.call(&token, "Cluster/MemberAdd", request).await.unwrap();
+    let added: pb::MemberAddResponse = member
+        .call(&token, "Cluster/MemberAdd", request)
+        .await
+        .expect("the call succeeds");
     member
-        .must(&token, "Cluster/MemberRemove", added.member.unwrap().id)
+        .must(
+            &token,
+            "Cluster/MemberRemove",
+            added.member.expect("the new member").id,
+        )
         .await;
 }
 

@@ -52,16 +52,21 @@ impl Member {
 
 /// Resets the password through `members[2]`, and checks it on all of them.
 pub(super) async fn reset_through_one_member(members: &mut [Member; 3], old: &str, new: &str) {
-    let token = members[2].log_in(old).await.unwrap();
+    let token = members[2].log_in(old).await.expect("a login");
     members[2].kill().await;
-    members[2].request_reset(format!("{new}\n").as_bytes()).unwrap();
+    members[2]
+        .request_reset(format!("{new}\n").as_bytes())
+        .expect("a request");
     members[2].spawn(KELSON, &[]);
     members[2].line(DONE).await;
     members[2].line("ready to serve client requests").await;
     assert!(!members[2].request_file().exists());
     for member in members {
-        member.put(&member.log_in(new).await.unwrap()).await.unwrap();
-        member.log_in(old).await.unwrap_err();
+        member
+            .put(&member.log_in(new).await.expect("a login"))
+            .await
+            .expect("a put");
+        member.log_in(old).await.expect_err("the old password");
         assert_invalid(member.put(&token).await);
     }
 }

@@ -230,11 +230,6 @@ fn auth_commands_read_back_and_report_the_kind_inside_the_wrapper() {
             token_key: Some(secret()),
         },
         AuthChange::Disable,
-        AuthChange::DiscardTokenKey,
-        AuthChange::UserSetPassword {
-            user: name(),
-            hash: secret(),
-        },
         AuthChange::SetTokenKey { token_key: secret() },
         AuthChange::UserAdd {
             user: name(),
@@ -263,6 +258,11 @@ fn auth_commands_read_back_and_report_the_kind_inside_the_wrapper() {
             role: name(),
             key: vec![1],
             range_end: vec![2],
+        },
+        AuthChange::DiscardTokenKey,
+        AuthChange::UserSetPassword {
+            user: name(),
+            hash: secret(),
         },
     ];
     let commands = changes.map(|change| Command::Auth(Box::new(change)));
