@@ -12,6 +12,7 @@
 
 mod convert;
 mod decide;
+mod force;
 mod source;
 mod tail;
 mod wait;
@@ -70,6 +71,7 @@ pub(crate) async fn adopt(config: &Config, transport: &dyn Transport) -> Result<
     if summary.is_restored {
         convert(Role::Restored).await
     } else if source.members.len() == 1 || config.membership.force_new_cluster {
+        force::refuse_live_cluster(config, transport, &source).await?;
         convert(Role::Source).await
     } else {
         wait::for_peers(config, transport, &source, convert).await
