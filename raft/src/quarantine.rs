@@ -88,6 +88,23 @@ impl Quarantine {
     }
 }
 
+/// Fails if the stopped member of `data_dir` has recorded that its state differs from a peer's, so that the state is
+/// not spread by an export.
+///
+/// # Errors
+/// [`Fault::Unusable`] in that case, and [`Fault::Io`].
+pub fn refuse_diverged(disk: Arc<dyn Disk>, data_dir: &Path) -> Result<(), Fault> {
+    let file = file_in(disk, data_dir);
+    read(&file)?.map_or(Ok(()), |_| {
+        Err(Fault::Unusable {
+            path: file.path().to_owned(),
+            what: "this member's state differs from a peer's and may be wrong; use another member, or delete this file \
+                   to use it nevertheless"
+                .to_owned(),
+        })
+    })
+}
+
 fn file_in(disk: Arc<dyn Disk>, data_dir: &Path) -> SmallFile {
     SmallFile::new(disk, data_dir.join("member").join("diverged"))
 }

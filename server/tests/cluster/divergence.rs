@@ -88,6 +88,20 @@ async fn a_member_whose_state_differs_stays_stopped_and_the_others_go_on() {
         assert_eq!(cluster.exit_code(victim).await, Some(1));
     }
     assert_eq!(cluster.logged(victim, SERVES).len(), served);
+    let mut export = std::process::Command::new(kelson());
+    export
+        .args(["snapshot", "export"])
+        .arg(cluster.data(victim).with_extension("db"));
+    let export = export
+        .arg("--data-dir")
+        .arg(cluster.data(victim))
+        .output()
+        .expect("the binary starts");
+    let refusal = String::from_utf8_lossy(&export.stderr);
+    assert!(
+        !export.status.success() && refusal.contains("differs from a peer's"),
+        "{refusal}"
+    );
 
     let mut revision = 0;
     for member in (0..MEMBERS).filter(|&member| member != victim) {

@@ -6,7 +6,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-use kelson_raft::offline::Rescued;
+use kelson_raft::offline::{Rescued, refuse_diverged};
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::etcd::{DIGEST_BYTES, Export, ExportError};
 use kelson_storage::revision::LogPosition;
@@ -38,6 +38,7 @@ impl Rescue {
             let what = format!("{path} is not a member's data directory: it has no member/snap/db");
             return Err(ToolError::Data(what));
         }
+        refuse_diverged(Arc::new(ReadOnlyDisk::new()), path)?;
         let wal = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
         // Without the identity, the log's headers supply the ids.
         let identity = data_dir::identity_in(path).unwrap_or_else(|why| {
