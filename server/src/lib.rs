@@ -12,7 +12,7 @@
 //! |---|---|
 //! | [`dev`] | `kelson dev`, a throwaway cluster |
 //! | [`embed`] | a cluster inside another program, for its tests |
-//! | [`server`], [`offline`] | the process: startup, wiring and shutdown; the `snapshot`, `wal-dump` and `db-hash` tools |
+//! | [`server`], [`offline`] | the process: startup, wiring and shutdown; the offline tools, such as `snapshot` |
 //! | [`net`], [`status_command`] | listeners and connections; `kelson status` |
 //! | [`gateway`], `status_page` | the JSON gateway under `/v3/`; the page and the data under `/status` |
 //! | [`router`] | dispatch of a gRPC request to its handler |

@@ -38,7 +38,8 @@ pub(super) fn request(flags: &Flags, member: &Member, output: &mut dyn Write) ->
     };
     if root.hash.is_none() && level < FeatureLevel::Three {
         return refuse(
-            "root has no password, and giving it one needs feature level 3; upgrade all members and cancel any downgrade",
+            "root has no password, and giving it one needs feature level 3; upgrade all members and cancel any downgrade, \
+             which a client certificate with the common name root may do",
         );
     }
     let cost = flags.bcrypt_cost.unwrap_or(AuthSettings::default().bcrypt_cost);
@@ -51,7 +52,7 @@ pub(super) fn request(flags: &Flags, member: &Member, output: &mut dyn Write) ->
     })?;
     writeln!(
         output,
-        "Start member {:x} to set the password. It then logs \"reset the root password\".",
+        "Start member {:x} with this release to set the password. It then logs \"reset the root password\".",
         ids.member_id
     )?;
     Ok(())

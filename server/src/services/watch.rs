@@ -37,13 +37,11 @@ pub(crate) fn watch_of(
 ) -> BoxStream<'static, Result<pb::WatchResponse, ClientError>> {
     let credentials = context.caller.credentials.as_ref();
     let remote = credentials.and_then(|credentials| credentials.peer()?.address());
-    let (hub, responses) = context
-        .watch_hub
-        .open_stream_from(Client { remote, library })
-        .split();
+    let client = Client { remote, library };
+    let (hub, responses) = context.watch_hub.open_stream_from(client).split();
     Box::pin(WatchSession {
         may_log_in: library == Library::EtcdClient && !context.reader().is_auth_enabled(),
-        requests: Some(hand_over(context, requests, hub).boxed()),
+        requests: Some(hand_over(context, client, requests, hub).boxed()),
         responses,
         ended: false,
     })
@@ -58,8 +56,12 @@ pub(crate) fn detach_events(response: &mut pb::WatchResponse) -> RepeatedField {
 
 /// Hands requests to the hub until the client closes its side. A create request that is denied gets a response that
 /// says so, and the stream goes on.
+///
+/// etcd's client and proxy would keep a stream whose token has ended for as long as it has a watcher, and every new one
+/// would be denied. So their stream ends with Unavailable, which makes them open another.
 async fn hand_over(
     context: Arc<ServiceContext>,
+    client: Client,
     mut requests: impl Stream<Item = Result<pb::WatchRequest, ClientError>> + Unpin,
     hub: WatchRequests,
 ) -> Result<(), ClientError> {
@@ -73,6 +75,14 @@ async fn hand_over(
                 (actor, Ok(())) => {
                     user = actor.map(|actor| actor.name).or(user);
                     hub.create_as(user.clone(), create).await
+                }
+                (_, Err(ClientError::InvalidAuthToken))
+                    if user.is_some()
+                        && (client.library == Library::EtcdClient
+                            || client.is_proxy(create.prev_kv, create.progress_notify)) =>
+                {
+                    let text = "etcdserver: the auth token has ended; open a new watch stream";
+                    return Err(ClientError::other(Code::Unavailable, text));
                 }
                 (_, Err(error)) => hub.deny_create(create, cancel_reason(&error)).await,
             },

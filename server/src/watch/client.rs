@@ -43,7 +43,7 @@ impl Library {
 impl Client {
     /// Whether a watcher with these options is one of `etcd grpc-proxy`, which always sets both. Source:
     /// `newWatchBroadcast` in etcd's `server/proxy/grpcproxy/watch_broadcast.go`.
-    pub(super) fn is_proxy(self, prev_kv: bool, progress_notify: bool) -> bool {
+    pub(crate) fn is_proxy(self, prev_kv: bool, progress_notify: bool) -> bool {
         self.library == Library::BareGo && prev_kv && progress_notify
     }
 }

@@ -2,6 +2,8 @@
 
 use kelson_proto::authpb::permission::Type;
 use kelson_proto::etcdserverpb::WatchCreateRequest;
+use kelson_proto::etcdserverpb::watch_request::RequestUnion;
+use kelson_proto::etcdserverpb::{MemberAddRequest, MemberAddResponse, MemberRemoveResponse};
 use kelson_proto::v3electionpb::LeaderResponse;
 use kelson_proto::v3lockpb::LockResponse;
 
@@ -80,6 +82,33 @@ async fn enabling_auth_makes_etcds_client_open_a_new_stream() {
         response.cancel_reason.ends_with("user name is empty"),
         "{response:?}"
     );
+}
+
+#[tokio::test]
+async fn the_proxys_stream_ends_when_a_removal_has_ended_its_token() {
+    if !Difference::WatchersFollowPermissions.applies() {
+        return;
+    }
+    let (cluster, root, user) = start(1, &[]).await;
+    let as_proxy = WatchCreateRequest {
+        prev_kv: true,
+        progress_notify: true,
+        ..on_key("r")
+    };
+    let mut proxy = user.on(Client::with_user_agent(cluster.endpoint(0), GO)).watch();
+    proxy.created(as_proxy.clone()).await;
+    let learner = MemberAddRequest {
+        peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()],
+        is_learner: true,
+    };
+    let added = root.call::<MemberAddResponse>("Cluster/MemberAdd", learner).await;
+    let id = added.unwrap().member.unwrap().id;
+    root.call::<MemberRemoveResponse>("Cluster/MemberRemove", id)
+        .await
+        .unwrap();
+    proxy.send(RequestUnion::CreateRequest(as_proxy)).await;
+    let status = proxy.next_or_end().await.unwrap().unwrap_err();
+    assert_eq!(status.code(), tonic::Code::Unavailable);
 }
 
 #[tokio::test]
