@@ -24,6 +24,7 @@ use crate::type_config::log_id;
 /// Size of one read from the WAL, in bytes.
 const READ_BYTES: usize = 4 * 1024 * 1024;
 
+pub use crate::amnesia::restore::is_restored_between;
 pub use crate::amnesia::was_refused_empty;
 pub use crate::quarantine::refuse_diverged;
 

@@ -166,3 +166,65 @@ async fn on_one_member_of_a_running_cluster() {
         drill.finish().await;
     }
 }
+
+#[tokio::test]
+async fn with_a_forgotten_member_that_returns_after_the_log_was_purged() {
+    for seed in seeds() {
+        let mut drill = Drill::start(seed, &["--snapshot-count=20", "--snapshot-catchup-entries=5"]).await;
+        let copies = take_copies(&mut drill).await;
+        let [oldest, middle, forgotten] = copies.members;
+        let lost = drill.write_through(forgotten).await;
+        // The commit index is saved with a later entry.
+        for _ in 0..3 {
+            drill.write_through(forgotten).await;
+        }
+        restore(&mut drill, &copies, &[oldest, middle]).await;
+        drill.spawn_in_any_order(&[oldest, middle]).await;
+        while drill.write_through(oldest).await < 4 * lost {}
+        // The log is purged after the next checkpoint.
+        tokio::time::sleep(std::time::Duration::from_secs(6)).await;
+        drill.spawn(forgotten);
+        // It either stops with its directory intact, or keeps its database.
+        let mut source = drill.cluster.data(forgotten);
+        let serves = drill.serves_or_is_refused(forgotten, IS_AHEAD).await;
+        if serves {
+            let files = std::fs::read_dir(source.join("member"))
+                .expect("own data")
+                .flatten();
+            let mut kept =
+                files.filter(|file| file.file_name().to_string_lossy().starts_with("before-restore-"));
+            source = kept.next().expect("the former database").path();
+        }
+        let mut export = std::process::Command::new(&*crate::drill::KELSON);
+        export
+            .args(["snapshot", "export"])
+            .arg(drill.path("kept.db"))
+            .arg("--data-dir")
+            .arg(source);
+        let output = export.output().expect("the binary starts");
+        let revision = crate::snapshots::number_after("revision ", &output);
+        assert!(revision >= lost as u64, "{output:?}");
+        if !serves {
+            drill.replace(forgotten, oldest).await;
+        }
+        drill.finish().await;
+    }
+}
+
+#[tokio::test]
+async fn a_leader_that_has_handed_over_starts_without_its_records() {
+    for seed in seeds() {
+        let mut drill = Drill::start(seed, &[]).await;
+        let leader = drill.cluster.leader().await.expect("a leader");
+        drill.clients.stop(true).await;
+        drill
+            .cluster
+            .terminate(leader, std::time::Duration::from_secs(60))
+            .await
+            .expect("a graceful shutdown");
+        delete_records(&drill, leader);
+        drill.clients.start();
+        drill.spawn(leader);
+        drill.finish().await;
+    }
+}

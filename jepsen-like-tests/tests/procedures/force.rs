@@ -62,8 +62,12 @@ async fn beside_a_quorum() {
         drill.stop(other).await;
         drill.spawn(forced);
         drill.assert_refused(forced, NOT_FORCED).await;
+        // A service manager repeats the start until no peer responds.
+        drill.stop(running).await;
+        drill.spawn(forced);
+        drill.assert_refused(forced, "is still set").await;
         drill.cluster.set_flags(forced, &[]);
-        drill.spawn_in_any_order(&[forced, other]).await;
+        drill.spawn_in_any_order(&ALL).await;
         drill.finish().await;
     }
 }

@@ -77,7 +77,6 @@ async fn self_heal_after_a_majority_has_lost_its_volumes() {
         // The waiting member outlives its witness, a restart, and a peer that takes itself for a founder.
         drill.stop(survivor).await;
         drill.stop(told).await;
-        drill.stop_and_lose(&[], floor).await;
         drill.spawn_in_any_order(&[told, untold]).await;
         tokio::time::sleep(FOUNDING).await;
         for member in [told, untold] {

@@ -141,15 +141,18 @@ async fn export(drill: &Drill, member: usize, file: &Path) -> [u64; 2] {
         .arg(drill.cluster.data(member));
     let output = output(command).await;
     assert!(output.status.success(), "{output:?}");
+    ["term ", "index "].map(|name| number_after(name, &output))
+}
+
+/// Returns the number that follows `name` in what a command has printed.
+pub fn number_after(name: &str, output: &Output) -> u64 {
     let text = String::from_utf8_lossy(&output.stdout);
-    ["term ", "index "].map(|name| {
-        let rest = text
-            .split_once(name)
-            .unwrap_or_else(|| panic!("no {name} in {text}"))
-            .1;
-        let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
-        digits.parse().expect("a number")
-    })
+    let rest = text
+        .split_once(name)
+        .unwrap_or_else(|| panic!("no {name} in {output:?}"))
+        .1;
+    let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
+    digits.parse().expect("a number")
 }
 
 #[tokio::test]

@@ -66,6 +66,9 @@ pub(crate) struct GuardParts {
     pub(crate) progress: Box<dyn Fn() -> LogPosition + Send + Sync>,
     /// The end of the log, if this member was restored and has not voted since.
     pub(crate) restored: Option<LogPosition>,
+    /// The term of the copy's vote, if this start has found the directory restored. The number before `incarnation` is
+    /// then unused.
+    pub(crate) term_before_restore: Option<u64>,
     /// Returns whether the store holds the name of a member. This covers a peer that last ran release
     /// 6d19d9b, of which there is no sighting.
     pub(crate) has_published: Box<dyn Fn(u64) -> bool + Send + Sync>,
@@ -138,6 +141,14 @@ impl AmnesiaGuard {
         content
             .own
             .drain(..content.own.len().saturating_sub(HISTORY_MAX - 1));
+        if let Some(term) = parts.term_before_restore {
+            // Peers may have seen that vote, which is beyond the log on a leader that has handed over.
+            content.own.push(peer::Incarnation {
+                number: parts.incarnation - 1,
+                nonce: parts.executor.random(),
+                start: progress_message(start.max(LogPosition { term, index: 0 })),
+            });
+        }
         content.own.push(peer::Incarnation {
             number: parts.incarnation,
             nonce: parts.executor.random(),

@@ -29,5 +29,10 @@ pub(crate) fn term_after(term: u64, unix_micros: u64) -> u64 {
 
 /// Whether a restore lies between the positions `earlier` and `later`.
 pub(crate) fn lies_between(earlier: LogPosition, later: LogPosition) -> bool {
-    later.term.saturating_sub(earlier.term) >= TERMS_SKIPPED_MIN
+    is_restored_between(earlier.term, later.term)
+}
+
+/// Whether a cluster was restored between its term `earlier` and its term `later`.
+pub fn is_restored_between(earlier: u64, later: u64) -> bool {
+    later.saturating_sub(earlier) >= TERMS_SKIPPED_MIN
 }

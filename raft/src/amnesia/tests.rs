@@ -25,6 +25,7 @@ fn start(id: u64, incarnation: u64, progress: LogPosition, restored: Option<LogP
         incarnation,
         progress: Box::new(move || *shared.lock()),
         restored,
+        term_before_restore: None,
         has_published: Box::new(|_| false),
         is_removed: Box::new(|_| false),
         clears_refusal: false,

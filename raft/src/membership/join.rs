@@ -30,10 +30,28 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// # Errors
 /// The member cannot be reached, or its release does not support joining.
 pub async fn describe(transport: &dyn Transport, url: &str) -> io::Result<peer::ClusterReply> {
+    Ok(describe_with_term(transport, url).await?.0)
+}
+
+/// Optional fields of a `ClusterReply`, encoded behind it in the same frame. Release 0.2.0 ignores them.
+#[derive(prost::Message)]
+pub(crate) struct ClusterReplyExtension {
+    /// The term of the sender's newest applied entry.
+    #[prost(uint64, optional, tag = "16")]
+    pub(crate) applied_term: Option<u64>,
+}
+
+/// As [`describe`], and also returns the term of the member's newest applied entry if it reports that.
+pub(crate) async fn describe_with_term(
+    transport: &dyn Transport,
+    url: &str,
+) -> io::Result<(peer::ClusterReply, Option<u64>)> {
     let mut connection = connect(transport, url).await?;
     connection.writer.put(Kind::Cluster, &peer::ClusterRequest {});
     connection.writer.flush().await?;
-    connection.reader.require().await?.expect(Kind::ClusterReply)
+    let (reply, extension): (_, ClusterReplyExtension) =
+        connection.reader.require().await?.extended(Kind::ClusterReply)?;
+    Ok((reply, extension.applied_term))
 }
 
 /// Has the member at `url` replace member `old` of cluster `cluster_id` by a new member `id`.

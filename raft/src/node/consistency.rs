@@ -99,6 +99,15 @@ impl ConsistencyCheck {
                 .collect();
             connections.retain(|id, _| peers.contains(id));
             let mut others = self.ask(&peers, &mut connections, at.index).await;
+            // A snapshot has replaced that state meanwhile.
+            if self.hashes.at(at.index).is_none_or(|(now, _)| now != at)
+                && self
+                    .hashes
+                    .newest()
+                    .is_some_and(|(now, _)| restore::lies_between(at, now))
+            {
+                continue;
+            }
             // Of two histories that a restore has parted, the later one is the cluster's, whoever is running.
             let theirs = |(term, _): Held| LogPosition { term, ..at };
             others.retain(|(_, held)| !restore::lies_between(theirs(*held), at));

@@ -137,6 +137,7 @@ pub(super) async fn start(
         wal,
         recovered,
         store,
+        term_before_restore,
         ..
     } = opened;
     let base = Base {
@@ -148,9 +149,11 @@ pub(super) async fn start(
         options,
     };
 
-    let log = start_log(&base, wal, &recovered).await?;
+    // The records of a restored member begin with one more incarnation, for the vote that its copy had.
+    let incarnation = recovered.incarnation + 1 + u64::from(term_before_restore.is_some());
+    let log = start_log(&base, wal, &recovered, incarnation).await?;
     let restored = is_restored.then(|| recovered.last.unwrap_or_default());
-    let amnesia = open_amnesia_guard(&base, &log, store.reader(), restored).await?;
+    let amnesia = open_amnesia_guard(&base, &log, store.reader(), restored, term_before_restore).await?;
     let replay = Replay::announce(&recovered, &store);
     let (state, state_machine) = start_state_machine(&base, &log, store)?;
     if let Some(replay) = replay {
@@ -207,7 +210,12 @@ async fn open_quarantine(environment: &Environment, config: &NodeConfig) -> Resu
 }
 
 /// Starts the log thread and makes this incarnation's number durable.
-async fn start_log(base: &Base, wal: Wal, recovered: &Recovered) -> Result<LogLayer, Fault> {
+async fn start_log(
+    base: &Base,
+    wal: Wal,
+    recovered: &Recovered,
+    incarnation: u64,
+) -> Result<LogLayer, Fault> {
     let config = &base.config;
     let (log, thread) = LogStorage::start(
         config.id,
@@ -219,7 +227,6 @@ async fn start_log(base: &Base, wal: Wal, recovered: &Recovered) -> Result<LogLa
         &base.environment.executor,
     )?;
     base.tasks.spawn(log.clone().wake_behind_followers());
-    let incarnation = recovered.incarnation + 1;
     log.save_incarnation(incarnation)
         .await
         .map_err(|source| Fault::io("write", &config.log_directory(), source))?;
@@ -236,6 +243,7 @@ async fn open_amnesia_guard(
     log: &LogLayer,
     reader: StoreReader,
     restored: Option<LogPosition>,
+    term_before_restore: Option<u64>,
 ) -> Result<Arc<AmnesiaGuard>, Fault> {
     let Base {
         environment, config, ..
@@ -246,6 +254,7 @@ async fn open_amnesia_guard(
         disk: environment.disk.clone(),
         data_dir: config.data_dir.clone(),
         restored,
+        term_before_restore,
         incarnation,
         progress: Box::new(move || log.progress()),
         is_removed: Box::new({

@@ -7,6 +7,7 @@ use kelson_proto::peer;
 use super::PeerService;
 use crate::codec::{invalid, log_id_message};
 use crate::membership::MemberChange;
+use crate::membership::join::ClusterReplyExtension;
 use crate::membership::rules::Role;
 use crate::membership::wire::{request_of, response_message};
 use crate::network::frame::{FrameReader, FrameWriter, Kind};
@@ -37,7 +38,13 @@ impl PeerService {
     ) -> io::Result<()> {
         let frame = reader.require_within(self.context.reply_timeout).await?;
         if frame.kind == Kind::Cluster {
-            writer.put(Kind::ClusterReply, &self.describe().await);
+            let reply = self.describe().await;
+            let applied_term = self.changes.local.store.applied().map(|at| at.term);
+            writer.put_extended(
+                Kind::ClusterReply,
+                &reply,
+                &ClusterReplyExtension { applied_term },
+            );
         } else if frame.kind == Kind::Adoption {
             let reply = peer::AdoptionReply {
                 cluster_id: self.context.cluster_id,

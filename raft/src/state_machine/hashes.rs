@@ -41,7 +41,7 @@ impl StateHashes {
     }
 
     /// The hash at a position; none if it is not known here, not yet or not any more.
-    fn at(&self, index: u64) -> Option<(LogPosition, u64)> {
+    pub(crate) fn at(&self, index: u64) -> Option<(LogPosition, u64)> {
         let kept = self.kept.lock();
         let first = kept.front()?.0.index;
         let place = usize::try_from(index.checked_sub(first)?).ok()?;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kelson_storage::cover;
+use kelson_storage::error::Fault;
 use kelson_storage::fail_point;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::snapshot;
@@ -20,6 +21,7 @@ use openraft::storage::Snapshot;
 
 use super::storage_thread::StorageThread;
 use super::{LeaseChange, Memberships, StateMachine};
+use crate::amnesia::restore;
 use crate::metrics::InFlight;
 use crate::runtime::executor::{Blocked, Executor};
 use crate::type_config::{SnapshotMeta, TypeConfig, log_id, position};
@@ -37,7 +39,7 @@ pub(crate) enum SnapshotData {
 pub(crate) struct SnapshotSource {
     storage: StorageThread,
     executor: Executor,
-    open: Arc<dyn Fn() -> Result<ImageWriter, kelson_storage::error::Fault> + Send + Sync>,
+    open: Arc<dyn Fn() -> Result<ImageWriter, Fault> + Send + Sync>,
 }
 
 impl SnapshotSource {
@@ -45,7 +47,7 @@ impl SnapshotSource {
     pub(crate) fn new(
         storage: StorageThread,
         executor: Executor,
-        open: Arc<dyn Fn() -> Result<ImageWriter, kelson_storage::error::Fault> + Send + Sync>,
+        open: Arc<dyn Fn() -> Result<ImageWriter, Fault> + Send + Sync>,
     ) -> Self {
         Self {
             storage,
@@ -128,6 +130,36 @@ impl StateMachine {
         }
     }
 
+    /// Keeps the state at `own` under another name, before a snapshot from after a restore replaces it. Unlike the log,
+    /// a snapshot does not show whether the restored cluster has this member's writes.
+    async fn keep_database(&mut self, own: LogPosition) -> io::Result<()> {
+        let stopped = || io::Error::other("the storage thread has stopped");
+        self.storage.checkpoint().await.ok_or_else(stopped)?;
+        let (disk, database) = (self.disk.clone(), self.database.clone());
+        let member = database.ancestors().nth(2).unwrap_or(&database).to_owned();
+        let kept = member.join(format!("before-restore-{}-{}.db", own.term, own.index));
+        tracing::warn!(
+            path = %kept.display(),
+            "the cluster was restored since this member last ran; keeping its database, which may have writes that the \
+             cluster lacks"
+        );
+        let keep = move || {
+            // An attempt that crashed may have linked it already.
+            if !disk.try_exists(&kept)? {
+                std::fs::hard_link(&database, &kept)?;
+            }
+            disk.sync_directory(&member)
+        };
+        let path = self.database.clone();
+        let keeping = self
+            .executor
+            .blocking(move || keep().map_err(|source| Fault::io("link", &path, source)));
+        keeping.await.map_err(|blocked| match blocked {
+            Blocked::Fault(fault) => self.stop(fault),
+            interrupted => interrupted.into(),
+        })
+    }
+
     /// Replaces the database with a received snapshot.
     ///
     /// The log first announces the snapshot, then the file is replaced, and then the log is purged. Recovery
@@ -140,6 +172,11 @@ impl StateMachine {
         let metrics = self.metrics.clone();
         let _applying = InFlight::new(&metrics.snapshots_applying);
         let announced = meta.last_log_id.as_ref().map(position);
+        if let Some((own, upto)) = self.store().applied().zip(announced)
+            && restore::lies_between(own, upto)
+        {
+            self.keep_database(own).await?;
+        }
         if let Some(upto) = announced {
             self.log.announce(upto).await?;
         }

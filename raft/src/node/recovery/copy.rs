@@ -33,6 +33,10 @@ pub(crate) fn begin_restore(
         _ => is_beyond_level_1(opened, config)?,
     };
     if is_restored {
+        let vote = opened.vote(config)?.map(|vote| vote.leader_id);
+        opened.term_before_restore = vote
+            .filter(|vote| vote.voted_for != restore::NO_CANDIDATE)
+            .map(|vote| vote.term);
         let term = restore::term_after(term, environment.executor.unix_micros());
         tracing::warn!(
             term,

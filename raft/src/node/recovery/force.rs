@@ -71,16 +71,24 @@ impl Survivor {
         })
     }
 
-    /// Refuses the flag if the cluster has gained voters since a start that had it, with no start without it in
-    /// between. It blocks.
-    pub(super) fn refuse_leftover_flag(&self, mark: &SmallFile, id: u64) -> Result<(), Fault> {
-        if self.membership.voter_ids().all(|voter| voter == id) || mark.read()?.is_none() {
-            return Ok(());
-        }
-        let what = "cannot force a new cluster: --force-new-cluster is still set from this member's previous start, \
-                    and would remove the cluster's other voters. Remove the flag. If the quorum is lost for good, \
-                    delete this file and start again";
-        Err(unusable(mark.path(), what.to_owned()))
+    /// Refuses the flag over the other members' `objection`, or if the previous start had it too and there are other
+    /// voters. A refusal sets `mark`, because a service manager repeats the start until the others are unreachable. It
+    /// blocks.
+    pub(super) fn check(&self, mark: &SmallFile, objection: Option<String>, id: u64) -> Result<(), Fault> {
+        let has_peers = self.membership.voter_ids().any(|voter| voter != id);
+        let reason = match objection {
+            Some(objection) => mark.replace(b"").map(|()| objection)?,
+            None if has_peers && mark.read()?.is_some() => {
+                "--force-new-cluster is still set from this member's previous start".to_owned()
+            }
+            None => return Ok(()),
+        };
+        let what = format!(
+            "cannot force a new cluster: {reason}. The data is unchanged; remove the flag. If the quorum is lost for \
+             good, stop all other members, delete this file and start again. To clone the cluster, run `etcdctl \
+             snapshot save`, and `kelson snapshot restore` with a new --initial-cluster-token"
+        );
+        Err(unusable(mark.path(), what))
     }
 
     /// Warns if the membership names this member by URLs that it does not advertise, as on a copy of its directory.

@@ -56,26 +56,29 @@ pub(super) async fn recover(
                 bootstrap(&mut opened, &config)?;
             } else if options.force_new_cluster {
                 let survivor = Survivor::of(&opened, &config)?;
-                survivor.refuse_leftover_flag(&force::mark(&environment, &config), config.id)?;
                 return Ok((opened, Some(survivor)));
             }
             Ok((opened, None))
         })
     };
     let (mut opened, survivor) = opening.await?;
-    if let Some(survivor) = &survivor {
-        let surveying =
-            survey::refuse_live_cluster(survivor, config, options, &*environment.transport, listeners);
-        surveying.await.map_err(Blocked::Fault)?;
-        survivor.check_urls(config.id, &options.advertised_urls);
-    }
+    let objection = match &survivor {
+        Some(survivor) => {
+            survey::objection_to(survivor, config, options, &*environment.transport, listeners).await
+        }
+        None => None,
+    };
     let (environment, config, options) = owned();
     let finishing = executor.blocking(move || {
+        let mark = force::mark(&environment, &config);
+        if let Some(survivor) = &survivor {
+            survivor.check(&mark, objection, config.id)?;
+            survivor.check_urls(config.id, &options.advertised_urls);
+        }
         copy::begin_restore(&mut opened, &environment, &config, options.adopted.is_some())?;
         if let Some(survivor) = survivor {
             force_new_cluster(&mut opened, &config, survivor)?;
         }
-        let mark = force::mark(&environment, &config);
         if options.force_new_cluster {
             mark.replace(b"")?;
         } else {
@@ -174,6 +177,7 @@ fn open(environment: Environment, config: &NodeConfig, joined: bool) -> Result<O
         recovered,
         store,
         is_new,
+        term_before_restore: None,
     })
 }
 

@@ -21,6 +21,8 @@ pub(crate) struct Opened {
     pub(crate) recovered: Recovered,
     pub(crate) store: Store,
     pub(super) is_new: bool,
+    /// The term of the vote that this start has replaced by a restore's.
+    pub(crate) term_before_restore: Option<u64>,
 }
 
 impl Opened {

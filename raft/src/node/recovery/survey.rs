@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kelson_proto::peer::ClusterReply;
-use kelson_storage::error::Fault;
+use kelson_storage::revision::LogPosition;
 
 use super::force::Survivor;
-use super::unusable;
 use crate::config::{MembershipOptions, NodeConfig};
-use crate::membership::join::{Standby, describe};
+use crate::membership::join::{Standby, describe_with_term};
 use crate::network::frame::Kind;
 use crate::network::transport::{Listener, Transport};
 
@@ -20,26 +19,28 @@ struct Response {
     /// `None` for a URL that only `--initial-cluster` lists.
     id: Option<u64>,
     cluster: ClusterReply,
+    /// The term of its newest applied entry; release 0.2.0 reports none.
+    term: Option<u64>,
 }
 
-/// Fails if the other members' responses show that forcing is needless or loses acknowledged writes.
+/// Returns why forcing is needless or loses acknowledged writes, if the other members' responses show that.
 ///
 /// Meanwhile this member responds on `listeners` with a description without members. Of several members that start
 /// with the flag, each then finds those that have bound their ports before it.
-pub(super) async fn refuse_live_cluster(
+pub(super) async fn objection_to(
     survivor: &Survivor,
     config: &NodeConfig,
     options: &MembershipOptions,
     transport: &dyn Transport,
     listeners: &mut [Box<dyn Listener>],
-) -> Result<(), Fault> {
+) -> Option<String> {
     if survivor.membership.nodes().count() == 1 {
-        return Ok(());
+        return None;
     }
     // A dial, a TLS handshake and the peer's read barrier.
     let timeout = 4 * config.election_timeout + Duration::from_secs(1);
     let ask = async |(url, id): (String, Option<u64>)| {
-        let cluster = tokio::time::timeout(timeout, describe(transport, &url))
+        let (cluster, term) = tokio::time::timeout(timeout, describe_with_term(transport, &url))
             .await
             .ok()?
             .ok()?;
@@ -48,6 +49,7 @@ pub(super) async fn refuse_live_cluster(
             url,
             id,
             cluster,
+            term,
         })
     };
     let standby = Standby {
@@ -76,14 +78,7 @@ pub(super) async fn refuse_live_cluster(
         never = responding => never,
     };
     let responses: Vec<Response> = responses.into_iter().flatten().collect();
-    objection(survivor, config.id, &responses).map_or(Ok(()), |objection| {
-        let what = format!(
-            "cannot force a new cluster: {objection}. Nothing was changed. If --force-new-cluster was left on, \
-             remove it. To force this member nevertheless, stop all others first. To clone the cluster, run `etcdctl \
-             snapshot save`, and `kelson snapshot restore` with a new --initial-cluster-token"
-        );
-        Err(unusable(&config.data_dir, what))
-    })
+    objection(survivor, config.id, &responses)
 }
 
 /// Returns the URLs to ask, with their members' ids. `--initial-cluster` can be newer than this member's log.
@@ -116,7 +111,11 @@ fn objection(survivor: &Survivor, id: u64, responses: &[Response]) -> Option<Str
             voters.len()
         ));
     }
-    let ahead = members().find(|response| response.cluster.applied > survivor.last.index)?;
+    let applied = |response: &Response| LogPosition {
+        term: response.term.unwrap_or(survivor.last.term),
+        index: response.cluster.applied,
+    };
+    let ahead = members().find(|response| applied(response) > survivor.last)?;
     Some(format!(
         "{} has committed entries that this member lacks, so force that member instead",
         ahead.url
@@ -126,7 +125,6 @@ fn objection(survivor: &Survivor, id: u64, responses: &[Response]) -> Option<Str
 #[cfg(test)]
 mod tests {
     use kelson_proto::peer::ClusterMember;
-    use kelson_storage::revision::LogPosition;
 
     use super::*;
     use crate::type_config::{Membership, PeerNode};
@@ -144,6 +142,7 @@ mod tests {
         Response {
             url: "peer".to_owned(),
             id,
+            term: None,
             cluster: ClusterReply {
                 applied,
                 is_current,
@@ -166,6 +165,14 @@ mod tests {
             (3, vec![idle(2)], Some("2 of 3 voters")),
             (3, vec![response(None, 5, true, false)], Some("with a quorum")),
             (5, vec![response(Some(2), 5, false, true)], Some("too")),
+            (
+                5,
+                vec![Response {
+                    term: Some(2),
+                    ..response(Some(2), 8, false, false)
+                }],
+                Some("lacks"),
+            ),
             (5, vec![response(Some(9), 11, false, false)], Some("lacks")),
         ] {
             let found = objection(&survivor(voters), 1, &responses);

@@ -10,6 +10,7 @@ use std::io::{self, Read};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use kelson_raft::offline::is_restored_between;
 use kelson_storage::disk::os::RealDisk;
 use kelson_storage::error::Fault;
 use serde::{Deserialize, Serialize};
@@ -38,6 +39,8 @@ pub(super) struct Entry {
 #[derive(Serialize, Deserialize)]
 struct Content {
     format: u64,
+    /// The member's Raft term when it saved the list.
+    term: Option<u64>,
     backups: Vec<Entry>,
 }
 
@@ -48,15 +51,18 @@ pub(super) struct Catalog {
     member: PathBuf,
     /// In the order in which they were taken, whatever the clock did.
     entries: Vec<Entry>,
+    /// The member's Raft term.
+    pub term: u64,
 }
 
 impl Catalog {
-    /// Reads the list in the directory `member`, whose store was at `revision` at startup. If there is no list,
+    /// Reads the list in the directory `member`, whose store was at `revision` at startup, and which is in `term`. If there is no list,
     /// `inherit` supplies the first entries.
     pub fn open(
         directory: Arc<Directory>,
         member: PathBuf,
         revision: u64,
+        term: u64,
         inherit: impl FnOnce() -> Result<Vec<Entry>, Fault>,
     ) -> Result<Self, Fault> {
         let (path, mut bytes) = (member.join(BACKUP_CATALOG), Vec::new());
@@ -64,7 +70,7 @@ impl Catalog {
             std::fs::File::open(&path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
         let mut entries = match read {
             Err(error) if error.kind() == io::ErrorKind::NotFound => inherit()?,
-            read => match read.and_then(|_| decode(&bytes)) {
+            read => match read.and_then(|_| decode(&bytes, term)) {
                 Ok(entries) => entries,
                 Err(error) => {
                     warn!(path = %path.display(), %error, "cannot read the list of backups; keeping the existing ones");
@@ -78,6 +84,7 @@ impl Catalog {
             directory,
             member,
             entries,
+            term,
         };
         catalog.save();
         Ok(catalog)
@@ -133,6 +140,7 @@ impl Catalog {
     fn save(&self) {
         let content = Content {
             format: FORMAT,
+            term: Some(self.term),
             backups: self.entries.clone(),
         };
         let text = serde_json::to_string(&content).expect("numbers and booleans are valid JSON") + "\n";
@@ -142,11 +150,17 @@ impl Catalog {
     }
 }
 
-fn decode(bytes: &[u8]) -> io::Result<Vec<Entry>> {
+/// Returns the entries for a member in `term`. A directory that has joined a restored cluster since has none: its
+/// backups may have writes that the restore lost.
+fn decode(bytes: &[u8], term: u64) -> io::Result<Vec<Entry>> {
     match serde_json::from_slice(bytes)? {
+        Content {
+            term: Some(saved), ..
+        } if is_restored_between(saved, term) => Ok(Vec::new()),
         Content {
             format: FORMAT,
             backups,
+            ..
         } => Ok(backups),
         Content { format, .. } => Err(io::Error::other(format!("it has the unknown format {format}"))),
     }
@@ -167,7 +181,7 @@ mod tests {
             member_id: 1,
             data: [path.to_owned(), path.to_owned()],
         });
-        Catalog::open(directory, path.to_owned(), revision, || Ok(Vec::new())).unwrap()
+        Catalog::open(directory, path.to_owned(), revision, 1, || Ok(Vec::new())).unwrap()
     }
 
     /// Takes a backup with a retention of 2, and returns the times of the remaining files.
@@ -206,6 +220,17 @@ mod tests {
             fs::write(scratch.path().join(BACKUP_CATALOG), unreadable).unwrap();
             assert!(times(9).is_empty());
         }
+    }
+
+    #[test]
+    fn the_backups_from_before_a_restore_are_not_listed_after_it() {
+        let scratch = tempfile::tempdir().unwrap();
+        take(&mut open(scratch.path(), 1), 50, false);
+        let bytes = fs::read(scratch.path().join(BACKUP_CATALOG)).unwrap();
+        assert_eq!(
+            [900, 1 << 50].map(|term| decode(&bytes, term).unwrap().len()),
+            [1, 0]
+        );
     }
 
     #[test]

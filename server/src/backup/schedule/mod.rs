@@ -167,9 +167,10 @@ impl Schedule {
         }
         let (directory, member) = (self.directory.clone(), self.member.clone());
         let (store, startup) = (self.node.reader().clone(), self.startup);
+        let term = self.node.status().term;
         let catalog = blocking(move || {
             let inherit = || inherit(&directory, &member, &store, startup);
-            Catalog::open(directory.clone(), member.clone(), startup.revision, inherit)
+            Catalog::open(directory.clone(), member.clone(), startup.revision, term, inherit)
         });
         let catalog = Arc::new(Mutex::new(catalog.await?));
         Ok(self.catalog.insert(catalog).clone())
@@ -187,8 +188,11 @@ impl Schedule {
         let stream = SnapshotStream::start(&self.node, freshness, self.faults.clone(), ()).await?;
         let (backup, revision, bytes) = (Backup { time, is_stale }, stream.revision, stream.remaining_bytes);
         let (path, listing) = (self.directory.path_of(backup), catalog.clone());
+        let term = self.node.status().term;
         blocking(move || {
-            listing.lock().add(Entry { backup, revision }, &found);
+            let mut listing = listing.lock();
+            listing.term = term;
+            listing.add(Entry { backup, revision }, &found);
             Ok(())
         })
         .await?;

@@ -1,11 +1,13 @@
 //! Checks that etcd's quorum is really lost, before `--force-new-cluster` adopts one member's data without the others.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use kelson_raft::import::exchange;
 use kelson_raft::network::transport::Transport;
+use kelson_storage::disk::SmallFile;
 use kelson_storage::error::Fault;
 use kelson_storage::member::MemberRecord;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -17,7 +19,7 @@ use crate::import::unusable;
 /// Most bytes that are read of an etcd peer's response. Its headers are much shorter.
 const RESPONSE_BYTES_MAX: u64 = 4096;
 
-/// Fails if this member and the voters that respond, on etcd or on Kelson, form a quorum.
+/// Fails if this member and the voters that respond, on etcd or on Kelson, form a quorum, or did at an earlier start.
 pub(super) async fn refuse_live_cluster(
     config: &Config,
     transport: &dyn Transport,
@@ -44,15 +46,28 @@ pub(super) async fn refuse_live_cluster(
     let voters = source.members.iter().filter(|member| !member.is_learner);
     let running = join_all(voters.map(runs)).await;
     let (voters, running) = (running.len(), running.iter().filter(|runs| **runs).count());
-    if voters == 1 || running * 2 <= voters {
+    let mark = mark(config);
+    let reason = if voters > 1 && running * 2 > voters {
+        mark.replace(b"")?;
+        format!("the quorum is not lost: with this member, {running} of {voters} voters are running")
+    } else if mark.read()?.is_some() {
+        "--force-new-cluster is still set from this member's previous start".to_owned()
+    } else {
         return Ok(());
-    }
+    };
     let what = format!(
-        "cannot force a new cluster: the quorum is not lost: with this member, {running} of {voters} voters are running. \
-         Nothing was changed. If --force-new-cluster was left on, remove it. To force this member nevertheless, stop all \
-         others first"
+        "cannot force a new cluster: {reason}. The data is unchanged; remove the flag. If the quorum is lost for good, stop \
+         all other members, delete this file and start again"
     );
-    Err(unusable(&config.data_dir, what))
+    Err(unusable(mark.path(), what))
+}
+
+/// Returns the file that records a refusal. A service manager repeats the start until the others are unreachable.
+fn mark(config: &Config) -> SmallFile {
+    SmallFile::new(
+        Arc::new(config.disk()),
+        config.data_dir.join("member").join("forced"),
+    )
 }
 
 /// Whether an etcd member of cluster `cluster_id` listens at the peer URL `url`. Source: `peerMembersHandler` in etcd's
