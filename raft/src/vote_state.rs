@@ -36,7 +36,7 @@ struct Known {
     /// have reported commits that it did not save.
     is_of_this_incarnation: bool,
     committed: Option<LogId>,
-    /// Index of the newest membership that has entered the log since startup, unless it was truncated.
+    /// Index of the newest membership that has entered the log since startup, unless it has left it.
     membership: Option<u64>,
 }
 
@@ -137,6 +137,12 @@ impl VoteState {
         {
             kelson_storage::cover!("membership_truncated");
         }
+    }
+
+    /// Records that a snapshot has replaced the log up to index `last`. A membership there is either the snapshot's or
+    /// was never committed, and openraft discards it without a truncation.
+    pub(crate) fn replaces_up_to(&self, last: u64) {
+        self.known.lock().membership.take_if(|index| *index <= last);
     }
 
     /// Returns this member's vote if it is a committed vote for `leader`.
@@ -256,6 +262,11 @@ mod tests {
         assert_eq!(leader.confirmed_read_index(LEADER, &[PEER], vote, &three), None);
         leader.truncates_after(Some(41));
         assert_eq!(leader.confirmed_read_index(LEADER, &[PEER], vote, &three), None);
+        leader.replaces_up_to(40);
+        assert_eq!(leader.confirmed_read_index(LEADER, &[PEER], vote, &three), None);
+        leader.replaces_up_to(41);
+        assert_eq!(leader.confirmed_read_index(LEADER, &[PEER], vote, &three), index);
+        leader.has_membership_at(41);
         leader.truncates_after(Some(40));
         assert_eq!(leader.confirmed_read_index(LEADER, &[PEER], vote, &three), index);
     }

@@ -263,6 +263,7 @@ impl LogStorage {
         let (done, wait) = oneshot::channel();
         self.shared.watermarks.purging(upto.index);
         self.shared.cache.lock().purge(log_id(upto));
+        self.shared.vote_state.replaces_up_to(upto.index);
         self.shared.queue.push(Work::Purge(upto, Some(done)));
         wait.await.map_err(|_| stopped())
     }
