@@ -108,7 +108,7 @@ impl ConsistencyCheck {
             {
                 continue;
             }
-            // Of two histories that a restore has parted, the later one is the cluster's, whoever is running.
+            // Of two histories that a restore has parted, the later one is the cluster's, even without a quorum.
             let theirs = |(term, _): Held| LogPosition { term, ..at };
             others.retain(|(_, held)| !restore::lies_between(theirs(*held), at));
             if let Some((peer, _)) = others
