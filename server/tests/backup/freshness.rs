@@ -41,7 +41,7 @@ async fn a_follower_that_cannot_catch_up_refuses() {
     leader_first(&mut members).await;
     let [leader, _, follower] = &members;
     let (writer, reader) = (Client::of(leader).await, Client::of(follower).await);
-    // A purge waits for entries in flight, so the follower can still catch up from the log. It then gets another pause.
+    // If the follower still catches up from the log, it gets another pause.
     let refused = eventually(async || {
         follower.signal(libc::SIGSTOP);
         // More than the sockets buffer, so that the follower cannot catch up from them.
@@ -56,6 +56,8 @@ async fn a_follower_that_cannot_catch_up_refuses() {
             (number_after(purge, "\"purge_index\":") > applied).then_some(revision)
         });
         let acknowledged = acknowledged.await.unwrap();
+        // The leader gives up the entries in flight after 3 s without a response, and only then purges them.
+        tokio::time::sleep(std::time::Duration::from_secs(5)).await;
         follower.signal(libc::SIGCONT);
         match snapshot_revision(follower, &reader).await {
             Ok(revision) => {
