@@ -21,7 +21,8 @@ use std::sync::Arc;
 
 use kelson_raft::error::replacement_steps;
 use kelson_storage::disk::os::RealDisk;
-use kelson_storage::disk::{Disk, DiskFile};
+use kelson_storage::disk::{Disk, DiskFile, SmallFile};
+use kelson_storage::error::Fault;
 use kelson_storage::etcd;
 use serde_json::{Value, json};
 
@@ -213,13 +214,12 @@ pub(crate) fn write_identity(
 
 /// Durably replaces the file `name` in `directory`. A crash leaves the old or the new content.
 pub(crate) fn replace_file(disk: &RealDisk, directory: &Path, name: &str, text: &str) -> std::io::Result<()> {
-    let fresh = directory.join(format!("{name}.tmp"));
-    let file = disk.open(&fresh, true)?;
-    file.set_length(0)?;
-    file.write_all_at(text.as_bytes(), 0)?;
-    file.sync()?;
-    disk.rename(&fresh, &directory.join(name))?;
-    disk.sync_directory(directory)
+    let file = SmallFile::new(Arc::new(*disk), directory.join(name));
+    // The callers name the file themselves.
+    file.replace(text.as_bytes()).map_err(|fault| match fault {
+        Fault::Io { source, .. } => source,
+        other => std::io::Error::other(other),
+    })
 }
 
 /// Durably marks the directories `member` and `wal` as belonging together.

@@ -168,7 +168,7 @@ impl<G: Grpc> Site<G> {
         context: &Arc<HttpContext>,
         request: Request<Incoming>,
     ) -> impl Future<Output = Response<ResponseBody<G::ReplyBody>>> + use<G> {
-        // Before gRPC is told from plain HTTP, because a web page chooses its content type.
+        // This precedes the check for gRPC, because a web page chooses its content type.
         if let Some(web) = context.web.as_ref().filter(|_| !context.is_secure)
             && let Some(refusal) = web.refuse_host(&request)
         {

@@ -10,7 +10,7 @@ use crate::error::Fault;
 /// Most bytes that [`SmallFile::read`] returns.
 const BYTES_MAX: u64 = 64 * 1024;
 
-/// A file of up to 64 KiB whose changes are atomic and durable. Every call blocks.
+/// A file whose changes are atomic and durable. Every call blocks.
 #[derive(Clone)]
 pub struct SmallFile {
     disk: Arc<dyn Disk>,
