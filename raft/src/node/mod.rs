@@ -10,6 +10,7 @@ mod catch_up;
 mod consistency;
 mod downgrade;
 mod gossip;
+mod leases;
 mod purge;
 mod recovery;
 mod roster;
@@ -38,7 +39,7 @@ use crate::error::{ChangeError, LeaderCallError};
 use crate::forward::Forwarder;
 use crate::leader::read_index::LeaderReads;
 use crate::leader::service::LeaderServiceSlot;
-use crate::log::LogThread;
+use crate::log::{LogStorage, LogThread};
 use crate::membership::origin::ChangeOrigin;
 use crate::membership::rules::Role;
 use crate::membership::{MemberChange, level};
@@ -96,6 +97,7 @@ pub struct Node {
 pub(crate) struct Inner {
     pub(crate) config: NodeConfig,
     pub(crate) raft: Raft,
+    pub(crate) log: LogStorage,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) reader: StoreReader,
     pub(crate) pending: Arc<Mutex<PendingProposals>>,

@@ -175,6 +175,7 @@ pub(super) async fn start(
     Ok(Inner {
         config: base.config,
         raft: consensus.raft,
+        log: log.log,
         metrics: base.metrics,
         reader: state.reader,
         pending: state.pending,

@@ -1,0 +1,1 @@
+//! What the server's lease expiry needs from the node.
