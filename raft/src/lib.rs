@@ -21,12 +21,13 @@
 //! | `pending` | this member's proposals that await their outcome |
 //! | `amnesia` | detection of a member that has lost durable state; the restore of all members from copies |
 //! | `quarantine` | the durable verdict that this member's state has diverged |
+//! | [`health`] | the progress of the disk, the links between members, and the reasons of elections |
 //! | [`network`] | transport, frames, the directory of peers and the outbound handshake |
 //! | [`environment`] | the disk, transport and executor that a node runs on |
 //! | `log` | the Raft log: cache, log thread, and the order of log positions |
 //! | `state_machine` | apply, checkpoints and snapshots |
 //! | `election` | election timer, vote lease, heartbeats and leader tracking |
-//! | `leader` | batching, read confirmation and leadership transfer on the leader |
+//! | `leader` | batching, read confirmation, leadership transfer, and giving way to a better member |
 //! | `forward` | routing of this member's requests to the leader |
 //! | [`membership`] | membership changes, joining, and the feature level |
 //! | `replication` | outbound Raft RPCs |
@@ -71,6 +72,8 @@
 //! * **A broken connection starts an election early.** Followers wait for the whole election timeout only if
 //!   the leader is silent. Pre-vote (thesis 9.6) and a vote lease (thesis 4.2.3) keep a false alarm from
 //!   deposing the leader.
+//! * **A leader gives way** when its disk stalls or is far slower than a follower's, or when another voter has links
+//!   to more members. So a connected quorum keeps serving, which heartbeats alone do not ensure.
 //! * **The origin responds to the client.** The leader returns no outcome. The proposing member computes it
 //!   in its own apply, resends pending commands after a leader change, and relies on apply to drop
 //!   duplicates. Sessions (thesis 6.3) thus belong to members, not to clients.
@@ -92,6 +95,7 @@ mod election;
 pub mod environment;
 pub mod error;
 mod forward;
+pub mod health;
 pub mod import;
 mod leader;
 mod log;

@@ -128,11 +128,12 @@ impl VoteState {
 
     /// Records that the log keeps only the entries up to index `last`.
     pub(crate) fn truncates_after(&self, last: Option<u64>) {
+        // M57: a membership that has left the log still counts.
         if self
             .known
             .lock()
             .membership
-            .take_if(|index| Some(*index) > last)
+            .take_if(|index| Some(*index) > last && !mutant!("M57"))
             .is_some()
         {
             kelson_storage::cover!("membership_truncated");
@@ -142,7 +143,10 @@ impl VoteState {
     /// Records that a snapshot has replaced the log up to index `last`. A membership there is either the snapshot's or
     /// was never committed, and openraft discards it without a truncation.
     pub(crate) fn replaces_up_to(&self, last: u64) {
-        self.known.lock().membership.take_if(|index| *index <= last);
+        self.known
+            .lock()
+            .membership
+            .take_if(|index| *index <= last && !mutant!("M57"));
     }
 
     /// Returns this member's vote if it is a committed vote for `leader`.

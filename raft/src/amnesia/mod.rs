@@ -292,6 +292,18 @@ impl AmnesiaGuard {
         Ok(())
     }
 
+    /// Like [`Self::meet`], on a connection that has passed it. It waits at most `patience` for the disk, so that a
+    /// member whose disk hangs can still tell its peers.
+    pub(crate) async fn meet_again(
+        &self,
+        peer: u64,
+        report: &peer::IncarnationReport,
+        patience: Duration,
+    ) -> Result<(), String> {
+        let meeting = tokio::time::timeout(patience, self.meet(peer, Some(report)));
+        meeting.await.unwrap_or(Ok(()))
+    }
+
     fn check_peer(&self, peer: u64, report: &peer::IncarnationReport) -> Result<(), String> {
         if report.own.is_empty() || report.own.len() > HISTORY_MAX || report.sightings.len() > SIGHTINGS_MAX {
             return Err(format!("the incarnation report of member {peer:x} is malformed"));

@@ -13,6 +13,7 @@ use super::evidence::LeaderEvidence;
 use super::timer::{Situation, Timer};
 use super::vote_lease::release_openraft_lease;
 use crate::amnesia::AmnesiaGuard;
+use crate::health::{ElectionReason, Health};
 use crate::state_machine::Raft;
 use crate::type_config::Vote;
 use crate::vote_state::VoteState;
@@ -23,6 +24,7 @@ pub(crate) struct Campaign {
     pub(crate) evidence: Arc<LeaderEvidence>,
     pub(crate) vote_state: Arc<VoteState>,
     pub(crate) amnesia: Arc<AmnesiaGuard>,
+    pub(crate) health: Arc<Health>,
     pub(crate) election_timeout: Duration,
     pub(crate) pre_vote: bool,
     /// Seeds the randomized timeouts.
@@ -93,11 +95,16 @@ impl Campaign {
                     tokio::time::sleep(self.election_timeout).await;
                     continue;
                 }
+                let mut reason = ElectionReason::LeaderSilent;
                 if timer.has_evidence(&situation) {
                     kelson_storage::cover!("campaign_on_evidence");
+                    reason = ElectionReason::ConnectionLost;
                 } else if !situation.alone {
                     kelson_storage::cover!("campaign_on_silence");
                 }
+                self.health
+                    .elections
+                    .campaigns(reason, situation.leader.is_some());
                 timer.stood(&situation, now);
                 if let Some(followed) = vote_state.followed(id) {
                     release_openraft_lease(raft, followed).await;

@@ -20,8 +20,6 @@ use crate::network::connection::PeerContext;
 use crate::state_machine::Raft;
 use crate::type_config::TypeConfig;
 
-type InstantOf = openraft::alias::InstantOf<TypeConfig>;
-
 /// The current leader and term. `leader` is 0 if none is known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Leadership {
@@ -79,6 +77,37 @@ impl LeadershipHistory {
     }
 }
 
+/// Tells whether a quorum has acknowledged this leader within two election timeouts.
+pub(super) struct QuorumSupport {
+    raft: Raft,
+    timeout: Duration,
+    /// The term of the last call, and the time of the first call in it, which stands for the votes.
+    elected: Option<(u64, Instant)>,
+}
+
+impl QuorumSupport {
+    pub(super) fn new(raft: Raft, election_timeout: Duration) -> Self {
+        Self {
+            raft,
+            timeout: 2 * election_timeout,
+            elected: None,
+        }
+    }
+
+    /// Whether this member, which leads in `term`, has the support.
+    pub(super) fn holds(&mut self, term: u64) -> bool {
+        self.elected.take_if(|(elected, _)| *elected != term);
+        let (_, elected) = self.elected.get_or_insert_with(|| (term, Instant::now()));
+        let data = self.raft.data_metrics();
+        let acked = data
+            .borrow_watched()
+            .last_quorum_acked
+            .as_ref()
+            .map(|at| at.elapsed());
+        acked.unwrap_or_else(|| elected.elapsed()) < self.timeout
+    }
+}
+
 /// Keeps `leadership` and `history` up to date until the node stops.
 pub(crate) async fn watch_leadership(
     raft: Raft,
@@ -89,7 +118,7 @@ pub(crate) async fn watch_leadership(
     election_timeout: Duration,
 ) {
     let mut metrics = raft.server_metrics();
-    let data = raft.data_metrics();
+    let mut support = QuorumSupport::new(raft.clone(), election_timeout);
     let mut tick = tokio::time::interval(election_timeout / 4);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let timeout = 2 * election_timeout;
@@ -108,14 +137,7 @@ pub(crate) async fn watch_leadership(
             let alone = server.membership_config.voter_ids().eq([server.id]);
             let leader = match current {
                 Some(id) if id == server.id => {
-                    let acked = data
-                        .borrow_watched()
-                        .last_quorum_acked
-                        .as_ref()
-                        .map(|acked| **acked);
-                    let supported = acked.is_some_and(|at: InstantOf| at.elapsed() < timeout);
-                    let leads = server.state == ServerState::Leader;
-                    if leads && (alone || supported || acked.is_none()) {
+                    if server.state == ServerState::Leader && (alone || support.holds(term)) {
                         id
                     } else {
                         0
@@ -134,6 +156,10 @@ pub(crate) async fn watch_leadership(
         };
         let before = *leadership.borrow();
         if before != seen {
+            if seen.leader != 0 {
+                let elections = &context.health.elections;
+                elections.elected(seen.leader, seen.term, seen.leader == context.id);
+            }
             if before.leader != seen.leader {
                 history.lock().changed(before, seen, now);
                 tracing::info!(

@@ -5,7 +5,7 @@
 //! * [`evidence`] collects what the peer connections show about the leader.
 //! * [`timer`] computes from that when to campaign, and [`campaign`] is the task that acts on it.
 //! * [`vote_lease`] refuses to vote while the leader is alive.
-//! * [`heartbeat`] makes the leader send heartbeats.
+//! * [`heartbeat`] makes the leader send heartbeats, for as long as it reaches a quorum.
 //! * [`leadership`] publishes the current leader to the rest of the node.
 
 pub(crate) mod campaign;

@@ -39,6 +39,7 @@ use crate::error::{LeaderCallError, ProposeError, ReadIndexError};
 use crate::leader::batcher::Batcher;
 use crate::leader::read_index::LeaderReads;
 use crate::leader::service::LeaderServiceSlot;
+use crate::log::LogStorage;
 use crate::network::connection::{Connection, PeerContext};
 use crate::network::frame::{Frame, Kind, Purpose};
 use crate::pending::PendingProposals;
@@ -49,7 +50,7 @@ use crate::vote_state::VoteState;
 const SWEEP_EVERY: Duration = Duration::from_millis(100);
 
 /// Time without any outcome after which all pending commands are resent. A leader may have dropped them while
-/// stepping down.
+/// stepping down. They are not resent while this member has entries to apply, which may hold them.
 const STUCK_AFTER: Duration = Duration::from_secs(1);
 
 /// Pause between two attempts to reach the leader.
@@ -102,6 +103,7 @@ pub(crate) struct Watched {
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) history: Arc<Mutex<LeadershipHistory>>,
     pub(crate) applied: watch::Receiver<(Option<LogPosition>, u64)>,
+    pub(crate) log: LogStorage,
 }
 
 impl Forwarder {
@@ -438,13 +440,15 @@ impl Forwarder {
         let now = Instant::now();
         let timeout = self.request_timeout;
         let history = watched.history.lock().clone();
+        let applied = watched.applied.borrow().0.map(|at| at.index);
+        let is_applying = watched.log.last_index() > applied;
         let stuck = {
             let mut pending = self.pending.lock();
             let failed = pending.expire(now, timeout, |since| {
                 history.explain(since, now, self.election_timeout)
             });
             self.context.metrics.proposals_failed.add(failed as u64);
-            pending.is_stuck(now, STUCK_AFTER)
+            !is_applying && pending.is_stuck(now, STUCK_AFTER)
         };
         let read_error = if history.changed_within(timeout, now) {
             ReadIndexError::LeaderChanged

@@ -5,19 +5,23 @@
 //! applied.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use kelson_storage::command::codec::kinds;
 use kelson_storage::limits::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX};
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::accepted::Accepted;
 use crate::state_machine::Raft;
-use crate::type_config::Batch;
+use crate::type_config::{Batch, Vote};
+use crate::vote_state::VoteState;
 
 /// Maximum number of entries that are proposed and not yet applied. With 4, the cores were idle 20% of the
 /// time under 64 clients, which all waited for fsyncs. More than 8 makes batches smaller without raising
@@ -30,7 +34,11 @@ const REFUSED_PAUSE: Duration = Duration::from_millis(5);
 
 /// The leader's queue of encoded commands, both its own and forwarded ones.
 pub(crate) struct Batcher {
+    id: u64,
+    vote_state: Arc<VoteState>,
     queue: Mutex<VecDeque<Bytes>>,
+    /// What was queued since this member became the leader with that vote. None of it is lost while the vote stands.
+    accepted: Mutex<Option<(Vote, Accepted)>>,
     arrived: Notify,
 }
 
@@ -44,22 +52,37 @@ enum Fate {
 }
 
 impl Batcher {
-    /// Creates an empty queue.
-    pub(crate) fn new() -> Self {
+    /// Creates an empty queue for member `id`.
+    pub(crate) fn new(id: u64, vote_state: Arc<VoteState>) -> Self {
         Self {
+            id,
+            vote_state,
+            accepted: Mutex::default(),
             queue: Mutex::new(VecDeque::new()),
             arrived: Notify::new(),
         }
     }
 
-    /// Queues encoded commands. They may be dropped: their origins resend them when the leader changes.
+    /// Queues the encoded commands that this leader does not have yet. They may be dropped: their origins resend them
+    /// when the leader changes.
     pub(crate) fn push(&self, proposals: impl IntoIterator<Item = Bytes>) {
-        self.queue.lock().extend(proposals);
+        let vote = self.vote_state.vote_for(self.id);
+        let mut accepted = self.accepted.lock();
+        if accepted.as_ref().map(|(vote, _)| *vote) != vote {
+            *accepted = vote.map(|vote| (vote, Accepted::default()));
+        }
+        let is_new = |proposal: &Bytes| match (accepted.as_mut(), kinds(proposal).next()) {
+            (Some((_, accepted)), Some((id, _))) => accepted.insert(id),
+            _ => true,
+        };
+        self.queue.lock().extend(proposals.into_iter().filter(is_new));
         self.arrived.notify_one();
     }
 
     /// Forgets what waits: this node is not the leader any more, and the origins know where to go.
     fn clear(&self) {
+        let mut accepted = self.accepted.lock();
+        *accepted = None;
         self.queue.lock().clear();
     }
 

@@ -1,6 +1,7 @@
 //! The work that only the leader does.
 //!
-//! * [`batcher`] packs commands into log entries.
+//! * [`batcher`] packs commands into log entries, except the copies that [`accepted`] recognizes.
+//! * [`give_way`] transfers leadership when [`successor`] finds a voter that would serve better.
 //! * [`read_index`] confirms leadership for linearizable reads.
 //! * [`service`] is the server's hook for calls that only the leader can serve.
 //! * [`transfer`] passes leadership to another voter.
@@ -8,7 +9,10 @@
 //! Requests arrive from this member's [`crate::forward`] and from other members through
 //! [`crate::peer_service`].
 
+mod accepted;
 pub(crate) mod batcher;
+pub(crate) mod give_way;
 pub(crate) mod read_index;
 pub(crate) mod service;
+mod successor;
 pub(crate) mod transfer;

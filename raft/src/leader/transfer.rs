@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use crate::election::leadership::Leadership;
 use crate::error::TransferError;
+use crate::health::ElectionReason;
 use crate::network::connection::PeerContext;
 use crate::state_machine::Raft;
 
@@ -31,7 +32,7 @@ pub(crate) struct Transfer {
 
 impl Transfer {
     /// Transfers leadership to `target` and waits until this member sees it as the leader.
-    pub(crate) async fn to(&self, target: u64) -> Result<(), TransferError> {
+    pub(crate) async fn to(&self, target: u64, reason: ElectionReason) -> Result<(), TransferError> {
         if !self.leads() {
             return Err(TransferError::NotLeader);
         }
@@ -44,7 +45,7 @@ impl Transfer {
         let mut leadership = self.leadership.clone();
         let deadline = Instant::now() + self.request_timeout;
         loop {
-            if self.raft.trigger().transfer_leader(target).await.is_err() {
+            if !self.begin(target, reason).await {
                 return Err(TransferError::Timeout);
             }
             // A target that was behind refuses; it is asked again once it has had the time to catch up.
@@ -59,9 +60,15 @@ impl Transfer {
         }
     }
 
+    /// Stops proposing and asks `target` to campaign. Returns `false` if the node has stopped.
+    pub(super) async fn begin(&self, target: u64, reason: ElectionReason) -> bool {
+        self.context.health.elections.set_cause(reason);
+        self.raft.trigger().transfer_leader(target).await.is_ok()
+    }
+
     /// Transfers leadership to the best other voter, if this member leads and there is one. It gives up after
     /// [`HANDOVER_TIMEOUT`], and only logs a failure.
-    pub(crate) async fn hand_over(&self) {
+    pub(crate) async fn hand_over(&self, reason: ElectionReason) {
         if !self.leads() {
             tracing::info!("skipped leadership transfer; local server is not leader");
             return;
@@ -76,7 +83,7 @@ impl Transfer {
             transferee,
             "leadership transfer starting"
         );
-        match tokio::time::timeout(HANDOVER_TIMEOUT, self.to(target)).await {
+        match tokio::time::timeout(HANDOVER_TIMEOUT, self.to(target, reason)).await {
             Ok(Ok(())) => tracing::info!(
                 transferee_member_id = to,
                 transferee,
@@ -93,7 +100,8 @@ impl Transfer {
         }
     }
 
-    fn leads(&self) -> bool {
+    /// Whether this member is the leader and has a quorum.
+    pub(super) fn leads(&self) -> bool {
         self.leadership.borrow().leader == self.id
     }
 

@@ -30,6 +30,7 @@ use self::cache::LogCache;
 pub(crate) use self::watermarks::Watermarks;
 use self::writer::Writer;
 use crate::codec::{decode_vote, encode_vote, entry_of, payload_bytes};
+use crate::health::DiskMonitor;
 use crate::metrics::Metrics;
 use crate::runtime::executor::{Executor, Running, Signal};
 use crate::runtime::fault::FaultSignal;
@@ -78,6 +79,7 @@ struct Queue {
     ready: Signal,
     /// The thread is to be woken when the tasks that are ready now have had their turn.
     soon: Notify,
+    disk: Arc<DiskMonitor>,
 }
 
 /// What the thread has not taken yet.
@@ -91,12 +93,14 @@ struct Waiting {
 
 impl Queue {
     fn push(&self, work: Work) {
+        self.disk.wal.expect();
         self.waiting.lock().work.push_back(work);
         self.ready.notify();
     }
 
     /// As [`Queue::push`], but those who are ready to tell followers of it go first.
     fn push_behind_followers(&self, work: Work) {
+        self.disk.wal.expect();
         self.waiting.lock().work.push_back(work);
         self.soon.notify_one();
     }
@@ -144,6 +148,16 @@ impl LogStorage {
     /// Returns the marks that the log, apply and the storage thread check their order against.
     pub(crate) fn watermarks(&self) -> &Watermarks {
         &self.shared.watermarks
+    }
+
+    /// Returns the monitor to which the log thread and the storage thread report their progress.
+    pub(crate) fn disk(&self) -> &Arc<DiskMonitor> {
+        &self.shared.queue.disk
+    }
+
+    /// Returns the index of the newest entry, durable or not.
+    pub(crate) fn last_index(&self) -> Option<u64> {
+        self.shared.cache.lock().last.map(|last| last.index())
     }
 
     /// Returns the index up to which the log is durable, or 0 if it has no durable entry.
@@ -202,6 +216,7 @@ impl LogStorage {
             waiting: Mutex::default(),
             ready: executor.signal(),
             soon: Notify::new(),
+            disk: Arc::default(),
         });
         let shared = Arc::new(Shared {
             id,

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::rules::{Role, Roster};
 use super::{MemberChange, Request, Response, level};
 use crate::error::ChangeError;
+use crate::health::ElectionReason;
 use crate::leader::read_index::LeaderReads;
 use crate::leader::transfer::Transfer;
 use crate::network::connection::PeerContext;
@@ -92,7 +93,7 @@ impl MemberChanges {
             }
             if next.get_node(&self.context.id).is_none() {
                 cover!("removed_leader_handed_over");
-                self.transfer.hand_over().await;
+                self.transfer.hand_over(ElectionReason::Removal).await;
                 return Ok(None);
             }
             if let Some(index) = self.append(&roster.membership, next).await {

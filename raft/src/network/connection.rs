@@ -10,22 +10,24 @@ use kelson_proto::peer;
 use prost::Message;
 
 use super::directory::{Directory, feature_level_max};
-use super::frame::{FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
+use super::frame::{Frame, FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
 use super::transport::{Reader, Transport, Writer};
 use crate::amnesia::AmnesiaGuard;
 use crate::codec::invalid;
+use crate::health::Health;
 use crate::metrics::{Metrics, OpenConnection};
 use crate::quarantine::Quarantine;
 
 /// What every peer connection needs: this member's ids, the transport, the directory, the amnesia guard, the
-/// quarantine and the timeouts.
+/// quarantine, the members' health and the timeouts.
 pub(crate) struct PeerContext {
     pub(crate) cluster_id: u64,
     pub(crate) id: u64,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) amnesia: Arc<AmnesiaGuard>,
-    pub(crate) quarantine: Quarantine,
+    pub(crate) quarantine: Arc<Quarantine>,
+    pub(crate) health: Arc<Health>,
     pub(crate) directory: Directory,
     /// Time after which a second connection attempt starts alongside the first. The kernel retransmits a SYN
     /// only after 1, 3 and 7 s, so a new attempt finds a repaired link sooner.
@@ -171,9 +173,14 @@ impl Connection {
         timeout: Duration,
     ) -> io::Result<M> {
         self.writer.put(kind, message);
+        self.response(timeout).await?.expect(reply)
+    }
+
+    /// Sends the buffered request and waits up to `timeout` for the next frame.
+    pub(crate) async fn response(&mut self, timeout: Duration) -> io::Result<Frame> {
         let exchange = async {
             self.writer.flush().await?;
-            self.reader.require().await?.expect(reply)
+            self.reader.require().await
         };
         tokio::time::timeout(timeout, exchange).await.unwrap_or_else(|_| {
             Err(io::Error::new(

@@ -1,5 +1,5 @@
-//! The task that stays in contact with every peer. It exchanges incarnation reports, keeps the directory's list of
-//! connected peers current, and admits a member that started empty or was restored.
+//! The task that stays in contact with every peer. It exchanges incarnation and health reports, keeps the directory's
+//! list of connected peers current, and admits a member that started empty or was restored.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,12 +15,10 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
 use crate::codec::invalid;
+use crate::health::{EXCHANGE_EVERY, ReportExtension};
 use crate::network::connection::{Connection, PeerContext};
 use crate::network::frame::{Kind, Purpose};
 use crate::state_machine::Raft;
-
-/// Time between two exchanges with one peer. A peer's view of this member's progress lags by up to this much.
-const EXCHANGE_EVERY: Duration = Duration::from_secs(1);
 
 /// Keeps this member and its peers informed of each other.
 pub(crate) struct Gossip {
@@ -51,6 +49,7 @@ impl Gossip {
                     exchange.abort();
                     directory.disconnected(*id);
                     directory.statuses.discard(*id);
+                    self.context.health.forget(*id);
                 }
                 stays
             });
@@ -147,11 +146,16 @@ impl Gossip {
     /// Exchanges reports until the connection fails. With a peer of release 6d19d9b there is only the hello.
     async fn exchange_on_one_connection(&self, peer: u64) -> io::Result<()> {
         let (guard, statuses) = (&self.context.amnesia, &self.context.directory.statuses);
+        let health = &self.context.health;
         let mut connection = Connection::connect(&self.context, peer, Purpose::Incarnations).await?;
         if connection.feature_level_max == FeatureLevel::One.number() {
             statuses.discard(peer);
+            // That release does not dial for reports, so its direction is assumed to work.
+            health.responded(peer, None, Duration::ZERO);
+            health.requested(peer, None);
             return Ok(());
         }
+        let mut changes = health.changes();
         let mut is_first = true;
         loop {
             // Nothing is due between two exchanges, so whatever the read returns ends the connection.
@@ -159,7 +163,7 @@ impl Gossip {
                 if std::mem::take(&mut is_first) {
                     guard.admitted().await;
                 } else {
-                    tokio::time::sleep(EXCHANGE_EVERY).await;
+                    drop(tokio::time::timeout(EXCHANGE_EVERY, changes.changed()).await);
                 }
             };
             tokio::select! {
@@ -170,11 +174,18 @@ impl Gossip {
                 () = pause => {}
             }
             let expected = statuses.applied_anywhere();
-            let (kind, timeout) = (Kind::IncarnationReport, self.context.reply_timeout);
-            let report: peer::IncarnationReport = connection
-                .call(kind, &guard.report_for(peer), kind, timeout)
-                .await?;
-            guard.meet(peer, Some(&report)).await.map_err(invalid)?;
+            let (kind, began) = (Kind::IncarnationReport, Instant::now());
+            let own = ReportExtension {
+                health: Some(health.report()),
+            };
+            connection
+                .writer
+                .put_extended(kind, &guard.report_for(peer), &own);
+            let response = connection.response(self.context.reply_timeout).await?;
+            let (report, extension): (peer::IncarnationReport, ReportExtension) = response.extended(kind)?;
+            health.responded(peer, extension.health, began.elapsed());
+            let met = guard.meet_again(peer, &report, self.election_timeout / 10);
+            met.await.map_err(invalid)?;
             statuses.record(peer, &report, expected);
         }
     }

@@ -3,7 +3,7 @@
 //! `recovery/` opens the data directory, and `start.rs` builds the layers on it. This folder also holds the
 //! tasks that use several layers: log purging (`purge.rs`), the state hash comparison (`consistency.rs`), the
 //! contact with every peer (`gossip.rs`), the effects of applied membership changes (`roster.rs`) and of the
-//! feature level (`downgrade.rs`), a joiner's progress reports (`catch_up.rs`), and the choice of the session in
+//! feature level (`downgrade.rs`), a joiner's progress reports (`catch_up.rs`), the free space (`space.rs`), and the choice of the session in
 //! command ids (`session.rs`).
 
 mod catch_up;
@@ -15,6 +15,7 @@ mod purge;
 mod recovery;
 mod roster;
 mod session;
+mod space;
 mod start;
 
 use std::sync::Arc;
@@ -37,6 +38,7 @@ use crate::election::leadership::{Leadership, LeadershipHistory};
 use crate::environment::Environment;
 use crate::error::{ChangeError, LeaderCallError};
 use crate::forward::Forwarder;
+use crate::health::{Election, ElectionReason, Health, MemberHealth};
 use crate::leader::read_index::LeaderReads;
 use crate::leader::service::LeaderServiceSlot;
 use crate::log::{LogStorage, LogThread};
@@ -99,6 +101,7 @@ pub(crate) struct Inner {
     pub(crate) raft: Raft,
     pub(crate) log: LogStorage,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) health: Arc<Health>,
     pub(crate) reader: StoreReader,
     pub(crate) pending: Arc<Mutex<PendingProposals>>,
     pub(crate) forwarder: Arc<Forwarder>,
@@ -269,6 +272,30 @@ impl Node {
         self.inner.changes.local.context.directory.statuses.get(peer)
     }
 
+    /// Returns the health of this member, or the newest report of a peer. It is `None` if the peer is unreachable, or
+    /// runs a release before 0.3.0.
+    pub fn health(&self, member: u64) -> Option<MemberHealth> {
+        self.inner.health.of(member)
+    }
+
+    /// Sets when this member's first certificate expires, in seconds since the Unix epoch, for [`Node::health`] on all
+    /// members.
+    pub fn report_certificate_expiry(&self, expiry: Option<i64>) {
+        self.inner.health.set_certificate_expiry(expiry);
+    }
+
+    /// Returns the last 16 leader changes that this member has seen since it started, oldest first.
+    pub fn elections(&self) -> Vec<Election> {
+        self.inner.health.elections.list()
+    }
+
+    /// Whether this leader may be missing requests from the clients of a member that belongs to a connected quorum. It
+    /// holds for a few seconds after a voter falls silent, until that voter is known to be cut off or another member
+    /// has taken over. No lease should expire meanwhile.
+    pub fn may_miss_clients(&self) -> bool {
+        self.inner.health.may_miss_clients()
+    }
+
     /// Returns a receiver of `(leader, term)` that wakes when either changes.
     pub fn leader_changes(&self) -> watch::Receiver<(u64, u64)> {
         self.inner.leader_changes.clone()
@@ -382,13 +409,23 @@ impl Node {
     /// # Errors
     /// This node is not the leader, `target` is not a voter, or the transfer did not complete in time.
     pub async fn transfer_leader(&self, target: u64) -> Result<(), TransferError> {
-        self.inner.changes.local.transfer.to(target).await
+        self.inner
+            .changes
+            .local
+            .transfer
+            .to(target, ElectionReason::Requested)
+            .await
     }
 
     /// Transfers leadership to the responsive voter with the longest replicated log, if this node leads a cluster
     /// of several voters. It gives up after 5 s, and only logs a failure.
     pub async fn hand_over(&self) {
-        self.inner.changes.local.transfer.hand_over().await;
+        self.inner
+            .changes
+            .local
+            .transfer
+            .hand_over(ElectionReason::Shutdown)
+            .await;
     }
 
     /// Returns the timeout of proposals and reads: 5 s plus two election timeouts.

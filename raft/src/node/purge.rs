@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kelson_storage::disk::DiskSpace;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::store::StoreReader;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 
+use super::space::SpaceProbe;
 use crate::log::LogStorage;
 use crate::replication::receivers::SnapshotReceivers;
 use crate::state_machine::Raft;
@@ -21,6 +23,13 @@ const FILES_FOR_FOLLOWERS: u64 = 4;
 /// Maximum size of the log that is kept for a follower, as a multiple of the database's size. Beyond it, a snapshot
 /// is much cheaper to send.
 const DATABASES_FOR_FOLLOWERS: u64 = 2;
+
+/// Free space that is left when the log is kept for a snapshot transfer, in WAL segments. It covers what the log and
+/// the database grow between two checkpoints.
+const RESERVE_SEGMENTS: u64 = 16;
+
+/// Free share of the disk that is left then, in thousandths. Source: the kubelet evicts pods below 15%.
+const RESERVE_PERMILLE: u64 = 150;
 
 /// Time after which a purge that waits for its checkpoint is left to the next one.
 const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -53,6 +62,12 @@ impl Retention {
         ))
     }
 
+    /// Whether a disk with this much space can keep more log for a follower that catches up from a snapshot.
+    fn has_room(&self, space: DiskSpace) -> bool {
+        space.free_bytes > RESERVE_SEGMENTS.saturating_mul(self.segment_bytes)
+            && space.free_permille() > RESERVE_PERMILLE
+    }
+
     /// Returns the newest entry that the byte limits purge. `needed_after` is what the slowest follower has.
     fn beyond_bytes(&self, log: &LogStorage, database_bytes: u64, needed_after: Option<u64>) -> Option<u64> {
         let (usual, for_followers) = self.byte_limits(database_bytes)?;
@@ -76,12 +91,13 @@ fn matched_indexes(raft: &Raft) -> BTreeMap<u64, u64> {
 
 /// Follows the durable checkpoints until the node stops. When a purge is due, it registers a checkpoint with
 /// openraft as its snapshot and purges the log below it.
-pub(crate) async fn purge_log(
+pub(super) async fn purge_log(
     raft: Raft,
     log: LogStorage,
     store: StoreReader,
     mut durable: watch::Receiver<Option<LogPosition>>,
     receivers: Arc<SnapshotReceivers>,
+    space: SpaceProbe,
     retention: Retention,
 ) {
     let mut last = durable.borrow_and_update().map_or(0, |at| at.index);
@@ -94,11 +110,24 @@ pub(crate) async fn purge_log(
         let slowest = matched.values().copied().min();
         log.evict_up_to(slowest.unwrap_or(at.index).min(at.index));
         let is_due = at.index >= last.saturating_add(retention.snapshot_count);
-        // Only the purge by count yields to snapshot receivers, so the byte limits still bound the log.
+        let database_bytes = store.size().in_use;
         let by_count = at.index.checked_sub(retention.catchup_entries);
-        let by_count = by_count.map(|wanted| receivers.limit(wanted, |peer| matched.get(&peer).copied()));
-        let by_count = by_count.filter(|_| is_due);
-        let by_bytes = retention.beyond_bytes(&log, store.size().in_use, slowest);
+        let mut by_bytes = retention.beyond_bytes(&log, database_bytes, slowest);
+        let usual = by_count.max(retention.beyond_bytes(&log, database_bytes, None));
+        let spared = usual.map(|usual| receivers.limit(usual, |peer| matched.get(&peer).copied()));
+        // The purge by count always yields to snapshot receivers, and the purge by size while the disk has room.
+        if by_bytes > spared {
+            if space
+                .of_log()
+                .await
+                .is_some_and(|space| retention.has_room(space))
+            {
+                by_bytes = spared;
+            } else if by_bytes > purged {
+                tracing::warn!("the disk has no room for the log that a follower needs after its snapshot");
+            }
+        }
+        let by_count = by_count.min(spared).filter(|_| is_due);
         let upto = by_count.max(by_bytes.map(|index| index.min(at.index)));
         let upto = upto.filter(|_| upto > purged);
         if !is_due && upto.is_none() {

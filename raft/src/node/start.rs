@@ -28,6 +28,7 @@ use super::purge::{Retention, purge_log};
 use super::recovery::{Opened, Replay, parent, recover, unusable};
 use super::roster::RosterWatch;
 use super::session::SessionStart;
+use super::space::SpaceProbe;
 use super::{Inner, Threads};
 use crate::amnesia::restore::NO_CANDIDATE;
 use crate::amnesia::{AmnesiaGuard, GuardParts};
@@ -39,7 +40,9 @@ use crate::election::leadership::{Leadership, LeadershipHistory, watch_leadershi
 use crate::election::vote_lease::VoteLease;
 use crate::environment::Environment;
 use crate::forward::{Forwarder, ForwarderParts, Watched};
+use crate::health::{Admission, Health};
 use crate::leader::batcher::Batcher;
+use crate::leader::give_way::GiveWay;
 use crate::leader::read_index::LeaderReads;
 use crate::leader::service::LeaderServiceSlot;
 use crate::leader::transfer::Transfer;
@@ -177,6 +180,7 @@ pub(super) async fn start(
         raft: consensus.raft,
         log: log.log,
         metrics: base.metrics,
+        health: consensus.context.health.clone(),
         reader: state.reader,
         pending: state.pending,
         forwarder,
@@ -341,11 +345,23 @@ fn start_state_machine(
 /// Returns what peer connections need, with the timeouts derived from the election timeout.
 fn peer_context(
     base: &Base,
+    log: &LogLayer,
     amnesia: Arc<AmnesiaGuard>,
     quarantine: Quarantine,
     directory: Directory,
+    membership: MembershipNow,
 ) -> Arc<PeerContext> {
     let config = &base.config;
+    let quarantine = Arc::new(quarantine);
+    let admission = {
+        let (amnesia, quarantine) = (amnesia.clone(), quarantine.clone());
+        move || Admission {
+            is_admitted: amnesia.is_admitted(),
+            is_in_doubt: quarantine.is_in_doubt(),
+        }
+    };
+    let disk = log.log.disk().clone();
+    let health = Health::new(config.id, config.election_timeout, disk, membership, admission);
     Arc::new(PeerContext {
         cluster_id: config.cluster_id,
         id: config.id,
@@ -353,6 +369,7 @@ fn peer_context(
         metrics: base.metrics.clone(),
         amnesia,
         quarantine,
+        health: Arc::new(health),
         directory,
         redial_after: config.election_timeout / 2,
         dial_timeout: 3 * config.election_timeout + DIAL_EXTRA,
@@ -387,7 +404,7 @@ async fn start_consensus(
     let server_metrics = Arc::<OnceLock<ServerMetrics>>::default();
     let membership = membership_of(server_metrics.clone());
     let directory = Directory::new(config.id, &base.options, membership.clone(), state.reader.clone());
-    let context = peer_context(base, amnesia, quarantine, directory);
+    let context = peer_context(base, log, amnesia, quarantine, directory, membership.clone());
     let leader_reads = Arc::new(LeaderReads::new(
         config.id,
         vote_state.clone(),
@@ -423,12 +440,12 @@ async fn start_consensus(
     Ok(ConsensusLayer {
         raft,
         context,
+        batcher: Arc::new(Batcher::new(config.id, vote_state.clone())),
         vote_state,
         network,
         evidence,
         waiting_peers,
         leader_reads,
-        batcher: Arc::new(Batcher::new()),
         leader_service: Arc::default(),
     })
 }
@@ -502,6 +519,7 @@ fn start_election(base: &Base, consensus: &ConsensusLayer) -> ElectionLayer {
         evidence: consensus.evidence.clone(),
         vote_state: consensus.vote_state.clone(),
         amnesia: context.amnesia.clone(),
+        health: context.health.clone(),
         election_timeout: config.election_timeout,
         pre_vote: config.pre_vote,
         seed: base.environment.executor.random(),
@@ -514,7 +532,11 @@ fn start_election(base: &Base, consensus: &ConsensusLayer) -> ElectionLayer {
     tasks.spawn(campaign.run());
     tasks.spawn(context.amnesia.clone().run());
     tasks.spawn(gossip.run());
-    tasks.spawn(send_heartbeats(raft.clone(), config.heartbeat));
+    tasks.spawn(send_heartbeats(
+        raft.clone(),
+        context.health.clone(),
+        config.heartbeat,
+    ));
     ElectionLayer { leadership, history }
 }
 
@@ -542,12 +564,15 @@ fn start_maintenance(
         fault: fault.clone(),
         data_dir: config.data_dir.clone(),
     };
+    let space = SpaceProbe::new(&base.environment, config);
+    tasks.spawn(space.clone().run(log.log.disk().clone()));
     tasks.spawn(purge_log(
         raft.clone(),
         log.log.clone(),
         state.reader.clone(),
         state.storage.durable(),
         consensus.network.snapshot_receivers.clone(),
+        space,
         retention,
     ));
     tasks.spawn(check.run());
@@ -605,6 +630,10 @@ fn start_membership(
         forwarder: forwarder.clone(),
         fault: base.fault.clone(),
     };
+    let give_way = GiveWay {
+        transfer: local.transfer.clone(),
+    };
+    tasks.spawn(give_way.run());
     tasks.spawn(local.clone().promote_joining_voters());
     tasks.spawn(level.run());
     tasks.spawn(roster.run(state.membership.clone()));
@@ -649,6 +678,7 @@ fn start_forwarder(
         leadership: election.leadership.clone(),
         history: election.history.clone(),
         applied: state.applied.clone(),
+        log: log.log.clone(),
     };
     let running = forwarder.clone();
     base.tasks
@@ -704,6 +734,7 @@ fn raft_config(config: &NodeConfig) -> Result<Config, Fault> {
         cluster_name: format!("{:x}", config.cluster_id),
         // The timeout of a heartbeat's response. `election::heartbeat` decides when heartbeats are sent.
         heartbeat_interval: lease - 2,
+        enable_heartbeat: false,
         enable_elect: false,
         // The deadline of a vote request, the voter's fsync included, and the age of a quorum acknowledgement beyond
         // which the leader refuses writes.

@@ -26,6 +26,7 @@ use crate::codec::invalid;
 use crate::election::evidence::LeaderEvidence;
 use crate::election::vote_lease::VoteLease;
 use crate::forward::Forwarder;
+use crate::health::ReportExtension;
 use crate::leader::batcher::Batcher;
 use crate::leader::read_index::LeaderReads;
 use crate::leader::service::LeaderServiceSlot;
@@ -245,13 +246,18 @@ impl PeerService {
         mut reader: FrameReader,
         mut writer: FrameWriter,
     ) -> io::Result<()> {
-        let guard = &self.context.amnesia;
+        let (guard, health) = (&self.context.amnesia, &self.context.health);
         while let Some(frame) = reader.next().await? {
+            let (report, extension): (_, ReportExtension) = frame.extended(Kind::IncarnationReport)?;
             let met = guard
-                .meet(peer, Some(&frame.expect(Kind::IncarnationReport)?))
+                .meet_again(peer, &report, health.election_timeout / 10)
                 .await;
+            health.requested(peer, extension.health);
             let report = self.context.directory.statuses.describe(guard.report_for(peer));
-            writer.put(Kind::IncarnationReport, &report);
+            let own = ReportExtension {
+                health: Some(health.report()),
+            };
+            writer.put_extended(Kind::IncarnationReport, &report, &own);
             writer.flush_within(self.context.reply_timeout).await?;
             met.map_err(invalid)?;
         }

@@ -17,7 +17,9 @@ use tokio::task::coop::unconstrained;
 use super::PeerService;
 use super::validate::{Append, append_request, vote_request};
 use crate::codec::{invalid, log_id_message, log_id_of, vote_message, vote_of};
+use crate::health::ElectionReason;
 use crate::network::frame::{Frame, FrameReader, FrameWriter, Kind, Purpose};
+use crate::replication::TransferRequest;
 use crate::replication::append::APPENDS_IN_FLIGHT_MAX;
 use crate::state_machine::Raft;
 use crate::type_config::TypeConfig;
@@ -109,7 +111,13 @@ impl PeerService {
                 writer.put(Kind::VoteReply, &vote_reply(&reply));
             }
             Kind::Transfer => {
-                let message: peer::TransferRequest = frame.message()?;
+                let message: TransferRequest = frame.message()?;
+                if message.to == self.context.id {
+                    let reason = message
+                        .reason
+                        .map_or(ElectionReason::Requested, ElectionReason::of);
+                    self.context.health.elections.set_cause(reason);
+                }
                 let request = TransferLeaderRequest::new(
                     vote_of(message.from.as_ref())?,
                     message.to,

@@ -34,6 +34,7 @@ use tokio::time::Instant;
 use self::acked::Acknowledged;
 use self::append::{append_message, append_result};
 use self::receivers::SnapshotReceivers;
+pub(crate) use self::vote::TransferRequest;
 use self::vote::VoteConnections;
 use self::waiting_peers::WaitingPeers;
 use crate::codec::{log_id_message, log_id_of, vote_message, vote_of};
@@ -280,10 +281,11 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
-        let message = peer::TransferRequest {
+        let message = TransferRequest {
             from: Some(vote_message(request.from_leader())),
             to: *request.to_node_id(),
             last: request.last_log_id().map(log_id_message),
+            reason: Some(self.network.context.health.elections.cause() as u32),
         };
         let reply: peer::TransferReply = self.ask(Kind::Transfer, &message, Kind::TransferReply).await?;
         if reply.accepted {

@@ -14,6 +14,20 @@ use crate::election::evidence::Refusal;
 use crate::network::frame::Kind;
 use crate::type_config::TypeConfig;
 
+/// The `TransferRequest` of the peer protocol, with a field that release 0.2.0 ignores.
+#[derive(prost::Message)]
+pub(crate) struct TransferRequest {
+    #[prost(message, optional, tag = "1")]
+    pub(crate) from: Option<peer::Vote>,
+    #[prost(uint64, tag = "2")]
+    pub(crate) to: u64,
+    #[prost(message, optional, tag = "3")]
+    pub(crate) last: Option<peer::LogId>,
+    /// The discriminant of the transfer's `ElectionReason`.
+    #[prost(uint32, optional, tag = "16")]
+    pub(crate) reason: Option<u32>,
+}
+
 /// Per-peer connections for one-shot RPCs.
 ///
 /// openraft creates a new client for each RPC, with a timeout that can be shorter than connect, handshake and

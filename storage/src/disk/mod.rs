@@ -15,6 +15,7 @@ mod direct_io;
 pub mod os;
 pub mod read_only;
 mod small_file;
+mod space;
 mod write_back;
 
 use std::io;
@@ -24,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::small_file::SmallFile;
+pub use self::space::DiskSpace;
 
 /// Files and directories below some root. Paths are whole paths.
 pub trait Disk: Send + Sync + 'static {
@@ -44,6 +46,10 @@ pub trait Disk: Send + Sync + 'static {
     /// Whether `path` exists. A failed lookup is an error, so that a caller never replaces a file that it could not see.
     fn try_exists(&self, path: &Path) -> io::Result<bool> {
         Ok(self.exists(path))
+    }
+    /// Returns the space of the file system that holds `path`, or `Unsupported` if the disk cannot tell.
+    fn space(&self, _path: &Path) -> io::Result<DiskSpace> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 }
 

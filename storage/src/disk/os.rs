@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 
 use super::direct_io::Direct;
 use super::write_back::write_back;
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, DiskFile, DiskSpace};
 
 /// Mode of a new directory: its owner only.
 const DIRECTORY_MODE: u32 = 0o700;
@@ -95,6 +95,12 @@ impl Disk for RealDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         std::fs::rename(from, to)
+    }
+
+    fn space(&self, path: &Path) -> io::Result<DiskSpace> {
+        let stats = rustix::fs::statvfs(path)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
+        Ok(DiskSpace::new(bytes(stats.f_bavail), bytes(stats.f_blocks)))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {

@@ -31,6 +31,9 @@ const GROUP_ITEMS_MAX: usize = 4096;
 /// write.
 const COMMIT_SAVE_DELAY: Duration = Duration::from_secs(1);
 
+/// Duration of an fsync above which a warning is logged. Source: etcd's `warnSyncDuration`.
+const SLOW_FSYNC_WARNING: Duration = Duration::from_secs(1);
+
 /// The state of the log thread.
 pub(super) struct Writer {
     wal: Wal,
@@ -92,7 +95,7 @@ impl Writer {
         let committed = self.shared.queue.waiting.lock().committed.take();
         if let Some(committed) = committed {
             self.wal.save_committed(committed);
-            flush(&mut self.wal, false, &self.metrics)?;
+            flush(&mut self.wal, false, &self.shared, &self.metrics)?;
         }
         Ok(())
     }
@@ -128,9 +131,12 @@ impl Writer {
 
 impl Worker for Writer {
     fn step(&mut self) -> Next {
-        self.next().unwrap_or_else(|error| {
-            self.fault.raise(error);
-            Next::End
+        let disk = self.shared.queue.disk.clone();
+        disk.wal.step(|| {
+            self.next().unwrap_or_else(|error| {
+                self.fault.raise(error);
+                Next::End
+            })
         })
     }
 
@@ -148,7 +154,7 @@ impl Worker for Writer {
 
 /// Writes what is buffered, and measures it. A sync's time includes that of the write, which waits for the device: etcd does that
 /// in its sync, so that is where alerts look for a slow disk.
-fn flush(wal: &mut Wal, sync: bool, metrics: &Metrics) -> Result<(), Fault> {
+fn flush(wal: &mut Wal, sync: bool, shared: &Shared, metrics: &Metrics) -> Result<(), Fault> {
     let bytes = wal.buffered_bytes() as u64;
     metrics.wal_bytes.add(bytes);
     let began = Instant::now();
@@ -157,7 +163,13 @@ fn flush(wal: &mut Wal, sync: bool, metrics: &Metrics) -> Result<(), Fault> {
         match step {
             FlushStep::Written if bytes == 0 => {}
             FlushStep::Written => metrics.wal_write.observe(took),
-            FlushStep::Synced => metrics.wal_fsync.observe(took),
+            FlushStep::Synced => {
+                metrics.wal_fsync.observe(took);
+                shared.queue.disk.synced(took);
+                if took > SLOW_FSYNC_WARNING {
+                    tracing::warn!(took = ?took, "expected-duration" = ?SLOW_FSYNC_WARNING, "slow fdatasync");
+                }
+            }
         }
     })
 }
@@ -221,7 +233,7 @@ impl GroupOutcome {
 
     fn finish(&mut self, wal: &mut Wal, shared: &Shared, metrics: &Metrics) -> Result<(), Fault> {
         fail_point!("raftBeforeSave");
-        flush(wal, self.needs_sync, metrics)?;
+        flush(wal, self.needs_sync, shared, metrics)?;
         self.needs_sync = false;
         fail_point!("raftAfterSave");
         if let Some(index) = self.flushed.take() {

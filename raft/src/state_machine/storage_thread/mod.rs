@@ -27,6 +27,7 @@ use self::pacing::{
 };
 use self::reclaim::Progress;
 use crate::environment::IndexFilePolicy;
+use crate::health::{Activity, DiskMonitor};
 use crate::log::LogStorage;
 use crate::metrics::Metrics;
 use crate::runtime::executor::{Executor, Next, Running, Signal, Worker};
@@ -47,6 +48,13 @@ struct Shared {
     /// Held for each step; who replaces the database holds it meanwhile.
     checkpointer: Mutex<Checkpointer>,
     durable: watch::Sender<Option<LogPosition>>,
+    disk: Arc<DiskMonitor>,
+}
+
+impl Shared {
+    fn activity(&self) -> &Activity {
+        &self.disk.database
+    }
 }
 
 #[derive(Default)]
@@ -87,6 +95,7 @@ impl StorageThread {
             ready: executor.signal(),
             checkpointer: Mutex::new(checkpointer),
             durable: sender,
+            disk: log.disk().clone(),
         });
         let writer = Writer::new(shared.clone(), fault, log, metrics, index_files);
         let progress = writer.progress.subscribe();
@@ -105,6 +114,7 @@ impl StorageThread {
     pub(crate) fn wake(&self) {
         let mut inbox = self.shared.inbox.lock();
         if !inbox.dirty {
+            self.shared.activity().expect();
             inbox.dirty = true;
             self.shared.ready.notify();
         }
@@ -116,6 +126,7 @@ impl StorageThread {
         let (done, wait) = oneshot::channel();
         {
             let mut inbox = self.shared.inbox.lock();
+            self.shared.activity().expect();
             inbox.checkpoints.push(done);
         }
         self.shared.ready.notify();
@@ -134,7 +145,7 @@ impl StorageThread {
         replace: impl FnOnce() -> Result<(T, Checkpointer, Option<LogPosition>), Fault>,
     ) -> Result<T, Fault> {
         let mut checkpointer = self.shared.checkpointer.lock();
-        let (value, new, durable) = replace()?;
+        let (value, new, durable) = self.shared.activity().suspended(replace)?;
         *checkpointer = new;
         self.shared.durable.send_replace(durable);
         Ok(value)
@@ -360,10 +371,8 @@ impl Writer {
         }
         Ok(())
     }
-}
 
-impl Worker for Writer {
-    fn step(&mut self) -> Next {
+    fn next(&mut self) -> Next {
         let (checkpoints, stop, reclaims) = {
             let mut inbox = self.shared.inbox.lock();
             let length = self.next_pause(&inbox);
@@ -385,6 +394,13 @@ impl Worker for Writer {
                 Next::End
             }
         }
+    }
+}
+
+impl Worker for Writer {
+    fn step(&mut self) -> Next {
+        let shared = self.shared.clone();
+        shared.activity().step(|| self.next())
     }
 
     fn wait(&self, limit: Option<Duration>) {

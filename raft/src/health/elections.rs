@@ -1,0 +1,190 @@
+//! [`Elections`]: the newest leader changes that this member has seen, and why each happened.
+//!
+//! Only the winner knows why it campaigned. The others learn the reason from its next report.
+
+use std::collections::VecDeque;
+use std::fmt;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// Number of elections that are kept.
+const ELECTIONS_MAX: usize = 16;
+
+/// Why a member became the leader. The discriminants are sent to peers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ElectionReason {
+    /// The winner has not reported a reason.
+    #[default]
+    Unknown = 0,
+    /// The winner had seen no leader since its startup.
+    Startup = 1,
+    /// The leader sent nothing for an election timeout.
+    LeaderSilent = 2,
+    /// The leader's connection closed.
+    ConnectionLost = 3,
+    /// An operator moved the leadership.
+    Requested = 4,
+    /// The leader was shut down.
+    Shutdown = 5,
+    /// The leader was removed from the cluster.
+    Removal = 6,
+    /// The leader's disk made no progress.
+    DiskStalled = 7,
+    /// The leader's disk was far slower than the winner's.
+    DiskSlow = 8,
+    /// The winner had links to more members than the leader.
+    PartialPartition = 9,
+}
+
+/// Each reason, in the order of the discriminants, with its label and its phrase.
+const REASONS: [(ElectionReason, &str, &str); 10] = [
+    (ElectionReason::Unknown, "unknown", "unknown"),
+    (
+        ElectionReason::Startup,
+        "startup",
+        "there was no leader at startup",
+    ),
+    (
+        ElectionReason::LeaderSilent,
+        "leader_silent",
+        "the leader was silent",
+    ),
+    (
+        ElectionReason::ConnectionLost,
+        "connection_lost",
+        "the leader's connection closed",
+    ),
+    (ElectionReason::Requested, "requested", "a transfer was requested"),
+    (ElectionReason::Shutdown, "shutdown", "the leader shut down"),
+    (ElectionReason::Removal, "removal", "the leader was removed"),
+    (
+        ElectionReason::DiskStalled,
+        "disk_stalled",
+        "the leader's disk stalled",
+    ),
+    (
+        ElectionReason::DiskSlow,
+        "disk_slow",
+        "the leader's disk was slow",
+    ),
+    (
+        ElectionReason::PartialPartition,
+        "partial_partition",
+        "the leader lacked a link to a member",
+    ),
+];
+
+impl ElectionReason {
+    /// Returns a stable label in snake case.
+    pub fn name(self) -> &'static str {
+        REASONS[self as usize].1
+    }
+
+    /// Returns the reason with this discriminant. One that only a later release knows is `Unknown`.
+    pub(crate) fn of(number: u32) -> Self {
+        REASONS
+            .get(number as usize)
+            .map_or(Self::Unknown, |known| known.0)
+    }
+}
+
+impl fmt::Display for ElectionReason {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(REASONS[*self as usize].2)
+    }
+}
+
+/// One leader change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Election {
+    /// When this member learned of the new leader.
+    pub at: Instant,
+    /// The new leader's term.
+    pub term: u64,
+    /// The new leader's id.
+    pub leader: u64,
+    /// The last leader that this member had seen, or 0.
+    pub former_leader: u64,
+    /// Why the new leader campaigned.
+    pub reason: ElectionReason,
+}
+
+/// The newest elections.
+#[derive(Default)]
+pub(crate) struct Elections {
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    seen: VecDeque<Election>,
+    /// Why this member campaigns or hands over. It is reset by the next election.
+    cause: ElectionReason,
+}
+
+impl Elections {
+    /// Records why this member campaigns, or why the leadership is being transferred.
+    pub(crate) fn set_cause(&self, reason: ElectionReason) {
+        self.state.lock().cause = reason;
+    }
+
+    /// Records a campaign on this member's own timer. `follows` is false while an election is undecided, which
+    /// then keeps its first cause.
+    pub(crate) fn campaigns(&self, reason: ElectionReason, follows: bool) {
+        let mut state = self.state.lock();
+        if state.seen.is_empty() {
+            state.cause = ElectionReason::Startup;
+        } else if follows || state.cause == ElectionReason::Unknown {
+            state.cause = reason;
+        }
+    }
+
+    /// Returns the cause that was recorded last.
+    pub(crate) fn cause(&self) -> ElectionReason {
+        self.state.lock().cause
+    }
+
+    /// Records that `leader` leads in `term`, unless that is known. `is_own` says that it is this member.
+    pub(crate) fn elected(&self, leader: u64, term: u64, is_own: bool) {
+        let mut state = self.state.lock();
+        let former = state.seen.back().copied();
+        if former.is_some_and(|former| former.term >= term) {
+            return;
+        }
+        let cause = std::mem::take(&mut state.cause);
+        if state.seen.len() == ELECTIONS_MAX {
+            state.seen.pop_front();
+        }
+        state.seen.push_back(Election {
+            at: Instant::now(),
+            term,
+            leader,
+            former_leader: former.map_or(0, |former| former.leader),
+            reason: if is_own { cause } else { ElectionReason::Unknown },
+        });
+    }
+
+    /// Records the reason that `leader` has reported for its election in `term`.
+    pub(super) fn explain(&self, leader: u64, term: u64, reason: u32) {
+        let mut state = self.state.lock();
+        let mut seen = state.seen.iter_mut().rev();
+        if let Some(election) = seen.find(|seen| (seen.leader, seen.term) == (leader, term)) {
+            election.reason = ElectionReason::of(reason);
+        }
+    }
+
+    /// Returns the term and the reason of the newest election that `member` has won, or zeros.
+    pub(super) fn newest_of(&self, member: u64) -> (u64, u32) {
+        let state = self.state.lock();
+        let won = state.seen.iter().rev().find(|seen| seen.leader == member);
+        won.map_or((0, 0), |won| (won.term, won.reason as u32))
+    }
+
+    /// Returns the elections, oldest first.
+    pub(crate) fn list(&self) -> Vec<Election> {
+        self.state.lock().seen.iter().copied().collect()
+    }
+}

@@ -1,0 +1,252 @@
+//! The health of each member's disk and links, as the members report it to each other once a second.
+//!
+//! A leader uses it to give way to a member that can serve better (`leader/give_way.rs`), and the server shows it to
+//! operators. Safety never depends on it.
+//!
+//! * `disk` tracks whether the log thread and the storage thread make progress.
+//! * `links` tracks which peers this member exchanges reports with, and finds the connected quorums.
+//! * `elections` keeps the recent leader changes with their reasons.
+//! * `report` is what the members send each other.
+
+mod disk;
+mod elections;
+mod links;
+mod report;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use kelson_storage::disk::DiskSpace;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+pub(crate) use self::disk::{Activity, DiskMonitor};
+pub use self::disk::{DiskPart, Stall};
+pub(crate) use self::elections::Elections;
+pub use self::elections::{Election, ElectionReason};
+pub(crate) use self::links::EXCHANGE_EVERY;
+pub use self::links::OneWayLink;
+use self::links::{Links, has_clique};
+pub(crate) use self::report::{Report, ReportExtension};
+use crate::type_config::MembershipNow;
+
+/// What is known of the health of one member.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemberHealth {
+    /// The median of its last 9 WAL fsyncs.
+    pub fsync: Option<Duration>,
+    /// The part of its storage that has stopped making progress.
+    pub stall: Option<Stall>,
+    /// The space of its data or WAL file system, whichever is fuller.
+    pub space: Option<DiskSpace>,
+    /// The round-trip time from this member; `None` for this member itself.
+    pub round_trip: Option<Duration>,
+    /// Its links that have worked in only one direction for several seconds.
+    pub one_way_links: Vec<OneWayLink>,
+    /// When its first certificate expires, in seconds since the Unix epoch.
+    pub certificate_expiry: Option<i64>,
+}
+
+/// Whether a member takes part in Raft, and whether its state is beyond doubt.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Admission {
+    pub(crate) is_admitted: bool,
+    pub(crate) is_in_doubt: bool,
+}
+
+/// The facts in a report that peers need without delay.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Urgent {
+    links: Vec<u64>,
+    is_healthy: bool,
+    is_in_quorum: bool,
+    reach: u32,
+}
+
+/// This member's health, and the newest report of each peer.
+pub(crate) struct Health {
+    id: u64,
+    members: MembershipNow,
+    admission: Box<dyn Fn() -> Admission + Send + Sync>,
+    pub(crate) election_timeout: Duration,
+    pub(crate) disk: Arc<DiskMonitor>,
+    pub(crate) elections: Elections,
+    links: Mutex<Links>,
+    certificate_expiry: Mutex<Option<i64>>,
+    urgent: watch::Sender<Urgent>,
+    /// Whether this member leads and is about to give way, because it does not serve all that another would.
+    is_giving_way: AtomicBool,
+}
+
+impl Health {
+    /// Creates the health of member `id`, which has heard of no peer yet.
+    pub(crate) fn new(
+        id: u64,
+        election_timeout: Duration,
+        disk: Arc<DiskMonitor>,
+        members: MembershipNow,
+        admission: impl Fn() -> Admission + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            id,
+            members,
+            admission: Box::new(admission),
+            election_timeout,
+            disk,
+            elections: Elections::default(),
+            links: Mutex::new(Links::new(election_timeout)),
+            certificate_expiry: Mutex::default(),
+            urgent: watch::Sender::default(),
+            is_giving_way: AtomicBool::new(false),
+        }
+    }
+
+    fn voters(&self) -> BTreeSet<u64> {
+        (self.members)().voter_ids().collect()
+    }
+
+    /// Records a response of `peer` on a connection that this member dialed. Release 0.2.0 sends no report.
+    pub(crate) fn responded(&self, peer: u64, report: Option<Report>, round_trip: Duration) {
+        if self.accepts(peer, report.as_ref()) {
+            self.links
+                .lock()
+                .responded(peer, report, round_trip, Instant::now());
+        }
+    }
+
+    /// Records a request of `peer` on a connection that it dialed.
+    pub(crate) fn requested(&self, peer: u64, report: Option<Report>) {
+        if self.accepts(peer, report.as_ref()) {
+            self.links.lock().requested(peer, report, Instant::now());
+        }
+    }
+
+    /// Whether `peer` is a member, so that the table stays bounded. It also learns why that member was elected.
+    fn accepts(&self, peer: u64, report: Option<&Report>) -> bool {
+        if let Some(report) = report {
+            self.elections
+                .explain(peer, report.elected_in, report.election_reason);
+        }
+        (self.members)().get_node(&peer).is_some()
+    }
+
+    /// Discards what is known of a removed member.
+    pub(crate) fn forget(&self, peer: u64) {
+        self.links.lock().forget(peer);
+    }
+
+    /// Sets the expiry of this member's first certificate, in seconds since the Unix epoch.
+    pub(crate) fn set_certificate_expiry(&self, expiry: Option<i64>) {
+        *self.certificate_expiry.lock() = expiry;
+    }
+
+    /// Returns this member's report.
+    pub(crate) fn report(&self) -> Report {
+        let (now, voters, admission) = (Instant::now(), self.voters(), (self.admission)());
+        let mut report = Report::of_disk(&self.disk.state(self.election_timeout, now));
+        (report.elected_in, report.election_reason) = self.elections.newest_of(self.id);
+        report.certificate_expiry = *self.certificate_expiry.lock();
+        report.is_healthy = admission.is_admitted && report.stall().is_none();
+        report.is_in_doubt = admission.is_in_doubt;
+
+        let links = self.links.lock();
+        (report.dials_only, report.dialed_only_by) = links.one_way(now);
+        report.links = links.two_way(now).map(|(peer, _)| peer).collect();
+        // A release that sends no report is taken to be healthy and connected to all.
+        let neighbors: Vec<_> = links
+            .two_way(now)
+            .filter(|(peer, _)| voters.contains(peer))
+            .collect();
+        let healthy = neighbors
+            .iter()
+            .filter(|(_, report)| report.is_none_or(|report| report.is_healthy));
+        let healthy: Vec<_> = healthy.collect();
+        let lists = |from: usize, to: usize| {
+            healthy[from]
+                .1
+                .is_none_or(|report| report.links.contains(&healthy[to].0))
+        };
+        report.is_in_quorum = report.is_healthy
+            && voters.contains(&self.id)
+            && has_clique(healthy.len(), voters.len() / 2, |a, b| lists(a, b) && lists(b, a));
+        let served = neighbors
+            .iter()
+            .filter(|(_, report)| report.is_none_or(|report| report.is_in_quorum));
+        report.reach = served.fold(u32::from(report.is_in_quorum), |reach, _| reach + 1);
+        report
+    }
+
+    /// Returns this member's report, and has it sent to all peers immediately if they would act on the change.
+    pub(crate) fn publish(&self) -> Report {
+        let report = self.report();
+        let urgent = Urgent {
+            links: report.links.clone(),
+            is_healthy: report.is_healthy,
+            is_in_quorum: report.is_in_quorum,
+            reach: report.reach,
+        };
+        self.urgent
+            .send_if_modified(|sent| std::mem::replace(sent, urgent) != *sent);
+        report
+    }
+
+    /// Returns a receiver that wakes when the peers should get a new report.
+    pub(crate) fn changes(&self) -> watch::Receiver<Urgent> {
+        self.urgent.subscribe()
+    }
+
+    /// Returns the voters that respond when this member dials them, with their reports.
+    pub(crate) fn responsive_voters(&self) -> Vec<(u64, Option<Report>)> {
+        let (voters, links) = (self.voters(), self.links.lock());
+        let responsive = links
+            .outbound(Instant::now())
+            .filter(|(peer, _)| voters.contains(peer));
+        responsive.map(|(peer, report)| (peer, report.cloned())).collect()
+    }
+
+    /// Whether this member and the responsive voters whose WAL makes progress are a quorum.
+    pub(crate) fn reaches_quorum(&self) -> bool {
+        let can_acknowledge =
+            |report: &Report| report.stall().is_none_or(|stall| stall.part != DiskPart::Wal);
+        let responsive = self.responsive_voters();
+        let peers = responsive
+            .iter()
+            .filter(|(_, report)| report.as_ref().is_none_or(can_acknowledge));
+        let voters = self.voters();
+        (peers.count() + usize::from(voters.contains(&self.id))) * 2 > voters.len()
+    }
+
+    /// Records whether this leader is about to give way.
+    pub(crate) fn set_giving_way(&self, is_giving_way: bool) {
+        self.is_giving_way.store(is_giving_way, Ordering::Relaxed);
+    }
+
+    /// Whether the clients of a member of a connected quorum may be cut off from this leader: a voter has just fallen
+    /// silent and the cause is not known yet, or another member is about to take over.
+    pub(crate) fn may_miss_clients(&self) -> bool {
+        let voters = self.voters();
+        self.is_giving_way.load(Ordering::Relaxed)
+            || self
+                .links
+                .lock()
+                .fading(Instant::now())
+                .any(|peer| voters.contains(&peer))
+    }
+
+    /// Returns the health of `member`; `None` for a peer without a current report.
+    pub(crate) fn of(&self, member: u64) -> Option<MemberHealth> {
+        if member == self.id {
+            return Some(self.report().health(member, None));
+        }
+        let links = self.links.lock();
+        let (report, round_trip) = links.report_of(member, Instant::now())?;
+        Some(report.health(member, round_trip))
+    }
+}
+
+#[cfg(test)]
+mod tests;

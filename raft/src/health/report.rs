@@ -1,0 +1,120 @@
+//! [`Report`]: a member's health as it is sent to its peers, behind each incarnation report.
+
+use std::time::Duration;
+
+use kelson_storage::disk::DiskSpace;
+
+use super::disk::DiskState;
+use super::{DiskPart, MemberHealth, OneWayLink, Stall};
+use crate::config::MEMBERS_MAX;
+
+/// An optional field of an `IncarnationReport`, encoded behind it in the same frame. Release 0.2.0 ignores it.
+#[derive(prost::Message)]
+pub(crate) struct ReportExtension {
+    #[prost(message, optional, tag = "16")]
+    pub(crate) health: Option<Report>,
+}
+
+/// The health of the sender. Times are in microseconds; [`DiskState`] explains them.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub(crate) struct Report {
+    #[prost(uint64, optional, tag = "1")]
+    pub(crate) fsync: Option<u64>,
+    #[prost(uint64, tag = "2")]
+    pub(crate) slow_for: u64,
+    #[prost(uint64, tag = "3")]
+    pub(crate) wal_delay: u64,
+    #[prost(uint64, tag = "4")]
+    pub(crate) database_delay: u64,
+    #[prost(uint64, optional, tag = "5")]
+    pub(crate) wal_stall: Option<u64>,
+    #[prost(uint64, optional, tag = "6")]
+    pub(crate) database_stall: Option<u64>,
+    #[prost(uint64, optional, tag = "7")]
+    pub(crate) free_bytes: Option<u64>,
+    #[prost(uint64, tag = "8")]
+    pub(crate) total_bytes: u64,
+    /// The peers that it is linked to in both directions.
+    #[prost(fixed64, repeated, tag = "9")]
+    pub(crate) links: Vec<u64>,
+    /// The peers that it can dial, and that cannot dial it.
+    #[prost(fixed64, repeated, tag = "10")]
+    pub(crate) dials_only: Vec<u64>,
+    /// The peers that can dial it, and that it cannot dial.
+    #[prost(fixed64, repeated, tag = "11")]
+    pub(crate) dialed_only_by: Vec<u64>,
+    /// Whether it is admitted, and its disk makes progress.
+    #[prost(bool, tag = "12")]
+    pub(crate) is_healthy: bool,
+    /// Whether it belongs to a connected quorum: a quorum of healthy voters that are all linked to each other.
+    #[prost(bool, tag = "13")]
+    pub(crate) is_in_quorum: bool,
+    /// The number of members of connected quorums that it would serve as the leader, itself included.
+    #[prost(uint32, tag = "14")]
+    pub(crate) reach: u32,
+    /// Whether it waits for a quorum to confirm its state.
+    #[prost(bool, tag = "15")]
+    pub(crate) is_in_doubt: bool,
+    /// In seconds since the Unix epoch.
+    #[prost(int64, optional, tag = "16")]
+    pub(crate) certificate_expiry: Option<i64>,
+    /// The term of the newest election that it has won.
+    #[prost(uint64, tag = "17")]
+    pub(crate) elected_in: u64,
+    /// The discriminant of that election's [`super::ElectionReason`].
+    #[prost(uint32, tag = "18")]
+    pub(crate) election_reason: u32,
+}
+
+impl Report {
+    /// Returns a report in which only the fields about the disk are set.
+    pub(super) fn of_disk(disk: &DiskState) -> Self {
+        let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+        let stall_of = |part| Some(micros(disk.stall.filter(|stall| stall.part == part)?.duration));
+        Self {
+            fsync: disk.fsync.map(micros),
+            slow_for: micros(disk.slow_for),
+            wal_delay: micros(disk.wal_delay),
+            database_delay: micros(disk.database_delay),
+            wal_stall: stall_of(DiskPart::Wal),
+            database_stall: stall_of(DiskPart::Database),
+            free_bytes: disk.space.map(|space| space.free_bytes),
+            total_bytes: disk.space.map_or(0, |space| space.total_bytes),
+            ..Self::default()
+        }
+    }
+
+    /// Cuts the lists of a received report to the length that a cluster can have.
+    pub(super) fn bounded(mut self) -> Self {
+        for list in [&mut self.links, &mut self.dials_only, &mut self.dialed_only_by] {
+            list.truncate(MEMBERS_MAX);
+            list.shrink_to_fit();
+        }
+        self
+    }
+
+    /// Returns what is stalled, if anything.
+    pub(crate) fn stall(&self) -> Option<Stall> {
+        let wal = self.wal_stall.map(|micros| (DiskPart::Wal, micros));
+        let (part, micros) = wal.or(self.database_stall.map(|micros| (DiskPart::Database, micros)))?;
+        let duration = Duration::from_micros(micros);
+        Some(Stall { part, duration })
+    }
+
+    /// Returns the public form of the report of `member`.
+    pub(super) fn health(&self, member: u64, round_trip: Option<Duration>) -> MemberHealth {
+        let outbound = self.dials_only.iter().map(|to| (member, *to));
+        let inbound = self.dialed_only_by.iter().map(|from| (*from, member));
+        MemberHealth {
+            fsync: self.fsync.map(Duration::from_micros),
+            stall: self.stall(),
+            space: self.free_bytes.map(|free| DiskSpace::new(free, self.total_bytes)),
+            round_trip,
+            one_way_links: outbound
+                .chain(inbound)
+                .map(|(from, to)| OneWayLink { from, to })
+                .collect(),
+            certificate_expiry: self.certificate_expiry,
+        }
+    }
+}
