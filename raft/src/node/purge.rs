@@ -47,9 +47,18 @@ pub(crate) struct Retention {
     pub(crate) files_max: u64,
     /// Maximum size of a WAL segment, in bytes.
     pub(crate) segment_bytes: u64,
+    /// Number of segments beyond which the log is not kept even for a snapshot transfer.
+    pub(crate) segments_max: u64,
 }
 
 impl Retention {
+    /// Returns how many segments may stay open. Each takes two file descriptors, and together they get half of the share
+    /// that the server reserves for files: an eighth of the limit, and at most 4,096.
+    pub(crate) fn affordable_segments() -> u64 {
+        let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+        (limit.unwrap_or(u64::MAX) / 32).min(1024)
+    }
+
     /// Returns the size above which the log is purged, and the size up to which it is kept for a follower that needs
     /// it. Both follow the size of the database, but are at least one segment.
     fn byte_limits(&self, database_bytes: u64) -> Option<(u64, u64)> {
@@ -122,7 +131,8 @@ pub(super) async fn purge_log(
                 .await
                 .is_some_and(|space| retention.has_room(space))
             {
-                by_bytes = spared;
+                let most = retention.segments_max.saturating_mul(retention.segment_bytes);
+                by_bytes = by_bytes.min(spared.max(log.newest_beyond_bytes(most)));
             } else if by_bytes > purged {
                 tracing::warn!("the disk has no room for the log that a follower needs after its snapshot");
             }
@@ -174,6 +184,7 @@ mod tests {
                 catchup_entries: 5000,
                 files_max,
                 segment_bytes: 64,
+                segments_max: 32,
             };
             retention.byte_limits(database_mib)
         };
@@ -182,5 +193,19 @@ mod tests {
         assert_eq!(limits(5, 8000), Some((320, 1280)));
         assert_eq!(limits(u64::MAX, 8000), Some((8000, 16_000)));
         assert_eq!(limits(0, 1), None);
+    }
+
+    #[test]
+    fn a_transfer_leaves_a_reserve_in_bytes_and_as_a_share() {
+        let retention = Retention {
+            snapshot_count: 10_000,
+            catchup_entries: 5000,
+            files_max: 5,
+            segment_bytes: 64,
+            segments_max: 32,
+        };
+        let has_room = |free, total| retention.has_room(DiskSpace::new(free, total));
+        assert!(has_room(1025, 2000) && !has_room(1024, 2000));
+        assert!(has_room(16_000, 100_000) && !has_room(15_000, 100_000));
     }
 }

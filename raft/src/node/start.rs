@@ -557,6 +557,7 @@ fn start_maintenance(
         catchup_entries: config.snapshot_catchup_entries,
         files_max: config.max_wals,
         segment_bytes: base.environment.wal_segment_bytes,
+        segments_max: Retention::affordable_segments(),
     };
     let check = ConsistencyCheck {
         context: consensus.context.clone(),
@@ -747,6 +748,9 @@ fn raft_config(config: &NodeConfig) -> Result<Config, Fault> {
         enable_pre_vote: Some(config.pre_vote),
         enable_leader_restore: Some(false),
         allow_log_reversion: Some(false),
+        // Each commit queues one small command, and the core stops acknowledging appends when the queue is full. That
+        // must not happen during one long apply.
+        state_machine_channel_size: Some(65_536),
         backoff: "50ms 100ms ..200ms".to_owned(),
         ..Config::default()
     };

@@ -27,7 +27,7 @@ const PURGES: usize = 3;
 
 /// What a member logs when it takes the leader's state for its own. Tests of the process may read its log: nothing
 /// else tells a snapshot from a long catch-up.
-const INSTALLED: &str = "installed a snapshot from the leader";
+pub const INSTALLED: &str = "installed a snapshot from the leader";
 
 /// Flags of members whose log reaches back for a moment only.
 pub const SHORT_LOG: [&str; 2] = ["--snapshot-count=100", "--snapshot-catchup-entries=50"];

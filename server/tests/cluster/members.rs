@@ -200,6 +200,11 @@ impl Members {
         member.child = Some(command.spawn().expect("the binary can be started"));
     }
 
+    /// Returns the namespaces of a cluster that was started apart.
+    pub fn networks(&self) -> &Networks {
+        self.networks.as_ref().expect("the members are apart")
+    }
+
     /// Whether a member has reached this mark of `kelson_storage::reached`.
     pub fn has_reached(&self, mark: &str) -> bool {
         let marks = std::fs::read_to_string(self.members[0].marks()).unwrap_or_default();

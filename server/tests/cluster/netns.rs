@@ -14,6 +14,9 @@ const PREFIX: &str = "kelsontest";
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 
+/// Held by a test for as long as it has [`Networks`], whose names and addresses derive from the process id.
+pub static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 /// The namespaces of one cluster. They go with it, and with whatever runs in them.
 pub struct Networks {
     id: u32,
@@ -88,6 +91,15 @@ impl Networks {
     /// The member's peers hear nothing of it, and it hears nothing of them.
     pub fn cut(&self, index: usize) {
         ip(&format!("-n {} link set p{index} nomaster", self.switch())).expect("the port exists");
+    }
+
+    /// Connections that `from` dials to `to` go dead, and those in the other direction keep working.
+    pub fn block_dialing(&self, from: usize, to: usize) {
+        let (namespace, host) = (self.namespace(from), peer_host(to));
+        ip(&format!(
+            "-n {namespace} rule add to {host} ipproto tcp dport {PEER_PORT} blackhole"
+        ))
+        .expect("the kernel has routing rules");
     }
 
     /// The member's peer link works again.

@@ -9,7 +9,7 @@ use crate::harness::client::{put, single};
 use crate::harness::kv_pairs;
 use crate::load::{Load, Route, errors, fresh_writers};
 use crate::members::{Members, wait_for};
-use crate::netns::Networks;
+use crate::netns::{self, Networks};
 use crate::settings::{MEMBERS, kelson};
 use crate::verdict::judge;
 
@@ -21,6 +21,7 @@ const WRITES: u64 = 500;
 
 #[tokio::test]
 async fn a_partitioned_leader_is_replaced_and_never_answers_from_the_past() {
+    let _only = netns::ONE_AT_A_TIME.lock().await;
     let networks = match Networks::make() {
         Ok(networks) => networks,
         Err(why) => {
