@@ -30,7 +30,7 @@ pub(crate) struct VoteSave {
 
 #[derive(Clone, Copy, Debug)]
 struct Known {
-    /// The newest vote. Nobody hears of a vote before it is on disk, and it is here before that.
+    /// The newest vote. It is recorded here before its fsync, and peers learn of it only afterwards.
     vote: Option<Vote>,
     /// Whether the vote was cast in this incarnation. The leader of an earlier one no longer leads, and may
     /// have reported commits that it did not save.
@@ -38,6 +38,8 @@ struct Known {
     committed: Option<LogId>,
     /// Index of the newest membership that has entered the log since startup, unless it has left it.
     membership: Option<u64>,
+    /// The highest index that a read was given.
+    read_index: u64,
 }
 
 impl VoteState {
@@ -48,6 +50,7 @@ impl VoteState {
             is_of_this_incarnation: false,
             committed: None,
             membership: None,
+            read_index: 0,
         };
         Self {
             known: Mutex::new(known),
@@ -59,8 +62,18 @@ impl VoteState {
     }
 
     /// Records `vote` before it is saved.
+    ///
+    /// # Panics
+    /// If it does not advance the vote, on which the confirmation of reads relies.
     pub(crate) fn votes(&self, vote: Vote) {
         let mut known = self.known.lock();
+        // openraft treats the recovered vote of a former leader as not committed, so only its term is binding.
+        let advances =
+            |old: Vote| old <= vote || !known.is_of_this_incarnation && old.leader_id == vote.leader_id;
+        assert!(
+            known.vote.is_none_or(advances),
+            "the vote went back to {vote}: {known:?}"
+        );
         known.vote = Some(vote);
         known.is_of_this_incarnation = true;
         drop(known);
@@ -168,6 +181,9 @@ impl VoteState {
     /// Votes only move forward. If `peers` and this member form a quorum and all hold the same vote, no later
     /// leader had been elected when the reads arrived. This member's commit index therefore covers every
     /// write acknowledged before them.
+    ///
+    /// # Panics
+    /// If the index is below one that it has returned, which would let a read go back in time.
     pub(crate) fn confirmed_read_index(
         &self,
         id: u64,
@@ -175,9 +191,9 @@ impl VoteState {
         reported_vote: Vote,
         membership: &StoredMembership,
     ) -> Option<LogId> {
-        let known = *self.known.lock();
+        let mut known = self.known.lock();
+        // M17: a read is confirmed whichever leader the peers follow.
         if mutant!("M17") {
-            // Whoever it was that the peers followed.
             return known.committed;
         }
         let (vote, committed) = known.leadership(id)?;
@@ -189,7 +205,15 @@ impl VoteState {
             agreed.count() * 2 > voters.len()
         };
         let configs = membership.membership().get_joint_config();
-        (reported_vote == vote && is_newest && configs.iter().all(is_quorum)).then_some(committed)
+        if reported_vote != vote || !is_newest || !configs.iter().all(is_quorum) {
+            return None;
+        }
+        assert!(
+            committed.index() >= known.read_index,
+            "the read index fell: {known:?}"
+        );
+        known.read_index = committed.index();
+        Some(committed)
     }
 }
 
@@ -197,6 +221,7 @@ impl Known {
     fn leadership(&self, id: u64) -> Option<(Vote, LogId)> {
         let (vote, committed) = (self.vote?, self.committed?);
         // An entry of its own term tells a leader what earlier ones have committed.
+        // M20: a new leader serves reads before it has committed such an entry.
         let knows_all = committed.committed_leader_id().term == vote.leader_id.term || mutant!("M20");
         let leads = self.is_of_this_incarnation && vote.committed && vote.leader_id.voted_for == id;
         (leads && knows_all).then_some((vote, committed))
@@ -330,5 +355,28 @@ mod tests {
         follower.votes(Vote::new(8, 3));
         assert_eq!(follower.vote_for(LEADER), None);
         assert_eq!(follower.vote_for(3), None, "nobody leads in term 8 yet");
+    }
+
+    #[test]
+    #[should_panic(expected = "the vote went back")]
+    fn a_term_has_one_vote() {
+        let state = VoteState::new(Some(Vote::new(8, 3)));
+        state.votes(Vote::new(8, 2));
+    }
+
+    #[test]
+    #[should_panic(expected = "the read index fell")]
+    fn a_read_index_does_not_fall() {
+        let alone = crate::type_config::Membership::new_with_defaults(vec![[1].into()], []);
+        let alone = StoredMembership::new(None, alone);
+        let state = VoteState::new(None);
+        for (term, index) in [(7, 50), (8, 49)] {
+            let vote = Vote::new_committed(term, 1);
+            state.votes(vote);
+            state.commits(crate::type_config::log_id(
+                kelson_storage::revision::LogPosition { term, index },
+            ));
+            assert!(state.confirmed_read_index(1, &[], vote, &alone).is_some());
+        }
     }
 }

@@ -57,7 +57,7 @@ impl ReadQueue {
         let (done, wait) = oneshot::channel();
         let waiter = Waiter { since: now, done };
         match self.rounds.last_entry() {
-            // The round under way may have been answered before this read arrived.
+            // M18: a read joins the round in flight, which the leader may have answered before the read arrived.
             Some(mut round) if mutant!("M18") => round.get_mut().reads.push(waiter),
             _ => self.next.push(waiter),
         }

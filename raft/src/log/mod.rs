@@ -61,15 +61,15 @@ struct Shared {
     executor: Executor,
 }
 
-/// What the thread is asked to do, in order.
+/// A work item of the log thread. Items are processed in order.
 enum Work {
     Append(Vec<WalEntry>, IOFlushed<TypeConfig>),
     Vote(Bytes, oneshot::Sender<()>),
     Incarnation(u64, oneshot::Sender<()>),
-    /// A committed position that somebody waits for.
+    /// A commit position that must be synced.
     Committed(LogPosition, oneshot::Sender<()>),
     Truncate(Option<LogPosition>),
-    /// Synced only if somebody waits for it.
+    /// A purge, which is synced only if it has a sender to notify.
     Purge(LogPosition, Option<oneshot::Sender<()>>),
     Stop,
 }
@@ -77,17 +77,17 @@ enum Work {
 struct Queue {
     waiting: Mutex<Waiting>,
     ready: Signal,
-    /// The thread is to be woken when the tasks that are ready now have had their turn.
+    /// Requests a wake-up of the thread once the tasks that are ready have run.
     soon: Notify,
     disk: Arc<DiskMonitor>,
 }
 
-/// What the thread has not taken yet.
+/// The work that the log thread has not taken yet.
 #[derive(Default)]
 struct Waiting {
     work: VecDeque<Work>,
-    /// The newest committed position, if it is not in the file. It saves a start some work and no more, so it wakes
-    /// nobody: it goes along with whatever is written next.
+    /// The newest committed position, if it is not in the file. It only shortens recovery, so it does not wake the
+    /// thread and shares the next write.
     committed: Option<LogPosition>,
 }
 
@@ -98,7 +98,7 @@ impl Queue {
         self.ready.notify();
     }
 
-    /// As [`Queue::push`], but those who are ready to tell followers of it go first.
+    /// Like [`Queue::push`], but wakes the thread only after the replication tasks have run.
     fn push_behind_followers(&self, work: Work) {
         self.disk.wal.expect();
         self.waiting.lock().work.push_back(work);
@@ -181,7 +181,7 @@ impl LogStorage {
         self.shared.cache.lock().evict_up_to(index);
     }
 
-    /// What the log holds, without the thread that writes it.
+    /// Creates the log over `wal`, without starting the log thread.
     fn over(
         id: u64,
         wal: &Wal,
@@ -242,13 +242,13 @@ impl LogStorage {
                 if std::mem::replace(&mut has_passed, true) {
                     return Poll::Ready(());
                 }
-                // Behind all that are ready, and not behind what comes in meanwhile, as with tokio's yield.
+                // Runs after the tasks that are ready. tokio's yield would also wait for new I/O events.
                 context.waker().wake_by_ref();
                 Poll::Pending
             })
             .await;
             let queue = &self.shared.queue;
-            // The thread may have been awake, and have it already.
+            // The thread may have taken the work already.
             if !queue.waiting.lock().work.is_empty() {
                 queue.ready.notify();
             }
@@ -266,7 +266,7 @@ impl LogStorage {
     /// installed. Recovery can then distinguish that database from one whose log was lost.
     pub(crate) async fn announce(&self, upto: LogPosition) -> io::Result<()> {
         let (done, wait) = oneshot::channel();
-        // A position from before would be written after it, and hide it.
+        // An older position would be written after the announcement, and override it.
         self.shared.queue.waiting.lock().committed = None;
         self.shared.queue.push(Work::Committed(upto, done));
         wait.await.map_err(|_| stopped())
@@ -283,7 +283,7 @@ impl LogStorage {
         wait.await.map_err(|_| stopped())
     }
 
-    /// Entries of `from..to`, at most about `bytes` of them but at least one.
+    /// Returns the entries of `from..to`, up to about `bytes` but at least one. It may block on the disk.
     fn read(&self, from: u64, to: u64, bytes: usize) -> io::Result<Vec<Entry>> {
         let in_file = {
             let cache = self.shared.cache.lock();
@@ -304,7 +304,7 @@ impl LogStorage {
             .collect()
     }
 
-    /// As [`Self::read`], but nobody else waits for the disk: the system does not keep the log in memory.
+    /// Like [`Self::read`], but reads the WAL on the blocking pool, because it is not in the page cache.
     async fn read_off_runtime(&self, from: u64, to: u64, bytes: usize) -> io::Result<Vec<Entry>> {
         let cuts = {
             let cache = self.shared.cache.lock();
@@ -444,14 +444,14 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
                 cache.push(entry);
             }
         }
+        // M01: an append is acknowledged before its fsync.
         if mutant!("M01") {
-            // The leader counts what is not synced yet.
             std::mem::replace(&mut callback, IOFlushed::noop()).io_completed(Ok(()));
         }
+        // M03: an append counts as synced once the next one arrives.
         if mutant!("M03")
             && let Some(Work::Append(_, earlier)) = self.shared.queue.waiting.lock().work.back_mut()
         {
-            // The append before this one counts as synced because this one has come.
             std::mem::replace(earlier, IOFlushed::noop()).io_completed(Ok(()));
         }
         let work = Work::Append(records, callback);

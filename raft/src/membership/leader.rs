@@ -146,7 +146,17 @@ impl MemberChanges {
 
     /// Appends `next` unless the membership is no longer `current`, and returns its index once it is applied.
     /// `None` means that the entry was refused or its leader deposed; the caller validates again.
+    ///
+    /// # Panics
+    /// If `next` differs by more than one voter. Two quorums would then not have to overlap (Raft thesis 4.1).
     async fn append(&self, current: &StoredMembership, next: Membership) -> Option<u64> {
+        let before: BTreeSet<u64> = current.voter_ids().collect();
+        let after: BTreeSet<u64> = next.voter_ids().collect();
+        let moved = before.symmetric_difference(&after).count();
+        assert!(
+            moved <= 1,
+            "a change moves {moved} voters: {before:x?} to {after:x?}"
+        );
         let unchanged = [Precondition::LastMembershipLogId {
             last_membership_log_id: *current.log_id(),
         }];

@@ -16,16 +16,17 @@ use kelson_storage::wal::{Recovered, Wal};
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
-use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
 use super::catch_up::CatchUp;
 use super::consistency::ConsistencyCheck;
+use super::core::{raft_config, watch_core};
 use super::downgrade::LevelWatch;
 use super::gossip::Gossip;
 use super::purge::{Retention, purge_log};
 use super::recovery::{Opened, Replay, parent, recover, unusable};
+use super::relay::{derive, follow_revisions};
 use super::roster::RosterWatch;
 use super::session::SessionStart;
 use super::space::SpaceProbe;
@@ -725,90 +726,4 @@ async fn listen(config: &NodeConfig, transport: &dyn Transport) -> Result<Vec<Bo
         listeners.push(listener);
     }
     Ok(listeners)
-}
-
-fn raft_config(config: &NodeConfig) -> Result<Config, Fault> {
-    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    // `campaign` decides when to campaign, and `vote_lease` when to refuse a vote.
-    let lease = millis(config.election_timeout).max(4);
-    let raft = Config {
-        cluster_name: format!("{:x}", config.cluster_id),
-        // The timeout of a heartbeat's response. `election::heartbeat` decides when heartbeats are sent.
-        heartbeat_interval: lease - 2,
-        enable_heartbeat: false,
-        enable_elect: false,
-        // The deadline of a vote request, the voter's fsync included, and the age of a quorum acknowledgement beyond
-        // which the leader refuses writes.
-        election_timeout_min: lease - 1,
-        election_timeout_max: lease,
-        // The log may be purged only below a durable checkpoint, so `purge` triggers snapshots and purges.
-        snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: u64::MAX,
-        replication_lag_threshold: u64::MAX,
-        enable_pre_vote: Some(config.pre_vote),
-        enable_leader_restore: Some(false),
-        allow_log_reversion: Some(false),
-        // Each commit queues one small command, and the core stops acknowledging appends when the queue is full. That
-        // must not happen during one long apply.
-        state_machine_channel_size: Some(65_536),
-        backoff: "50ms 100ms ..200ms".to_owned(),
-        ..Config::default()
-    };
-    raft.validate()
-        .map_err(|error| unusable(&config.data_dir, format!("consensus settings: {error}")))
-}
-
-/// Raises a fault when openraft's core stops. A member without it must exit rather than keep accepting
-/// requests that it cannot serve.
-async fn watch_core(raft: Raft, fault: FaultSignal, data_dir: std::path::PathBuf) {
-    // The full metrics change with every message, whereas these rarely do. Their channel closes with the core.
-    let mut server = raft.server_metrics();
-    while server.changed().await.is_ok() {}
-    let state = raft.metrics().borrow_watched().running_state.clone();
-    let cause = state.err().map(|fatal| format!(": {fatal}")).unwrap_or_default();
-    fault.raise(unusable(&data_dir, format!("consensus has stopped{cause}")));
-}
-
-/// A watch channel of the store's revision, which also wakes when permissions change.
-fn follow_revisions(
-    tasks: &Tasks,
-    mut applied: watch::Receiver<(Option<LogPosition>, u64)>,
-    store: StoreReader,
-) -> watch::Receiver<u64> {
-    let mut before = (applied.borrow_and_update().1, store.auth_version());
-    let (sender, receiver) = watch::channel(before.0);
-    tasks.spawn(async move {
-        while applied.changed().await.is_ok() {
-            let revision = applied.borrow_and_update().1;
-            let now = (revision, store.auth_version());
-            if std::mem::replace(&mut before, now) != now {
-                sender.send_replace(revision);
-            }
-        }
-    });
-    receiver
-}
-
-/// A watch channel that shows a part of another and wakes only when that part changes.
-fn derive<T, U>(
-    tasks: &Tasks,
-    mut from: watch::Receiver<T>,
-    part: impl Fn(&T) -> U + Send + 'static,
-) -> watch::Receiver<U>
-where
-    T: Send + Sync + 'static,
-    U: PartialEq + Send + Sync + 'static,
-{
-    let (sender, receiver) = watch::channel(part(&from.borrow_and_update()));
-    tasks.spawn(async move {
-        while from.changed().await.is_ok() {
-            let now = part(&from.borrow_and_update());
-            sender.send_if_modified(|before| {
-                let changed = *before != now;
-                *before = now;
-                changed
-            });
-        }
-    });
-    receiver
 }

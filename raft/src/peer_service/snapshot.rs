@@ -176,8 +176,8 @@ impl PeerService {
 /// knows that nothing under it counts.
 fn snapshot_path(disk: &dyn Disk, directory: &Path) -> PathBuf {
     let target = directory.join("received");
+    // M44: two concurrent transfers write into one file.
     if mutant!("M44") {
-        // Two transfers at the same time write into one file.
         return target;
     }
     temporary_beside(disk, &target)

@@ -23,7 +23,7 @@ pub(crate) struct Acknowledged {
 }
 
 struct Peer {
-    /// The leadership that the rest was said to.
+    /// The vote of the leader that received the acknowledgement.
     vote: Vote,
     matching: LogId,
     /// Whether a loss has been logged.
@@ -63,8 +63,8 @@ impl Acknowledged {
         let Some(known) = peers.get_mut(&peer) else {
             return Ok(());
         };
+        // M15: the leader does not notice that a peer has lost acknowledged entries.
         if mutant!("M15") {
-            // A member that was wiped comes back under its old id as if nothing had happened.
             return Ok(());
         }
         if known.vote != *vote || known.matching.index < conflict.index {
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn another_leadership_begins_anew() {
+    fn acknowledgements_to_an_earlier_leader_do_not_count() {
         let peers = Acknowledged::default();
         peers.accepted(PEER, &vote(1), at(9));
         peers.refused(PEER, &vote(2), &at(9)).unwrap();

@@ -37,12 +37,12 @@ impl PeerClient {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        // openraft holds the first request back while it wants a pause after errors: ask for it before dialling.
+        // openraft delays the first request during its backoff, so wait for it before dialing.
         let Some(first) = input.next().await else {
             return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, _>);
         };
         if let (Purpose::Heartbeat, Some(matching)) = (self.purpose, first.prev_log_id) {
-            // A heartbeat names what the peer is known to have, also when it came as a snapshot.
+            // A heartbeat names the newest entry that the peer has acknowledged, also through a snapshot.
             self.network
                 .acknowledged
                 .accepted(self.target, &first.vote, matching);
@@ -53,13 +53,9 @@ impl PeerClient {
             self.channel = self.network.vote_connections.take_idle(self.target);
         }
         let connected = self.take_channel().await;
+        // M12: an unreachable peer counts as having acknowledged, so that a minority commits.
         if mutant!("M12") && connected.is_err() {
-            // The quorum is openraft's own; with peers out of reach counted in, it is half of the members.
-            let taken = futures::stream::iter([first]).chain(input).map(|request| {
-                let newest = request.entries.last().map(RaftEntry::log_id);
-                Ok(Ok(newest.or(request.prev_log_id)))
-            });
-            return Ok(Box::pin(taken) as BoxStream<'s, _>);
+            return Ok(acknowledge_all(futures::stream::iter([first]).chain(input)));
         }
         let mut channel = connected?;
         let read_round = (self.purpose == Purpose::Heartbeat).then(|| self.network.reads.newest_round());
@@ -89,7 +85,7 @@ impl PeerClient {
             match pipeline.next().await {
                 Ok(Some(Ok(matching))) => Some((Ok(Ok(matching)), Some(pipeline))),
                 Ok(Some(Err(refused))) => {
-                    // What follows a refusal in the pipeline is refused too: drop the connection with it.
+                    // The appends behind a refused one fail too, so the connection is dropped with them.
                     pipeline.channel = None;
                     Some((Ok(Err(refused)), None))
                 }
@@ -120,6 +116,16 @@ impl PeerClient {
         }
         Ok(result)
     }
+}
+
+/// Returns a successful response to each of `requests`, for mutant M12.
+fn acknowledge_all<'s>(
+    requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + 's,
+) -> BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>> {
+    Box::pin(requests.map(|request| {
+        let newest = request.entries.last().map(RaftEntry::log_id);
+        Ok(Ok(newest.or(request.prev_log_id)))
+    }))
 }
 
 /// Converts an append request to its wire message. It first records the commit index in `vote_state`, because
@@ -164,12 +170,12 @@ pub(crate) fn append_result(reply: peer::AppendReply) -> io::Result<StreamAppend
 /// A pipeline of appends over one connection, as the state of a stream.
 struct Pipeline<'s, S> {
     client: &'s mut PeerClient,
-    /// The leadership in whose name everything is sent.
+    /// The vote of the leader that sends the appends.
     vote: Vote,
-    /// None once it is of no more use.
+    /// `None` after an error or a refusal.
     channel: Option<Channel>,
     input: Option<S>,
-    /// Bytes of each request that has no reply yet, and their sum.
+    /// The size of each request without a response, in bytes.
     in_flight: VecDeque<usize>,
     bytes_in_flight: usize,
     /// When the connection is given up unless a response arrives. Only responses extend it, because a dead connection
@@ -177,7 +183,7 @@ struct Pipeline<'s, S> {
     reply_deadline: Instant,
     /// For a heartbeat, the newest read round at the time it was sent. Its response confirms the rounds up to that one.
     read_round: Option<u64>,
-    /// A request that only tells what is committed, and when it goes out even alone. The next one says the same.
+    /// A delayed commit notification and its deadline. The next append supersedes it.
     notification: Option<(peer::AppendRequest, Instant)>,
     waiting_peer: WaitingPeer,
 }
@@ -186,7 +192,7 @@ impl<S> Pipeline<'_, S>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
-    /// Sends what comes in and returns the next reply; none when everything sent has been answered.
+    /// Sends the requests of `input` and returns the next response, or `None` once all have one.
     async fn next(&mut self) -> io::Result<Option<StreamAppendResult<TypeConfig>>> {
         let timeout = self.client.network.context.reply_timeout;
         let Some(channel) = &mut self.channel else {
@@ -206,7 +212,7 @@ where
                     let result = append_result(frame?.expect(Kind::AppendReply)?)?;
                     channel.silent_since = Instant::now();
                     self.reply_deadline = channel.silent_since + timeout;
-                    if channel.settles_debt(&result) {
+                    if channel.is_abandoned(&result) {
                         continue;
                     }
                     self.bytes_in_flight -= self.in_flight.pop_front().unwrap_or_default();
@@ -241,11 +247,11 @@ where
                     message
                 }
             };
-            // The peer has all entries, and this one only tells what is committed: its answer would say what is known. A
-            // refusal is read with the answer to the next request.
+            // A commit notification to a peer that has acknowledged all entries needs no response. A refusal is read
+            // in place of the next request's response.
             message.quiet = self.client.purpose == Purpose::Append && message.entries.is_empty() && !waiting;
             if message.quiet && self.client.network.pending.lock().len() > 0 {
-                // What is committed now answers clients of this member: they go first.
+                // This commit completes requests of this member's own clients, which go first.
                 tokio::task::yield_now().await;
             }
             self.waiting_peer.tells(message.commit.map(|id| id.index));
@@ -264,7 +270,7 @@ where
 }
 
 impl<S> Drop for Pipeline<'_, S> {
-    /// Gives the connection back, unless appends are on it: what becomes of those is asked on a new one.
+    /// Returns the connection to the client, unless appends are in flight on it. Those are resent on a new one.
     fn drop(&mut self) {
         if let Some(mut channel) = self.channel.take() {
             channel.owed += self.in_flight.len();
@@ -278,7 +284,7 @@ impl<S> Drop for Pipeline<'_, S> {
 /// Resolves when a delayed notification is due, or a read waits for it.
 async fn wait_until(due: Option<Instant>, peer: &mut WaitingPeer) {
     if let Some(due) = due {
-        // A timer that is due before all others costs a system call: the clients that the commit answers go first.
+        // Setting the earliest timer costs a system call, so the responses to clients go first.
         tokio::task::yield_now().await;
         let _ = tokio::time::timeout_at(due, peer.read_waits()).await;
     }

@@ -98,18 +98,17 @@ impl Network {
             channel: None,
             connecting: Mutex::default(),
             unreachable: false,
-            asks_once: false,
+            is_one_shot: false,
         }
     }
 }
 
-/// A connection that has been made.
+/// An established connection, with the state of the requests that openraft has abandoned on it.
 struct Channel {
     connection: Connection,
-    /// Replies on their way that nobody waits for any more, because openraft has given up on their heartbeats. They
-    /// must not be taken for the replies to later ones.
+    /// Number of responses in flight to abandoned requests. They must not be taken for the responses to later ones.
     owed: usize,
-    /// Since when nothing has been heard although something is owed.
+    /// When the last response arrived, or the first owed request was sent.
     silent_since: Instant,
 }
 
@@ -122,9 +121,9 @@ impl Channel {
         }
     }
 
-    /// Whether this is a reply that nobody waits for any more. One with a higher term never is: that is news whichever
-    /// heartbeat it answers, and its sender hangs up after it.
-    fn settles_debt(&mut self, result: &StreamAppendResult<TypeConfig>) -> bool {
+    /// Whether `result` responds to an abandoned request, and is to be discarded. A higher vote never is: it matters
+    /// whichever heartbeat it answers, and its sender closes the connection after it.
+    fn is_abandoned(&mut self, result: &StreamAppendResult<TypeConfig>) -> bool {
         let is_owed = self.owed > 0 && !matches!(result, Err(StreamAppendError::HigherVote(_)));
         self.owed -= usize::from(is_owed);
         is_owed
@@ -139,14 +138,13 @@ pub(crate) struct PeerClient {
     target: u64,
     purpose: Purpose,
     channel: Option<Channel>,
-    /// A connection under way. openraft drops a heartbeat that takes longer than the time to the next one, and a
-    /// connection with its hello takes two round trips more than a heartbeat on it: so the next one takes it over.
-    /// Nobody ever locks it; it makes the future `Sync`.
+    /// A connection attempt in progress. It takes two round trips more than a heartbeat, and openraft may abandon the
+    /// heartbeat first, so the next one continues the attempt. The mutex is never locked; it makes the future `Sync`.
     connecting: Mutex<Option<Connecting>>,
-    /// Whether the last attempt to connect failed, and was told.
+    /// Whether the last attempt to connect failed, which has been logged.
     unreachable: bool,
-    /// What it leaves behind goes to the next one that does.
-    asks_once: bool,
+    /// Whether this client sends a one-shot RPC, and so leaves its connection to the next such client.
+    is_one_shot: bool,
 }
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
@@ -173,7 +171,7 @@ impl PeerClient {
             .map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))
     }
 
-    /// Says once that the peer cannot be reached, and once that it can again.
+    /// Logs the first failure to reach the peer, and each established connection.
     fn log_reachability(&mut self, error: Option<&io::Error>) {
         let peer = format!("{:x}", self.target);
         let label = || self.network.context.directory.label(self.target);
@@ -192,7 +190,7 @@ impl PeerClient {
         self.unreachable = error.is_some();
     }
 
-    /// One request and its reply. The connection is kept only when both went well.
+    /// Sends one request and returns its response. The connection is kept only if both succeed.
     async fn call<M: prost::Message + Default>(
         &mut self,
         kind: Kind,
@@ -247,7 +245,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        self.ask_for_vote(Kind::Vote, request).await
+        self.request_vote(Kind::Vote, request).await
     }
 
     async fn pre_vote(
@@ -255,7 +253,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        self.ask_for_vote(Kind::PreVote, request).await
+        self.request_vote(Kind::PreVote, request).await
     }
 
     async fn full_snapshot(
@@ -287,7 +285,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             last: request.last_log_id().map(log_id_message),
             reason: Some(self.network.context.health.elections.cause() as u32),
         };
-        let reply: peer::TransferReply = self.ask(Kind::Transfer, &message, Kind::TransferReply).await?;
+        let reply: peer::TransferReply = self
+            .call_once(Kind::Transfer, &message, Kind::TransferReply)
+            .await?;
         if reply.accepted {
             return Ok(Ok(()));
         }
@@ -315,18 +315,18 @@ mod tests {
 
     use super::*;
 
-    /// Simulation seed 44374: the answer to a heartbeat that had been given up told of a higher term and was thrown away,
-    /// and nothing told it again while nobody wrote. Two led, each in its term, and one of them did nothing but refuse.
+    /// If the higher term in the response to an abandoned heartbeat were discarded, an idle leader would never learn
+    /// that it is deposed.
     #[tokio::test(start_paused = true)]
-    async fn a_higher_term_is_heard_in_whichever_reply_it_comes() {
+    async fn a_higher_vote_is_never_discarded() {
         let (here, _there) = tokio::io::duplex(64);
         let (reader, writer) = tokio::io::split(here);
         let mut channel = Channel::new(Connection::bare(Box::new(reader), Box::new(writer)));
         channel.owed = 2;
-        assert!(channel.settles_debt(&Ok(None)));
+        assert!(channel.is_abandoned(&Ok(None)));
         let higher = Vote::from_leader_id(openraft::impls::leader_id_std::LeaderId::new(7, 1), true);
-        assert!(!channel.settles_debt(&Err(StreamAppendError::HigherVote(higher))));
-        assert!(channel.settles_debt(&Ok(None)));
-        assert!(!channel.settles_debt(&Ok(None)), "nothing is owed any more");
+        assert!(!channel.is_abandoned(&Err(StreamAppendError::HigherVote(higher))));
+        assert!(channel.is_abandoned(&Ok(None)));
+        assert!(!channel.is_abandoned(&Ok(None)), "nothing is owed any more");
     }
 }

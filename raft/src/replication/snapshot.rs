@@ -29,7 +29,7 @@ impl PeerClient {
         sent
     }
 
-    /// Streams the image of the present durable checkpoint, which is at or after the index that openraft `named`.
+    /// Streams the current durable checkpoint, which is at or after the index that openraft `named`.
     /// openraft resumes replication from that index, so the log is kept from there.
     async fn send_snapshot(&mut self, vote: &Vote, named: u64) -> io::Result<Vote> {
         if self.network.context.quarantine.is_in_doubt() {
@@ -46,7 +46,7 @@ impl PeerClient {
         };
         let connection = &mut channel.connection;
         let bound = self.network.context.reply_timeout;
-        // Opening the image forces a checkpoint, which can start a purge.
+        // Opening the snapshot forces a checkpoint, which can start a purge.
         let transfer = self.network.snapshot_receivers.begin(self.target, named);
         let mut image = self.network.snapshots.open().await?;
         let size = peer::SnapshotBeginExtension {
@@ -80,8 +80,8 @@ impl PeerClient {
     }
 }
 
-/// Waits for a snapshot to be installed. The receiver rebuilds its whole index before it answers, but says all the time
-/// that it is at it: one that has lost its power is silent, and no packet is on the way whose loss would tell.
+/// Waits for a snapshot to be installed, which includes rebuilding the index and has no time limit. The receiver sends
+/// progress frames meanwhile, because TCP does not detect a dead peer while no data is in flight.
 async fn snapshot_reply(reader: &mut FrameReader, bound: Duration) -> io::Result<peer::SnapshotReply> {
     loop {
         let frame = reader.require_within(bound).await?;
@@ -114,8 +114,7 @@ mod tests {
     use super::*;
     use crate::network::frame::FrameWriter;
 
-    /// Simulation seed 20204: a member lost its power while it installed a snapshot, and its leader waited for the answer
-    /// for as long as it led.
+    /// A receiver that loses power during the installation must not keep its leader waiting.
     #[tokio::test(start_paused = true)]
     async fn a_receiver_of_a_snapshot_may_take_long_but_not_be_silent() {
         let bound = Duration::from_secs(3);

@@ -51,7 +51,7 @@ impl VoteConnections {
     }
 }
 
-/// What is left of a client.
+/// The connection, or the attempt at one, that a dropped client has left.
 #[derive(Default)]
 struct Kept {
     channel: Option<Channel>,
@@ -60,7 +60,7 @@ struct Kept {
 
 impl Drop for PeerClient {
     fn drop(&mut self) {
-        if !self.asks_once {
+        if !self.is_one_shot {
             return;
         }
         let mut left = Kept {
@@ -82,7 +82,7 @@ impl Drop for PeerClient {
 
 impl PeerClient {
     /// Sends a vote or pre-vote request, and reports a refused vote to the election timer.
-    pub(super) async fn ask_for_vote(
+    pub(super) async fn request_vote(
         &mut self,
         kind: Kind,
         request: VoteRequest<TypeConfig>,
@@ -92,7 +92,7 @@ impl PeerClient {
             last: request.last_log_id.as_ref().map(log_id_message),
             leadership_transfer: request.leadership_transfer,
         };
-        let reply: peer::VoteReply = self.ask(kind, &message, Kind::VoteReply).await?;
+        let reply: peer::VoteReply = self.call_once(kind, &message, Kind::VoteReply).await?;
         let vote = vote_of(reply.vote.as_ref()).map_err(network_error)?;
         let last = reply.last.as_ref().map(log_id_of);
         let refusal = Refusal {
@@ -110,29 +110,29 @@ impl PeerClient {
 
     /// Sends a one-shot RPC, on the previous client's connection if one was kept. If that connection fails,
     /// it retries once on a new one.
-    pub(super) async fn ask<M: prost::Message + Default>(
+    pub(super) async fn call_once<M: prost::Message + Default>(
         &mut self,
         kind: Kind,
         message: &impl prost::Message,
         reply: Kind,
     ) -> RpcResult<M> {
-        self.asks_once = true;
+        self.is_one_shot = true;
         let kept = self.network.vote_connections.kept.lock().remove(&self.target);
         let was_kept = kept.is_some();
         let Kept { channel, connecting } = kept.unwrap_or_default();
         (self.channel, *self.connecting.get_mut()) = (channel.and_then(skip_arrived_responses), connecting);
-        match self.ask_on_channel(kind, message, reply).await {
-            // The member has been restarted since, or was out of reach then.
+        match self.call_on_channel(kind, message, reply).await {
+            // The kept connection may be to an earlier process of the peer, or a dial that has failed since.
             Err(_) if was_kept => {
                 self.channel = None;
-                self.ask_on_channel(kind, message, reply).await
+                self.call_on_channel(kind, message, reply).await
             }
             answer => answer,
         }
     }
 
-    /// As [`Self::call`], but a question that is given up leaves its connection behind, with the answer owed.
-    async fn ask_on_channel<M: prost::Message + Default>(
+    /// Like [`Self::call`], but keeps the connection if the request is abandoned, with its response owed.
+    async fn call_on_channel<M: prost::Message + Default>(
         &mut self,
         kind: Kind,
         message: &impl prost::Message,
@@ -156,7 +156,7 @@ impl PeerClient {
             let frame = channel.connection.reader.require_within(bound).await;
             channel.owed -= 1;
             channel.silent_since = Instant::now();
-            // Answers come in order: those before are to questions that were given up.
+            // Responses arrive in order, so the earlier ones belong to abandoned requests.
             if channel.owed == 0 || frame.is_err() {
                 break frame.and_then(|frame| frame.expect(reply));
             }

@@ -1,0 +1,55 @@
+//! The settings and the supervision of openraft's core.
+
+use std::time::Duration;
+
+use kelson_storage::error::Fault;
+use openraft::async_runtime::WatchReceiver;
+use openraft::{Config, SnapshotPolicy};
+
+use super::recovery::unusable;
+use crate::config::NodeConfig;
+use crate::runtime::fault::FaultSignal;
+use crate::state_machine::Raft;
+
+/// Returns openraft's settings for a node with `config`.
+pub(super) fn raft_config(config: &NodeConfig) -> Result<Config, Fault> {
+    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    // `campaign` decides when to campaign, and `vote_lease` when to refuse a vote.
+    let lease = millis(config.election_timeout).max(4);
+    let raft = Config {
+        cluster_name: format!("{:x}", config.cluster_id),
+        // The timeout of a heartbeat's response. `election::heartbeat` decides when heartbeats are sent.
+        heartbeat_interval: lease - 2,
+        enable_heartbeat: false,
+        enable_elect: false,
+        // The deadline of a vote request, the voter's fsync included, and the age of a quorum acknowledgement beyond
+        // which the leader refuses writes.
+        election_timeout_min: lease - 1,
+        election_timeout_max: lease,
+        // The log may be purged only below a durable checkpoint, so `purge` triggers snapshots and purges.
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
+        replication_lag_threshold: u64::MAX,
+        enable_pre_vote: Some(config.pre_vote),
+        enable_leader_restore: Some(false),
+        allow_log_reversion: Some(false),
+        // Each commit queues one small command, and the core stops acknowledging appends when the queue is full. That
+        // must not happen during one long apply.
+        state_machine_channel_size: Some(65_536),
+        backoff: "50ms 100ms ..200ms".to_owned(),
+        ..Config::default()
+    };
+    raft.validate()
+        .map_err(|error| unusable(&config.data_dir, format!("consensus settings: {error}")))
+}
+
+/// Raises a fault when openraft's core stops. A member without it must exit rather than keep accepting
+/// requests that it cannot serve.
+pub(super) async fn watch_core(raft: Raft, fault: FaultSignal, data_dir: std::path::PathBuf) {
+    // The full metrics change with every message, whereas these rarely do. Their channel closes with the core.
+    let mut server = raft.server_metrics();
+    while server.changed().await.is_ok() {}
+    let state = raft.metrics().borrow_watched().running_state.clone();
+    let cause = state.err().map(|fatal| format!(": {fatal}")).unwrap_or_default();
+    fault.raise(unusable(&data_dir, format!("consensus has stopped{cause}")));
+}
