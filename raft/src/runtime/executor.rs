@@ -13,7 +13,7 @@ use kelson_storage::error::Fault;
 use kelson_storage::sys::throttle;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::Notify;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 
 use super::sim_process::SimProcess;
 
@@ -52,15 +52,16 @@ impl Executor {
         }
     }
 
-    /// Runs `work`, which may block on the disk, off the runtime. A simulation runs it inline.
+    /// Runs `work`, which may block on the disk, off the runtime.
     pub(crate) async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, Blocked> {
-        if self.process.is_some() {
-            return work().map_err(Blocked::Fault);
-        }
-        match tokio::task::spawn_blocking(work).await {
+        let running = match &self.process {
+            None => tokio::task::spawn_blocking(work),
+            Some(process) => process.spawn_blocking(work),
+        };
+        match running.await {
             Ok(done) => done.map_err(Blocked::Fault),
             Err(error) => Err(Blocked::Interrupted(error.to_string())),
         }
@@ -123,8 +124,20 @@ impl Executor {
                 .spawn(move || run_thread(worker))
                 .map(Running::Thread)
                 .map_err(|source| Fault::io("start thread", std::path::Path::new(name), source)),
-            Some(process) => Ok(Running::Task(process.spawn(run_task(worker, process.clone())))),
+            Some(process) => {
+                let task = run_task(name.to_owned(), Box::new(worker), process.clone());
+                Ok(Running::Task(process.spawn(task)))
+            }
         }
+    }
+}
+
+/// Runs `work` on the runtime's blocking pool, or as blocking work of the simulated process whose task calls this.
+/// It is for code that holds no [`Executor`].
+pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    match SimProcess::current() {
+        None => tokio::task::spawn_blocking(work),
+        Some(process) => process.spawn_blocking(work),
     }
 }
 
@@ -227,10 +240,14 @@ fn run_thread(mut worker: impl Worker) {
     }
 }
 
-/// The same with virtual time: a step itself takes none, so the time it would have waited for the disk comes before it.
-async fn run_task(mut worker: impl Worker, process: Arc<SimProcess>) {
+/// Runs a worker in virtual time. The usual disk latency passes between two steps, and the process's scheduler may
+/// add more within one.
+async fn run_task(name: String, mut worker: Box<impl Worker>, process: Arc<SimProcess>) {
     loop {
-        match worker.step() {
+        let next;
+        let step = move || (worker.step(), worker);
+        (next, worker) = process.run_blocking(Some(&name), step).await;
+        match next {
             Next::Again => {}
             Next::Wait(None) => worker.signal().notified().await,
             // Woken or not, it goes on.
@@ -246,7 +263,7 @@ async fn run_task(mut worker: impl Worker, process: Arc<SimProcess>) {
 /// The join handle of a worker.
 pub(crate) enum Running {
     Thread(std::thread::JoinHandle<()>),
-    Task(tokio::task::JoinHandle<()>),
+    Task(JoinHandle<()>),
 }
 
 impl Running {

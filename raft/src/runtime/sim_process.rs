@@ -13,7 +13,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinHandle};
 
 // The name of release 6d19d9b.
@@ -28,10 +30,19 @@ thread_local! {
 /// Minimum length of the task list at which finished tasks are removed.
 const TASKS_MIN: usize = 64;
 
+/// Decides when the blocking work of a simulated process runs, and how much simulated time it takes.
+pub trait BlockingScheduler: Send + Sync + 'static {
+    /// Runs `work`, which is one step of the thread named `thread`, or a call on the blocking pool if that is
+    /// `None`. The future completes when the work counts as done, and never before it has run.
+    fn run(&self, thread: Option<&str>, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'_, ()>;
+}
+
 /// The tasks, RNG and disk latency of one simulated process.
 pub struct SimProcess {
     state: Mutex<State>,
     disk_latency: Box<dyn Fn() -> Duration + Send + Sync>,
+    /// `None`: blocking work runs immediately and takes no time.
+    scheduler: Option<Box<dyn BlockingScheduler>>,
 }
 
 struct State {
@@ -49,6 +60,23 @@ impl SimProcess {
     /// Creates a process whose RNG is seeded with `seed`, and whose workers wait `disk_latency()` between
     /// steps.
     pub fn new(seed: u64, disk_latency: impl Fn() -> Duration + Send + Sync + 'static) -> Arc<Self> {
+        Self::create(seed, Box::new(disk_latency), None)
+    }
+
+    /// As [`SimProcess::new`], for a process whose blocking work is run by `scheduler`.
+    pub fn with_scheduler(
+        seed: u64,
+        disk_latency: impl Fn() -> Duration + Send + Sync + 'static,
+        scheduler: impl BlockingScheduler,
+    ) -> Arc<Self> {
+        Self::create(seed, Box::new(disk_latency), Some(Box::new(scheduler)))
+    }
+
+    fn create(
+        seed: u64,
+        disk_latency: Box<dyn Fn() -> Duration + Send + Sync>,
+        scheduler: Option<Box<dyn BlockingScheduler>>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             state: Mutex::new(State {
                 random: seed,
@@ -58,7 +86,8 @@ impl SimProcess {
                 stopped: false,
                 held: Vec::new(),
             }),
-            disk_latency: Box::new(disk_latency),
+            disk_latency,
+            scheduler,
         })
     }
 
@@ -112,6 +141,34 @@ impl SimProcess {
         state.tasks.push(task.abort_handle());
         drop(state);
         task
+    }
+
+    /// Runs `work` as a call on the blocking pool. As there, it continues if the handle is dropped.
+    pub(crate) fn spawn_blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> JoinHandle<T> {
+        let process = self.clone();
+        self.spawn(async move { process.run_blocking(None, work).await })
+    }
+
+    /// Runs `work` through the scheduler; see [`BlockingScheduler::run`].
+    pub(crate) async fn run_blocking<T: Send + 'static>(
+        &self,
+        thread: Option<&str>,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        let Some(scheduler) = &self.scheduler else {
+            return work();
+        };
+        let (done, mut result) = oneshot::channel();
+        // The receiver is gone only if the process was killed meanwhile.
+        scheduler
+            .run(thread, Box::new(move || drop(done.send(work()))))
+            .await;
+        result
+            .try_recv()
+            .expect("a scheduler completes only after the work has run")
     }
 
     /// Wraps `future` so that it is polled as part of this process.

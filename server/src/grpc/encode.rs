@@ -190,7 +190,7 @@ pub async fn encode<M: Message + 'static>(message: M) -> Result<Bytes, ClientErr
         append(&message, length, &mut frame)?;
         return Ok(frame.freeze());
     }
-    let encoding = tokio::task::spawn_blocking(move || {
+    let encoding = kelson_raft::executor::spawn_blocking(move || {
         let mut frame = BytesMut::with_capacity(PREFIX_BYTES + length);
         append(&message, length, &mut frame)?;
         Ok(frame.freeze())

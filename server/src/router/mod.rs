@@ -8,6 +8,8 @@
 mod admission;
 mod precheck;
 mod routes;
+#[cfg(feature = "testing")]
+pub mod testing;
 
 use std::convert::Infallible;
 use std::sync::Arc;
