@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kelson_storage::auth::ROOT;
 use kelson_storage::testing::Random;
 
 use super::api;
@@ -282,13 +283,15 @@ impl Client {
 
 /// Asks a member and records it. None: the member ended, and nobody knows.
 pub async fn ask(cluster: &Cluster, client: u32, member: u64, request: Request) -> Option<Outcome> {
-    let (context, gone) = cluster.member(member)?;
+    let (connection, gone) = cluster.connect(member, ROOT)?;
+    let node = cluster.node(member)?;
+    let is_auth_enabled = || node.reader().is_auth_enabled();
     let recorder = &cluster.inner.recorder;
     let id = recorder.call(client, member, request.clone());
     let outcome = tokio::select! {
         biased;
         () = gone.wait() => None,
-        outcome = cluster.within(member, api::answer(&context, &request)) => Some(outcome),
+        outcome = cluster.within(member, api::answer(&connection, is_auth_enabled, &request)) => Some(outcome),
     };
     let recorded = outcome
         .clone()

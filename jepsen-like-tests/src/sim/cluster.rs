@@ -12,6 +12,7 @@ use kelson_raft::executor::{Executor, Tasks};
 use kelson_raft::life::Life;
 use kelson_raft::node::{BootstrapMember, Node, NodeConfig};
 use kelson_server::lease::LeaseKeeper;
+use kelson_server::router::{Router, testing};
 use kelson_server::services::{Limits, ServiceContext};
 use kelson_server::watch::{WatchHub, WatchOptions};
 use kelson_storage::auth::{Actor, ROOT};
@@ -22,6 +23,8 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use super::api::Connection;
+use super::blocking::{Scheduler, Stalls};
 use super::disk::MemberDisk;
 use super::invariants::{Invariants, Marks};
 use super::network::SimNetwork;
@@ -79,6 +82,7 @@ pub(super) struct Inner {
     pub(super) tasks: Tasks,
     slots: Vec<Mutex<Slot>>,
     random: Mutex<Random>,
+    read_delays: Mutex<Random>,
     power_cuts: mpsc::UnboundedSender<u64>,
     deaths: AtomicU64,
     healed: watch::Sender<bool>,
@@ -98,14 +102,18 @@ struct Slot {
     lives: u64,
     present: Option<Present>,
     slow_until: Arc<Mutex<Option<Instant>>>,
+    /// What faults do to its blocking work, in this life and the next.
+    stalls: watch::Sender<Stalls>,
 }
 
 /// A member's present life.
 struct Present {
     life: Arc<Life>,
     disk: MemberDisk,
-    /// What it serves clients with, once it has started.
+    /// Its services with root's permissions, once it has started.
     context: Option<Arc<ServiceContext>>,
+    /// What it serves clients with, once it has started.
+    router: Option<Router>,
     /// Whether it may die of a fault: one was planned for its disk.
     excused: bool,
     /// Closed with the life.
@@ -151,6 +159,7 @@ impl Cluster {
                 lives: 0,
                 present: None,
                 slow_until: Arc::default(),
+                stalls: watch::Sender::default(),
             })
         });
         let cluster = Self {
@@ -162,6 +171,7 @@ impl Cluster {
                 tasks: Executor::default().tasks(),
                 slots: slots.collect(),
                 random: Mutex::new(chance(plan.seed, "cluster")),
+                read_delays: Mutex::new(chance(plan.seed, "read delays")),
                 plan,
                 power_cuts,
                 deaths: AtomicU64::new(0),
@@ -233,6 +243,19 @@ impl Cluster {
         Some((present.context.clone()?, present.gone.clone()))
     }
 
+    /// Returns a connection of `user` to the member and the member's end, if it runs.
+    pub fn connect(&self, member: u64, user: &'static str) -> Option<(Connection, Gone)> {
+        let slot = self.slot(member).lock();
+        let present = slot.present.as_ref()?;
+        let longest = self.inner.plan.read_delay.as_millis() as u64;
+        let connection = Connection {
+            router: present.router.clone()?,
+            user,
+            read_delay: Duration::from_millis(self.inner.read_delays.lock().below(longest + 1)),
+        };
+        Some((connection, present.gone.clone()))
+    }
+
     /// The member's node, if it runs.
     pub fn node(&self, member: u64) -> Option<Node> {
         Some(self.member(member)?.0.node.clone())
@@ -278,6 +301,7 @@ impl Cluster {
             life: life.clone(),
             disk: disk.clone(),
             context: None,
+            router: None,
             excused: false,
             _alive: alive,
             gone: gone.clone(),
@@ -310,11 +334,14 @@ impl Cluster {
         let random = Mutex::new(Random::new(seed ^ 1));
         let (least, usual) = (self.inner.plan.disk_latency_min, self.inner.plan.disk_latency);
         let slow_until = slot.slow_until.clone();
-        Life::new(seed, move || {
+        let usual_call = self.inner.plan.blocking_latency;
+        let scheduler = Scheduler::new(slot.stalls.subscribe(), usual_call, Random::new(seed ^ 2));
+        let disk_latency = move || {
             let is_slow = slow_until.lock().is_some_and(|until| until > Instant::now());
             let longest = if is_slow { Duration::from_secs(2) } else { usual };
             least + Duration::from_micros(random.lock().below(longest.as_micros() as u64 + 1))
-        })
+        };
+        Life::with_scheduler(seed, disk_latency, scheduler)
     }
 
     /// A life from its start to its fault, if there is one.
@@ -378,7 +405,9 @@ impl Cluster {
             warning_unary_request_duration: config.warning_apply_duration,
         };
         let seed = self.inner.random.lock().number();
-        let (context, mut faults) = ServiceContext::new(node.clone(), hub, leases, limits, seed);
+        let (context, mut faults) =
+            testing::context_with_certificate_auth(node.clone(), hub, leases, limits, seed);
+        context.set_response_memory_bytes(self.inner.plan.response_memory_bytes);
         // Owned by this future, so that they end with the life.
         let tasks = executor.tasks();
         let (failed, mut failure) = mpsc::unbounded_channel();
@@ -396,6 +425,7 @@ impl Cluster {
         }
         if let Some(present) = &mut self.slot(member).lock().present {
             present.context = Some(context.acting_for(Actor::named(ROOT)));
+            present.router = Some(Router::new(Arc::new(context)));
         }
         self.inner.trace.event("started", &[member]);
         tokio::select! {
@@ -541,6 +571,18 @@ impl Cluster {
         *self.slot(member).lock().slow_until.lock() = Some(Instant::now() + duration);
     }
 
+    /// Sets the delays of the member's blocking work, which outlast a restart.
+    pub(super) fn set_stalls(&self, member: u64, stalls: Stalls) {
+        let slot = self.slot(member).lock();
+        slot.stalls
+            .send_if_modified(|present| std::mem::replace(present, stalls) != stalls);
+    }
+
+    /// Returns the delays of the member's blocking work.
+    pub(super) fn stalls(&self, member: u64) -> Stalls {
+        *self.slot(member).lock().stalls.borrow()
+    }
+
     /// Stops a member's process.
     pub fn stop(&self, member: u64) {
         if let Some(present) = &self.slot(member).lock().present {
@@ -570,6 +612,7 @@ impl Cluster {
         self.inner.recorder.all_faults_end();
         for member in self.members() {
             self.go_on(member);
+            self.set_stalls(member, Stalls::default());
             *self.slot(member).lock().slow_until.lock() = None;
             // What was planned and has not come will not come.
             let pending = {

@@ -13,6 +13,7 @@ use kelson_storage::disk::{Disk, DiskFile};
 use kelson_storage::testing::FaultyDisk;
 use parking_lot::Mutex;
 
+use super::blocking::await_fsync;
 use super::trace::Trace;
 
 /// See the module. Clones are the same disk in the same life.
@@ -172,6 +173,7 @@ impl Disk for MemberDisk {
 
     fn sync_directory(&self, directory: &Path) -> io::Result<()> {
         let inner = &self.inner;
+        await_fsync()?;
         inner.change("sync directory", &[inner.number(directory)])?;
         self.inner.disk.sync_directory(directory)
     }
@@ -224,6 +226,7 @@ impl DiskFile for MemberFile {
     }
 
     fn sync(&self) -> io::Result<()> {
+        await_fsync()?;
         self.disk.change("sync", &[self.path])?;
         self.file.sync()
     }

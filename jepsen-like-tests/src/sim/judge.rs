@@ -20,7 +20,8 @@ pub fn judge(history: &History) -> (Result<(), String>, Tally) {
     (verdict, Tally::of(&evidence, known))
 }
 
-fn accept(checker: &str, verdict: &Verdict) -> Result<(), String> {
+/// Turns any verdict but a pass into an error that names `checker`.
+pub fn accept(checker: &str, verdict: &Verdict) -> Result<(), String> {
     if verdict.is_pass() {
         Ok(())
     } else {

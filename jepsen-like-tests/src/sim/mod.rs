@@ -1,5 +1,5 @@
 //! Deterministic simulation: whole members (store, log, database, consensus, peer codec, forwarding, read index, watch
-//! hub, leases, the handlers behind gRPC) in one thread, on a disk, a network and a clock of ours. One seed is one run,
+//! hub, leases, the router and its handlers) in one thread, on a disk, a network and a clock of ours. One seed is one run,
 //! always the same.
 //!
 //! [`run`] plays a [`Plan`]: clients work, the [`nemesis`] harms, the [`operator`] changes the membership and an administrator
@@ -8,22 +8,28 @@
 //! heals, the members must agree within [`CONVERGENCE`] and hold the same, and the checkers of [`crate::check`] judge
 //! what clients were told.
 //!
-//! Outside of it: gRPC itself, the server's side of joining, corruption of what a disk holds. Other suites have those. A clock of
+//! A plan with lasting faults has its own nemesis and probes, and [`crate::check::availability`] checks that a connected
+//! quorum was served during those faults.
+//!
+//! Outside of it: HTTP/2 and TLS, the server's side of joining, corruption of what a disk holds. Other suites have those. A clock of
 //! another rate is one of election and heartbeat timers only.
 
 mod api;
+mod blocking;
 mod clients;
 mod cluster;
 mod disk;
 mod held_responses;
 mod invariants;
 mod judge;
+mod lasting;
 mod lost_disk;
 pub mod nemesis;
 pub mod network;
 pub mod operator;
 mod permissions;
 pub mod plan;
+mod probes;
 mod record;
 mod stream;
 mod trace;
@@ -40,6 +46,7 @@ use kelson_raft::executor::Executor;
 use tokio::runtime::{Builder, RngSeed};
 use tokio::time::Instant;
 
+use crate::check::availability::{self, Run};
 use crate::check::coverage::Tally;
 use crate::history::{Blob, History, Outcome, Phase, Range, Request};
 use clients::Client;
@@ -82,6 +89,8 @@ pub struct Report {
     pub elections: u64,
     /// Lives that ended.
     pub deaths: u64,
+    /// The periods of [`availability::BOUND`] during a lasting fault in which service was required, one for each second.
+    pub checked_periods: u64,
     /// The membership changes.
     pub changes: Changes,
     /// What was tried; nothing if the run ended before the checkers.
@@ -167,7 +176,12 @@ async fn simulate(plan: Plan, print: bool) -> Report {
         let client = WatchClient::new(cluster.clone(), &plan, FIRST_WATCHER + number as u32);
         watching.spawn(client.run());
     }
-    load.spawn(nemesis::run(cluster.clone(), plan.clone(), counts.clone()));
+    if plan.has_lasting_faults() {
+        load.spawn(lasting::run(cluster.clone(), counts.clone()));
+        probes::spawn(&cluster, &load);
+    } else {
+        load.spawn(nemesis::run(cluster.clone(), plan.clone(), counts.clone()));
+    }
     if plan.faults.contains(&FaultKind::PermissionChange) {
         load.spawn(permissions::Administrator::new(cluster.clone()).run(counts.clone()));
     }
@@ -183,6 +197,12 @@ async fn simulate(plan: Plan, print: bool) -> Report {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     load.abort_all();
+    let run = Run {
+        voters: (1..=plan.members as u32).collect(),
+        pre_vote: plan.pre_vote,
+        conditions: recorder.conditions(),
+        end: recorder.now(),
+    };
     let mut violation = invariants.violation();
     if violation.is_none() && panicked().is_none() {
         cluster.heal();
@@ -208,10 +228,12 @@ async fn simulate(plan: Plan, print: bool) -> Report {
     }
     watching.abort_all();
     let history = recorder.history();
-    let mut coverage = Tally::default();
+    let (mut coverage, mut checked_periods) = (Tally::default(), 0);
     if violation.is_none() && panicked().is_none() {
         let (verdict, tried) = judge::judge(&history);
-        violation = verdict.err();
+        let (available, checked) = availability::check(&history.operations(), &run);
+        violation = verdict.and(judge::accept("availability", &available)).err();
+        checked_periods = checked;
         coverage = tried;
         coverage.snapshot_installs = invariants.snapshot_installs();
         if changes.made > 0 {
@@ -230,6 +252,7 @@ async fn simulate(plan: Plan, print: bool) -> Report {
         faults,
         elections: invariants.elections(),
         deaths: cluster.deaths(),
+        checked_periods,
         changes,
         coverage,
         history,

@@ -124,6 +124,12 @@ async fn fault(cluster: &Cluster, kind: FaultKind, mut random: Random) {
         FaultKind::MemberChange | FaultKind::PermissionChange => {
             unreachable!("tasks of their own make these")
         }
+        FaultKind::HungDisk
+        | FaultKind::SlowFsync
+        | FaultKind::PartialPartition
+        | FaultKind::BlockedDialing
+        | FaultKind::SlowBlocking
+        | FaultKind::LostMemberChange => unreachable!("a plan with lasting faults has its own nemesis"),
     }
 }
 

@@ -38,6 +38,15 @@ pub struct LinkQuality {
     pub loss: u64,
 }
 
+/// What a firewall does to the connections that one member opens to another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DialBlock {
+    /// Open connections are reset, and new ones refused.
+    Reject,
+    /// All their packets are dropped.
+    Drop,
+}
+
 /// All links and connections. Clones are the same network.
 #[derive(Clone)]
 pub struct SimNetwork {
@@ -52,6 +61,8 @@ pub(super) struct Net {
     quality: LinkQuality,
     slow: BTreeMap<(u64, u64), LinkQuality>,
     cut: BTreeMap<(u64, u64), u64>,
+    /// By (dialer, listener).
+    dial_blocks: BTreeMap<(u64, u64), DialBlock>,
     pub(super) hosts: BTreeMap<u64, Host>,
     pipes: Vec<Weak<Mutex<Pipe>>>,
     next_connection: u64,
@@ -116,6 +127,7 @@ impl SimNetwork {
                 quality,
                 slow: BTreeMap::new(),
                 cut: BTreeMap::new(),
+                dial_blocks: BTreeMap::new(),
                 hosts: BTreeMap::new(),
                 pipes: Vec::new(),
                 next_connection: 0,
@@ -167,6 +179,7 @@ impl SimNetwork {
     pub fn mend_all(&self) {
         let mut net = self.net.lock();
         net.slow.clear();
+        net.dial_blocks.clear();
         let cut = std::mem::take(&mut net.cut);
         for (from, to) in cut.into_keys() {
             net.release(from, to);
@@ -198,6 +211,29 @@ impl SimNetwork {
     /// Makes every open connection between the two drop what is sent from now on, until [`Self::mend_all`] resets it.
     pub fn silence(&self, one: u64, other: u64) {
         self.for_each_pipe_between(one, other, |pipe| pipe.silent = true);
+    }
+
+    /// Blocks the open and future connections from `dialer` to `listener`, until [`Self::mend_all`]. Those that
+    /// `listener` opens keep working.
+    pub(super) fn block_dialing(&self, dialer: u64, listener: u64, block: DialBlock) {
+        self.net.lock().dial_blocks.insert((dialer, listener), block);
+        self.for_each_pipe_between(dialer, listener, |pipe| {
+            let opened_by = if pipe.carries_responses {
+                pipe.to
+            } else {
+                pipe.from
+            };
+            match block {
+                _ if opened_by.member != dialer => {}
+                DialBlock::Reject => pipe.break_now(),
+                DialBlock::Drop => pipe.silent = true,
+            }
+        });
+    }
+
+    /// Returns what blocks the connections from `dialer` to `listener`.
+    pub(super) fn dial_block(&self, dialer: u64, listener: u64) -> Option<DialBlock> {
+        self.net.lock().dial_blocks.get(&(dialer, listener)).copied()
     }
 
     fn for_each_pipe_between(&self, one: u64, other: u64, change: impl Fn(&mut Pipe)) {

@@ -310,7 +310,11 @@ impl Operator {
 }
 
 /// Runs `call` as a part of the present life of `member`. Returns `None` if it does not run, or ends first.
-async fn on_member<F>(cluster: &Cluster, member: u64, call: impl FnOnce(Node) -> F) -> Option<F::Output>
+pub(super) async fn on_member<F>(
+    cluster: &Cluster,
+    member: u64,
+    call: impl FnOnce(Node) -> F,
+) -> Option<F::Output>
 where
     F: Future<Output: Send> + Send,
 {
@@ -357,13 +361,7 @@ async fn depose(cluster: &Cluster, random: &mut Random) {
 /// truncated, unless it has already reached a follower.
 async fn strand_entry(cluster: &Cluster, leader: u64, node: &Node) {
     let (network, election_timeout) = (&cluster.inner.network, cluster.inner.plan.election_timeout);
-    let peers = node.peer_metrics().len();
-    let appended = async {
-        while node.peer_metrics().len() == peers {
-            sleep(Duration::from_millis(1)).await;
-        }
-    };
-    if timeout(election_timeout, appended).await.is_err() {
+    if timeout(election_timeout, change_appended(node)).await.is_err() {
         return;
     }
     let others: Vec<u64> = cluster.members().filter(|other| *other != leader).collect();
@@ -376,5 +374,13 @@ async fn strand_entry(cluster: &Cluster, leader: u64, node: &Node) {
     for other in others {
         network.mend(leader, other);
         network.mend(other, leader);
+    }
+}
+
+/// Waits until `node` has appended an addition or a removal.
+pub(super) async fn change_appended(node: &Node) {
+    let peers = node.peer_metrics().len();
+    while node.peer_metrics().len() == peers {
+        sleep(Duration::from_millis(1)).await;
     }
 }

@@ -8,12 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kelson_proto::{authpb, etcdserverpb as pb};
-use kelson_server::services::{ServiceContext, auth, kv};
+use kelson_server::services::ServiceContext;
 use kelson_server::status::ClientError;
-use kelson_storage::auth::{Actor, AuthChange, ROOT};
+use kelson_storage::auth::{AuthChange, ROOT};
 use kelson_storage::command::Command;
 use kelson_storage::testing::Random;
+use pb::auth_client::AuthClient;
+use pb::kv_client::KvClient;
+use tonic::Status;
 
+use super::api::Connection;
 use super::cluster::Cluster;
 use super::nemesis::Counts;
 use super::plan::{FaultKind, chance};
@@ -58,8 +62,8 @@ impl Administrator {
                 perm: Some(permission),
             };
             self.is_in_doubt = false;
-            self.change(grant, |context, request| async move {
-                auth::role_grant_permission(&context, request).await
+            self.change(grant, |_, connection, request| async move {
+                AuthClient::new(connection).role_grant_permission(request).await
             })
             .await;
             let may_be_granted_again = self.is_in_doubt;
@@ -69,8 +73,8 @@ impl Administrator {
                 key: key.clone(),
                 ..Default::default()
             };
-            self.change(revoke, |context, request| async move {
-                auth::role_revoke_permission(&context, request).await
+            self.change(revoke, |_, connection, request| async move {
+                AuthClient::new(connection).role_revoke_permission(request).await
             })
             .await;
             if !may_be_granted_again {
@@ -83,8 +87,8 @@ impl Administrator {
     async fn enable(&mut self) {
         // The handler waits for the feature level.
         let role = pb::AuthRoleAddRequest { name: TENANT.into() };
-        self.change(role, |context, request| async move {
-            auth::role_add(&context, request).await
+        self.change(role, |_, connection, request| async move {
+            AuthClient::new(connection).role_add(request).await
         })
         .await;
         let users = [ROOT, TENANT].into_iter().flat_map(|name| {
@@ -99,22 +103,33 @@ impl Administrator {
         let changes: Vec<_> = users.chain([AuthChange::Enable { token_key: None }]).collect();
         for change in changes {
             let command = Command::Auth(Box::new(change));
-            self.change(command, |context, command| async move {
-                context.propose(command).await
+            self.change(command, |context, _, command| async move {
+                let proposed = context.propose(command).await;
+                proposed.map_err(|error| Status::unknown(error.text()))
             })
             .await;
         }
     }
 
     /// Sends `request` as root until it has taken effect.
-    async fn change<R: Clone, T: Send, F>(&mut self, request: R, call: impl Fn(Arc<ServiceContext>, R) -> F)
-    where
-        F: Future<Output = Result<T, ClientError>> + Send,
+    async fn change<R: Clone, T: Send, F>(
+        &mut self,
+        request: R,
+        call: impl Fn(Arc<ServiceContext>, Connection, R) -> F,
+    ) where
+        F: Future<Output = Result<T, Status>> + Send,
     {
         use ClientError::{PermissionNotGranted, RoleAlreadyExist, UserAlreadyExist};
+        let repeated = [RoleAlreadyExist, UserAlreadyExist, PermissionNotGranted];
         loop {
-            match self.send(ROOT, |context| call(context, request.clone())).await {
-                Some(Ok(_) | Err(RoleAlreadyExist | UserAlreadyExist | PermissionNotGranted)) => return,
+            match self
+                .send(ROOT, |context, connection| {
+                    call(context, connection, request.clone())
+                })
+                .await
+            {
+                Some(Ok(_)) => return,
+                Some(Err(status)) if repeated.iter().any(|error| error.text() == status.message()) => return,
                 _ => self.is_in_doubt = true,
             }
         }
@@ -123,28 +138,30 @@ impl Administrator {
     /// Requires that the tenant's write and read of `key` are both allowed, or both denied.
     async fn expect(&mut self, key: &bytes::Bytes, is_allowed: bool) {
         for is_write in [false, true] {
-            let probe = |context: Arc<ServiceContext>| {
-                let key = key.clone();
+            let probe = |_, connection| {
+                let (key, mut kv) = (key.clone(), KvClient::new(connection));
                 async move {
                     if is_write {
                         let request = pb::DeleteRangeRequest {
                             key,
                             ..Default::default()
                         };
-                        kv::delete_range(&context, request).await.map(drop)
+                        kv.delete_range(request).await.map(drop)
                     } else {
                         let request = pb::RangeRequest {
                             key,
                             ..Default::default()
                         };
-                        kv::range(&context, request).await.map(drop)
+                        kv.range(request).await.map(drop)
                     }
                 }
             };
             let was_allowed = loop {
                 match self.send(TENANT, probe).await {
                     Some(Ok(())) => break true,
-                    Some(Err(ClientError::PermissionDenied)) => break false,
+                    Some(Err(status)) if status.message() == ClientError::PermissionDenied.text() => {
+                        break false;
+                    }
                     _ => {}
                 }
             };
@@ -162,18 +179,23 @@ impl Administrator {
     }
 
     /// Calls any member as `user`; `None` if it does not run or ends meanwhile.
-    async fn send<F>(&mut self, user: &str, call: impl FnOnce(Arc<ServiceContext>) -> F) -> Option<F::Output>
+    async fn send<F>(
+        &mut self,
+        user: &'static str,
+        call: impl FnOnce(Arc<ServiceContext>, Connection) -> F,
+    ) -> Option<F::Output>
     where
         F: Future<Output: Send> + Send,
     {
         tokio::time::sleep(Duration::from_millis(1 + self.random.below(PAUSE_MILLIS))).await;
         let mut members = self.cluster.members();
         let member = members.nth(self.random.place(members.len()))?;
-        let (context, gone) = self.cluster.member(member)?;
+        let (context, _) = self.cluster.member(member)?;
+        let (connection, gone) = self.cluster.connect(member, user)?;
         tokio::select! {
             biased;
             () = gone.wait() => None,
-            result = self.cluster.within(member, call(context.acting_for(Actor::named(user)))) => Some(result),
+            result = self.cluster.within(member, call(context, connection)) => Some(result),
         }
     }
 }

@@ -7,6 +7,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use kelson_raft::environment::IndexFilePolicy;
+use kelson_server::response_budget::RESPONSE_MEMORY_BYTES_DEFAULT;
 use kelson_storage::testing::Random;
 
 use super::network::LinkQuality;
@@ -60,11 +61,23 @@ pub enum FaultKind {
     MemberChange,
     /// An administrator enables auth, and grants and revokes permissions throughout the run.
     PermissionChange,
+    /// Lasting: the fsyncs of a member's WAL, database or both do not return.
+    HungDisk,
+    /// Lasting: each fsync of a member's WAL, database or both takes up to seconds.
+    SlowFsync,
+    /// Lasting: any set of directed links is cut.
+    PartialPartition,
+    /// Lasting: a member cannot be dialed, while the connections that it opens work.
+    BlockedDialing,
+    /// Lasting: the blocking calls of one member or of all, such as long applies, take up to seconds.
+    SlowBlocking,
+    /// Lasting: a leader is cut off with a membership entry that only it has, catches up and leads again.
+    LostMemberChange,
 }
 
 impl FaultKind {
     /// All of them.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 26] = [
         Self::PowerCut,
         Self::PowerCutInCall,
         Self::PowerCutAll,
@@ -85,7 +98,26 @@ impl FaultKind {
         Self::SilentConnections,
         Self::MemberChange,
         Self::PermissionChange,
+        Self::HungDisk,
+        Self::SlowFsync,
+        Self::PartialPartition,
+        Self::BlockedDialing,
+        Self::SlowBlocking,
+        Self::LostMemberChange,
     ];
+
+    /// Whether this lasts so long that availability is checked during it.
+    pub fn is_lasting(self) -> bool {
+        matches!(
+            self,
+            Self::HungDisk
+                | Self::SlowFsync
+                | Self::PartialPartition
+                | Self::BlockedDialing
+                | Self::SlowBlocking
+                | Self::LostMemberChange
+        )
+    }
 
     /// Whether a task of its own causes this throughout the run, rather than the nemesis now and then.
     pub fn is_continuous(self) -> bool {
@@ -129,6 +161,12 @@ pub struct Plan {
     pub disk_latency: Duration,
     /// Time that every disk operation takes on top of `disk_latency`, also after the faults have ended.
     pub disk_latency_min: Duration,
+    /// Longest duration of a blocking call when nothing is wrong.
+    pub blocking_latency: Duration,
+    /// Each member's memory budget for responses, in bytes. A tiny one makes it stream responses of a few KiB.
+    pub response_memory_bytes: u64,
+    /// Longest time for which a client leaves a response unread.
+    pub read_delay: Duration,
     /// How long after the others the last member starts for the first time.
     pub late_start: Duration,
     /// Shortest election timeout; the heartbeat is a tenth.
@@ -176,6 +214,20 @@ pub fn chance(seed: u64, use_: &str) -> Random {
 impl Plan {
     /// What `seed` draws for a run of `duration`.
     pub fn of(seed: u64, duration: Duration) -> Self {
+        match chance(seed, "slow-hardware").below(16) {
+            0 => Self::with_short_faults(seed, duration).with_slow_disks(),
+            1 => Self::with_short_faults(seed, duration).with_long_links(),
+            2..7 => Self::lasting(seed, duration),
+            _ => Self::with_short_faults(seed, duration),
+        }
+    }
+
+    /// What `seed` draws for a run with lasting faults in place of short ones, on hardware that is otherwise healthy.
+    pub fn lasting(seed: u64, duration: Duration) -> Self {
+        Self::with_short_faults(seed, duration).with_lasting_faults()
+    }
+
+    fn with_short_faults(seed: u64, duration: Duration) -> Self {
         let mut random = chance(seed, "plan");
         let millis = |random: &mut Random, choices: &[u64]| {
             Duration::from_millis(choices[random.place(choices.len())])
@@ -183,7 +235,9 @@ impl Plan {
         let number = |random: &mut Random, choices: &[u64]| choices[random.place(choices.len())];
         let members = number(&mut random, &[1, 3, 3, 3, 3, 3, 5, 5]);
         let share = number(&mut random, &[2, 3, 5, 8]);
-        let kinds = FaultKind::ALL.into_iter().filter(|kind| !kind.is_continuous());
+        let kinds = FaultKind::ALL
+            .into_iter()
+            .filter(|kind| !kind.is_continuous() && !kind.is_lasting());
         let mut faults: BTreeSet<_> = kinds.filter(|_| random.chance(share, 10)).collect();
         if chance(seed, "member-change").chance(1, 2) {
             faults.insert(FaultKind::MemberChange);
@@ -198,7 +252,8 @@ impl Plan {
         // connection it takes three of them.
         let longest = |wanted: Duration| wanted.min(election_timeout / 40);
         let pre_vote = random.chance(3, 4);
-        let plan = Self {
+        let is_memory_short = chance(seed, "response-memory").chance(1, 4);
+        Self {
             seed,
             duration,
             members,
@@ -211,6 +266,13 @@ impl Plan {
             },
             disk_latency: longest(millis(&mut random, &[1, 1, 5, 20, 50])),
             disk_latency_min: Duration::ZERO,
+            blocking_latency: longest(millis(&mut chance(seed, "blocking"), &[0, 0, 5, 50])),
+            response_memory_bytes: if is_memory_short {
+                16 * 1024
+            } else {
+                RESPONSE_MEMORY_BYTES_DEFAULT
+            },
+            read_delay: Duration::from_millis(if is_memory_short { 20 } else { 0 }),
             late_start: millis(&mut chance(seed, "late-start"), &[0, 0, 0, 0, 500, 5000]),
             election_timeout,
             pre_vote,
@@ -235,12 +297,37 @@ impl Plan {
                 let rates = (0..members).map(|_| if apart { 50 + random.below(151) } else { 100 });
                 rates.collect()
             },
-        };
-        match chance(seed, "slow-hardware").below(16) {
-            0 => plan.with_slow_disks(),
-            1 => plan.with_long_links(),
-            _ => plan,
         }
+    }
+
+    fn with_lasting_faults(mut self) -> Self {
+        let mut random = chance(self.seed, "lasting-faults");
+        let kinds: Vec<_> = FaultKind::ALL
+            .into_iter()
+            .filter(|kind| kind.is_lasting())
+            .collect();
+        self.faults.retain(|kind| *kind == FaultKind::PermissionChange);
+        self.faults
+            .extend((0..2).map(|_| kinds[random.place(kinds.len())]));
+        if self.faults.contains(&FaultKind::LostMemberChange) && random.chance(3, 4) {
+            // The deposed leader then needs a snapshot.
+            (self.snapshot_count, self.catchup_entries) = (10, 1);
+        }
+        self.members = if random.chance(1, 2) { 3 } else { 5 };
+        self.clock_rates = vec![100; self.members as usize];
+        // The bound on an outage is for timers that are no longer than the default.
+        self.election_timeout = self.election_timeout.min(Duration::from_secs(1));
+        let longest = self.election_timeout / 40;
+        self.links.jitter = self.links.jitter.min(longest);
+        self.disk_latency = self.disk_latency.min(longest);
+        self.links.loss = 0;
+        self.late_start = Duration::ZERO;
+        self
+    }
+
+    /// Whether the run has lasting faults. It then has no short ones, and its availability is checked.
+    pub fn has_lasting_faults(&self) -> bool {
+        self.faults.iter().any(|kind| kind.is_lasting())
     }
 
     /// Returns the plan with default timers and fsyncs of [`SLOW_FSYNC`].

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::invariants::Invariants;
 use super::trace::Trace;
+use crate::check::availability::Condition;
 use crate::history::{
     Call, Event, EventKind, Fault, Header, History, KeyValue, Leader, Outcome, Phase, Process, Record,
     Request, Return, StreamEvent, StreamRecord, WatchCreate, WatchResponse,
@@ -40,6 +41,8 @@ struct Inner {
     collected: u64,
     /// Faults that are not over.
     faults: BTreeMap<u64, Fault>,
+    /// What was wrong with the cluster, from each time on.
+    conditions: Vec<(u64, Condition)>,
 }
 
 impl Recorder {
@@ -51,6 +54,7 @@ impl Recorder {
                 next_number: 1000,
                 collected: FIRST_REVISION,
                 faults: BTreeMap::new(),
+                conditions: Vec::new(),
             })),
             start: Instant::now(),
             trace,
@@ -59,7 +63,8 @@ impl Recorder {
         recorder
     }
 
-    fn now(&self) -> u64 {
+    /// Returns the time on the history's clock, in nanoseconds.
+    pub fn now(&self) -> u64 {
         self.start.elapsed().as_nanos() as u64
     }
 
@@ -166,6 +171,18 @@ impl Recorder {
         for number in open {
             self.fault_ends(number);
         }
+    }
+
+    /// Records what is wrong with the cluster from now on.
+    pub fn condition(&self, condition: Condition) {
+        self.trace.note(|| format!("{condition:?}"));
+        let at = self.now();
+        self.inner.lock().conditions.push((at, condition));
+    }
+
+    /// Returns the recorded conditions, each with its start.
+    pub fn conditions(&self) -> Vec<(u64, Condition)> {
+        self.inner.lock().conditions.clone()
     }
 
     /// A phase begins.

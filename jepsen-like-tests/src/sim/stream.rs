@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep};
 
-use super::network::{Accepted, End, Pipe, Segment, SimNetwork, WINDOW_BYTES, reset_error};
+use super::network::{Accepted, DialBlock, End, Pipe, Segment, SimNetwork, WINDOW_BYTES, reset_error};
 
 /// Pause between two attempts to reach a machine that does not answer. Source: TCP's first repetition of a SYN.
 const SYN_AGAIN: Duration = Duration::from_secs(1);
@@ -180,7 +180,9 @@ impl MemberTransport {
         let to = member_of(url).ok_or_else(|| io::Error::from(io::ErrorKind::InvalidInput))?;
         let network = &self.network;
         loop {
-            let lost = network.is_cut(self.me.member, to) || network.is_cut(to, self.me.member);
+            let lost = network.is_cut(self.me.member, to)
+                || network.is_cut(to, self.me.member)
+                || network.dial_block(self.me.member, to) == Some(DialBlock::Drop);
             if !lost && network.is_powered(to) {
                 break;
             }
@@ -188,6 +190,12 @@ impl MemberTransport {
         }
         let there_and_back = network.delay(self.me.member, to) + network.delay(to, self.me.member);
         tokio::time::sleep(there_and_back).await;
+        match network.dial_block(self.me.member, to) {
+            Some(DialBlock::Reject) => return Err(io::ErrorKind::ConnectionRefused.into()),
+            // The block began during the handshake.
+            Some(DialBlock::Drop) => return Box::pin(self.dial(url)).await,
+            None => {}
+        }
         let (life, listener) = {
             let net = network.net.lock();
             let host = net.hosts.get(&to);

@@ -1,18 +1,18 @@
 //! Clients that watch: from all starting points, on streams that move from member to member and go on where they were.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
 use kelson_proto::etcdserverpb as pb;
-use kelson_server::services::{ServiceContext, watch};
-use kelson_server::status::ClientError;
+use kelson_storage::auth::ROOT;
 use kelson_storage::testing::Random;
+use pb::watch_client::WatchClient as GrpcClient;
 use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
+use super::api::Connection;
 use super::cluster::Cluster;
 use super::plan::{Plan, chance};
 use super::record::Recorder;
@@ -72,7 +72,7 @@ impl WatchClient {
     /// One stream, from opening to end. False if it failed, or nobody was there to open it to.
     async fn stream(&mut self, member: u64, watcher: &mut Watcher) -> bool {
         let cluster = self.cluster.clone();
-        let Some((context, gone)) = cluster.member(member) else {
+        let Some((connection, gone)) = cluster.connect(member, ROOT) else {
             return false;
         };
         let recorder = cluster.inner.recorder.clone();
@@ -86,7 +86,7 @@ impl WatchClient {
         let (code, text) = tokio::select! {
             biased;
             () = gone.wait() => (-1, "the member ended".to_owned()),
-            ended = cluster.within(member, self.watch(&context, &log, watcher)) => ended,
+            ended = cluster.within(member, self.watch(connection, &log, watcher)) => ended,
         };
         log.push(StreamEvent::Closed { code, text });
         code == 0
@@ -127,23 +127,25 @@ impl WatchClient {
     }
 
     /// One stream from its creation on. Returns how it ended.
-    async fn watch(
-        &mut self,
-        context: &Arc<ServiceContext>,
-        log: &Log,
-        watcher: &mut Watcher,
-    ) -> (i32, String) {
+    async fn watch(&mut self, connection: Connection, log: &Log, watcher: &mut Watcher) -> (i32, String) {
         let (requests, outgoing) = mpsc::unbounded_channel();
-        let mut replies = watch::watch(context.clone(), UnboundedReceiverStream::new(outgoing));
+        let ended = |status: tonic::Status| (status.code() as i32, status.message().to_owned());
+        let mut replies = match GrpcClient::new(connection)
+            .watch(UnboundedReceiverStream::new(outgoing))
+            .await
+        {
+            Ok(replies) => replies.into_inner(),
+            Err(status) => return ended(status),
+        };
         log.push(StreamEvent::Create {
             watcher: watcher.name,
             request: watcher.request.clone(),
         });
         let ask = |union| {
             // The stream that takes it lives as long as `replies`.
-            let _ = requests.send(Ok::<_, ClientError>(pb::WatchRequest {
+            let _ = requests.send(pb::WatchRequest {
                 request_union: Some(union),
-            }));
+            });
         };
         ask(RequestUnion::CreateRequest((&watcher.request).into()));
         let until = Instant::now() + Duration::from_millis(1 + self.random.below(STREAM_MILLIS));
@@ -156,7 +158,7 @@ impl WatchClient {
                 reply = replies.next() => {
                     let reply = match reply {
                         Some(Ok(reply)) => convert::watch(reply),
-                        Some(Err(error)) => return (error.code() as i32, error.text().to_owned()),
+                        Some(Err(status)) => return ended(status),
                         None => return (-1, "the stream ended".to_owned()),
                     };
                     let reply = match reply {

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use crate::ledger::{self, Line};
 
 /// One line of help.
-pub const HELP: &str = "run seeds of the simulation: --seed N [--count K] [--seconds S] [--without A,B] [--shrink] \
+pub const HELP: &str = "run seeds of the simulation: --seed N [--count K] [--seconds S] [--without A,B] [--lasting] [--shrink] \
                         [--twice] [--jobs N] [--trace] [--history FILE] [--demand] [--ledger]";
 
 /// Marks on paths that the simulation has not: it damages no data, forces no new cluster, has no quota, and its values
@@ -44,6 +44,8 @@ struct Flags {
     count: u64,
     duration: Duration,
     without: BTreeSet<FaultKind>,
+    /// Whether every seed gets lasting faults.
+    lasting: bool,
     shrink: bool,
     twice: bool,
     trace: bool,
@@ -62,6 +64,7 @@ impl Flags {
             count: 1,
             duration: Duration::from_secs(60),
             without: BTreeSet::new(),
+            lasting: false,
             shrink: false,
             twice: false,
             trace: false,
@@ -84,6 +87,7 @@ impl Flags {
                 }
                 "--jobs" => flags.jobs = value()?.parse()?,
                 "--history" => flags.history = Some(value()?),
+                "--lasting" => flags.lasting = true,
                 "--shrink" => flags.shrink = true,
                 "--twice" => flags.twice = true,
                 "--trace" => flags.trace = true,
@@ -96,7 +100,12 @@ impl Flags {
     }
 
     fn plan(&self, seed: u64) -> Plan {
-        Plan::of(seed, self.duration).without(&self.without)
+        let plan = if self.lasting {
+            Plan::lasting(seed, self.duration)
+        } else {
+            Plan::of(seed, self.duration)
+        };
+        plan.without(&self.without)
     }
 
     fn play(&self, seed: u64) -> Report {
@@ -119,6 +128,9 @@ impl Flags {
             "cargo xtask sim --seed {seed} --seconds {}",
             self.duration.as_secs()
         );
+        if self.lasting {
+            command += " --lasting";
+        }
         if !without.is_empty() {
             let kinds: Vec<String> = without.iter().map(ToString::to_string).collect();
             command += &format!(" --without {}", kinds.join(","));
@@ -137,6 +149,7 @@ struct Sum {
     elections: u64,
     deaths: u64,
     faults: u64,
+    checked_periods: u64,
     coverage: Tally,
     failed: Vec<(u64, String)>,
 }
@@ -168,6 +181,10 @@ pub fn run(arguments: Vec<String>) -> anyhow::Result<()> {
         sum.elections,
         sum.deaths,
         sum.failed.len()
+    );
+    println!(
+        "availability checked in {} periods with a fault",
+        sum.checked_periods
     );
     println!("{}", sum.coverage);
     let never = sum.coverage.reached.iter().filter(|(_, count)| **count == 0);
@@ -272,6 +289,7 @@ fn add(sum: &mut Sum, flags: &Flags, seed: u64, report: Report) {
     sum.unknown += report.operations.2;
     sum.elections += report.elections;
     sum.deaths += report.deaths;
+    sum.checked_periods += report.checked_periods;
     sum.coverage.add(&report.coverage);
     sum.faults += report.faults.values().sum::<u64>();
     if flags.count == 1 {
@@ -316,13 +334,13 @@ fn shrink(flags: &Flags, seed: u64) {
     for kind in flags.plan(seed).faults {
         let mut fewer = without.clone();
         fewer.insert(kind);
-        let report = sim::run(&Plan::of(seed, flags.duration).without(&fewer), false);
+        let report = sim::run(&flags.plan(seed).without(&fewer), false);
         if report.violation.is_some() {
             println!("still fails without {kind}");
             without = fewer;
         }
     }
-    let left = Plan::of(seed, flags.duration).without(&without).faults;
+    let left = flags.plan(seed).without(&without).faults;
     println!("enough to fail: {left:?}\n    {}", flags.command(seed, &without));
 }
 

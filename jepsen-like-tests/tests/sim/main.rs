@@ -13,6 +13,7 @@ use kelson_jepsen::sim::network::LinkQuality;
 use kelson_jepsen::sim::plan::{FaultKind, Plan};
 use kelson_jepsen::sim::{self, Report};
 
+mod availability;
 mod regressions;
 mod scenarios;
 

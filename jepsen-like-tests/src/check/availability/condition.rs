@@ -1,0 +1,95 @@
+//! [`Condition`]: what is wrong with a cluster at one moment, and whose clients must be served in spite of it.
+
+use std::collections::BTreeSet;
+
+/// A set of members, by their index in the history.
+pub type Members = BTreeSet<u32>;
+
+/// The faults in effect. The default has none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Condition {
+    /// Members that do not run.
+    pub down: Members,
+    /// Members whose disk hangs or is slow.
+    pub bad_disks: Members,
+    /// Members whose apply is slow. They count as healthy, but their own clients' writes and reads wait for it.
+    pub busy: Members,
+    /// Links (from, to) that carry no packet.
+    pub cut: BTreeSet<(u32, u32)>,
+    /// Pairs (from, to) where the connections that `from` opens fail.
+    pub undialable: BTreeSet<(u32, u32)>,
+}
+
+impl Condition {
+    /// Adds the faults of `other`.
+    pub(super) fn add(&mut self, other: &Self) {
+        self.down.extend(&other.down);
+        self.bad_disks.extend(&other.bad_disks);
+        self.busy.extend(&other.busy);
+        self.cut.extend(&other.cut);
+        self.undialable.extend(&other.undialable);
+    }
+
+    /// Whether `member` runs on a healthy disk.
+    pub(super) fn is_healthy(&self, member: u32) -> bool {
+        !self.down.contains(&member) && !self.bad_disks.contains(&member)
+    }
+
+    /// Whether both members run and can dial and reach each other.
+    fn are_linked(&self, one: u32, other: u32) -> bool {
+        [(one, other), (other, one)].iter().all(|link| {
+            !self.down.contains(&link.0) && !self.cut.contains(link) && !self.undialable.contains(link)
+        })
+    }
+
+    /// Whether a quorum of `voters` has healthy disks and links to each other.
+    pub(super) fn has_connected_quorum(&self, voters: &Members) -> bool {
+        let healthy: Vec<u32> = voters
+            .iter()
+            .copied()
+            .filter(|member| self.is_healthy(*member))
+            .collect();
+        self.has_clique(&healthy, voters.len() / 2 + 1)
+    }
+
+    /// Whether `size` of `members` are all linked to each other.
+    fn has_clique(&self, members: &[u32], size: usize) -> bool {
+        size == 0
+            || members.iter().enumerate().any(|(place, first)| {
+                let later = members[place + 1..].iter().copied();
+                let linked: Vec<u32> = later.filter(|other| self.are_linked(*first, *other)).collect();
+                self.has_clique(&linked, size - 1)
+            })
+    }
+
+    /// Returns, for each healthy member that is linked to a quorum and so can lead, the members that it would serve:
+    /// itself and those linked to it.
+    pub(super) fn served_by_each_leader(&self, voters: &Members) -> Vec<Members> {
+        let leaders = voters.iter().filter(|leader| self.is_healthy(**leader));
+        let linked = |leader: &u32| -> Members {
+            voters
+                .iter()
+                .copied()
+                .filter(|other| self.are_linked(*leader, *other))
+                .collect()
+        };
+        leaders
+            .map(linked)
+            .filter(|linked| linked.len() > voters.len() / 2)
+            .collect()
+    }
+
+    /// Whether a member may miss a leader's heartbeats and still reach that leader or one of its followers. Without
+    /// pre-vote, its campaigns then depose the leader again and again (Raft thesis 9.6).
+    pub(super) fn allows_disruption(&self, voters: &Members) -> bool {
+        let running = || voters.difference(&self.down).copied();
+        running().any(|one| {
+            running()
+                .filter(|other| !self.are_linked(one, *other))
+                .any(|other| {
+                    !self.cut.contains(&(one, other))
+                        || running().any(|third| self.are_linked(one, third) && self.are_linked(third, other))
+                })
+        })
+    }
+}

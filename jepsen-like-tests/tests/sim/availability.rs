@@ -1,0 +1,107 @@
+//! One lasting fault at a time: a connected quorum must keep serving during it.
+//!
+//! `KELSON_SIM_LASTING_SEEDS` sets the number of seeds of each test.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use kelson_jepsen::sim;
+use kelson_jepsen::sim::plan::{FaultKind, Plan};
+
+use super::{play, setting};
+
+const SEEDS: u64 = 4;
+const FIRST_SEED: u64 = 400_000;
+
+/// Returns a plan with `fault` alone and little load besides the probes.
+fn plan(seed: u64, fault: FaultKind) -> Plan {
+    Plan {
+        faults: BTreeSet::from([fault]),
+        pre_vote: true,
+        clients: 3,
+        client_pause: Duration::from_millis(200),
+        watchers: 0,
+        ..Plan::lasting(seed, Duration::from_secs(40))
+    }
+}
+
+/// Requires that every checker passes, and that service was required during the fault.
+fn run(fault: FaultKind, adjust: fn(Plan) -> Plan) {
+    let count = setting("KELSON_SIM_LASTING_SEEDS", SEEDS);
+    let reports = play(FIRST_SEED..FIRST_SEED + count, |seed| {
+        sim::run(&adjust(plan(seed, fault)), false)
+    });
+    let failed = reports.iter().filter_map(|(seed, report)| {
+        let violation = report.violation.as_ref()?;
+        Some(format!("seed {seed}: {violation}"))
+    });
+    let failed: Vec<String> = failed.collect();
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
+    let checked: u64 = reports.iter().map(|(_, report)| report.checked_periods).sum();
+    assert!(checked > 5 * count, "only {checked} periods were checked");
+}
+
+#[test]
+fn a_hung_disk_leaves_the_quorum_serving() {
+    run(FaultKind::HungDisk, |plan| plan);
+}
+
+#[test]
+fn slow_fsyncs_leave_the_quorum_serving() {
+    run(FaultKind::SlowFsync, |plan| plan);
+}
+
+/// Only among five can a leader reach a follower and still lack a quorum.
+#[test]
+fn a_partial_partition_leaves_the_quorum_serving() {
+    run(FaultKind::PartialPartition, |plan| Plan {
+        members: 5,
+        clock_rates: vec![100; 5],
+        ..plan
+    });
+}
+
+#[test]
+fn blocked_dialing_leaves_the_quorum_serving() {
+    run(FaultKind::BlockedDialing, |plan| plan);
+}
+
+#[test]
+fn slow_applies_let_no_renewed_lease_expire() {
+    run(FaultKind::SlowBlocking, |plan| plan);
+}
+
+/// The log is short, so a snapshot replaces the entry.
+#[test]
+fn a_lost_member_change_blocks_no_read() {
+    run(FaultKind::LostMemberChange, |plan| Plan {
+        snapshot_count: 10,
+        catchup_entries: 1,
+        ..plan
+    });
+}
+
+/// A step that waits for its disk runs on another thread, and a streamed response on the blocking pool.
+#[test]
+fn stalled_disks_and_streamed_responses_are_the_same_run_twice() {
+    let reports = play(FIRST_SEED..FIRST_SEED + 2, |seed| {
+        let plan = Plan {
+            duration: Duration::from_secs(20),
+            response_memory_bytes: 16 * 1024,
+            read_delay: Duration::from_millis(200),
+            value_bytes: 20_000,
+            keys: 20,
+            client_pause: Duration::from_millis(20),
+            ..plan(
+                seed,
+                [FaultKind::SlowFsync, FaultKind::HungDisk][seed as usize % 2],
+            )
+        };
+        let (first, second) = (sim::run(&plan, false), sim::run(&plan, false));
+        assert_eq!(first.trace, second.trace, "seed {seed} is not the same run twice");
+        first
+    });
+    for (seed, report) in reports {
+        assert_eq!(report.violation, None, "seed {seed}");
+    }
+}
