@@ -193,6 +193,7 @@ impl ResponseBudget {
         if let Some(reservation) = self.try_reserve(bytes) {
             return reservation;
         }
+        kelson_storage::cover!("response_waited_for_memory");
         let (admit, admitted) = oneshot::channel();
         let mut ticket = {
             let mut state = self.0.lock();

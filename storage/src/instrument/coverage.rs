@@ -161,6 +161,11 @@ pub const MARKS: &[(&str, &str)] = &[
         "replication_from_file",
         "a follower was so far behind that its entries came from the log file",
     ),
+    ("response_streamed", "a unary response was read while it was sent"),
+    (
+        "response_waited_for_memory",
+        "a response had to wait for the budget",
+    ),
     (
         "rows_checked_after_start",
         "all rows were read after a start from the index file",

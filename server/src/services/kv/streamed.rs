@@ -96,6 +96,7 @@ impl Plan {
     /// Returns the message as a stream. `reservation` must have [`Plan::memory_bytes`]; it grows if memory is
     /// plentiful and that saves sort passes.
     pub fn start(self, context: &Arc<ServiceContext>, reservation: &mut Reservation) -> LongReply {
+        kelson_storage::cover!("response_streamed");
         let sorted = self.parts.iter().filter_map(|part| match part {
             Part::Records(_, read) if read.query.is_sorted() => Some(sort_entries(read)),
             _ => None,
