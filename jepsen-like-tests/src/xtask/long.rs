@@ -224,6 +224,7 @@ impl Runner {
             ("KELSON_SIM_SECONDS", "60"),
             ("KELSON_SIM_MICRO_SEEDS", "2000"),
             ("KELSON_SIM_READ_SEEDS", "16"),
+            ("KELSON_SIM_LASTING_SEEDS", "24"),
             ("KELSON_SIM_TWICE", "20"),
         ];
         cargo_test(&["--test", "sim"], &settings)

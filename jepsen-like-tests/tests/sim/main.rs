@@ -2,8 +2,8 @@
 //! twice, because a simulation that is not the same twice proves nothing.
 //!
 //! `KELSON_SIM_FIRST` selects other seeds. `KELSON_SIM_SEEDS`, `KELSON_SIM_SECONDS`,
-//! `KELSON_SIM_MICRO_SEEDS`, `KELSON_SIM_READ_SEEDS` and `KELSON_SIM_TWICE` set the sizes, which `cargo xtask
-//! long` raises. `cargo xtask sim` runs one seed, or a campaign.
+//! `KELSON_SIM_MICRO_SEEDS`, `KELSON_SIM_READ_SEEDS`, `KELSON_SIM_LASTING_SEEDS` and `KELSON_SIM_TWICE` set
+//! the sizes, which `cargo xtask long` raises. `cargo xtask sim` runs one seed, or a campaign.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
