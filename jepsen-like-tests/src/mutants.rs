@@ -336,6 +336,24 @@ pub const MUTANTS: &[Mutant] = &[
         procedures("self_heal_after_a_majority"),
         180,
     ),
+    by(
+        "M55",
+        "a leader with a hung disk does not give way",
+        tests("sim", "availability::a_hung_disk"),
+        240,
+    ),
+    by(
+        "M56",
+        "a leader without a quorum does not step down",
+        tests("sim", "availability::a_partial_partition"),
+        240,
+    ),
+    by(
+        "M57",
+        "a membership entry that has left the log still blocks reads",
+        tests("sim", "availability::a_lost_member_change"),
+        240,
+    ),
 ];
 
 #[cfg(test)]
