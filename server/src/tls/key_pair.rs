@@ -13,6 +13,7 @@ use rustls_pki_types::pem::{Error as PemError, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::certificate::{check_key, parse};
+use super::expiry::Validity;
 use super::reload::Reloaded;
 use crate::config::tls::KeyPairFiles;
 
@@ -26,6 +27,11 @@ impl ReloadedPair {
     pub(super) fn open(files: &KeyPairFiles, provider: Arc<CryptoProvider>) -> Result<Self, String> {
         let (paths, files) = (vec![files.certificate.clone(), files.key.clone()], files.clone());
         Reloaded::open("certificate", paths, move || read(&files, &provider)).map(Self)
+    }
+
+    /// Returns the chain that the next handshake would present.
+    pub(super) fn chain(&self) -> Vec<Validity> {
+        Validity::of_all(&self.0.current().cert)
     }
 }
 

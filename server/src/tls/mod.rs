@@ -5,11 +5,13 @@
 //!
 //! Every handshake verifies the whole chain at the current time. `trust.rs` decides: it gives webpki the copies
 //! that `normalize.rs` makes, and adds the checks of `issuer.rs`, `constraints.rs` and `revocation.rs`. `san.rs`
-//! matches a certificate to a host name or to the remote address, and `name.rs` decodes its subject.
+//! matches a certificate to a host name or to the remote address, and `name.rs` decodes its subject. `expiry.rs`
+//! reports when the member's own certificates and CAs expire.
 
 mod bundle;
 mod certificate;
 mod constraints;
+mod expiry;
 mod issuer;
 mod key_pair;
 mod name;
@@ -36,6 +38,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
+pub(crate) use self::expiry::{Certificates, Expiry};
+use self::expiry::{InUse, Validity};
 use self::key_pair::ReloadedPair;
 pub(crate) use self::name::common_name_in;
 // Also the path of release 6d19d9b.
@@ -57,7 +61,14 @@ const CLIENT_PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 #[derive(Clone)]
 pub struct Acceptor {
     /// Built again for each new CA bundle, because a verifier lends out the bundle's subjects.
-    config: Arc<Reloaded<ServerConfig>>,
+    config: Arc<Reloaded<Trusting<ServerConfig>>>,
+    pair: Arc<ReloadedPair>,
+}
+
+/// A configuration of rustls, with the CAs that it was built from.
+struct Trusting<T> {
+    config: Arc<T>,
+    bundle: Vec<Validity>,
 }
 
 /// A handshake that did not succeed.
@@ -87,11 +98,20 @@ impl Acceptor {
             .ok_or("TLS needs a certificate and a key")?;
         let pair = Arc::new(ReloadedPair::open(pair, policy.provider())?);
         let bundle = settings.trusted_ca_file.iter().cloned().collect();
-        let (settings, policy) = (settings.clone(), policy.clone());
-        let load = move || server_config(&settings, &policy, pair.clone(), protocols);
+        let (settings, policy, resolver) = (settings.clone(), policy.clone(), pair.clone());
+        let load = move || server_config(&settings, &policy, resolver.clone(), protocols);
         Ok(Self {
             config: Arc::new(Reloaded::open("CA bundle", bundle, load)?),
+            pair,
         })
+    }
+
+    /// Returns the certificates that the next handshake would use.
+    fn in_use(&self) -> InUse {
+        InUse {
+            chain: self.pair.chain(),
+            bundle: self.config.current().bundle.clone(),
+        }
     }
 
     /// As [`Self::accept`]. If the client presents a certificate, it must also name `address`.
@@ -125,7 +145,7 @@ impl Acceptor {
             if let Some(name) = start.client_hello().server_name() {
                 name.clone_into(&mut server_name);
             }
-            start.into_stream(self.config.current()).await
+            start.into_stream(self.config.current().config.clone()).await
         };
         let outcome = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake)
             .await
@@ -142,13 +162,16 @@ fn server_config(
     policy: &Policy,
     pair: Arc<ReloadedPair>,
     protocols: &[&[u8]],
-) -> Result<ServerConfig, String> {
+) -> Result<Trusting<ServerConfig>, String> {
     let builder = ServerConfig::builder_with_provider(policy.provider())
         .with_protocol_versions(policy.versions())
         .map_err(|error| error.to_string())?;
-    let verifier: Arc<dyn ClientCertVerifier> = match &settings.trusted_ca_file {
-        Some(bundle) => Arc::new(ClientVerifier::new(bundle, settings, policy)?),
-        None => Arc::new(NoClientAuth),
+    let (bundle, verifier): (_, Arc<dyn ClientCertVerifier>) = match &settings.trusted_ca_file {
+        Some(file) => {
+            let verifier = ClientVerifier::new(file, settings, policy)?;
+            (Validity::of_all(verifier.trusted()), Arc::new(verifier))
+        }
+        None => (Vec::new(), Arc::new(NoClientAuth)),
     };
     let mut config = builder
         .with_client_cert_verifier(verifier)
@@ -159,7 +182,8 @@ fn server_config(
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
     }
-    Ok(config)
+    let config = Arc::new(config);
+    Ok(Trusting { config, bundle })
 }
 
 /// Our own reasons for turning a certificate down, without the wrappings they come in.

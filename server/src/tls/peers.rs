@@ -16,10 +16,11 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::server::TlsStream;
 
+use super::expiry::{InUse, Validity};
 use super::key_pair::ReloadedPair;
 use super::reload::Reloaded;
 use super::verifiers::ServerVerifier;
-use super::{Acceptor, Endpoint, Rejections, in_plain_words};
+use super::{Acceptor, Endpoint, Rejections, Trusting, in_plain_words};
 use crate::config::tls::TlsSettings;
 use crate::config::tls_policy::Policy;
 use crate::config::urls::Url;
@@ -28,7 +29,9 @@ use crate::socket::{self, Socket};
 
 /// The Raft node's transport: dials and accepts peer connections, with TLS for `https` and `unixs` URLs.
 pub struct PeerTransport {
-    dialing: Reloaded<ClientConfig>,
+    dialing: Reloaded<Trusting<ClientConfig>>,
+    /// What `dialing` presents.
+    dialing_pair: Option<Arc<ReloadedPair>>,
     site: Option<Arc<PeerSite>>,
     /// Addresses to listen on under TLS.
     secure: HashSet<String>,
@@ -65,9 +68,11 @@ impl PeerTransport {
         let pair = pair.map(|pair| ReloadedPair::open(pair, policy.provider()).map(Arc::new));
         let (pair, settings, policy) = (pair.transpose()?, settings.clone(), policy.clone());
         let bundle = settings.trusted_ca_file.iter().cloned().collect();
+        let dialing_pair = pair.clone();
         let load = move || client_config(&settings, &policy, pair.clone());
         Ok(Self {
             dialing: Reloaded::open("CA bundle", bundle, load)?,
+            dialing_pair,
             site,
             secure,
             reuse_port: false,
@@ -83,26 +88,39 @@ impl PeerTransport {
             ..self
         }
     }
+
+    /// Returns the certificates that the next handshake would use: first of an accepted connection, then of a dialed one.
+    pub(super) fn in_use(&self) -> [InUse; 2] {
+        let accepting = self.site.as_ref().map(|site| site.acceptor.in_use());
+        let dialing = InUse {
+            chain: self.dialing_pair.iter().flat_map(|pair| pair.chain()).collect(),
+            bundle: self.dialing.current().bundle.clone(),
+        };
+        [accepting.unwrap_or_default(), dialing]
+    }
 }
 
 fn client_config(
     settings: &TlsSettings,
     policy: &Policy,
     pair: Option<Arc<ReloadedPair>>,
-) -> Result<ClientConfig, String> {
+) -> Result<Trusting<ClientConfig>, String> {
     let builder = ClientConfig::builder_with_provider(policy.provider())
         .with_protocol_versions(policy.versions())
         .map_err(|error| error.to_string())?;
+    let verifier = ServerVerifier::new(settings, policy)?;
+    let bundle = Validity::of_all(verifier.trusted());
     let builder = builder
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(ServerVerifier::new(settings, policy)?));
+        .with_custom_certificate_verifier(Arc::new(verifier));
     let mut config = match pair {
         Some(pair) => builder.with_client_cert_resolver(pair),
         None => builder.with_no_client_auth(),
     };
     // A resumed session skips verification, so it would outlive the expiry or revocation of the peer's chain.
     config.resumption = Resumption::disabled();
-    Ok(config)
+    let config = Arc::new(config);
+    Ok(Trusting { config, bundle })
 }
 
 impl Transport for PeerTransport {
@@ -117,7 +135,7 @@ impl Transport for PeerTransport {
             if !url.is_tls() {
                 return Ok(halves(socket));
             }
-            let connector = TlsConnector::from(self.dialing.current());
+            let connector = TlsConnector::from(self.dialing.current().config.clone());
             let stream = connector.connect(server_name(&url)?, socket).await;
             let (reader, writer) = tokio::io::split(stream.map_err(in_plain_words)?);
             Ok((Box::new(reader) as Reader, Box::new(writer) as Writer))

@@ -35,6 +35,11 @@ impl ClientVerifier {
             bundle,
         })
     }
+
+    /// Returns the certificates of the CA bundle.
+    pub(super) fn trusted(&self) -> &[CertificateDer<'static>] {
+        &self.bundle.certificates
+    }
 }
 
 impl ClientCertVerifier for ClientVerifier {
@@ -107,6 +112,11 @@ impl ServerVerifier {
             bundle: bundle.map(Bundle::read).transpose()?,
             algorithms,
         })
+    }
+
+    /// Returns the certificates of the CA bundle; none if the system's root CAs are used.
+    pub(super) fn trusted(&self) -> &[CertificateDer<'static>] {
+        self.bundle.as_ref().map_or(&[], |bundle| &bundle.certificates)
     }
 }
 
