@@ -60,7 +60,7 @@ pub enum Check {
     DataCorruption,
     /// A local read works.
     SerializableRead,
-    /// A quorum read works.
+    /// A quorum read works, and the member's disk is not stalled.
     LinearizableRead,
     /// The member votes.
     NonLearner,

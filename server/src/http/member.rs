@@ -2,6 +2,7 @@
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use kelson_raft::health::DiskPart;
 use kelson_raft::node::Node;
 use kelson_storage::command::{AlarmKind, Range};
 use kelson_storage::store::StoreReader;
@@ -20,7 +21,7 @@ pub trait Member: Send + Sync + 'static {
     fn is_learner(&self) -> bool;
     /// Reads from the member's own state.
     fn serializable_read(&self) -> Result<(), String>;
-    /// Reads what a quorum agrees is current; ends at the request timeout.
+    /// Reads what a quorum agrees is current; ends at the request timeout. Fails while the member's disk is stalled.
     fn linearizable_read(&self) -> BoxFuture<'_, Result<(), String>>;
     /// `major.minor.0` that all members speak, once it is decided.
     fn cluster_version(&self) -> Option<String>;
@@ -89,7 +90,11 @@ impl Member for Running {
 
     fn linearizable_read(&self) -> BoxFuture<'_, Result<(), String>> {
         let read = async {
+            // A read can succeed on a stalled disk, as long as no write waits to be applied.
+            disk_progress(&self.node)?;
             let read = self.node.read_index().await;
+            // A stall that was detected during the wait explains a timeout.
+            disk_progress(&self.node)?;
             read.map_err(|error| ClientError::from(error).text().to_owned())?;
             read_one(self.node.reader())
         };
@@ -103,6 +108,22 @@ impl Member for Running {
     fn metrics(&self, text: &mut Text) {
         metrics::member(text, &self.node, &self.watch_hub, &self.facts);
     }
+}
+
+/// Fails while the member's WAL or database makes no progress.
+fn disk_progress(node: &Node) -> Result<(), String> {
+    let Some(stall) = node.health(node.id()).and_then(|health| health.stall) else {
+        return Ok(());
+    };
+    let part = if stall.part == DiskPart::Wal {
+        "WAL"
+    } else {
+        "database"
+    };
+    let seconds = stall.duration.as_secs();
+    Err(format!(
+        "disk stalled: the {part} has made no progress for {seconds} s"
+    ))
 }
 
 /// The read behind every check: the first key of all, without its value.
