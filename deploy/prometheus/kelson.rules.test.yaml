@@ -95,3 +95,78 @@ tests:
       - expr: count by (instance) (ALERTS{alertname="KelsonCheckpointsSlow", alertstate="firing"})
         eval_time: 20m
         exp_samples: [{ labels: '{instance="bad"}', value: 1 }]
+  - interval: 1m
+    input_series:
+      - { series: 'etcd_disk_wal_fsync_duration_seconds_bucket{instance="bad",le="0.064"}', values: '0+1x90' }
+      - { series: 'etcd_disk_wal_fsync_duration_seconds_bucket{instance="bad",le="0.512"}', values: '0+1x90' }
+      - { series: 'etcd_disk_wal_fsync_duration_seconds_bucket{instance="bad",le="1.024"}', values: '0+9x90' }
+      - { series: 'etcd_disk_wal_fsync_duration_seconds_bucket{instance="bad",le="+Inf"}', values: '0+9x90' }
+      - { series: 'etcd_disk_wal_fsync_duration_seconds_bucket{instance="good",le="0.064"}', values: '0+8x90' }
+      - { series: 'etcd_disk_wal_fsync_duration_seconds_bucket{instance="good",le="0.512"}', values: '0+8x90' }
+      - { series: 'etcd_disk_wal_fsync_duration_seconds_bucket{instance="good",le="1.024"}', values: '0+9x90' }
+      - { series: 'etcd_disk_wal_fsync_duration_seconds_bucket{instance="good",le="+Inf"}', values: '0+9x90' }
+      - { series: 'kelson_cluster_feature_level{instance="bad"}', values: '2x90' }
+      - { series: 'kelson_cluster_feature_level{instance="good"}', values: '2x90' }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="KelsonDiskSlow", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{instance="bad"}', value: 1 }]
+  - interval: 1m
+    input_series:
+      - { series: 'kelson_disk_stall_seconds{instance="bad",part="wal"}', values: '0x19 30' }
+      - { series: 'kelson_disk_stall_seconds{instance="good",part="wal"}', values: '0x19 3' }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="KelsonDiskStalled", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{instance="bad"}', value: 1 }]
+  - interval: 1m
+    input_series:
+      - { series: 'kelson_disk_free_bytes{instance="bad",disk="small"}', values: '267386880x90' }
+      - { series: 'kelson_disk_size_bytes{instance="bad",disk="small"}', values: '1048576000x90' }
+      - { series: 'kelson_disk_free_bytes{instance="good",disk="small"}', values: '268435456x90' }
+      - { series: 'kelson_disk_size_bytes{instance="good",disk="small"}', values: '1048576000x90' }
+      - { series: 'kelson_disk_free_bytes{instance="bad",disk="medium"}', values: '5241831424x90' }
+      - { series: 'kelson_disk_size_bytes{instance="bad",disk="medium"}', values: '52428800000x90' }
+      - { series: 'kelson_disk_free_bytes{instance="good",disk="medium"}', values: '5242880000x90' }
+      - { series: 'kelson_disk_size_bytes{instance="good",disk="medium"}', values: '52428800000x90' }
+      - { series: 'kelson_disk_free_bytes{instance="bad",disk="large"}', values: '10736369664x90' }
+      - { series: 'kelson_disk_size_bytes{instance="bad",disk="large"}', values: '1048576000000x90' }
+      - { series: 'kelson_disk_free_bytes{instance="good",disk="large"}', values: '10737418240x90' }
+      - { series: 'kelson_disk_size_bytes{instance="good",disk="large"}', values: '1048576000000x90' }
+    promql_expr_test:
+      - expr: count by (instance, disk) (ALERTS{alertname="KelsonDiskNearlyFull", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{instance="bad",disk="small"}', value: 1 }, { labels: '{instance="bad",disk="medium"}', value: 1 }, { labels: '{instance="bad",disk="large"}', value: 1 }]
+  - interval: 1m
+    input_series:
+      - { series: 'kelson_disk_free_bytes{instance="bad"}', values: '66060288x90' }
+      - { series: 'kelson_disk_free_bytes{instance="good"}', values: '67108864x90' }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="KelsonDiskFull", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{instance="bad"}', value: 1 }]
+  - interval: 1m
+    input_series:
+      - { series: 'kelson_network_one_way_link{instance="bad",From="bad",To="good"}', values: '1x90' }
+      - { series: 'kelson_network_one_way_link{instance="good",From="bad",To="good"}', values: '1x90' }
+      - { series: 'kelson_network_one_way_link{instance="good",From="good",To="bad"}', values: '0x18 1x2' }
+    promql_expr_test:
+      - expr: count by (From) (ALERTS{alertname="KelsonOneWayLink", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{From="bad"}', value: 1 }]
+  - interval: 1m
+    input_series:
+      - { series: 'kelson_tls_certificate_expiry_timestamp_seconds{instance="bad"}', values: '2332800x90' }
+      - { series: 'kelson_tls_certificate_expiry_timestamp_seconds{instance="good"}', values: '2332800x10 2505600x80' }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="KelsonCertificateExpiresSoon", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{instance="bad"}', value: 1 }]
+  - interval: 1m
+    input_series:
+      - { series: 'kelson_tls_certificate_expiry_timestamp_seconds{instance="bad"}', values: '1100x90' }
+      - { series: 'kelson_tls_certificate_expiry_timestamp_seconds{instance="good"}', values: '1300x90' }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="KelsonCertificateExpired", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{instance="bad"}', value: 1 }]

@@ -88,3 +88,62 @@ groups:
         annotations:
           summary: Checkpoints take more than 4 s.
           description: '{{ $labels.instance }} has a disk that is too slow for its writes.'
+      - alert: KelsonDiskSlow
+        # etcd's rules watch the 99th percentile, from 0.5 s. The median reveals a disk that delays every write.
+        expr: |
+          histogram_quantile(0.5, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) >= 0.1
+          and on (instance) kelson_cluster_feature_level
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The median fsync takes 100 ms or more.
+          description: '{{ $labels.instance }} has a slow disk. Stop other I/O on it, or move the member to a faster disk.'
+      - alert: KelsonDiskStalled
+        # The status page reports a stall sooner. One that ends within 10 s needs no operator.
+        expr: kelson_disk_stall_seconds > 10
+        labels:
+          severity: critical
+        annotations:
+          summary: The WAL or the database has made no progress for 10 s.
+          description: '{{ $labels.instance }} cannot write its {{ $labels.part }}. Check the device and the kernel log, and replace the member if the disk does not recover.'
+      - alert: KelsonDiskNearlyFull
+        # Less than 10% of the disk is free, but the threshold is at least 256 MiB and at most 10 GiB.
+        expr: kelson_disk_free_bytes < clamp(kelson_disk_size_bytes / 10, 256 * 2^20, 10 * 2^30)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The disk is nearly full.
+          description: '{{ $labels.instance }} has {{ $value | humanize1024 }}B free. Delete other files, compact, or enlarge the disk.'
+      - alert: KelsonDiskFull
+        expr: kelson_disk_free_bytes < 64 * 2^20
+        labels:
+          severity: critical
+        annotations:
+          summary: The disk has no space for another WAL segment.
+          description: '{{ $labels.instance }} stops when a write fails. Delete other files, compact, or enlarge the disk.'
+      - alert: KelsonOneWayLink
+        # Both ends may report a link.
+        expr: max without (instance, pod) (kelson_network_one_way_link) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Two members can connect in only one direction.
+          description: 'Member {{ $labels.To }} cannot dial member {{ $labels.From }}. Check the peer URL and the certificate of the latter, and the firewall and DNS between them.'
+      - alert: KelsonCertificateExpiresSoon
+        expr: kelson_tls_certificate_expiry_timestamp_seconds - time() < 28 * 86400
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: A certificate or CA expires within 28 days.
+          description: '{{ $labels.instance }} needs a renewed certificate for --{{ $labels.flag }}.'
+      - alert: KelsonCertificateExpired
+        expr: kelson_tls_certificate_expiry_timestamp_seconds < time()
+        labels:
+          severity: critical
+        annotations:
+          summary: A certificate or CA has expired.
+          description: '{{ $labels.instance }} fails new TLS handshakes until the certificate for --{{ $labels.flag }} is renewed.'

@@ -24,6 +24,7 @@ use self::health::Probe;
 use self::member::{Member, Starting};
 use self::query::Query;
 use crate::auth::policy;
+use crate::tls::Certificates;
 use crate::version::{SERVER_VERSION, STORAGE_VERSION};
 
 // Paths of release 6d19d9b.
@@ -53,6 +54,7 @@ pub struct Endpoints {
 struct Shared {
     member: OnceLock<Box<dyn Member>>,
     counters: Counters,
+    certificates: Certificates,
 }
 
 impl Default for Endpoints {
@@ -68,6 +70,7 @@ impl Endpoints {
             shared: Arc::new(Shared {
                 member: OnceLock::new(),
                 counters: Counters::default(),
+                certificates: Certificates::default(),
             }),
         }
     }
@@ -76,6 +79,11 @@ impl Endpoints {
     pub fn serve(&self, member: impl Member) {
         // A server has one member for life.
         let _ = self.shared.member.set(Box::new(member));
+    }
+
+    /// Returns the certificate expiries that `/metrics` exports. They are empty until their monitor runs.
+    pub(crate) fn certificates(&self) -> &Certificates {
+        &self.shared.certificates
     }
 
     fn member(&self) -> &dyn Member {
@@ -127,6 +135,7 @@ impl Endpoints {
         let mut text = crate::metrics::Text::default();
         self.member().metrics(&mut text);
         self.shared.counters.write(&mut text);
+        crate::metrics::health::certificates(&mut text, &self.certificates().expiries());
         crate::metrics::process::write(&mut text);
         crate::metrics::descriptors::write(&mut text, crate::descriptors::budget());
         text.counter(

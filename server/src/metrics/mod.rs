@@ -9,6 +9,7 @@ mod backup;
 mod compaction;
 pub(crate) mod descriptors;
 mod grpc;
+pub(crate) mod health;
 mod node;
 pub(crate) mod process;
 mod requests;
@@ -53,6 +54,7 @@ pub(crate) fn member(text: &mut Text, node: &Node, watching: &WatchHub, facts: &
     let (status, reader) = (&node.status(), node.reader());
     raft(text, status);
     node::write(text, node);
+    health::write(text, node);
     compaction::write(text, &node.metrics().compaction);
     grpc::write(text, &facts.grpc, facts.extensive);
     requests::write(text, &facts.requests);

@@ -1,13 +1,16 @@
 //! Formats a report for a terminal.
 
-use crate::status_page::report::{Breakdown, Point, Report};
+use crate::status_page::report::{Breakdown, Election, Member, Point, Report};
+use crate::status_page::units::{bytes, micros, percent, seconds};
 
 /// Number of the newest points whose mean rate and highest latency are shown: 1 minute.
 const POINTS_SHOWN: usize = 30;
 
 /// Returns the report as sections of aligned columns.
 pub(super) fn render(report: &Report) -> String {
-    let mut sections = vec![summary(report), members(report), requests(&report.requests)];
+    let mut sections = vec![summary(report), members(report)];
+    sections.extend(report.elections.as_ref().map(|all| elections(report, all)));
+    sections.push(requests(&report.requests));
     if report.keys_hidden {
         let note = "Key names are hidden, because this URL serves no keys.";
         sections.push(vec![vec![note.to_owned()]]);
@@ -107,11 +110,31 @@ fn summary(report: &Report) -> Rows {
             format!("sent to a client {when}, revision {}, {size}", sent.revision)
         ]);
     }
+    if let Some(first) = report.certificates.first() {
+        let when = match first.expiry_ms.checked_sub(report.time_ms) {
+            Some(left) => format!("expires in {}", seconds(left / 1000)),
+            None => format!("expired {}", ago(report, first.expiry_ms)),
+        };
+        rows.push(row![
+            "TLS",
+            format!("the first certificate {when} (--{})", first.flag)
+        ]);
+    }
     rows
 }
 
 fn members(report: &Report) -> Rows {
-    let mut rows = vec![row!["MEMBER", "ID", "ROLE", "VERSION", "LAG", "CLIENT URLS"]];
+    let mut rows = vec![row![
+        "MEMBER",
+        "ID",
+        "ROLE",
+        "VERSION",
+        "LAG",
+        "FSYNC",
+        "DISK FREE",
+        "RTT",
+        "CLIENT URLS"
+    ]];
     rows.extend(report.members.iter().map(|member| {
         row![
             member.name,
@@ -123,7 +146,37 @@ fn members(report: &Report) -> Rows {
             },
             or_dash(member.version.clone()),
             or_dash(member.lag_entries.map(|lag| lag.to_string())),
+            fsync(member),
+            or_dash(member.disk_free_bytes.map(bytes)),
+            or_dash(member.round_trip_us.map(micros)),
             member.client_urls.join(","),
+        ]
+    }));
+    rows
+}
+
+fn fsync(member: &Member) -> String {
+    match member.stall {
+        Some(_) => "stalled".to_owned(),
+        None => or_dash(member.fsync_us.map(micros)),
+    }
+}
+
+fn elections(report: &Report, elections: &[Election]) -> Rows {
+    if elections.is_empty() {
+        return vec![row!["No election since this member started"]];
+    }
+    let mut rows = vec![row!["ELECTED", "TERM", "NEW LEADER", "FORMER LEADER", "REASON"]];
+    rows.extend(elections.iter().map(|election| {
+        row![
+            ago(report, election.time_ms),
+            election.term,
+            report.name_of(&election.leader_id),
+            election
+                .former_leader_id
+                .as_ref()
+                .map_or("-", |id| report.name_of(id)),
+            election.text,
         ]
     }));
     rows
@@ -263,37 +316,6 @@ fn or_dash(text: Option<String>) -> String {
     text.unwrap_or_else(|| "-".to_owned())
 }
 
-fn percent(part: u64, whole: u64) -> String {
-    format!("{:.1}%", part as f64 * 100.0 / whole.max(1) as f64)
-}
-
-fn bytes(bytes: u64) -> String {
-    match (bytes.max(1).ilog2() / 10).min(4) {
-        0 => format!("{bytes} B"),
-        power => {
-            let unit = ["KiB", "MiB", "GiB", "TiB"][power as usize - 1];
-            format!("{:.1} {unit}", bytes as f64 / (1_u64 << (10 * power)) as f64)
-        }
-    }
-}
-
-fn micros(micros: u64) -> String {
-    match micros {
-        ..10_000 => format!("{:.2} ms", micros as f64 / 1e3),
-        10_000..1_000_000 => format!("{} ms", micros / 1000),
-        _ => format!("{:.1} s", micros as f64 / 1e6),
-    }
-}
-
-fn seconds(seconds: u64) -> String {
-    match seconds {
-        ..120 => format!("{seconds} s"),
-        120..7_200 => format!("{} min", seconds / 60),
-        7_200..172_800 => format!("{} h", seconds / 3_600),
-        _ => format!("{} days", seconds / 86_400),
-    }
-}
-
 fn ago(report: &Report, time_ms: u64) -> String {
     format!("{} ago", seconds(report.time_ms.saturating_sub(time_ms) / 1000))
 }
@@ -301,6 +323,19 @@ fn ago(report: &Report, time_ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_report_of_release_0_2_0_is_shown_without_what_it_lacks() {
+        let report = serde_json::from_str(include_str!("report-0.2.0.json")).unwrap();
+        let text = render(&report);
+        let member = text.lines().find(|line| line.contains("leader ")).unwrap();
+        let cells: Vec<_> = member.split_whitespace().collect();
+        assert_eq!(cells[4..8], ["0", "-", "-", "-"], "{text}");
+        assert!(
+            text.starts_with("CRITICAL  NOSPACE") && !text.to_lowercase().contains("elect"),
+            "{text}"
+        );
+    }
 
     #[test]
     fn columns_are_aligned_and_a_cell_cannot_control_the_terminal() {

@@ -1,8 +1,10 @@
 //! Builds a [`Report`] from this member's own state. It sends no request to a peer, so it works without a quorum, and
 //! its cost does not depend on the number of keys or watchers.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
+use kelson_raft::health::{DiskPart, Election, MemberHealth};
 use kelson_raft::node::{Node, NodeStatus};
 use kelson_storage::command::AlarmKind;
 
@@ -14,6 +16,7 @@ use crate::activity::SlowRequest;
 use crate::auth::wall_time;
 use crate::key_text::{self, bounded};
 use crate::services::ServiceContext;
+use crate::tls::{Certificates, Expiry};
 use crate::version::{KELSON_VERSION, SERVER_VERSION};
 use crate::watch::SlowWatcher;
 
@@ -21,13 +24,18 @@ use crate::watch::SlowWatcher;
 const KEY_ROWS_MAX: usize = 30;
 /// Most rows of writes by prefix. The sample is too small to rank more.
 const WRITE_ROWS_MAX: usize = 10;
-/// Most members, and most alarms, in a report.
+/// Most members, most alarms, and most one-way links in a report.
 const MEMBERS_MAX: usize = 64;
 /// Most client URLs, and most peer URLs, of one member.
 const URLS_MAX: usize = 4;
 
 /// Returns the report, with the keys and the writes below `prefix`.
-pub(super) async fn report(context: &ServiceContext, history: &History, prefix: &[u8]) -> Report {
+pub(super) async fn report(
+    context: &ServiceContext,
+    history: &History,
+    certificates: &Certificates,
+    prefix: &[u8],
+) -> Report {
     let slowest = context.watch_hub.slowest().await;
     let watchers = context.watch_hub.counts();
     let (reader, status) = (context.reader(), context.node.status());
@@ -51,6 +59,9 @@ pub(super) async fn report(context: &ServiceContext, history: &History, prefix: 
         key_count: view.key_count(),
         problems: Vec::new(),
         members,
+        one_way_links: one_way_links(&context.node),
+        elections: Some(context.node.elections().iter().rev().map(election).collect()),
+        certificates: certificates.expiries().iter().map(certificate).collect(),
         alarms: reader.alarms().into_iter().take(MEMBERS_MAX).map(alarm).collect(),
         database: report::Database {
             in_use_bytes: size.in_use,
@@ -123,10 +134,71 @@ fn members(node: &Node, status: &NodeStatus) -> Vec<report::Member> {
             member.lag_entries = Some(lag);
             member.report_age_seconds = Some(peer.at.elapsed().as_secs());
         }
+        if let Some(health) = node.health(record.id) {
+            add_health(&mut member, &health);
+        }
         members.push(member);
     }
     members.sort_by(|one, other| one.name.cmp(&other.name));
     members
+}
+
+fn add_health(member: &mut report::Member, health: &MemberHealth) {
+    member.fsync_us = health.fsync.map(micros);
+    member.stall = health.stall.as_ref().map(|stall| report::Stall {
+        part: if stall.part == DiskPart::Wal {
+            "wal"
+        } else {
+            "database"
+        }
+        .to_owned(),
+        seconds: stall.duration.as_secs(),
+    });
+    // Some network and FUSE file systems report no size.
+    let space = health.space.as_ref().filter(|space| space.total_bytes > 0);
+    member.disk_free_bytes = space.map(|space| space.free_bytes);
+    member.disk_total_bytes = space.map(|space| space.total_bytes);
+    member.round_trip_us = health.round_trip.map(micros);
+    member.certificate_expiry_ms = health.certificate_expiry.map(unix_millis);
+}
+
+/// Returns each link once, although both of its ends may report it.
+fn one_way_links(node: &Node) -> Vec<report::Link> {
+    let reports = node
+        .members()
+        .into_iter()
+        .filter_map(|member| node.health(member.id));
+    let links = reports.flat_map(|health| health.one_way_links);
+    let links: BTreeSet<_> = links.map(|link| (link.from, link.to)).collect();
+    let link = |(from, to)| report::Link {
+        from_id: format!("{from:x}"),
+        to_id: format!("{to:x}"),
+    };
+    links.into_iter().take(MEMBERS_MAX).map(link).collect()
+}
+
+fn election(election: &Election) -> report::Election {
+    report::Election {
+        time_ms: millis(wall_time().saturating_sub(election.at.elapsed())),
+        term: election.term,
+        leader_id: format!("{:x}", election.leader),
+        former_leader_id: (election.former_leader != 0).then(|| format!("{:x}", election.former_leader)),
+        reason: election.reason.name().to_owned(),
+        text: election.reason.to_string(),
+    }
+}
+
+fn certificate(expiry: &Expiry) -> report::Certificate {
+    report::Certificate {
+        flag: expiry.flag.to_owned(),
+        subject: bounded(&expiry.subject),
+        expiry_ms: unix_millis(expiry.not_after),
+    }
+}
+
+/// Converts Unix seconds to milliseconds. A time before 1970 becomes 0.
+fn unix_millis(seconds: i64) -> u64 {
+    u64::try_from(seconds).unwrap_or(0).saturating_mul(1000)
 }
 
 fn alarm((member, kind): (u64, AlarmKind)) -> report::Alarm {

@@ -5,6 +5,7 @@
 //! | `assets/` | the page, as plain HTML, CSS and JavaScript modules |
 //! | [`report`] | the JSON document |
 //! | `collect.rs`, `problems.rs`, `breakdown.rs` | building the document; its list of problems; its tables by prefix |
+//! | [`units`] | sizes and durations as text |
 //! | `history.rs`, `writes.rs` | the task that samples request counters and written keys |
 //!
 //! The files hold no data, so they are public. No response has CORS headers, whatever `--cors` allows: a browser
@@ -15,6 +16,7 @@ mod collect;
 mod history;
 mod problems;
 pub mod report;
+pub mod units;
 mod writes;
 
 use std::sync::Arc;
@@ -36,6 +38,7 @@ use crate::http::{Reply, not_found, reply};
 use crate::key_text;
 use crate::router::Router;
 use crate::status::{ClientError, Code};
+use crate::tls::Certificates;
 
 /// The path of the [`report::Report`].
 pub const REPORT_PATH: &str = "/status/json";
@@ -97,14 +100,20 @@ pub fn owns(path: &str) -> bool {
 pub struct StatusPage {
     router: Router,
     history: Arc<History>,
+    certificates: Certificates,
 }
 
 impl StatusPage {
     /// Returns the page of the member behind `router`, and the endless future that samples its history.
-    pub fn start(router: Router) -> (Self, impl Future<Output = ()> + use<>) {
+    pub fn start(router: Router, certificates: Certificates) -> (Self, impl Future<Output = ()> + use<>) {
         let history = Arc::new(History::new());
         let sampling = history.clone().sample(router.context().clone());
-        (Self { router, history }, sampling)
+        let page = Self {
+            router,
+            history,
+            certificates,
+        };
+        (page, sampling)
     }
 
     /// Responds to a request for a path that the page [`owns`]. `serves_keys` says whether the request's listener
@@ -153,7 +162,8 @@ impl StatusPage {
         let query = Query::parse(request.uri.query().unwrap_or_default());
         match key_text::unescape(query.first("prefix")) {
             Some(prefix) if prefix.len() <= PREFIX_BYTES_MAX => {
-                let mut report = collect::report(self.router.context(), &self.history, &prefix).await;
+                let context = self.router.context();
+                let mut report = collect::report(context, &self.history, &self.certificates, &prefix).await;
                 if !shows_keys {
                     report.hide_keys();
                 }

@@ -1,87 +1,204 @@
-//! Decides what in a report needs attention, so that the page and `kelson status` agree.
+//! Decides what in a report needs attention, so that the page and `kelson status` agree. The alert rules in
+//! `deploy/prometheus/` have the same thresholds, except that they tolerate a short stall.
 
-use super::report::{Problem, Report};
+use kelson_storage::limits::WAL_SEGMENT_BYTES;
+
+use super::report::{Member, Problem, Report};
+use super::units::{bytes, micros, percent, seconds};
 
 /// Share of the quota from which the size is a problem, in percent.
 const QUOTA_PERCENT: u128 = 80;
 /// Number of entries from which a member's lag is a problem. A healthy member is behind by the entries in flight.
 const LAG_ENTRIES: u64 = 1000;
-/// Number of backup intervals without a backup that are a problem. `deploy/prometheus/` alerts at the same age.
+/// Number of backup intervals without a backup that are a problem.
 const BACKUP_INTERVALS: u64 = 2;
+/// Median fsync latency from which a disk is slow, in microseconds: the default heartbeat interval, and several times
+/// what a rotating disk takes.
+const SLOW_FSYNC_US: u64 = 100_000;
+/// Free space below which a disk is full: the next WAL segment may not fit.
+const FULL_BYTES: u64 = WAL_SEGMENT_BYTES;
+/// Free space below which a disk of any size is nearly full.
+const NEARLY_FULL_BYTES: u64 = 4 * WAL_SEGMENT_BYTES;
+/// Share of free space below which a disk is nearly full, in percent, unless [`AMPLE_BYTES`] are free.
+const NEARLY_FULL_PERCENT: u64 = 10;
+/// Free space that is enough on a disk of any size: 5 times the default quota.
+const AMPLE_BYTES: u64 = 10 << 30;
+/// Remaining validity below which a certificate is a problem: 28 days. Tools usually renew a 90-day certificate with 30
+/// days left, so a longer time would report a rotation that works.
+const EXPIRY_SECONDS: u64 = 28 * 24 * 3600;
 
 /// Returns the problems of `report`, the critical ones first.
 pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
     let mut problems = Vec::new();
-    let mut add = |is_critical, text: String| problems.push(Problem { is_critical, text });
-    let name_of = |id: &str| {
-        let named = report
-            .members
-            .iter()
-            .find(|member| member.id == id && !member.name.is_empty());
-        named.map_or(id, |member| &member.name).to_owned()
-    };
     if !has_leader {
-        add(
-            true,
-            "No leader: this member cannot serve writes or linearizable reads.".to_owned(),
-        );
+        let text = "No leader: this member cannot serve writes or linearizable reads.";
+        problems.push(warning("no_leader", None, text).critical_if(true));
     }
     for alarm in &report.alarms {
         let advice = match alarm.alarm.as_str() {
             "NOSPACE" => "puts are refused. Delete keys, compact, or raise the quota.",
             _ => "requests are refused until it is disarmed.",
         };
-        add(
-            true,
-            format!(
-                "{} alarm of member {}: {advice}",
-                alarm.alarm,
-                name_of(&alarm.member_id)
-            ),
-        );
+        let name = report.name_of(&alarm.member_id);
+        let text = format!("{} alarm of member {name}: {advice}", alarm.alarm);
+        problems.push(warning("alarm", Some(&alarm.member_id), text).critical_if(true));
     }
     for member in &report.members {
-        let name = name_of(&member.id);
-        if !member.is_connected {
-            add(false, format!("Member {name} is unreachable."));
-        } else if let Some(lag @ LAG_ENTRIES..) = member.lag_entries {
-            add(false, format!("Member {name} is {lag} entries behind."));
+        let name = report.name_of(&member.id);
+        problems.extend(contact(report, member, name));
+        problems.extend(disk_speed(member, name));
+        problems.extend(disk_space(member, name));
+        if member.id != report.member_id {
+            problems.extend(peer_certificate(report, member, name));
         }
     }
-    let in_use = u128::from(report.database.in_use_bytes);
-    let percent = report
-        .database
-        .quota_bytes
-        .and_then(|quota| (in_use * 100).checked_div(quota.into()));
-    if let Some(percent @ QUOTA_PERCENT..) = percent {
-        add(false, format!("The database uses {percent}% of its quota."));
-    }
-    if let Some(interval) = report.backup.interval_seconds {
-        let is_overdue = match report.backup.scheduled_time_ms {
-            Some(time) => {
-                report.time_ms.saturating_sub(time) / 1000 > interval.saturating_mul(BACKUP_INTERVALS)
-            }
-            None => report.backup.scheduled_failures > 0,
-        };
-        if is_overdue {
-            add(
-                false,
-                "The scheduled backup is overdue. The log has the cause.".to_owned(),
-            );
-        }
-    }
+    problems.extend(one_way_links(report));
+    problems.extend(own_certificates(report));
+    problems.extend(quota(report));
+    problems.extend(backup(report));
     if report.watchers.slowest.iter().any(|watcher| watcher.is_blocked) {
-        add(
-            false,
-            "A watch client does not keep up with its events.".to_owned(),
-        );
+        let text = "A watch client does not keep up with its events.";
+        problems.push(warning("slow_watcher", Some(&report.member_id), text));
     }
+    problems.sort_by_key(|problem| !problem.is_critical);
     problems
+}
+
+fn warning(kind: &str, member_id: Option<&str>, text: impl Into<String>) -> Problem {
+    Problem {
+        is_critical: false,
+        text: text.into(),
+        kind: kind.to_owned(),
+        member_id: member_id.map(str::to_owned),
+    }
+}
+
+impl Problem {
+    fn critical_if(self, is_critical: bool) -> Self {
+        Self { is_critical, ..self }
+    }
+}
+
+fn contact(report: &Report, member: &Member, name: &str) -> Option<Problem> {
+    if member.is_connected {
+        let lag = member.lag_entries.filter(|lag| *lag >= LAG_ENTRIES)?;
+        return Some(warning(
+            "lag",
+            Some(&member.id),
+            format!("Member {name} is {lag} entries behind."),
+        ));
+    }
+    // A one-way link is the more exact description.
+    let dials_in =
+        (report.one_way_links.iter()).any(|link| link.from_id == member.id && link.to_id == report.member_id);
+    (!dials_in).then(|| {
+        warning(
+            "unreachable",
+            Some(&member.id),
+            format!("Member {name} is unreachable."),
+        )
+    })
+}
+
+fn disk_speed(member: &Member, name: &str) -> Option<Problem> {
+    if let Some(stall) = &member.stall {
+        let part = if stall.part == "wal" { "WAL" } else { "database" };
+        let text = format!(
+            "The disk of member {name} is stalled: its {part} has made no progress for {}. Check the device and the \
+             kernel log, and replace the member if the disk does not recover.",
+            seconds(stall.seconds)
+        );
+        return Some(warning("stalled_disk", Some(&member.id), text).critical_if(true));
+    }
+    let fsync = member.fsync_us.filter(|fsync| *fsync >= SLOW_FSYNC_US)?;
+    let text = format!(
+        "The disk of member {name} is slow: an fsync takes {}. Stop other I/O on it, or move the member to a faster disk.",
+        micros(fsync)
+    );
+    Some(warning("slow_disk", Some(&member.id), text))
+}
+
+fn disk_space(member: &Member, name: &str) -> Option<Problem> {
+    let (free, total) = member.disk_free_bytes.zip(member.disk_total_bytes)?;
+    let wanted = (total / 100 * NEARLY_FULL_PERCENT).clamp(NEARLY_FULL_BYTES, AMPLE_BYTES);
+    if free >= wanted {
+        return None;
+    }
+    let is_full = free < FULL_BYTES;
+    let text = format!(
+        "The disk of member {name} is {}: {} ({}) is free, and the member stops when a write fails. Delete other \
+         files, compact, or enlarge the disk.",
+        if is_full { "full" } else { "nearly full" },
+        bytes(free),
+        percent(free, total),
+    );
+    Some(warning("full_disk", Some(&member.id), text).critical_if(is_full))
+}
+
+fn one_way_links(report: &Report) -> impl Iterator<Item = Problem> {
+    report.one_way_links.iter().map(|link| {
+        let (from, to) = (report.name_of(&link.from_id), report.name_of(&link.to_id));
+        let text = format!(
+            "One-way link: member {from} can dial {to}, but {to} cannot dial {from}. Check the peer URL of {from}, \
+             its certificate, and the firewall and DNS between them."
+        );
+        warning("one_way_link", Some(&link.from_id), text)
+    })
+}
+
+/// Returns "expires in 3 days" or "expired 5 min ago", and whether it is the latter. `None` if `expiry_ms` is far off.
+fn expiry(report: &Report, expiry_ms: u64) -> Option<(String, bool)> {
+    let distance = expiry_ms.abs_diff(report.time_ms) / 1000;
+    if expiry_ms < report.time_ms {
+        return Some((format!("expired {} ago", seconds(distance)), true));
+    }
+    (distance < EXPIRY_SECONDS).then(|| (format!("expires in {}", seconds(distance)), false))
+}
+
+fn peer_certificate(report: &Report, member: &Member, name: &str) -> Option<Problem> {
+    let (when, has_expired) = expiry(report, member.certificate_expiry_ms?)?;
+    let text =
+        format!("A certificate of member {name} {when}. Renew it; that member's status names the file.");
+    Some(warning("certificate", Some(&member.id), text).critical_if(has_expired))
+}
+
+fn own_certificates(report: &Report) -> impl Iterator<Item = Problem> {
+    report.certificates.iter().filter_map(|certificate| {
+        let (when, has_expired) = expiry(report, certificate.expiry_ms)?;
+        let (flag, name) = (&certificate.flag, report.name_of(&report.member_id));
+        let advice = if flag.ends_with("auto-tls") {
+            "Delete fixtures/ in the data directory, and restart the member."
+        } else if flag.ends_with("ca-file") {
+            "Add a renewed copy to the file, or remove the CA if nothing depends on it."
+        } else {
+            "Replace the file and its key, which needs no restart."
+        };
+        let subject = &certificate.subject;
+        let text = format!("A certificate of member {name} {when}: \"{subject}\" of --{flag}. {advice}");
+        Some(warning("certificate", Some(&report.member_id), text).critical_if(has_expired))
+    })
+}
+
+fn quota(report: &Report) -> Option<Problem> {
+    let in_use = u128::from(report.database.in_use_bytes);
+    let percent = (in_use * 100).checked_div(report.database.quota_bytes?.into())?;
+    let text = format!("The database uses {percent}% of its quota.");
+    (percent >= QUOTA_PERCENT).then(|| warning("quota", Some(&report.member_id), text))
+}
+
+fn backup(report: &Report) -> Option<Problem> {
+    let interval = report.backup.interval_seconds?;
+    let is_overdue = match report.backup.scheduled_time_ms {
+        Some(time) => report.time_ms.saturating_sub(time) / 1000 > interval.saturating_mul(BACKUP_INTERVALS),
+        None => report.backup.scheduled_failures > 0,
+    };
+    let text = "The scheduled backup is overdue. The log has the cause.";
+    is_overdue.then(|| warning("backup", Some(&report.member_id), text))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::report::Member;
+    use super::super::report::{Certificate, Link, Stall};
     use super::*;
 
     #[test]
@@ -111,5 +228,96 @@ mod tests {
                 "The scheduled backup is overdue. The log has the cause."
             ]
         );
+    }
+
+    /// Returns the kinds of the problems of a report by member `a1` about `b2`, each critical one with a `!`.
+    fn kinds(change: impl FnOnce(&mut Report, &mut Member)) -> String {
+        let mut report = Report {
+            member_id: "a1".to_owned(),
+            time_ms: 1000,
+            ..Report::default()
+        };
+        let mut peer = Member {
+            id: "b2".to_owned(),
+            is_connected: true,
+            ..Member::default()
+        };
+        change(&mut report, &mut peer);
+        report.members.push(peer);
+        let kind = |problem: Problem| problem.kind + if problem.is_critical { "!" } else { "" };
+        find(&report, true)
+            .into_iter()
+            .map(kind)
+            .collect::<Vec<_>>()
+            .join(" ")
+    }
+
+    #[test]
+    fn a_member_without_a_health_report_has_no_problem() {
+        assert_eq!(kinds(|_, _| {}), "");
+    }
+
+    #[test]
+    fn a_disk_is_slow_from_100_ms_and_a_stall_comes_first() {
+        assert_eq!(kinds(|_, peer| peer.fsync_us = Some(99_999)), "");
+        assert_eq!(kinds(|_, peer| peer.fsync_us = Some(100_000)), "slow_disk");
+        let stalled = kinds(|_, peer| {
+            (peer.fsync_us, peer.lag_entries, peer.stall) =
+                (Some(100_000), Some(1000), Some(Stall::default()));
+        });
+        assert_eq!(stalled, "stalled_disk! lag");
+    }
+
+    #[test]
+    fn free_space_is_judged_by_the_size_of_the_disk() {
+        for (free_mib, total_mib, expected) in [
+            (63, 1000, "full_disk!"),
+            (64, 1000, "full_disk"),
+            (255, 1000, "full_disk"),
+            (256, 1000, ""),
+            (4999, 50_000, "full_disk"),
+            (5000, 50_000, ""),
+            (10_239, 1_000_000, "full_disk"),
+            (10_240, 1_000_000, ""),
+        ] {
+            let found = kinds(|_, peer| {
+                (peer.disk_free_bytes, peer.disk_total_bytes) = (Some(free_mib << 20), Some(total_mib << 20));
+            });
+            assert_eq!(found, expected, "{free_mib} of {total_mib} MiB");
+        }
+    }
+
+    #[test]
+    fn a_certificate_is_a_warning_for_28_days_and_then_critical() {
+        const DAYS_28_MS: u64 = 28 * 86_400_000;
+        for (expiry_ms, expected) in [
+            (1000 + DAYS_28_MS, ""),
+            (999 + DAYS_28_MS, "certificate"),
+            (1000, "certificate"),
+            (999, "certificate!"),
+        ] {
+            assert_eq!(
+                kinds(|_, peer| peer.certificate_expiry_ms = Some(expiry_ms)),
+                expected
+            );
+            let own = Certificate {
+                expiry_ms,
+                ..Certificate::default()
+            };
+            assert_eq!(kinds(|report, _| report.certificates.push(own)), expected);
+        }
+    }
+
+    #[test]
+    fn a_member_that_dials_in_is_not_called_unreachable() {
+        let with_link_to = |to: &str| {
+            kinds(|report, peer| {
+                peer.is_connected = false;
+                let (from_id, to_id) = (peer.id.clone(), to.to_owned());
+                report.one_way_links.push(Link { from_id, to_id });
+            })
+        };
+        assert_eq!(with_link_to("a1"), "one_way_link");
+        assert_eq!(with_link_to("c3"), "unreachable one_way_link");
     }
 }

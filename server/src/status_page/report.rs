@@ -22,6 +22,14 @@ pub struct Report {
     pub key_count: u64,
     pub problems: Vec<Problem>,
     pub members: Vec<Member>,
+    /// Release 0.2.0 does not send it.
+    #[serde(default)]
+    pub one_way_links: Vec<Link>,
+    /// The newest first. `None` from release 0.2.0.
+    pub elections: Option<Vec<Election>>,
+    /// The earliest expiry first. Release 0.2.0 does not send it.
+    #[serde(default)]
+    pub certificates: Vec<Certificate>,
     pub alarms: Vec<Alarm>,
     pub database: Database,
     pub backup: Backup,
@@ -37,6 +45,12 @@ pub struct Report {
 }
 
 impl Report {
+    /// Returns the name of the member `id`, or else `id`: a member may not have started, or may have been removed.
+    pub fn name_of<'a>(&'a self, id: &'a str) -> &'a str {
+        let named = (self.members.iter()).find(|member| member.id == id && !member.name.is_empty());
+        named.map_or(id, |member| &member.name)
+    }
+
     /// Removes all that names a key. The counts below the prefix go too, because they would let a client spell out a name.
     pub fn hide_keys(&mut self) {
         self.keys_hidden = true;
@@ -54,9 +68,14 @@ impl Report {
 /// Something that needs an operator's attention.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Problem {
-    /// Whether clients are being refused.
+    /// Whether clients are being refused, or a member is failing.
     pub is_critical: bool,
     pub text: String,
+    /// A stable label, such as `slow_disk`. Release 0.2.0 does not send it.
+    #[serde(default)]
+    pub kind: String,
+    /// The member at fault, if the problem is not the whole cluster's.
+    pub member_id: Option<String>,
 }
 
 /// A member, as the reporting one sees it.
@@ -74,6 +93,53 @@ pub struct Member {
     pub report_age_seconds: Option<u64>,
     pub client_urls: Vec<String>,
     pub peer_urls: Vec<String>,
+    /// The median of its recent WAL fsyncs. This and the fields below are `None` without a recent health report.
+    pub fsync_us: Option<u64>,
+    pub stall: Option<Stall>,
+    /// Of the fuller of its data and WAL file systems.
+    pub disk_free_bytes: Option<u64>,
+    pub disk_total_bytes: Option<u64>,
+    /// From the reporting member.
+    pub round_trip_us: Option<u64>,
+    /// The earliest expiry among its certificates and CAs.
+    pub certificate_expiry_ms: Option<u64>,
+}
+
+/// A WAL or database that makes no progress.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Stall {
+    /// `wal` or `database`.
+    pub part: String,
+    pub seconds: u64,
+}
+
+/// Two members of which the first can dial the second, but not the reverse.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Link {
+    pub from_id: String,
+    pub to_id: String,
+}
+
+/// An election that the reporting member has seen.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Election {
+    pub time_ms: u64,
+    pub term: u64,
+    pub leader_id: String,
+    pub former_leader_id: Option<String>,
+    /// A stable label.
+    pub reason: String,
+    /// The reason as a phrase.
+    pub text: String,
+}
+
+/// The certificate that expires first in one of the reporting member's files.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Certificate {
+    /// The flag that names the file or generates it, without its dashes.
+    pub flag: String,
+    pub subject: String,
+    pub expiry_ms: u64,
 }
 
 /// An active alarm.

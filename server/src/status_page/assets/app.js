@@ -11,7 +11,9 @@ const POLL_MS = 2000;
 const TIMEOUT_MS = 10_000;
 /** The token's name in session storage, which belongs to one tab and origin, and is never sent by itself. */
 const TOKEN = "kelson-token";
-const SECTIONS = ["identity", "health", "tiles", "members", "crumbs", "keys", "writes", "watchers", "slow", "footer"];
+const SECTIONS = [
+  "identity", "health", "tiles", "members", "elections", "crumbs", "keys", "writes", "watchers", "slow", "footer",
+];
 const CHARTS = { rate: views.RATE_CHART, latency: views.LATENCY_CHART };
 
 const byId = (id) => document.getElementById(id);

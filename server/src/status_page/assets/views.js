@@ -107,17 +107,42 @@ export function members(report) {
     report.alarms.filter((alarm) => alarm.member_id === member.id).map(({ alarm }) => [" ", badge("critical", alarm)]),
   ];
   const urls = (member) => (member.client_urls.length > 0 ? member.client_urls : member.peer_urls);
+  // Highlights a value if the member has a problem of that kind.
+  const judged = (member, kind, text) => {
+    const problem = report.problems.find((problem) => problem.kind === kind && problem.member_id === member.id);
+    return problem ? badge(problem.is_critical ? "critical" : "warning", text) : text;
+  };
+  const fsync = (member) =>
+    member.stall ? badge("critical", "stalled") : judged(member, "slow_disk", micros(member.fsync_us));
   return [
-    heading("Members", `term ${report.term}; lag is in log entries`),
+    heading("Members", `term ${report.term}; lag is in log entries, and the round trip is from this member`),
     table("records", report.members, [
       ["Name", "", name],
       ["Role", "short", role],
       ["Version", "short", (member) => member.version ?? "–", true],
       ["Applied", "number", (member) => count(member.applied_index), true],
       ["Lag", "number", (member) => count(member.lag_entries), true],
+      ["Fsync", "number", fsync, true],
+      ["Disk free", "number", (member) => judged(member, "full_disk", bytes(member.disk_free_bytes)), true],
+      ["Round trip", "number", (member) => micros(member.round_trip_us), true],
       ["ID", "short", (member) => muted(code(member.id))],
       ["URLs", "", (member) => muted(code(urls(member).join(" ")))],
     ]),
+  ];
+}
+
+export function elections(report) {
+  const name = (id) => report.members.find((member) => member.id === id)?.name || id || "–";
+  const rows = table("records", report.elections, [
+    ["When", "short", ({ time_ms: time }) => html("span", { title: clock(time) }, ago(report, time))],
+    ["Term", "number", (election) => count(election.term), true],
+    ["New leader", "name", (election) => html("b", {}, name(election.leader_id)), true],
+    ["Former leader", "name", (election) => name(election.former_leader_id), true],
+    ["Reason", "reason", (election) => election.text],
+  ]);
+  return [
+    heading("Elections", "the newest that this member has seen"),
+    report.elections.length === 0 ? empty("None since this member started.") : html("div", { class: "scroll" }, rows),
   ];
 }
 
@@ -233,5 +258,9 @@ export function slow(report) {
 }
 
 export function footer(report) {
-  return `As of ${clock(report.time_ms)} · etcd API ${report.etcd_version} · auth ${report.auth_enabled ? "enabled" : "disabled"}`;
+  const [first] = report.certificates;
+  return [
+    `As of ${clock(report.time_ms)} · etcd API ${report.etcd_version} · auth ${report.auth_enabled ? "enabled" : "disabled"}`,
+    first && ` · certificates valid until ${new Date(first.expiry_ms).toISOString().slice(0, 10)}`,
+  ];
 }

@@ -3,6 +3,7 @@
 mod access;
 mod browser;
 mod data;
+mod faults;
 mod page;
 
 use kelson_proto::etcdserverpb as pb;
