@@ -17,6 +17,8 @@ pub(super) struct Listeners {
     pub(super) client: Vec<Listener>,
     pub(super) client_http: Vec<Listener>,
     pub(super) metrics: Vec<Listener>,
+    /// Shared by those of the listeners that have TLS.
+    pub(super) acceptor: Option<Acceptor>,
 }
 
 impl Listeners {
@@ -63,6 +65,7 @@ impl Listeners {
             .into_iter()
             .map(Listener::for_metrics)
             .collect(),
+            acceptor,
         })
     }
 }

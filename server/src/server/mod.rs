@@ -222,6 +222,13 @@ impl Server {
         let mut vital = JoinSet::new();
         let (context, faults) = services(&config, &node, authenticator, workers.pool(), &mut vital);
         context.set_response_memory_bytes(config.response_memory_bytes);
+        let reporter = node.clone();
+        let report = move |expiry| reporter.report_certificate_expiry(expiry);
+        let certificates = endpoints.certificates();
+        let monitor = certificates.monitor(&config.security, listeners.acceptor, transport.clone(), report);
+        context
+            .tasks
+            .spawn(stop.drain.clone().run_until_cancelled_owned(monitor));
         endpoints.serve(Running {
             node: node.clone(),
             watch_hub: context.watch_hub.clone(),
@@ -334,6 +341,7 @@ impl Server {
         endpoints: Endpoints,
     ) {
         info!("ready to serve client requests");
+        let certificates = endpoints.certificates().clone();
         let endpoints = Some((Surface::Client, endpoints));
         let separate_http = !client_http.is_empty();
         let gateway = Gateway::new(
@@ -341,7 +349,7 @@ impl Server {
             self.config.limits.max_request_bytes,
             self.stop.drain.clone(),
         );
-        let (status_page, sampling) = StatusPage::start(front.clone());
+        let (status_page, sampling) = StatusPage::start(front.clone(), certificates);
         if self.config.http.status_page {
             self.service_tasks
                 .spawn(self.stop.drain.clone().run_until_cancelled_owned(sampling));
