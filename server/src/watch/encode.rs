@@ -55,7 +55,7 @@ impl<'a> Encoder<'a> {
             return Ok(bytes.clone());
         }
         let previous = match before_the_batch(self.batch, self.event) {
-            // M36: the pair as it is now, not as it was.
+            // M36: `prev_kv` holds the event's own key-value pair instead of the previous one.
             Some(_) if mutant!("M36") => past.record(self.event.revision)?,
             Some(revision) => past.record(revision)?,
             None => None,

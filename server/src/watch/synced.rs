@@ -54,14 +54,14 @@ impl Hub {
     fn deliver_synced(&mut self, events: &[Selected], revision: u64, present: Present) {
         let slot = events[0].watcher;
         let mut missed_from = revision;
+        // M32: a slow watcher loses the revision that did not fit in its queue.
         if mutant!("M32") {
-            // What found no room is not read from history either.
             missed_from += 1;
         }
         let mut events = events;
+        // M31: the events of one revision are split over two responses.
         if mutant!("M31") && events.len() > 1 && self.push_events(slot, &events[..1], revision, present.term)
         {
-            // The rest of the revision goes into a response of its own.
             events = &events[1..];
         }
         if !self.push_events(slot, events, revision, present.term) {
@@ -116,8 +116,8 @@ impl Hub {
         let missed_from = self.next;
         let current = self.current(present);
         self.next = current + 1;
+        // M35: synced watchers skip the revisions that an installed snapshot covers.
         if mutant!("M35") {
-            // Synced watchers skip the gap.
             return;
         }
         for (slot, floor) in self.synced_watchers() {

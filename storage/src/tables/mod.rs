@@ -48,32 +48,34 @@ pub use schema::meta::Meta;
 pub use schema::row::Row;
 use schema::{lease, meta, overflow, row};
 
-/// Revisions that are walked over between two rows to delete, rather than to search for the second. Some pages' worth.
+/// Largest gap in main revisions between two rows to delete that is scanned instead of searched. It amounts
+/// to a few pages.
 const WALKED_MAINS: u64 = 32;
 
-/// Fewer rows than this are not looked up in bulk.
+/// Number of requested rows below which a list always uses point lookups.
 const BULK_ROWS_MIN: u64 = 64;
 
-/// Nor are those of which each has so many bytes of the table to itself: a third of what is below one branch, which is
-/// read for them alone. The engine has it in its cache.
+/// Table bytes per requested row above which a short list uses point lookups; about 33% of the data below one
+/// branch page. A bulk read would load a branch page for every few rows, whereas redb has those pages cached.
 const BULK_ROW_BYTES_MAX: u64 = 128 * 1024;
 
-/// But so many always are: a leaf for each is a quarter of the engine's default cache, and would push the branches out of it.
+/// Number of requested rows from which a list always uses a bulk read. One leaf per row would fill 25% of
+/// redb's default cache and evict the branch pages.
 const BULK_ROWS_ALWAYS: u64 = 2048;
 
-/// Durable commits after the last long list for which the newest is kept for the next.
+/// Number of durable commits after a long list during which the bulk reader is kept for the next one.
 const BULK_WANTED_FOR: u8 = 2;
 
-/// What one write changes.
+/// The changes of one atomic write.
 #[derive(Clone, Debug, Default)]
 pub struct WriteBatch {
     /// New rows, in ascending order.
     pub rows: Vec<(Revision, Arc<Row>)>,
-    /// Rows to delete; those that are not there are skipped. Applied after `rows`.
+    /// Rows to delete; missing ones are skipped. Applied after `rows`.
     pub deletes: Vec<Revision>,
     /// Leases granted.
     pub leases_put: Vec<LeaseRow>,
-    /// Leases ended; those that are not there are skipped. Applied after `leases_put`.
+    /// Leases to remove; missing ones are skipped. Applied after `leases_put`.
     pub leases_removed: Vec<i64>,
     /// The state that the tables hold after this write.
     pub meta: Meta,
@@ -88,7 +90,7 @@ pub struct DatabaseSize {
     pub in_use: u64,
 }
 
-/// How much the tables hold.
+/// Counts of what the tables hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Contents {
     /// Rows of `rev`.
@@ -99,47 +101,48 @@ pub struct Contents {
     pub leases: u64,
 }
 
-/// The newest durable commit, for as long as it is worth the pages that it keeps from being reused.
+/// The bulk reader of the newest durable commit. It keeps that commit's pages from being reused, so it
+/// outlives a newer commit only while long lists need it.
 #[derive(Default)]
 struct Bulk {
     reader: Option<Arc<BulkReader>>,
-    /// Durable commits for which it is kept up to date beside newer commits that are not durable.
+    /// Number of further durable commits during which `reader` is kept despite newer non-durable commits.
     wanted_for: u8,
-    /// Bytes of the leaves of the table of rows, as reckoned.
+    /// Estimated bytes of the `rev` table's leaf pages.
     leaf_bytes: u64,
 }
 
-/// What belongs to the one who writes.
+/// The state that the write lock protects.
 #[derive(Debug)]
 struct Turn {
-    /// What the newest commit counts.
+    /// The counts of the newest commit.
     counts: Counts,
     /// Whether the newest commit is durable.
     is_durable: bool,
     free_space: FreeSpace,
 }
 
-/// The database of one member. Shared between threads; writes take turns.
+/// The database of one member. It is shared between threads, and writes are serialized.
 pub struct Tables {
     engine: Engine,
-    /// The newest commit, opened once so that a point read need not open a transaction. Replaced after every write,
-    /// because it keeps the pages it shows from being reused.
+    /// The newest commit, opened once so that a point read need not open a transaction. It is replaced after
+    /// every write, because it keeps its pages from being reused.
     newest: RwLock<Arc<ReadTxn>>,
     /// The newest durable commit, for long lists.
     bulk: Mutex<Bulk>,
-    /// Its lock is the turn to write.
+    /// The write lock.
     turn: Mutex<Turn>,
-    /// Apart, so that asking for it never waits for a write.
+    /// The size as of the newest write. It has its own lock, so that reading it never waits for a write.
     size: Mutex<DatabaseSize>,
 }
 
 impl Tables {
-    /// Opens the database at `path`, or makes one with a fresh [`Meta`] in an existing directory. Up to `cache_bytes` of its
-    /// pages are kept in memory.
+    /// Opens the database at `path`, or creates one with a fresh [`Meta`] in an existing directory. Up to
+    /// `cache_bytes` of its pages are cached.
     ///
     /// # Errors
-    /// [`Fault::Unusable`] if another process has it open or a later version wrote it; [`Fault::Damaged`] if it is not
-    /// whole; [`Fault::Io`] for failed system calls.
+    /// [`Fault::Unusable`] if another process has it open or a later version wrote it; [`Fault::Damaged`] if
+    /// it is corrupt; [`Fault::Io`] for failed system calls.
     pub fn open(disk: Arc<dyn Disk>, path: &Path, cache_bytes: usize) -> Result<Self, Fault> {
         if !Self::try_exists(&*disk, path)? {
             let temporary = temporary_beside(&*disk, path);
@@ -167,7 +170,7 @@ impl Tables {
             .map_err(|error| Fault::io("look up", path, error))
     }
 
-    /// Starts an empty database in a new file. It is worth nothing before a durable write.
+    /// Creates an empty database in a new file. The file is not valid until the first durable write.
     pub(crate) fn create(disk: &dyn Disk, path: &Path) -> Result<Self, Fault> {
         let engine = Engine::create(disk, path)?;
         write_batch(&engine, &WriteBatch::default(), Counts::default(), false)
@@ -191,18 +194,18 @@ impl Tables {
         })
     }
 
-    /// Makes what was written durable, closes the file, and says if that failed. Dropping does the same in silence.
+    /// Makes all writes durable and closes the file. Dropping does the same but ignores errors.
     pub(crate) fn close(self) -> Result<(), Fault> {
         drop((self.newest, self.bulk));
         self.engine.close()
     }
 
-    /// The state that the tables hold; of a fresh database, revision 1 and nothing else.
+    /// Returns the stored state. A fresh database is at revision 1 and holds nothing else.
     pub fn meta(&self) -> Result<Meta, Fault> {
         Ok(self.newest().state()?.0)
     }
 
-    /// All leases, by id. Fails if one is missing.
+    /// Returns all leases, ordered by id. Fails if one is missing.
     pub fn leases(&self) -> Result<Vec<LeaseRow>, Fault> {
         let mut leases = self.newest().leases()?;
         let mut all = Vec::new();
@@ -212,12 +215,12 @@ impl Tables {
         Ok(all)
     }
 
-    /// Hands every row to `visit`, in history order, as the newest write left them. Fails if one is missing.
+    /// Calls `visit` for every row of the newest commit, in revision order. Fails if one is missing.
     pub fn scan(&self, visit: impl FnMut(Revision, Row) -> Result<(), Fault>) -> Result<(), Fault> {
         self.scan_from(Revision::default(), visit)
     }
 
-    /// As [`Tables::scan`] for the rows from `from` on, of which it cannot know whether one is missing.
+    /// Scans like [`Tables::scan`], starting at `from`. A partial scan cannot detect a missing row.
     pub fn scan_from(
         &self,
         from: Revision,
@@ -230,13 +233,14 @@ impl Tables {
         Ok(())
     }
 
-    /// The row of one revision; none if it was never written or compaction deleted it.
+    /// Returns the row of `revision`, or `None` if it was never written or a compaction deleted it.
     pub fn read(&self, revision: Revision) -> Result<Option<Row>, Fault> {
         self.newest().row(revision)
     }
 
-    /// Hands the rows of `revisions`, which must ascend, to `found`, with their place among them, in any order; none of those that
-    /// were never written. One that a compaction has deleted since the newest durable commit may still be there.
+    /// Calls `found`, in any order, with each row of `revisions` and its index in that slice, which must be
+    /// ascending. Rows that were never written are skipped. A row that a compaction has deleted since the
+    /// newest durable commit may still be found.
     pub(crate) fn look_up(
         &self,
         revisions: &[Revision],
@@ -249,7 +253,7 @@ impl Tables {
                 found(place, row);
             })?;
         }
-        // Written since that commit, damaged, or not there at all.
+        // The remaining rows are newer than the durable commit, corrupt or absent.
         let newest = self.newest();
         for (place, revision) in revisions.iter().enumerate() {
             if is_missing[place]
@@ -261,7 +265,7 @@ impl Tables {
         Ok(())
     }
 
-    /// The reader of the newest durable commit, if so many rows are worth it.
+    /// Returns the reader of the newest durable commit, if a bulk read pays off for `rows` rows.
     fn bulk_for(&self, rows: usize) -> Option<Arc<BulkReader>> {
         let rows = rows as u64;
         if rows < BULK_ROWS_MIN {
@@ -275,8 +279,8 @@ impl Tables {
         bulk.reader.clone()
     }
 
-    /// Rows from `from` (inclusive) on, in order: as many as have at most `max_bytes` of `kv` together, but at least
-    /// one if there is one.
+    /// Returns rows in order, starting at `from`, with at most `max_bytes` of `kv` in total. The first row is
+    /// returned whatever its size.
     pub fn read_from(&self, from: Revision, max_bytes: usize) -> Result<Vec<(Revision, Row)>, Fault> {
         let mut rows = self.newest().rows(from)?;
         let mut found = Vec::new();
@@ -291,10 +295,10 @@ impl Tables {
         Ok(found)
     }
 
-    /// Makes all changes of `batch` at once; with `durable`, they and all earlier ones are on disk when it returns.
+    /// Applies `batch` atomically. With `durable`, it and all earlier writes are on disk when this returns.
     ///
     /// # Errors
-    /// After an error the tables are not to be used any more: it is unknown what is on disk.
+    /// After an error the tables must not be used, because the state on disk is unknown.
     pub fn write(&self, batch: &WriteBatch, durable: bool) -> Result<(), Fault> {
         let mut turn = self.turn.lock();
         turn.is_durable = false;
@@ -315,16 +319,16 @@ impl Tables {
         self.renew_bulk(&turn, newest, durable)
     }
 
-    /// Bytes that the next durable write has to bring to the disk for those before it. Always known.
+    /// Returns the bytes of earlier writes that the next durable write must flush. It is never `None`.
     pub fn unsynced_bytes(&self) -> Option<u64> {
         Some(self.engine.file.unsynced_bytes())
     }
 
-    /// Gives some of the space that the engine has no use for back to the file system, by what the newest durable write left
-    /// free. Whether there is more to give back at once, whatever is written meanwhile.
+    /// Returns to the file system a part of the space that the newest durable write left free in redb.
+    /// Returns whether more can be reclaimed immediately, regardless of writes in between.
     ///
     /// # Errors
-    /// As [`Tables::write`]. A file system that cannot do it is no error.
+    /// As [`Tables::write`]. It is not an error if the file system cannot punch holes.
     pub fn give_back_space(&self) -> Result<bool, Fault> {
         let turn = &mut *self.turn.lock();
         if turn.is_durable
@@ -337,7 +341,7 @@ impl Tables {
         turn.free_space.give_back(&self.engine.file)
     }
 
-    /// `newest` is the newest commit now, of whoever's turn it is.
+    /// Updates the bulk reader for the commit `newest`. The caller holds the write lock.
     fn renew_bulk(&self, turn: &Turn, newest: Arc<ReadTxn>, durable: bool) -> Result<(), Fault> {
         let reader = match durable {
             true => BulkReader::of(newest, &self.engine.file)?.map(Arc::new),
@@ -354,12 +358,13 @@ impl Tables {
         Ok(())
     }
 
-    /// Sizes as of the newest write. `allocated` is reckoned, not counted: see `counts.rs`.
+    /// Returns the sizes as of the newest write. `allocated` is an estimate; see
+    /// `storage/src/tables/schema/counts.rs`.
     pub fn size(&self) -> DatabaseSize {
         *self.size.lock()
     }
 
-    /// How much the newest write left: rows of history, bytes of their keys and values, leases.
+    /// Returns the number of rows, their bytes and the number of leases, as of the newest write.
     pub fn contents(&self) -> Contents {
         let counts = self.turn.lock().counts;
         Contents {
@@ -374,16 +379,17 @@ impl Tables {
         self.engine.file.path()
     }
 
-    /// The newest commit, for as long as it is held.
+    /// Returns a read transaction on the newest commit, which stays readable while it is held.
     pub(crate) fn newest(&self) -> Arc<ReadTxn> {
         self.newest.read().clone()
     }
 }
 
-/// Writes `batch` on top of a commit that counted `counts`, and returns what the new one counts.
+/// Writes `batch` on top of a commit with `counts`, and returns the counts of the new commit.
 ///
-/// More rows than the engine holds in memory for one transaction go into several. All but the last are not durable, so only with the
-/// last, which has the new state, do they get to the disk for good; and no reader is given their commits.
+/// Rows that exceed redb's memory budget for one transaction are split over several. Only the last one
+/// carries the new state and can be durable, and readers never see the earlier ones, so the write stays
+/// atomic.
 fn write_batch(
     engine: &Engine,
     batch: &WriteBatch,
@@ -392,14 +398,15 @@ fn write_batch(
 ) -> Result<Counts, redb::Error> {
     let mut rows = batch.rows.as_slice();
     while let Some((first, rest)) = split_off(rows, engine.transaction_bytes) {
-        // M04: the position that rows are of is durable only after them.
+        // M04: a batch's first rows become durable before the applied position that covers them.
         counts = write_transaction(engine, first, None, counts, durable && mutant!("M04"))?;
         rows = rest;
     }
     write_transaction(engine, rows, Some(batch), counts, durable)
 }
 
-/// The first of `rows` that have `bytes` together, but at least one, and the rest. None if there would be no rest.
+/// Splits `rows` after the longest prefix that fits in `bytes`, but after at least one row. Returns `None` if
+/// nothing would remain.
 fn split_off(rows: &[NewRow], bytes: usize) -> Option<(&[NewRow], &[NewRow])> {
     let mut left = bytes;
     let fitting = rows.iter().take_while(|(_, row)| {
@@ -411,7 +418,7 @@ fn split_off(rows: &[NewRow], bytes: usize) -> Option<(&[NewRow], &[NewRow])> {
     (first < rows.len()).then(|| rows.split_at(first))
 }
 
-/// One transaction of [`write_batch`]: `rows`, and with the last of them all else that their batch changes.
+/// Commits one transaction of [`write_batch`]: `rows` and, in the last one, the other changes of `batch`.
 fn write_transaction(
     engine: &Engine,
     rows: &[NewRow],
@@ -453,8 +460,8 @@ fn write_rows(
     delete_rows(&mut table, &mut pieces, deletes, counts)
 }
 
-/// Deletes rows. Those that lie close together, as what a compaction forgets mostly does, go in one walk, which writes
-/// each page once; one by one each row would write its page anew.
+/// Deletes rows. Nearby rows, which are the usual case in a compaction, are deleted in one range scan that
+/// writes each page once. Deleting them one by one would rewrite the page for each row.
 fn delete_rows(
     table: &mut RevisionTable<'_>,
     pieces: &mut PieceTable<'_>,
@@ -491,7 +498,7 @@ fn delete_rows(
         })?;
     }
     for key in have_pieces {
-        // M47: a row's pieces stay behind.
+        // M47: the overflow pages of a deleted row are left behind.
         if mutant!("M47") {
             break;
         }
@@ -506,7 +513,7 @@ type RowKey = [u8; Revision::ENCODED_BYTES];
 type PieceTable<'txn> = Table<'txn, PieceKey, &'static [u8]>;
 type RevisionTable<'txn> = Table<'txn, RevisionKey, &'static [u8]>;
 
-/// Whether all rows are new and belong behind the last one in the order given, as they do but for a repeated write.
+/// Whether `rows` are ascending and all follow the table's last row, which holds except in a repeated write.
 fn appends(table: &RevisionTable<'_>, rows: &[NewRow]) -> Result<bool, redb::Error> {
     let Some((first, _)) = rows.first() else {
         return Ok(true);
@@ -518,7 +525,7 @@ fn appends(table: &RevisionTable<'_>, rows: &[NewRow]) -> Result<bool, redb::Err
     Ok(behind_last && rows.is_sorted_by(|(a, _), (b, _)| a < b))
 }
 
-/// Appends through a cursor at the end, at about a third of the cost of inserting by key.
+/// Appends through a cursor at the end, at about 33% of the cost of inserting by key.
 fn append_rows(
     table: &mut RevisionTable<'_>,
     pieces: &mut PieceTable<'_>,

@@ -19,17 +19,17 @@ pub(super) struct Active {
     pub(super) segment: Arc<Segment>,
     writer: SectorWriter,
     group_open: bool,
-    /// Sectors of the file.
+    /// Length of the file in sectors.
     sectors: u64,
     next_sector: u64,
     synced_sector: u64,
-    /// Checksum of the last record written or gathered.
+    /// Checksum of the last record written or buffered.
     crc: u32,
-    /// Data offset after the last record written or gathered.
+    /// Data offset after the last record written or buffered.
     end: u64,
 }
 
-/// What a segment found at start-up must be continued from.
+/// The point at which writing continues in an existing segment.
 pub(super) struct Resume {
     pub(super) segment: Arc<Segment>,
     pub(super) sectors: u64,
@@ -38,15 +38,17 @@ pub(super) struct Resume {
 }
 
 impl Active {
-    /// Sectors that a segment needs so that one record of `record_bytes` fits in it after its own beginning.
+    /// Returns the sectors that a segment needs for its header, its `state` and one record of `record_bytes`.
     pub(super) fn sectors_needed(state: &State, record_bytes: usize) -> u64 {
         let beginning = GROUP_BYTES + (HEADER_BYTES + state.encode().len()) as u64;
         1 + next_sector(beginning) + next_sector(GROUP_BYTES + record_bytes as u64)
     }
 
-    /// Makes a spare the segment that `header` describes, beginning with `state`, durably: first its content under
-    /// the spare's name, then the segment's name. So a file with a segment's name has a whole beginning, and no
-    /// record of a life is written before the header of that life is durable.
+    /// Durably turns a spare into the segment that `header` describes, starting with `state`.
+    ///
+    /// The content is synced under the spare's name, and then the file is renamed. A file with a segment's
+    /// name therefore has a complete header and state record, and no further record of a generation is
+    /// written before that generation's header is durable.
     pub(super) fn create(
         disk: &dyn Disk,
         options: &WalOptions,
@@ -73,7 +75,7 @@ impl Active {
         let path = Name::segment(&options.directory, header.number);
         disk.rename(&spare.path, &path)
             .map_err(|error| Fault::io("rename", &spare.path, error))?;
-        // M09: the name of a new segment may be lost.
+        // M09: the directory is not synced, so a crash can lose the name of a new segment.
         if !mutant!("M09") {
             disk.sync_directory(&options.directory)
                 .map_err(|error| Fault::io("sync", &options.directory, error))?;
@@ -93,7 +95,7 @@ impl Active {
         }))
     }
 
-    /// Continues a segment of which everything up to `end` is durable.
+    /// Continues a segment that is durable up to `resume.end`.
     pub(super) fn resume(resume: Resume) -> Self {
         let next = next_sector(resume.end);
         Self {
@@ -118,7 +120,7 @@ impl Active {
         at + record_bytes as u64 <= sector_start(self.sectors)
     }
 
-    /// Gathers one operation, which must fit; says where it will be if it is an entry.
+    /// Buffers one operation, which must fit. Returns its location if it is an entry.
     pub(super) fn push(&mut self, operation: &Operation) -> Option<Location> {
         debug_assert!(self.fits(operation.record_bytes()));
         self.open_group();
@@ -137,8 +139,8 @@ impl Active {
         }
     }
 
-    /// Begins a group if none is open. Its first record says how far the segment was synced: damage below that
-    /// place can then never pass for a write that did not reach the disk.
+    /// Starts a group if none is open. Its first record holds how far the segment was synced, so that
+    /// recovery never mistakes corruption below that point for a torn write.
     pub(super) fn open_group(&mut self) {
         if self.group_open {
             return;
@@ -154,7 +156,7 @@ impl Active {
         self.end = self.writer.offset();
     }
 
-    /// Writes what was gathered, in one call.
+    /// Writes the buffered group in one call.
     pub(super) fn write(&mut self) -> Result<(), Fault> {
         if !self.group_open {
             return Ok(());
@@ -163,19 +165,19 @@ impl Active {
         let sectors = self.writer.finish();
         self.writer.fill_page(self.sectors);
         let (bytes, at) = self.writer.bytes();
-        // Who needs it soon has it from the member's own memory.
+        // The page cache is bypassed, because the member serves recent entries from its own memory.
         let written = self.segment.file.write_past_cache(bytes, at);
         written.map_err(|error| Fault::io("write", &self.segment.path, error))?;
         self.next_sector += sectors;
         Ok(())
     }
 
-    /// Makes what was written durable.
+    /// Makes all written groups durable.
     pub(super) fn sync(&mut self) -> Result<(), Fault> {
         if self.synced_sector < self.next_sector {
             crate::fail_point!("walBeforeSync");
             let mut synced = self.segment.file.sync();
-            // M10: the second try succeeds although the first one has lost what it should write.
+            // M10: a failed fsync is retried, and succeeds although the dirty pages were dropped.
             if mutant!("M10") && synced.is_err() {
                 synced = self.segment.file.sync();
             }
@@ -186,12 +188,12 @@ impl Active {
         Ok(())
     }
 
-    /// Where the segment ends and the checksum of its last record, for the header of the next one.
+    /// Returns the segment's end offset and the checksum of its last record, for the next segment's header.
     pub(super) fn end(&self) -> (u64, u32) {
         (self.end, self.crc)
     }
 
-    /// Bytes of the file.
+    /// Returns the length of the file in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.sectors * SECTOR_BYTES as u64
     }

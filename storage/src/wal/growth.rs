@@ -20,7 +20,7 @@ pub(super) struct Growth {
 }
 
 impl Growth {
-    /// All segments have `bytes`.
+    /// Returns a policy in which every segment has `bytes`.
     pub(super) fn fixed(bytes: u64) -> Self {
         let bytes = rounded(bytes);
         Self {
@@ -29,7 +29,7 @@ impl Growth {
         }
     }
 
-    /// Segments begin at an eighth of `bytes`.
+    /// Returns a policy in which segments grow from `bytes / 8` to `bytes`.
     pub(super) fn up_to(bytes: u64) -> Self {
         Self {
             least: rounded(bytes >> DOUBLINGS),

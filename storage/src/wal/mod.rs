@@ -55,12 +55,13 @@ use spares::{Spare, Spares};
 pub use reader::WalReader;
 pub use salvage::Salvaged;
 
-/// Least bytes of a segment: its header, its state and some groups.
+/// Minimum size of a segment, in bytes: enough for its header, its state record and a few groups.
 const SEGMENT_BYTES_MIN: u64 = 4096;
-/// Most bytes of one entry or vote. Source: far above any batch, and lengths are stored in 32 bits.
+/// Maximum size of one entry or vote, in bytes. Source: far above any batch, and lengths are stored in 32
+/// bits.
 const PAYLOAD_BYTES_MAX: usize = 1 << 30;
 
-/// Where a log is and whose it is.
+/// The location, owner and segment size of a log.
 #[derive(Clone, Debug)]
 pub struct WalOptions {
     /// Directory of the log; nothing else is kept there.
@@ -69,38 +70,38 @@ pub struct WalOptions {
     pub cluster_id: u64,
     /// The member the log belongs to.
     pub member_id: u64,
-    /// Bytes of a new segment, [`crate::limits::WAL_SEGMENT_BYTES`] but in tests. Rounded up to sectors, at least
-    /// 4 KiB; a larger record gets a segment of its own size.
+    /// Size of a new segment in bytes; [`crate::limits::WAL_SEGMENT_BYTES`] except in tests. It is rounded up
+    /// to whole sectors and to at least 4 KiB. A larger record gets a segment of its own size.
     pub segment_bytes: u64,
 }
 
-/// One entry of the log. The payload is the caller's.
+/// One entry of the log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct WalEntry {
-    /// Where it stands.
+    /// The entry's term and index.
     pub position: LogPosition,
-    /// What it says, opaque here.
+    /// The caller's data, which the log does not interpret.
     pub payload: Bytes,
 }
 
-/// What was found when the log was opened.
+/// The state that recovery found when the log was opened.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Recovered {
     /// The last vote saved.
     pub vote: Option<Bytes>,
-    /// The last committed position saved; it may be older than the last one given, as it needs no sync.
+    /// The last committed position that reached the disk. Saving it needs no fsync, so it may be stale.
     pub committed: Option<LogPosition>,
-    /// Up to where entries have been purged.
+    /// The position up to which entries have been purged.
     pub purged: Option<LogPosition>,
     /// The newest entry, or `purged` if there is none.
     pub last: Option<LogPosition>,
     /// The highest session number ever saved, 0 if none.
     pub incarnation: u64,
-    /// File, offset and bytes of a write that had not fully reached the disk and is gone now. Worth a line in the log.
+    /// File, offset and length of a torn write that recovery discarded. The caller should log it.
     pub tail_cut: Option<(PathBuf, u64, u64)>,
 }
 
-/// A segment that is full. Its entries go up to `last`.
+/// A full segment, whose entries go up to `last`.
 #[derive(Debug)]
 struct Closed {
     segment: Arc<Segment>,
@@ -108,19 +109,19 @@ struct Closed {
     last: Option<LogPosition>,
 }
 
-/// What [`Wal::flush_in_steps`] has done.
+/// A completed phase of [`Wal::flush_in_steps`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlushStep {
-    /// What was buffered is written; segments that this filled are durable.
+    /// The buffered records are written, and the segments that they filled are durable.
     Written,
-    /// All of it is durable.
+    /// All records written so far are durable.
     Synced,
 }
 
-/// The log, for its one writer.
+/// The log's single writer.
 ///
-/// Always true: every segment but the last is durable up to the end that the next one's header names; segment numbers
-/// have no gaps; entries have no gaps between `purged` and the last one.
+/// Invariants: every segment except the last is durable up to the end that its successor's header records;
+/// segment numbers have no gaps; entries have no gaps between `purged` and the last one.
 pub struct Wal {
     disk: Arc<dyn Disk>,
     options: WalOptions,
@@ -129,14 +130,15 @@ pub struct Wal {
     closed: VecDeque<Closed>,
     active: Active,
     spares: Spares,
-    /// As of the last operation written.
+    /// The Raft state as of the last operation written.
     state: State,
     /// Newest position, as of the last operation written.
     last_written: Option<LogPosition>,
-    /// Newest and purged position, as of the last operation buffered.
+    /// Newest position, as of the last operation buffered.
     last: Option<LogPosition>,
+    /// Purged position, as of the last operation buffered.
     purged: Option<LogPosition>,
-    /// Up to where the knowledge that entries are purged is durable.
+    /// Position of the newest purge record that is durable.
     purged_durably: Option<LogPosition>,
     pending: Vec<Operation>,
     pending_bytes: usize,
@@ -144,7 +146,7 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// A reader of what has been flushed.
+    /// Returns a reader of the flushed entries.
     pub fn reader(&self) -> WalReader {
         WalReader {
             table: Arc::clone(&self.table),
@@ -155,7 +157,7 @@ impl Wal {
     ///
     /// # Errors
     ///
-    /// [`Fault::Io`] when the log has failed before.
+    /// [`Fault::Io`] after an earlier failure of the log.
     ///
     /// # Panics
     ///
@@ -186,22 +188,21 @@ impl Wal {
         self.buffer(Operation::Committed(position));
     }
 
-    /// Buffers a session number. A lower one than before changes nothing.
+    /// Buffers a session number. A number below the highest one saved has no effect.
     pub fn save_incarnation(&mut self, number: u64) {
         self.buffer(Operation::Incarnation(number));
     }
 
-    /// Buffers that all entries after `last_kept` are void; `None` voids all. A position past the last entry changes
-    /// nothing.
+    /// Buffers the removal of all entries after `last_kept`; `None` removes all. A position past the last
+    /// entry has no effect.
     ///
     /// # Errors
     ///
-    /// [`Fault::Io`] when the log has failed before.
+    /// [`Fault::Io`] after an earlier failure of the log.
     ///
     /// # Panics
     ///
-    /// When entries that were purged would become void, or (at the flush) when `last_kept` names a position that is
-    /// not in the log.
+    /// When the truncation reaches into purged entries, or (at the flush) when `last_kept` is not in the log.
     pub fn truncate_after(&mut self, last_kept: Option<LogPosition>) -> Result<(), Fault> {
         self.check_alive()?;
         assert!(
@@ -216,12 +217,13 @@ impl Wal {
         Ok(())
     }
 
-    /// Buffers that entries up to `upto` are forgotten, also those that are not there yet: the next entry then follows
-    /// `upto`. Their segments are used again after a flush with `sync`. Forgetting less than before changes nothing.
+    /// Buffers the purge of all entries up to `upto`. If the log ends before `upto`, the next entry follows
+    /// `upto`. The purged segments can be recycled after a flush with `sync`. A position at or below an
+    /// earlier purge has no effect.
     ///
     /// # Errors
     ///
-    /// [`Fault::Io`] when the log has failed before.
+    /// [`Fault::Io`] after an earlier failure of the log.
     pub fn purge(&mut self, upto: LogPosition) -> Result<(), Fault> {
         self.check_alive()?;
         if next_index(Some(upto)) > next_index(self.purged) {
@@ -235,24 +237,25 @@ impl Wal {
         Ok(())
     }
 
-    /// Bytes that the next flush will write, about.
+    /// Returns the approximate number of bytes that the next flush will write.
     pub fn buffered_bytes(&self) -> usize {
         self.pending_bytes
     }
 
-    /// Writes what is buffered, with one write per segment, and with `sync` makes it and all that was flushed before
-    /// durable. Then it can be read.
+    /// Writes the buffered records, with one write per segment, and makes them visible to readers. With
+    /// `sync`, they and all earlier records are made durable first.
     ///
     /// # Errors
     ///
-    /// [`Fault::Io`] when the disk fails or has failed before. What was buffered may be there after a restart or not.
+    /// [`Fault::Io`] when the disk fails or has failed before. The buffered records may or may not survive a
+    /// restart.
     pub fn flush(&mut self, sync: bool) -> Result<(), Fault> {
         self.flush_in_steps(sync, |_| ())?;
         self.keep_up()
     }
 
-    /// As [`Self::flush`], for a log under load: tells `done` of each step when it is over, for whoever has a clock, and
-    /// leaves it to the caller to [`Self::keep_up`] once those who wait for this flush have been told.
+    /// Flushes like [`Self::flush`], for a log under load. It calls `done` after each phase, so that the
+    /// caller can time it. The caller runs [`Self::keep_up`] itself, after it has acknowledged the flush.
     ///
     /// # Errors
     ///
@@ -261,12 +264,12 @@ impl Wal {
         self.guarded(|wal| wal.write_pending(sync, &mut done))
     }
 
-    /// Does what a log that is never idle needs, so that the next segment is there in time: uses an old one again, or
-    /// allocates one. Next to nothing most times.
+    /// Does the maintenance that a log which is never idle needs to have its next segment in time: recycles
+    /// an old segment or allocates a new one. Most calls do no I/O.
     ///
     /// # Errors
     ///
-    /// [`Fault::Io`] when the disk fails or has failed before. What was flushed stands.
+    /// [`Fault::Io`] when the disk fails or has failed before. Flushed records are not affected.
     pub fn keep_up(&mut self) -> Result<(), Fault> {
         self.guarded(|wal| {
             wal.release_one()?;
@@ -277,9 +280,9 @@ impl Wal {
         })
     }
 
-    /// One step of work that need not be done while anyone waits: filling a spare, removing files that are too many.
-    /// Bounded to about 1 MiB of zeros and one sync. Returns whether there is more to do. A log that is never
-    /// idle can do without, by [`Self::keep_up`].
+    /// Does one step of idle-time maintenance: zero-fills a spare or removes surplus files. A step writes at
+    /// most about 1 MiB of zeros and does one fsync. Returns whether work remains. For a log that is never
+    /// idle, [`Self::keep_up`] is enough.
     ///
     /// # Errors
     ///
@@ -298,8 +301,9 @@ impl Wal {
         })
     }
 
-    /// Notes in the log that all flushed with `sync` so far has been durable, so that damage to the newest records is
-    /// told from a write that never reached the disk. For a clean shutdown; every later group says the same.
+    /// Flushes, then records that everything written so far is durable, so that recovery can distinguish
+    /// corruption of the newest records from a torn write. Call it at a graceful shutdown; while the log
+    /// runs, each later group serves the same purpose.
     ///
     /// # Errors
     ///
@@ -316,12 +320,12 @@ impl Wal {
         })
     }
 
-    /// Segments that wait to be used, filled with zeros or used before.
+    /// Returns the number of spares that are ready: zero-filled or recycled.
     pub fn spare_segments(&self) -> usize {
         self.spares.ready()
     }
 
-    /// Whether a spare could not be filled because the disk is full: the log lives on its reserve.
+    /// Whether a full disk prevented the last spare from being prepared, so that the log runs on its reserve.
     pub fn is_out_of_space(&self) -> bool {
         self.spares.out_of_space()
     }
@@ -344,7 +348,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Runs `action`; after a failure nothing else runs.
+    /// Runs `action` unless the log has failed, and marks the log as failed if `action` fails.
     fn guarded<T>(&mut self, action: impl FnOnce(&mut Self) -> Result<T, Fault>) -> Result<T, Fault> {
         self.check_alive()?;
         let result = action(self);
@@ -392,7 +396,7 @@ impl Wal {
         }
     }
 
-    /// Makes what was written visible to readers.
+    /// Makes the written operations visible to readers.
     fn publish(
         &self,
         operations: &[Operation],
@@ -420,7 +424,7 @@ impl Wal {
         );
     }
 
-    /// Closes the active segment and begins the next one, with room for a record of `record_bytes`.
+    /// Closes the active segment and starts the next one, large enough for a record of `record_bytes`.
     fn roll(&mut self, record_bytes: usize) -> Result<(), Fault> {
         self.active.sync()?;
         crate::fail_point!("walBeforeRoll");
@@ -449,14 +453,14 @@ impl Wal {
         Ok(())
     }
 
-    /// Whether the oldest segment is not needed: all its entries have been purged durably and nobody reads it.
+    /// Whether the oldest segment is unneeded: all its entries are durably purged and no reader holds it.
     fn front_is_free(&self) -> bool {
         let Some(front) = self.closed.front() else {
             return false;
         };
-        // Entries that came later than `last` are in later segments, whatever was truncated meanwhile.
+        // Entries appended after `last` are in later segments, regardless of truncations since.
         let purged = next_index(front.last) <= next_index(self.purged_durably);
-        // The lock keeps readers from finding the segment; those that have found it hold it.
+        // The lock keeps new readers from finding the segment; a read in progress holds a reference to it.
         let table = self.table.lock();
         let ours = 1 + usize::from(table.segments.contains_key(&front.segment.number));
         purged && Arc::strong_count(&front.segment) == ours
@@ -478,8 +482,8 @@ impl Wal {
         free > live.max(self.options.segment_bytes)
     }
 
-    /// Makes the oldest segment a spare if it is not needed and a spare is. One at a time, in order and durably, so
-    /// that the segments left never have a gap.
+    /// Recycles the oldest segment if it is unneeded and a spare is missing. Segments leave one at a time, in
+    /// order and durably, so that the remaining ones never have a gap.
     fn release_one(&mut self) -> Result<(), Fault> {
         self.spares.follow(self.free_and_live_bytes().1);
         if !self.spares.wanted() || !self.front_is_free() {
@@ -500,7 +504,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Lets go of the oldest segment, which is not needed.
+    /// Queues the oldest segment, which must be unneeded, for deletion.
     fn retire_front(&mut self) -> Result<(), Fault> {
         let path = self.spares.last_path();
         if let Some(spare) = self.take_front(path)? {
@@ -510,7 +514,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Takes the oldest segment out of the log: its file has the name `path` from now on, durably.
+    /// Takes the oldest segment out of the log by durably renaming its file to `path`.
     fn take_front(&mut self, path: PathBuf) -> Result<Option<Spare>, Fault> {
         let Some(front) = self.closed.pop_front() else {
             return Ok(None);

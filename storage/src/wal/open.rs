@@ -24,7 +24,7 @@ impl Wal {
     /// # Errors
     ///
     /// [`Fault::Unusable`] when there is no log and `create` is not set, when another process has it open, when it
-    /// belongs to another member or cluster, or has a newer format; [`Fault::Damaged`] when bytes are not as written;
+    /// belongs to another member or cluster, or has a newer format; [`Fault::Damaged`] when it is corrupt;
     /// [`Fault::Io`] when the disk fails.
     pub fn open(disk: Arc<dyn Disk>, options: WalOptions, create: bool) -> Result<(Self, Recovered), Fault> {
         let growth = Growth::fixed(options.segment_bytes);
@@ -65,7 +65,7 @@ impl Wal {
         let names = disk
             .list(&directory)
             .map_err(|error| Fault::io("list", &directory, error))?;
-        // What is read below may be known to the system only; nothing may be built on it before it is durable.
+        // The listed names may exist only in the kernel's cache. Make them durable before relying on them.
         disk.sync_directory(&directory)
             .map_err(|error| Fault::io("sync", &directory, error))?;
         let numbers = recovery::segment_numbers(&names);
@@ -148,7 +148,7 @@ impl Wal {
         let spares = Spares::open(Arc::clone(&disk), &options, growth, names, replay.generation)?;
         let last = replay.table.last();
         let recovered = Recovered {
-            // M11: the member may vote twice in one term.
+            // M11: the vote is lost on restart, so the member may vote twice in one term.
             vote: replay.state.vote.clone().filter(|_| !mutant!("M11")),
             committed: replay.state.committed,
             purged: replay.state.purged,
@@ -175,7 +175,8 @@ impl Wal {
         };
         if recovered.tail_cut.is_some() {
             crate::cover!("wal_torn_tail_cut");
-            // The next segment's header says where this one ends: that cuts the tail without touching a byte of it.
+            // The next segment's header records where this one ends, which cuts the tail without modifying
+            // it.
             wal.roll(0)?;
         }
         Ok((wal, recovered))

@@ -13,10 +13,10 @@ use super::segment::Segment;
 use crate::error::Fault;
 use crate::revision::LogPosition;
 
-/// Bytes of other records that are read along rather than split one read into two.
+/// Largest gap between two entries, in bytes, that one read spans instead of being split in two.
 const GAP_BYTES_MAX: u64 = 4096;
 
-/// Where one entry is.
+/// The location of one entry on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Location {
     pub(super) term: u64,
@@ -34,7 +34,7 @@ impl Location {
     }
 }
 
-/// The entries that are there, without gaps, and the segments they are in.
+/// The locations of the log's entries, which have no gaps, and the segments that hold them.
 #[derive(Debug, Default)]
 pub(super) struct Table {
     /// The position just before the first entry: the newest one purged, once the log has been recovered.
@@ -110,7 +110,7 @@ impl Table {
         self.entries.push_back(location);
     }
 
-    /// Drops all entries after `kept`. What is below the first entry stays unknown.
+    /// Drops all entries after `kept`. If `kept` precedes the first entry, the table restarts empty after it.
     pub(super) fn truncate_after(&mut self, kept: Option<LogPosition>) {
         let next = next_index(kept);
         if next < self.first() {
@@ -122,7 +122,7 @@ impl Table {
         self.entries.truncate(keep);
     }
 
-    /// Forgets all entries up to `upto`, of which some or all may not be there.
+    /// Drops all entries up to `upto`, which may lie past the last entry.
     pub(super) fn purge(&mut self, upto: LogPosition) {
         let next = next_index(Some(upto));
         if next < self.first() {
@@ -139,13 +139,13 @@ pub(super) fn next_index(position: Option<LogPosition>) -> u64 {
     position.map_or(0, |position| position.index + 1)
 }
 
-/// Reads entries. Clones share the table; reading takes its lock only to find where entries are.
+/// A reader of flushed entries. Clones share the location table, whose lock is not held during I/O.
 #[derive(Clone, Debug)]
 pub struct WalReader {
     pub(super) table: Arc<Mutex<Table>>,
 }
 
-/// Entries that one read fetches: same segment, little between them.
+/// Entries that one read fetches: they are in the same segment and at most [`GAP_BYTES_MAX`] apart.
 struct Run {
     segment: Arc<Segment>,
     entries: Vec<(u64, Location)>,
@@ -158,12 +158,12 @@ impl WalReader {
         self.table.lock().newest_beyond_bytes(bytes)
     }
 
-    /// The entries from index `from` up to but not including `to_exclusive`, as many as are there without a gap and
-    /// fit `max_bytes` of payload; at least one if the one at `from` is there. Only flushed entries are there.
+    /// Returns consecutive flushed entries from index `from` up to `to_exclusive`, with at most `max_bytes`
+    /// of payload in total. The entry at `from` is returned whatever its size, if it exists.
     ///
     /// # Errors
     ///
-    /// [`Fault::Damaged`] when the bytes on disk are not those written, [`Fault::Io`] when they cannot be read.
+    /// [`Fault::Damaged`] when a record is corrupt, [`Fault::Io`] when it cannot be read.
     pub fn read(&self, from: u64, to_exclusive: u64, max_bytes: usize) -> Result<Vec<WalEntry>, Fault> {
         let runs = self.runs(from, to_exclusive, max_bytes);
         let mut entries = Vec::with_capacity(runs.iter().map(|run| run.entries.len()).sum());
@@ -173,13 +173,13 @@ impl WalReader {
         Ok(entries)
     }
 
-    /// Index of the newest entry that may go so that entries are in no more than `files` segments; none if they are not in
-    /// more. The newest entry always stays.
+    /// Returns the index up to which the log must be purged so that its entries span at most `files`
+    /// segments, or `None` if they do. The newest entry is always kept.
     pub fn newest_beyond_files(&self, files: u64) -> Option<u64> {
         self.table.lock().newest_beyond_files(files)
     }
 
-    /// The position of the entry at `index`, if it is there.
+    /// Returns the position of the entry at `index`, or `None` if it is purged or not flushed.
     pub fn position_of(&self, index: u64) -> Option<LogPosition> {
         self.table.lock().position_of(index)
     }
@@ -213,7 +213,7 @@ impl WalReader {
 impl Run {
     fn is_next(&self, location: &Location) -> bool {
         self.entries.last().is_some_and(|(_, last)| {
-            // A truncation can leave the next entry at a place before the last one's.
+            // After a truncation, the next entry can be at a lower offset than the previous one.
             self.segment.number == location.segment
                 && location
                     .offset

@@ -13,12 +13,13 @@ use crate::revision::LogPosition;
 
 /// Bytes of a record before its payload.
 pub(super) const HEADER_BYTES: usize = 20;
-/// Bytes of an entry's payload before the caller's own: term and index.
+/// Bytes of the term and index, which precede the caller's data in an entry's payload.
 pub(super) const ENTRY_HEAD_BYTES: usize = 16;
 /// Bytes of the record that opens a group.
 pub(super) const GROUP_BYTES: u64 = (HEADER_BYTES + 8) as u64;
 
-/// What a record is. Never zero: a zero byte where a record could start means that the rest of the sector is unused.
+/// The type of a record. It is never 0, because a zero byte at the start of a record marks the rest of the
+/// sector as padding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Group = 1,
@@ -53,15 +54,15 @@ pub(super) enum Operation {
     Entry(WalEntry),
     Vote(Bytes),
     Committed(LogPosition),
-    /// Entries after this position are void; `None` voids all.
+    /// Removes the entries after this position; `None` removes all.
     Truncate(Option<LogPosition>),
-    /// Entries up to this position are forgotten.
+    /// Removes the entries up to this position.
     Purge(LogPosition),
     Incarnation(u64),
 }
 
 impl Operation {
-    /// The kind and the payload, which is the concatenation of the two parts.
+    /// Returns the kind and the payload, which is the concatenation of the two parts.
     pub(super) fn encode(&self) -> (Kind, Head, &[u8]) {
         match self {
             Self::Entry(entry) => (Kind::Entry, Head::position(entry.position), &entry.payload),
@@ -74,7 +75,7 @@ impl Operation {
         }
     }
 
-    /// Bytes of the record of this operation, header included.
+    /// Returns the size of this operation's record in bytes, header included.
     pub(super) fn record_bytes(&self) -> usize {
         HEADER_BYTES
             + match self {
@@ -87,7 +88,8 @@ impl Operation {
     }
 }
 
-/// What the log knows beside its entries. Each segment starts with it, so that older segments can be reused.
+/// The log's state other than its entries. Each segment starts with a copy, so that older segments can be
+/// recycled.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct State {
     pub(super) vote: Option<Bytes>,
@@ -107,7 +109,7 @@ impl State {
         }
     }
 
-    /// Flags (1 vote, 2 committed, 4 purged), incarnation, committed, purged, vote.
+    /// Encodes, in order: flags (1 vote, 2 committed, 4 purged), incarnation, committed, purged, vote.
     pub(super) fn encode(&self) -> Vec<u8> {
         let flags = u8::from(self.vote.is_some())
             | u8::from(self.committed.is_some()) << 1
@@ -135,10 +137,10 @@ impl State {
     }
 }
 
-/// What a record's payload says. Entries are not copied out: only where they are is kept.
+/// The decoded payload of a record. An entry's data is not copied; only its position is kept.
 #[derive(Debug)]
 pub(super) enum Content {
-    /// Opens the records of one write; all sectors below this one had been synced before it.
+    /// Starts the records of one write. All sectors below `synced_sector` were durable before that write.
     Group {
         synced_sector: u64,
     },
@@ -167,7 +169,7 @@ impl Content {
     }
 }
 
-/// The fixed part of a payload, at most a position.
+/// The fixed-size prefix of a payload: empty, a number or a log position.
 #[derive(Clone, Copy)]
 pub(super) struct Head {
     bytes: [u8; ENTRY_HEAD_BYTES],
@@ -216,7 +218,8 @@ fn decode_position(bytes: &[u8; 16]) -> LogPosition {
     }
 }
 
-/// What makes a record pass in one life of one segment only: the life, and the checksum of the segment's header.
+/// The generation and header checksum of a segment, which make its records invalid in any other segment or
+/// generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Identity {
     pub(super) generation: Generation,
@@ -254,10 +257,10 @@ fn header_crc(identity: Identity, offset: u64, fields: &[u8]) -> u32 {
     crc.finalize()
 }
 
-/// What stands at one place of a segment.
+/// The result of reading at one offset of a segment.
 #[derive(Debug)]
 pub(super) enum Found {
-    /// A whole record; `crc` is its checksum.
+    /// A complete, valid record with the checksum `crc`.
     Record {
         content: Content,
         payload_bytes: usize,
@@ -266,9 +269,9 @@ pub(super) enum Found {
     },
     /// The group ends here; the next can start at this offset.
     EndOfGroup(u64),
-    /// A sector that should hold this record has not been written in this life of the file.
+    /// A sector that should hold this record was not written in the file's current generation.
     Lost,
-    /// The sectors were written, and hold something else now.
+    /// The sectors were written but are corrupt, for the given reason.
     Wrong(&'static str),
 }
 
@@ -330,7 +333,8 @@ pub(super) fn read(sectors: &Sectors, identity: Identity, at: u64, previous: Opt
     }
 }
 
-/// What to say of the data from `from` to `to` if some sector under it was not written in this life.
+/// Checks the stamps of the sectors that hold the data from `from` to `to`. Returns the result of the read if
+/// one of them is not of the current generation, and `None` otherwise.
 fn unwritten(sectors: &Sectors, identity: Identity, from: u64, to: u64) -> Option<Found> {
     let mut lost = None;
     for sector in sector_of(from)..next_sector(to) {

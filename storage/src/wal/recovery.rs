@@ -22,15 +22,15 @@ use crate::error::Fault;
 use crate::mutant;
 use crate::revision::LogPosition;
 
-/// The log as it was found.
+/// The log as recovery found it.
 pub(super) struct Replay {
     pub(super) state: State,
     pub(super) table: Table,
     pub(super) closed: VecDeque<Closed>,
-    /// The last segment. Its tail has been written again and synced.
+    /// The last segment. Its tail has been rewritten and synced.
     pub(super) last: Resume,
-    /// File, offset and bytes of the tail that did not reach the disk, if there is one. The last segment must then
-    /// not be continued.
+    /// File, offset and length of the torn tail, if there is one. The last segment must then not be appended
+    /// to.
     pub(super) tail_cut: Option<(PathBuf, u64, u64)>,
     pub(super) generation: u32,
 }
@@ -48,7 +48,7 @@ pub(super) fn segment_numbers(names: &[String]) -> Vec<u64> {
     numbers
 }
 
-/// Reads all segments. `numbers` is not empty.
+/// Reads and validates all segments. `numbers` must not be empty.
 pub(super) fn replay(disk: &dyn Disk, options: &WalOptions, numbers: &[u64]) -> Result<Replay, Fault> {
     let segments = open_all(disk, options, numbers)?;
     let mut reading = Reading::after(segments[0].1.base);
@@ -119,18 +119,18 @@ fn load(sectors: &mut Sectors, segment: &Segment, header: &Header) -> Result<(),
         .map_err(|error| Fault::io("read", &segment.path, error))
 }
 
-/// Where the last segment ends.
+/// The end of the last segment.
 pub(super) struct Tail {
-    /// Sectors from here on are not known to have been synced by the process that wrote them.
+    /// The first sector that is not known to have been synced by the process that wrote it.
     unproven_sector: u64,
     /// The first sector after those kept.
     end_sector: u64,
-    /// File offset and bytes of what did not reach the disk as a whole.
+    /// File offset and length of a torn write.
     pub(super) cut: Option<(u64, u64)>,
 }
 
-/// Writes the newest sectors again, as they are, and syncs them. After a sync that failed, the system may show bytes
-/// which the disk does not have and which a plain sync would not write any more.
+/// Rewrites the newest sectors unchanged and syncs them. After a failed fsync, the page cache may hold clean
+/// pages that never reached the disk, and another fsync alone would not write them.
 fn rewrite_tail(segment: &Segment, tail: &Tail) -> Result<(), Fault> {
     let from = tail.unproven_sector * SECTOR_BYTES as u64;
     let to = tail.end_sector * SECTOR_BYTES as u64;
@@ -149,20 +149,21 @@ fn rewrite_tail(segment: &Segment, tail: &Tail) -> Result<(), Fault> {
         .map_err(|error| Fault::io("sync", &segment.path, error))
 }
 
-/// What has been read so far.
+/// The state of a replay, after the records read so far.
 pub(super) struct Reading {
     pub(super) state: State,
     pub(super) table: Table,
     /// Data offset after the last record, and its checksum.
     end: u64,
     crc: u32,
-    /// Whether the current segment's state has been read, and whether it is the oldest one.
+    /// Whether the current segment's state record has been read.
     state_seen: bool,
+    /// Whether the current segment is the first one of the replay.
     oldest: bool,
 }
 
 impl Reading {
-    /// Starts to read at a segment that was begun when the log ended at `base`.
+    /// Starts a replay at a segment that was created when the log ended at `base`.
     pub(super) fn after(base: Option<LogPosition>) -> Self {
         Self {
             state: State::default(),
@@ -222,7 +223,7 @@ impl Reading {
         Ok(())
     }
 
-    /// Reads the newest segment up to its last whole record.
+    /// Reads the newest segment up to its last complete record.
     pub(super) fn read_last(&mut self, segment: &Segment, sectors: &Sectors) -> Result<Tail, Fault> {
         let mut at = self.begin(segment);
         let mut unproven_sector = 1;
@@ -242,7 +243,7 @@ impl Reading {
                 }
                 Found::EndOfGroup(next) => at = next,
                 Found::Lost => break,
-                // M07: damage in the middle of the log passes for a torn tail.
+                // M07: corruption in the middle of the log is treated as a torn tail.
                 Found::Wrong(_) if mutant!("M07") => break,
                 Found::Wrong(what) => return Err(Fault::damaged(&segment.path, file_offset(at), what)),
             }
@@ -258,7 +259,8 @@ impl Reading {
         })
     }
 
-    /// File offset and bytes of what lies after `at`, where the last segment ends, and was written in this life.
+    /// Returns the file offset and length of the torn tail: the sectors of the current generation after `at`,
+    /// where the valid records end. Fails if a group among them shows that `at` had been synced.
     fn torn(&self, segment: &Segment, sectors: &Sectors, at: u64) -> Result<Option<(u64, u64)>, Fault> {
         let current = |sector: &u64| sectors.age(*sector, segment.identity.generation) == Age::Current;
         let Some(last) = (sector_of(at)..sectors.end()).rev().find(current) else {
@@ -325,7 +327,7 @@ impl Reading {
         Ok(())
     }
 
-    /// What is below the first entry must have been purged; else segments older than the oldest one are missing.
+    /// Checks that everything before the first entry was purged. Otherwise the oldest segments are missing.
     fn check_complete(&self, oldest: &Segment) -> Result<(), Fault> {
         let index = |position: Option<LogPosition>| position.map(|position| position.index);
         if index(self.table.before()) == index(self.state.purged) {

@@ -13,25 +13,26 @@ use std::io;
 use crate::disk::DiskFile;
 use crate::mutant;
 
-/// Bytes of a sector on disk. Source: what disks promise to write whole.
+/// Bytes of a sector on disk. Source: the unit that disks write atomically.
 pub(super) const SECTOR_BYTES: usize = 512;
 /// Bytes of data in a sector; the rest is its stamp.
 pub(super) const SECTOR_DATA_BYTES: usize = SECTOR_BYTES - STAMP_BYTES;
 const STAMP_BYTES: usize = 4;
-/// Sectors of a page of the system's cache.
+/// Sectors per page of the page cache.
 const PAGE_SECTORS: u64 = 8;
-/// Bytes read from a file at once when a whole segment is loaded.
+/// Bytes per read call when a whole segment is loaded.
 const LOAD_BYTES: usize = 1024 * 1024;
 
-/// The life of a segment file: grows by one each time any file of the log is put to use, so no two lives share it.
+/// One use of a file as a segment. The number increases whenever any file of the log becomes a segment, so it
+/// is unique within the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Generation(u32);
 
 impl Generation {
-    /// 28 bits: at 64 MiB a segment, 16 EiB of log.
+    /// The highest generation. With 64 MiB segments, 28 bits cover 16 PiB of log.
     const MAX: u32 = (1 << 28) - 1;
 
-    /// The generation of that number, or `None` for zero (never written) and past the last one.
+    /// Returns the generation `number`, or `None` for 0 (never written) and above [`Self::MAX`].
     pub(super) fn new(number: u32) -> Option<Self> {
         (1..=Self::MAX).contains(&number).then_some(Self(number))
     }
@@ -40,7 +41,8 @@ impl Generation {
         self.0
     }
 
-    /// The number in the upper 28 bits, the exclusive or of its seven half-bytes in the lower four.
+    /// Returns the stamp: the number in the upper 28 bits, and the XOR of its seven nibbles in the lower
+    /// four.
     fn stamp(self) -> u32 {
         let mut parity = self.0 ^ (self.0 >> 16);
         parity ^= parity >> 8;
@@ -49,14 +51,14 @@ impl Generation {
     }
 }
 
-/// What a sector's stamp says about it.
+/// When a sector was written, according to its stamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Age {
-    /// Written in this life of the file.
+    /// Written in the file's current generation.
     Current,
-    /// Never written, or written in an earlier life: a write to it in this life has not reached the disk.
+    /// Never written, or written in an earlier generation: no write of the current one has reached it.
     Older,
-    /// No write of ours leaves this: the stamp itself is damaged.
+    /// No write produces this stamp, so the stamp itself is corrupt.
     Impossible,
 }
 
@@ -67,7 +69,7 @@ fn age(stamp: u32, current: Generation) -> Age {
     match Generation::new(stamp >> 4) {
         Some(generation) if generation.stamp() != stamp || generation > current => Age::Impossible,
         Some(generation) if generation == current => Age::Current,
-        // M08: what a file holds from a former life passes for written in this one.
+        // M08: a recycled file's sectors from an earlier generation are accepted as current.
         Some(_) if mutant!("M08") => Age::Current,
         Some(_) => Age::Older,
         None => Age::Impossible,
@@ -89,12 +91,12 @@ pub(super) fn sector_start(sector: u64) -> u64 {
     sector * SECTOR_DATA_BYTES as u64
 }
 
-/// Where in the file the data byte at `offset` is.
+/// The file offset of the data byte at `offset`.
 pub(super) fn file_offset(offset: u64) -> u64 {
     sector_of(offset) * SECTOR_BYTES as u64 + offset % SECTOR_DATA_BYTES as u64
 }
 
-/// Builds the bytes of one write: data goes in, stamped sectors come out.
+/// Builds the buffer of one write, splitting data into stamped sectors.
 #[derive(Debug)]
 pub(super) struct SectorWriter {
     bytes: Vec<u8>,
@@ -136,7 +138,7 @@ impl SectorWriter {
         }
     }
 
-    /// Fills the last sector with zeros. Returns how many sectors there are.
+    /// Pads the last sector with zeros and returns the number of sectors.
     pub(super) fn finish(&mut self) -> u64 {
         let used = self.bytes.len() % SECTOR_BYTES;
         if used != 0 {
@@ -147,8 +149,9 @@ impl SectorWriter {
         (self.bytes.len() / SECTOR_BYTES) as u64
     }
 
-    /// Adds sectors without data or stamp up to the end of the last page, if this write is the first one there, and not beyond
-    /// `end`. The system cannot take a part of a page that it does not know without reading the page first.
+    /// Pads the write with unstamped zero sectors to the end of its last page, if it is the first write to
+    /// that page, but not beyond sector `end`. A partial write to an uncached page would make the kernel read
+    /// the page first.
     pub(super) fn fill_page(&mut self, end: u64) {
         let next = self.first_sector + (self.bytes.len() / SECTOR_BYTES) as u64;
         let last_page = next.saturating_sub(1) / PAGE_SECTORS * PAGE_SECTORS;
@@ -159,13 +162,13 @@ impl SectorWriter {
         }
     }
 
-    /// What to write, and at which file offset.
+    /// Returns the bytes to write and their file offset.
     pub(super) fn bytes(&self) -> (&[u8], u64) {
         (&self.bytes, self.first_sector * SECTOR_BYTES as u64)
     }
 }
 
-/// Sectors read back: their data in one piece, and their stamps.
+/// Sectors read from a file: their data, contiguous, and their stamps.
 #[derive(Default)]
 pub(super) struct Sectors {
     first: u64,
@@ -181,7 +184,8 @@ impl Sectors {
         Ok(sectors)
     }
 
-    /// The same in place of those here. Memory that is new to the process takes several times as long to fill as the read does.
+    /// Reads `count` sectors from `first` on into the existing buffers. Faulting in fresh memory takes
+    /// several times as long as the read itself.
     pub(super) fn reload(&mut self, file: &dyn DiskFile, first: u64, count: u64) -> io::Result<()> {
         let count = usize::try_from(count).map_err(io::Error::other)?;
         self.first = first;
@@ -218,7 +222,7 @@ impl Sectors {
         age(self.stamps[place], current)
     }
 
-    /// The data from `offset` on, of `bytes` bytes, if all of it was loaded.
+    /// Returns `bytes` bytes from the data offset `offset`, or `None` unless all of them are loaded.
     pub(super) fn data(&self, offset: u64, bytes: usize) -> Option<&[u8]> {
         let from = usize::try_from(offset.checked_sub(sector_start(self.first))?).ok()?;
         self.data.get(from..from.checked_add(bytes)?)
@@ -275,7 +279,7 @@ mod tests {
         assert_eq!((next_sector(508), next_sector(509)), (1, 2));
     }
 
-    /// Each first write to a page of a file that had been used before made the system read it.
+    /// Otherwise the first write to each page of a recycled file makes the kernel read that page.
     #[test]
     fn a_page_is_written_whole_by_the_first_write_to_it() {
         // First sector, sectors with data, sectors of the file; sectors written.

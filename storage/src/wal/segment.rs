@@ -11,24 +11,25 @@ use crate::error::Fault;
 use crate::revision::LogPosition;
 
 const MAGIC: [u8; 8] = *b"KELSNWAL";
-/// Version of everything under the log's directory. Magic, version and checksum keep their places in all versions.
+/// Format version of the log's directory. The magic, version and checksum have the same offsets in all
+/// versions.
 const FORMAT_VERSION: u32 = 1;
 /// The header fills the data of sector 0; its last four bytes are the checksum of the rest.
 const CRC_AT: usize = SECTOR_DATA_BYTES - 4;
 
-/// What the file of a name is for.
+/// The role of a file, according to its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Name {
     /// Part of the log; numbers have no gaps.
     Segment(u64),
-    /// Zero-filled or used before, waiting to become a segment.
+    /// A zero-filled or recycled file that is ready to become a segment.
     Spare(u64),
-    /// A spare that has not all of its zeros; removed at the next start.
+    /// A spare that is not fully zero-filled, or a file that is being deleted. Startup removes it.
     Unfinished,
 }
 
 impl Name {
-    /// The file whose lock says that the log is open.
+    /// The file that is locked while the log is open.
     pub(super) const LOCK: &'static str = "lock";
 
     pub(super) fn parse(name: &str) -> Option<Self> {
@@ -60,7 +61,7 @@ impl Name {
     }
 }
 
-/// An open segment, shared between the owner of the log and its readers.
+/// An open segment, shared between the log's writer and its readers.
 #[derive(Debug)]
 pub(super) struct Segment {
     pub(super) number: u64,
@@ -89,18 +90,19 @@ pub(super) struct Header {
     pub(super) member_id: u64,
     pub(super) number: u64,
     pub(super) generation: Generation,
-    /// Length of the file, the header included. A shorter file has been cut.
+    /// Length of the file in sectors, header included. A shorter file has been truncated.
     pub(super) sectors: u64,
-    /// Where the segment before this one ends; all of it had been synced before this header was written.
+    /// Data offset at which the previous segment ends. It was synced up to there before this header was
+    /// written.
     pub(super) previous_end: u64,
-    /// Checksum of the last record of the segment before this one.
+    /// Checksum of the previous segment's last record.
     pub(super) previous_crc: u32,
-    /// The newest position of the log when this segment was begun.
+    /// The newest position of the log when this segment was created.
     pub(super) base: Option<LogPosition>,
 }
 
 impl Header {
-    /// Puts the header into `writer`, which stands at sector 0, and returns what its records are bound to.
+    /// Appends the header to `writer`, which must be at sector 0, and returns the identity for its records.
     pub(super) fn push(&self, writer: &mut SectorWriter) -> Identity {
         let mut data = Vec::with_capacity(SECTOR_DATA_BYTES);
         data.extend_from_slice(&MAGIC);
@@ -130,7 +132,7 @@ impl Header {
         }
     }
 
-    /// Reads sector 0. The inner error says what is wrong with bytes that could be read.
+    /// Reads sector 0. The outer error is an I/O failure, and the inner one an invalid header.
     fn load(file: &dyn DiskFile) -> std::io::Result<Result<(Self, Identity), HeaderError>> {
         let sectors = Sectors::load(file, 0, 1)?;
         let data = sectors.data(0, SECTOR_DATA_BYTES).unwrap_or_default();
@@ -187,7 +189,8 @@ enum HeaderError {
     Version(u32),
 }
 
-/// Opens the segment that `path` names and checks that it is what its name says and belongs to this member.
+/// Opens the segment at `path`. Checks its length, that it is segment `number`, and that it belongs to this
+/// member.
 pub(super) fn open(
     file: Arc<dyn DiskFile>,
     path: PathBuf,
@@ -261,7 +264,8 @@ pub(super) fn open_header(
     Ok((Arc::new(segment), header))
 }
 
-/// The last life of a spare: 0 if it has had none, `None` if its header cannot be read and the file is of no use.
+/// Returns the last generation of a spare: 0 if it was never a segment, and `None` if its header is invalid,
+/// which makes the file unusable.
 pub(super) fn spare_generation(file: &dyn DiskFile) -> std::io::Result<Option<u32>> {
     if file.length()? < SECTOR_BYTES as u64 {
         return Ok(None);

@@ -18,9 +18,10 @@ use crate::error::Fault;
 
 /// Spares kept ready: one to continue with, one in reserve for a full disk.
 pub(super) const SPARES_KEPT: usize = 2;
-/// Most bytes of zeros written and synced in one step, for which an entry may have to wait: a few milliseconds.
+/// Maximum bytes of zeros written and synced in one step. An append may have to wait for a step, which takes
+/// a few milliseconds.
 const FILL_STEP_BYTES: u64 = 1024 * 1024;
-/// Bytes by which a file that nobody needs gets shorter in one step.
+/// Bytes by which an unneeded file is truncated in one step.
 const SHRINK_STEP_BYTES: u64 = 1024 * 1024;
 
 /// A file that can become a segment.
@@ -37,7 +38,7 @@ impl Spare {
     }
 }
 
-/// A spare that has its space. Bytes from `filled` on have never been written.
+/// A spare that is allocated but not fully zero-filled. Bytes from `filled` on have never been written.
 #[derive(Debug)]
 struct Unfilled {
     spare: Spare,
@@ -52,10 +53,10 @@ pub(super) struct Spares {
     /// Size of the next new file.
     segment_bytes: u64,
     ready: Vec<Spare>,
-    /// Enough to make up for the ready ones that are missing, if the log is under load.
+    /// Allocated spares that stand in for missing ready ones while the log is under load.
     unfilled: Vec<Unfilled>,
-    /// Files that nobody needs. They go a part at a time: a device that is told of 64 MiB that are free does nothing else for up to
-    /// 60 ms, and every sync waits for it.
+    /// Files to delete. They are truncated in steps, because a discard of 64 MiB blocks the device, and every
+    /// fsync, for up to 60 ms.
     unneeded: Vec<Spare>,
     /// Number of the next spare's name.
     next_name: u64,
@@ -65,8 +66,8 @@ pub(super) struct Spares {
 }
 
 impl Spares {
-    /// The spares in the directory; removes what was left unfinished or cannot be read. `generation` is the highest
-    /// of the segments.
+    /// Adopts the spares among `names`, and removes unfinished and unreadable ones. `generation` is the
+    /// highest generation among the segments.
     pub(super) fn open(
         disk: Arc<dyn Disk>,
         options: &WalOptions,
@@ -97,8 +98,9 @@ impl Spares {
                 Some(Name::Segment(_)) | None => {}
             }
         }
-        // Names of files that are gone will be used again, and a file system without a journal may lose a removal and keep what came
-        // after it: an old file without a header then has the name of a segment. An earlier life may have removed some, too.
+        // The names of removed files are reused. A file system without a journal may lose a removal and keep
+        // a later rename, which gives an old file without a header the name of a segment. Sync even if
+        // nothing was removed here, because an earlier process may have removed files too.
         let directory = &spares.directory;
         spares
             .disk
@@ -116,7 +118,8 @@ impl Spares {
         let bytes = file
             .length()
             .map_err(|error| Fault::io("measure", &path, error))?;
-        // A file whose last life is unknown may hold records of any life, and one of another size is of no use.
+        // A file of unknown generation may hold records of any generation, and one of the wrong size is
+        // useless.
         match last_life {
             Some(generation) if self.can_use(bytes) => {
                 self.generation = self.generation.max(generation);
@@ -137,7 +140,7 @@ impl Spares {
             .map_err(|error| Fault::io("remove", path, error))
     }
 
-    /// A generation that no file of the log has had.
+    /// Returns a generation that no file of the log has had.
     pub(super) fn next_generation(&mut self) -> Result<Generation, Fault> {
         self.generation += 1;
         Generation::new(self.generation).ok_or_else(|| Fault::Unusable {
@@ -156,22 +159,22 @@ impl Spares {
         self.growth.is_close(bytes, self.segment_bytes)
     }
 
-    /// Spares that are ready.
+    /// Returns the number of spares that are ready.
     pub(super) fn ready(&self) -> usize {
         self.ready.len()
     }
 
-    /// Whether the last spare could not be had because the disk is full.
+    /// Whether a full disk prevented the last spare from being prepared.
     pub(super) fn out_of_space(&self) -> bool {
         self.out_of_space
     }
 
-    /// Whether fewer are ready than should be.
+    /// Whether fewer than [`SPARES_KEPT`] spares are ready.
     pub(super) fn wanted(&self) -> bool {
         self.ready.len() < SPARES_KEPT
     }
 
-    /// The spare for the first segment of a new log: filled, as nobody waits for that log yet.
+    /// Returns the spare for a new log's first segment. It is zero-filled, because no append is waiting yet.
     pub(super) fn take_first(&mut self) -> Result<Spare, Fault> {
         if self.ready.is_empty() {
             self.fill_next(u64::MAX)?;
@@ -179,7 +182,7 @@ impl Spares {
         self.take(0)
     }
 
-    /// A spare of at least `bytes`: one that is ready, or one that has its space at least.
+    /// Returns a spare of at least `bytes`: a ready one if possible, otherwise one that is only allocated.
     pub(super) fn take(&mut self, bytes: u64) -> Result<Spare, Fault> {
         let unfilled = &mut self.unfilled;
         let kept = self
@@ -190,7 +193,7 @@ impl Spares {
             Some(spare) => spare,
             None => self.allocate()?,
         };
-        // There may be room for the next one again.
+        // The disk may have free space again, so retry for the next spare.
         self.out_of_space = false;
         if spare.bytes < bytes {
             crate::cover!("wal_segment_larger_than_usual");
@@ -203,34 +206,35 @@ impl Spares {
         Ok(spare)
     }
 
-    /// Takes a file that was a segment. `disk` has renamed it to [`Spares::new_path`] durably.
+    /// Adds a former segment as a ready spare. It must have been durably renamed to a [`Spares::new_path`].
     pub(super) fn put(&mut self, spare: Spare) {
         self.ready.push(spare);
     }
 
-    /// Takes a file that is to go. `disk` has renamed it to [`Spares::last_path`] durably.
+    /// Queues a file for deletion. It must have been durably renamed to a [`Spares::last_path`].
     pub(super) fn retire(&mut self, spare: Spare) {
         self.unneeded.push(spare);
     }
 
-    /// A path for a new spare.
+    /// Returns an unused path for a spare.
     pub(super) fn new_path(&mut self) -> PathBuf {
         self.next_name += 1;
         Name::spare(&self.directory, self.next_name - 1)
     }
 
-    /// A path for a file that is to go. Under it the next start removes what is left.
+    /// Returns an unused path for a file that is being deleted. Startup removes any file with such a name.
     pub(super) fn last_path(&mut self) -> PathBuf {
         self.next_name += 1;
         Name::unfinished(&self.directory, self.next_name - 1)
     }
 
-    /// Whether some are to be filled, or files to go.
+    /// Whether a spare needs filling or a file needs deleting.
     pub(super) fn have_work(&self) -> bool {
         !self.unneeded.is_empty() || (self.wanted() && !self.out_of_space)
     }
 
-    /// Takes a part off a file that nobody needs; the last step removes it. Returns whether there was one.
+    /// Truncates an unneeded file by one step; the last step removes it. Returns whether there was such a
+    /// file.
     pub(super) fn shrink_step(&mut self) -> Result<bool, Fault> {
         let Some(mut spare) = self.unneeded.pop() else {
             return Ok(false);
@@ -248,8 +252,8 @@ impl Spares {
         Ok(true)
     }
 
-    /// Sees to it that there are enough spares, with or without zeros: one at a time, and none after the disk was full
-    /// until the next segment is begun or the log is idle.
+    /// Allocates one spare if there are too few, counting those that are not zero-filled. After the disk was
+    /// full, it does nothing until the next segment starts or the log is idle.
     pub(super) fn reserve(&mut self) -> Result<(), Fault> {
         if self.out_of_space || self.ready.len() + self.unfilled.len() >= SPARES_KEPT {
             return Ok(());
@@ -260,7 +264,7 @@ impl Spares {
         Ok(())
     }
 
-    /// Fills one step of a spare; the last one makes it ready.
+    /// Zero-fills one step of a spare. The last step makes the spare ready.
     pub(super) fn fill_step(&mut self) -> Result<(), Fault> {
         self.fill_next(FILL_STEP_BYTES)
     }
@@ -299,7 +303,7 @@ impl Spares {
         Ok(())
     }
 
-    /// A new file with space of its own.
+    /// Creates a file and allocates its blocks.
     fn allocate(&mut self) -> Result<Spare, Fault> {
         let path = Name::unfinished(&self.directory, self.next_name);
         self.next_name += 1;
@@ -321,7 +325,7 @@ impl Spares {
         Ok(spare.map(|spare| Unfilled { spare, filled: 0 }))
     }
 
-    /// A full disk is not a fault while the log itself can go on: `None`.
+    /// Maps a disk-full error to `None`: it is not a fault while the log itself can continue.
     fn unless_full<T>(&mut self, result: Result<T, Fault>) -> Result<Option<T>, Fault> {
         self.out_of_space = matches!(&result, Err(Fault::Io { source, .. }) if is_full(source));
         if self.out_of_space {
@@ -332,8 +336,8 @@ impl Spares {
     }
 }
 
-/// What spares are filled with. Fresh zeros for each step would leave 20 MiB behind in an allocator that gives memory back
-/// late.
+/// The buffer from which spares are filled. Allocating one per step would leave 20 MiB resident in an
+/// allocator that releases memory lazily.
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
 /// Writes zeros from `from` to `to` and makes them durable.

@@ -145,7 +145,7 @@ fn purged_segments_are_used_again() {
     assert_eq!(wal.reader().read(295, 300, usize::MAX).unwrap().len(), 5);
 }
 
-/// A file of 64 MiB that was removed at once kept everybody's syncs from the device for up to 60 ms.
+/// Removing a file of 64 MiB in one call blocks every fsync on the device for up to 60 ms.
 #[test]
 fn segments_that_are_too_many_go_a_part_at_a_time() {
     const PART: u64 = 1024 * 1024;
@@ -201,14 +201,15 @@ fn what_is_beyond_a_number_of_files_is_known_and_never_the_newest_entry() {
     assert_eq!(reader.newest_beyond_files(1), None, "they are gone");
 }
 
-/// Lengths of the log's files that are no segments yet.
+/// Returns the lengths of the log's spare files.
 fn spares_on(disk: &FaultyDisk) -> Vec<u64> {
     let files = disk.files().into_iter();
     let spares = files.filter(|(path, _)| path.to_string_lossy().contains("spare-"));
     spares.map(|(_, bytes)| bytes).collect()
 }
 
-/// Zeros for the next segments took as much from the disk as the entries did: a young member had a sixth fewer puts of 16 KiB.
+/// Zero-filling takes as much disk bandwidth as the entries do, which costs a new member 17% of its
+/// throughput with puts of 16 KiB.
 #[test]
 fn under_load_the_next_segments_get_their_space_and_no_zeros() {
     let disk = FaultyDisk::new();
@@ -226,7 +227,7 @@ fn under_load_the_next_segments_get_their_space_and_no_zeros() {
         assert_eq!(spares_on(&disk), vec![4096; spares]);
     }
     assert_eq!(wal.spare_segments(), 0, "none has been filled");
-    // They serve all the same.
+    // Spares that are only allocated work as segments too.
     for index in 1..20 {
         wal.append(&entry(1, index, 2000)).unwrap();
         wal.flush_in_steps(true, |_| ()).unwrap();
@@ -376,7 +377,7 @@ fn a_busy_log_grows_its_segments_and_gives_the_space_back_after_a_purge() {
     let mut wal = open();
     assert_eq!(wal.reader().read(0, 500, usize::MAX).unwrap().len(), 500);
     assert_eq!(wal.reader().newest_beyond_bytes(100 * LARGEST), None);
-    // It is never idle from here on.
+    // The log is never idle from here on.
     for index in 500..900 {
         if let Some(upto) = wal.reader().newest_beyond_bytes(LARGEST / 2) {
             wal.purge(at(1, upto)).unwrap();

@@ -45,7 +45,7 @@ pub(crate) struct StorageThread {
 struct Shared {
     inbox: Mutex<Inbox>,
     ready: Signal,
-    /// Held for each step; who replaces the database holds it meanwhile.
+    /// Locked by the thread for each step, and by [`StorageThread::replace`] while it swaps the database.
     checkpointer: Mutex<Checkpointer>,
     durable: watch::Sender<Option<LogPosition>>,
     disk: Arc<DiskMonitor>,
@@ -59,9 +59,9 @@ impl Shared {
 
 #[derive(Default)]
 struct Inbox {
-    /// Apply has moved since the last step.
+    /// Whether apply has advanced since the last step.
     dirty: bool,
-    /// A durable checkpoint is wanted now, by these.
+    /// The callers that are waiting for an immediate durable checkpoint.
     checkpoints: Vec<oneshot::Sender<Option<LogPosition>>>,
     /// Number of [`StorageThread::reclaim`] calls in progress. While there is one, background work is not paced.
     reclaims: usize,
@@ -69,7 +69,7 @@ struct Inbox {
 }
 
 impl Inbox {
-    /// Somebody waits for the next step.
+    /// Whether a caller is waiting for the next step.
     fn is_urgent(&self) -> bool {
         self.stop || !self.checkpoints.is_empty()
     }
@@ -415,8 +415,8 @@ impl Worker for Writer {
         &self.shared.ready
     }
 
-    /// It wants a core for a millisecond at a time, hundreds of times a second while a compaction goes on; puts that had to
-    /// wait for it made their slowest hundredth a quarter slower.
+    /// The thread needs a core for about 1 ms at a time, hundreds of times per second during a compaction. If
+    /// puts have to wait for it, their p99 rises by 25%.
     fn is_background(&self) -> bool {
         true
     }

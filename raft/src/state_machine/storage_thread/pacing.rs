@@ -117,7 +117,7 @@ pub(super) const INDEX_FILE_POLL: Duration = Duration::from_secs(1);
 /// hundreds of times per second during a compaction too.
 #[derive(Default)]
 pub(super) struct Pacer {
-    /// The length of the pause under way, and when it began.
+    /// The length of the pause in progress, and when it began.
     pause: Option<(Option<Duration>, Instant)>,
 }
 
@@ -195,7 +195,7 @@ impl IndexFiles {
 /// Returns the interval between durable checkpoints, given the unsynced bytes of rows and of the database
 /// file.
 pub(super) fn durable_every(row_bytes: u64, file_bytes: Option<u64>) -> Duration {
-    // Where it is not known how much it is, it may be much.
+    // An unknown amount may be large.
     let file_bytes = file_bytes.unwrap_or(u64::MAX);
     if row_bytes < DURABLE_BYTES_MIN && file_bytes < DURABLE_FILE_BYTES_MIN {
         DURABLE_EVERY_MAX
@@ -218,7 +218,7 @@ pub(super) fn is_quiet(row_bytes: u64, time: Duration) -> bool {
 /// Returns the pause between two delete batches. It shrinks as the number of dead rows grows, so that a
 /// larger compaction does not take much longer.
 pub(super) fn compaction_pause(contents: IndexFileAge) -> Duration {
-    // Those that stay for a while, because the compaction is not of the present, only make it shorter.
+    // Rows that survive, because the compaction is below the current revision, only shorten the pause.
     let dead = contents.rows.saturating_sub(contents.keys);
     let batches = u32::try_from(dead / COMPACTION_ROWS_PER_BATCH as u64).unwrap_or(u32::MAX);
     (COMPACTION_PAUSES / batches.max(1)).clamp(BATCH_PAUSE, BATCH_PAUSE_MAX)
@@ -228,8 +228,8 @@ pub(super) fn compaction_pause(contents: IndexFileAge) -> Duration {
 mod tests {
     use super::*;
 
-    /// Each ring ended the pause once: beside 500 puts a second a compaction took twice the share of the cores that it was
-    /// meant to, and waited half as long for long reads.
+    /// If each wakeup ended the pause, a compaction during 500 puts per second would take twice its share of
+    /// the CPU, and wait half as long for long reads.
     #[tokio::test(start_paused = true)]
     async fn what_rings_amid_a_pause_does_not_end_it() {
         let mut pacer = Pacer::default();
@@ -246,8 +246,8 @@ mod tests {
         );
     }
 
-    /// A compaction of 700,000 rows was over in 15 s of each minute, in which members that were asked for four fifths of what
-    /// they can do could not do the rest: puts took up to two seconds.
+    /// If a compaction of 700,000 rows is squeezed into 15 s of each minute, members at 80% of peak
+    /// throughput fall behind, and puts take up to 2 s.
     #[test]
     fn a_compaction_takes_its_time_but_not_more_than_it_has() {
         let pause = |dead: u64| {
@@ -264,7 +264,8 @@ mod tests {
         assert_eq!(pause(20_000_000), BATCH_PAUSE);
     }
 
-    /// A compaction of two million rows took half of a minute beside 500 puts a second, and each took up to twice as long then.
+    /// With full pauses, a compaction of two million rows takes 30 s at 500 puts per second, and puts take up
+    /// to twice as long meanwhile.
     #[test]
     fn few_puts_are_quiet_however_seldom_checkpoints_come() {
         let second = Duration::from_secs(1);
@@ -274,7 +275,8 @@ mod tests {
         assert!(!is_quiet(0, Duration::ZERO), "nothing is known of no time");
     }
 
-    /// Puts at 500/s beside a compaction had 1.2 to 1.4 times their calm p99 while a checkpoint came each second.
+    /// With a checkpoint every second, 500 puts per second have 1.2 to 1.4 times their baseline p99 during a
+    /// compaction.
     #[test]
     fn little_waits_longer_for_a_checkpoint() {
         assert_eq!(durable_every(0, Some(0)), DURABLE_EVERY_MAX);

@@ -8,35 +8,38 @@ use super::node::Node;
 use super::{Index, IndexRoot, KeyMeta, Sum};
 use crate::sys::prefetch::prefetch;
 
-/// Live keys below which the tree is taken to be in the processor's caches. Tests have small trees, and look here all the same.
+/// Number of live keys below which the tree is assumed to fit in the CPU caches. It is 1 in tests, so that
+/// their small trees exercise this code too.
 const LARGE_FROM_KEYS: u64 = if cfg!(any(test, feature = "testing")) {
     1
 } else {
     20_000
 };
 
-/// Levels above the leaves that a location can name; there are five at a billion keys.
+/// Maximum number of inner levels that a location can describe. A billion keys need five.
 const LEVELS_MAX: usize = 7;
 
-/// The way down the tree to the entry of a key. Whoever follows it must know the key: the tree may have changed since.
+/// The path from the root to a key's entry. It is only a hint: the tree may have changed since the lookup, so
+/// it must be checked against the key.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Location {
     /// The child to take at each level.
     children: [u8; LEVELS_MAX],
-    /// The entry of the leaf; none if the key was not there.
+    /// The entry's position in the leaf, or `None` if the key was absent.
     entry: Option<u8>,
 }
 
 impl IndexRoot {
-    /// Looks for all these keys at once, and brings what a read or a write of them will touch into the processor's caches. In a
-    /// large tree lookups wait for memory most of the time, each for itself; here they wait together. Says where each belongs;
-    /// nothing at all of a few keys or of a small tree.
+    /// Looks up `keys` as a batch and returns the location of each, prefetching the memory that a read or
+    /// write of them will touch. Returns an empty vector for fewer than two keys or a small tree.
+    ///
+    /// A lookup in a large tree spends most of its time on cache misses. Batching overlaps those misses.
     pub fn locate(&self, keys: &[&[u8]]) -> Vec<Option<Location>> {
         if self.sum.live < LARGE_FROM_KEYS || keys.len() < 2 {
             return Vec::new();
         }
-        // All keys go down level by level. No step of a loop depends on the one before, so that the processor has many of them
-        // under way at once.
+        // All keys descend one level at a time. The iterations of each loop are independent, so the CPU keeps
+        // many loads in flight.
         let mut found = vec![(&self.node, Location::default()); keys.len()];
         let mut level = 0;
         while let Node::Inner(_) = &**found[0].0 {
@@ -52,7 +55,7 @@ impl IndexRoot {
                 }
             }
             for (node, _) in &found {
-                // The counts of its owners lie before a node, and a write looks at them.
+                // The reference counts precede the node in memory, and a write reads them.
                 std::hint::black_box(Arc::strong_count(node));
                 prefetch(node.keys());
             }
@@ -74,12 +77,12 @@ impl IndexRoot {
         found.into_iter().zip(keys).map(locate).collect()
     }
 
-    /// What [`IndexRoot::get`] would say of `key`, if `location` still tells that.
+    /// Returns the result of [`IndexRoot::get`] for `key`, or `None` if `location` no longer determines it.
     pub fn get_at(&self, location: Location, key: &[u8]) -> Option<Option<KeyMeta>> {
         let leaf = self.leaf_at(location)?;
         match location.entry.map(usize::from) {
             Some(entry) => leaf.keys.is(entry, key).then(|| Some(leaf.meta(entry))),
-            // Between two keys of this leaf it cannot be in another one.
+            // A key that sorts between two keys of this leaf cannot be in another leaf.
             None => leaf
                 .keys
                 .search(key)
@@ -101,7 +104,8 @@ impl IndexRoot {
 }
 
 impl Index {
-    /// As [`Index::insert`], at a `location` by which [`IndexRoot::get_at`] has just told of `key`.
+    /// Inserts like [`Index::insert`], at a `location` that [`IndexRoot::get_at`] has just confirmed for
+    /// `key`.
     ///
     /// # Panics
     ///
@@ -116,7 +120,8 @@ impl Index {
     }
 }
 
-/// Recurses once per level of the tree.
+/// Replaces the entry at the end of the path `children`, updates the sums along it, and returns the old
+/// value. Recurses once per level of the tree.
 fn replace(node: &mut Arc<Node>, children: &[u8], entry: u8, meta: KeyMeta) -> KeyMeta {
     match Arc::make_mut(node) {
         Node::Leaf(leaf) => leaf.replace(usize::from(entry), meta),

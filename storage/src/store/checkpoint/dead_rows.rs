@@ -52,11 +52,11 @@ impl DeadRows {
         if let Some(previous) = previous {
             self.push(previous);
         }
+        // M28: compaction deletes the newest version of a live key.
         if mutant!("M28") && !is_deletion && revision.main == target {
-            // The newest version of a live key goes.
             self.push(revision);
         }
-        // M27: a tombstone exactly at the compact revision goes, and watchers from there on miss it.
+        // M27: compaction deletes a tombstone at the compact revision, so watchers from there miss it.
         let is_past = revision.main < target || mutant!("M27");
         if is_deletion && !is_past {
             crate::cover!("compaction_of_tombstone_at_target");

@@ -273,7 +273,7 @@ impl Checkpointer {
         if finishes {
             fail_point!("compactBeforeSetFinishedCompact");
         }
-        // M06: the log is purged below a position that is not durable.
+        // M06: a position is reported as durable without an fsync, so the log is purged too far.
         let synced = durable && !mutant!("M06");
         captured.tables.write(&captured.batch, synced)?;
         if finishes {

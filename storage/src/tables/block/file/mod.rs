@@ -108,7 +108,7 @@ impl Space {
     /// Removes from `blocks` the holes and the blocks written since the newest durable commit.
     fn keep_idle(&self, blocks: &mut BlockSet) {
         blocks.remove_all(&self.holes);
-        // M46: what was written after the durable commit is taken for free.
+        // M46: blocks written after the durable commit are reclaimed as free space.
         if !mutant!("M46") {
             blocks.remove_all(&self.uncommitted);
         }
