@@ -50,7 +50,7 @@ use schema::{lease, meta, overflow, row};
 
 /// Largest gap in main revisions between two rows to delete that is scanned instead of searched. It amounts
 /// to a few pages.
-const WALKED_MAINS: u64 = 32;
+const SCANNED_GAP_MAINS_MAX: u64 = 32;
 
 /// Number of requested rows below which a list always uses point lookups.
 const BULK_ROWS_MIN: u64 = 64;
@@ -64,7 +64,7 @@ const BULK_ROW_BYTES_MAX: u64 = 128 * 1024;
 const BULK_ROWS_ALWAYS: u64 = 2048;
 
 /// Number of durable commits after a long list during which the bulk reader is kept for the next one.
-const BULK_WANTED_FOR: u8 = 2;
+const BULK_KEPT_COMMITS: u8 = 2;
 
 /// The changes of one atomic write.
 #[derive(Clone, Debug, Default)]
@@ -107,14 +107,14 @@ pub struct Contents {
 struct Bulk {
     reader: Option<Arc<BulkReader>>,
     /// Number of further durable commits during which `reader` is kept despite newer non-durable commits.
-    wanted_for: u8,
+    kept_commits: u8,
     /// Estimated bytes of the `rev` table's leaf pages.
     leaf_bytes: u64,
 }
 
 /// The state that the write lock protects.
 #[derive(Debug)]
-struct Turn {
+struct WriteState {
     /// The counts of the newest commit.
     counts: Counts,
     /// Whether the newest commit is durable.
@@ -131,7 +131,7 @@ pub struct Tables {
     /// The newest durable commit, for long lists.
     bulk: Mutex<Bulk>,
     /// The write lock.
-    turn: Mutex<Turn>,
+    writer: Mutex<WriteState>,
     /// The size as of the newest write. It has its own lock, so that reading it never waits for a write.
     size: Mutex<DatabaseSize>,
 }
@@ -152,7 +152,7 @@ impl Tables {
             install(&*disk, &temporary, path)?;
         }
         let opened = Self::over(Engine::open(&*disk, path, cache_bytes)?)?;
-        opened.renew_bulk(&opened.turn.lock(), opened.newest(), true)?;
+        opened.renew_bulk(&opened.writer.lock(), opened.newest(), true)?;
         Ok(opened)
     }
 
@@ -184,7 +184,7 @@ impl Tables {
         Ok(Self {
             bulk: Mutex::default(),
             newest: RwLock::new(Arc::new(newest)),
-            turn: Mutex::new(Turn {
+            writer: Mutex::new(WriteState {
                 counts,
                 is_durable: false,
                 free_space: FreeSpace::default(),
@@ -275,7 +275,7 @@ impl Tables {
         if rows < (bulk.leaf_bytes / BULK_ROW_BYTES_MAX).min(BULK_ROWS_ALWAYS) {
             return None;
         }
-        bulk.wanted_for = BULK_WANTED_FOR;
+        bulk.kept_commits = BULK_KEPT_COMMITS;
         bulk.reader.clone()
     }
 
@@ -300,23 +300,23 @@ impl Tables {
     /// # Errors
     /// After an error the tables must not be used, because the state on disk is unknown.
     pub fn write(&self, batch: &WriteBatch, durable: bool) -> Result<(), Fault> {
-        let mut turn = self.turn.lock();
-        turn.is_durable = false;
+        let mut writer = self.writer.lock();
+        writer.is_durable = false;
         if durable {
             // Before the write: the plan is stale from the commit's first sync on, even if the commit then fails.
-            turn.free_space.plan_anew();
+            writer.free_space.plan_anew();
         }
-        let counts = &mut turn.counts;
+        let counts = &mut writer.counts;
         *counts = write_batch(&self.engine, batch, *counts, durable)
             .map_err(|error| engine::fault(&self.engine.file, error))?;
         if let Some(fault) = self.engine.file.failure() {
             return Err(fault);
         }
         *self.size.lock() = counts.size(self.engine.file.length());
-        turn.is_durable = durable;
+        writer.is_durable = durable;
         let newest = Arc::new(ReadTxn::newest(&self.engine.database, &self.engine.file)?);
         *self.newest.write() = Arc::clone(&newest);
-        self.renew_bulk(&turn, newest, durable)
+        self.renew_bulk(&writer, newest, durable)
     }
 
     /// Returns the bytes of earlier writes that the next durable write must flush. It is never `None`.
@@ -330,29 +330,29 @@ impl Tables {
     /// # Errors
     /// As [`Tables::write`]. It is not an error if the file system cannot punch holes.
     pub fn give_back_space(&self) -> Result<bool, Fault> {
-        let turn = &mut *self.turn.lock();
-        if turn.is_durable
-            && !turn.free_space.is_planned()
-            && let Some(blocks) = turn.free_space.plan(&self.engine.file)?
+        let writer = &mut *self.writer.lock();
+        if writer.is_durable
+            && !writer.free_space.is_planned()
+            && let Some(blocks) = writer.free_space.plan(&self.engine.file)?
         {
-            turn.counts.fit_into(blocks * BLOCK_BYTES as u64);
-            *self.size.lock() = turn.counts.size(self.engine.file.length());
+            writer.counts.fit_into(blocks * BLOCK_BYTES as u64);
+            *self.size.lock() = writer.counts.size(self.engine.file.length());
         }
-        turn.free_space.give_back(&self.engine.file)
+        writer.free_space.give_back(&self.engine.file)
     }
 
     /// Updates the bulk reader for the commit `newest`. The caller holds the write lock.
-    fn renew_bulk(&self, turn: &Turn, newest: Arc<ReadTxn>, durable: bool) -> Result<(), Fault> {
+    fn renew_bulk(&self, writer: &WriteState, newest: Arc<ReadTxn>, durable: bool) -> Result<(), Fault> {
         let reader = match durable {
             true => BulkReader::of(newest, &self.engine.file)?.map(Arc::new),
             false => None,
         };
         let mut bulk = self.bulk.lock();
-        bulk.leaf_bytes = turn.counts.leaf_bytes();
+        bulk.leaf_bytes = writer.counts.leaf_bytes();
         if durable {
-            bulk.wanted_for = bulk.wanted_for.saturating_sub(1);
+            bulk.kept_commits = bulk.kept_commits.saturating_sub(1);
             bulk.reader = reader;
-        } else if bulk.wanted_for == 0 {
+        } else if bulk.kept_commits == 0 {
             bulk.reader = None;
         }
         Ok(())
@@ -366,7 +366,7 @@ impl Tables {
 
     /// Returns the number of rows, their bytes and the number of leases, as of the newest write.
     pub fn contents(&self) -> Contents {
-        let counts = self.turn.lock().counts;
+        let counts = self.writer.lock().counts;
         Contents {
             rows: counts.rows,
             row_bytes: counts.row_bytes,
@@ -471,16 +471,16 @@ fn delete_rows(
     let mut deletes = deletes.to_vec();
     deletes.sort_unstable();
     deletes.dedup();
-    let mut have_pieces = Vec::new();
+    let mut with_overflow = Vec::new();
     let mut deleted = |key: &RowKey, value: &[u8]| {
         counts.row_removed(value);
         if row::bytes_in_pieces(value) > 0 {
-            have_pieces.push(*key);
+            with_overflow.push(*key);
         }
     };
-    for run in deletes.chunk_by(|one, next| next.main - one.main <= WALKED_MAINS) {
-        if let [alone] = run {
-            let key = alone.to_bytes();
+    for run in deletes.chunk_by(|one, next| next.main - one.main <= SCANNED_GAP_MAINS_MAX) {
+        if let [single] = run {
+            let key = single.to_bytes();
             if let Some(old) = table.remove(&key)? {
                 deleted(&key, old.value());
             }
@@ -497,7 +497,7 @@ fn delete_rows(
             is_kept
         })?;
     }
-    for key in have_pieces {
+    for key in with_overflow {
         // M47: the overflow pages of a deleted row are left behind.
         if mutant!("M47") {
             break;
@@ -518,11 +518,11 @@ fn appends(table: &RevisionTable<'_>, rows: &[NewRow]) -> Result<bool, redb::Err
     let Some((first, _)) = rows.first() else {
         return Ok(true);
     };
-    let behind_last = match table.last()? {
+    let after_last = match table.last()? {
         Some((last, _)) => Revision::from_bytes(*last.value()) < *first,
         None => true,
     };
-    Ok(behind_last && rows.is_sorted_by(|(a, _), (b, _)| a < b))
+    Ok(after_last && rows.is_sorted_by(|(a, _), (b, _)| a < b))
 }
 
 /// Appends through a cursor at the end, at about 33% of the cost of inserting by key.

@@ -15,8 +15,8 @@ const SEGMENTS_MIN: u64 = 4;
 /// The sizes that segments can have, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Growth {
-    pub(super) least: u64,
-    pub(super) most: u64,
+    pub(super) min_bytes: u64,
+    pub(super) max_bytes: u64,
 }
 
 impl Growth {
@@ -24,31 +24,31 @@ impl Growth {
     pub(super) fn fixed(bytes: u64) -> Self {
         let bytes = rounded(bytes);
         Self {
-            least: bytes,
-            most: bytes,
+            min_bytes: bytes,
+            max_bytes: bytes,
         }
     }
 
     /// Returns a policy in which segments grow from `bytes / 8` to `bytes`.
     pub(super) fn up_to(bytes: u64) -> Self {
         Self {
-            least: rounded(bytes >> DOUBLINGS),
-            most: rounded(bytes),
+            min_bytes: rounded(bytes >> DOUBLINGS),
+            max_bytes: rounded(bytes),
         }
     }
 
     /// Returns the size of a new segment for a log of `log_bytes`.
     pub(super) fn next(self, log_bytes: u64) -> u64 {
-        let doublings = (log_bytes / SEGMENTS_MIN / self.least)
+        let doublings = (log_bytes / SEGMENTS_MIN / self.min_bytes)
             .checked_ilog2()
             .unwrap_or(0);
-        (self.least << doublings.min(DOUBLINGS)).min(self.most)
+        (self.min_bytes << doublings.min(DOUBLINGS)).min(self.max_bytes)
     }
 
     /// Whether a file of `bytes` can be used where `wanted` bytes are due. One size up or down will do, so that a
     /// log near a threshold keeps recycling its files.
     pub(super) fn is_close(self, bytes: u64, wanted: u64) -> bool {
-        ((wanted / 2).max(self.least)..=(wanted * 2).min(self.most)).contains(&bytes)
+        ((wanted / 2).max(self.min_bytes)..=(wanted * 2).min(self.max_bytes)).contains(&bytes)
     }
 }
 

@@ -163,7 +163,7 @@ impl Wal {
     ///
     /// When the index does not follow, or the payload is above 1 GiB.
     pub fn append(&mut self, entry: &WalEntry) -> Result<(), Fault> {
-        self.check_alive()?;
+        self.check_not_failed()?;
         assert_eq!(
             entry.position.index,
             next_index(self.last),
@@ -204,7 +204,7 @@ impl Wal {
     ///
     /// When the truncation reaches into purged entries, or (at the flush) when `last_kept` is not in the log.
     pub fn truncate_after(&mut self, last_kept: Option<LogPosition>) -> Result<(), Fault> {
-        self.check_alive()?;
+        self.check_not_failed()?;
         assert!(
             next_index(last_kept) >= next_index(self.purged),
             "purged entries are committed and cannot be truncated"
@@ -225,7 +225,7 @@ impl Wal {
     ///
     /// [`Fault::Io`] after an earlier failure of the log.
     pub fn purge(&mut self, upto: LogPosition) -> Result<(), Fault> {
-        self.check_alive()?;
+        self.check_not_failed()?;
         if next_index(Some(upto)) > next_index(self.purged) {
             self.purged = Some(upto);
             if next_index(Some(upto)) >= next_index(self.last) {
@@ -291,13 +291,13 @@ impl Wal {
         self.guarded(|wal| {
             wal.release_one()?;
             if !wal.spares.shrink_step()? {
-                if wal.spares.wanted() {
+                if wal.spares.is_short() {
                     wal.spares.fill_step()?;
                 } else if wal.front_is_free() {
                     wal.retire_front()?;
                 }
             }
-            Ok(wal.spares.have_work() || wal.front_is_free())
+            Ok(wal.spares.has_work() || wal.front_is_free())
         })
     }
 
@@ -340,7 +340,7 @@ impl Wal {
         self.pending.push(operation);
     }
 
-    fn check_alive(&self) -> Result<(), Fault> {
+    fn check_not_failed(&self) -> Result<(), Fault> {
         if self.failed {
             let error = io::Error::other("the log is unusable after an earlier failure");
             return Err(Fault::io("write", &self.options.directory, error));
@@ -350,7 +350,7 @@ impl Wal {
 
     /// Runs `action` unless the log has failed, and marks the log as failed if `action` fails.
     fn guarded<T>(&mut self, action: impl FnOnce(&mut Self) -> Result<T, Fault>) -> Result<T, Fault> {
-        self.check_alive()?;
+        self.check_not_failed()?;
         let result = action(self);
         self.failed = result.is_err();
         result
@@ -485,8 +485,8 @@ impl Wal {
     /// Recycles the oldest segment if it is unneeded and a spare is missing. Segments leave one at a time, in
     /// order and durably, so that the remaining ones never have a gap.
     fn release_one(&mut self) -> Result<(), Fault> {
-        self.spares.follow(self.free_and_live_bytes().1);
-        if !self.spares.wanted() || !self.front_is_free() {
+        self.spares.set_log_bytes(self.free_and_live_bytes().1);
+        if !self.spares.is_short() || !self.front_is_free() {
             return Ok(());
         }
         if !self
@@ -506,7 +506,7 @@ impl Wal {
 
     /// Queues the oldest segment, which must be unneeded, for deletion.
     fn retire_front(&mut self) -> Result<(), Fault> {
-        let path = self.spares.last_path();
+        let path = self.spares.deletion_path();
         if let Some(spare) = self.take_front(path)? {
             crate::cover!("wal_segment_removed");
             self.spares.retire(spare);

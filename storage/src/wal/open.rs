@@ -48,7 +48,7 @@ impl Wal {
         growth: Growth,
         create: bool,
     ) -> Result<(Self, Recovered), Fault> {
-        options.segment_bytes = growth.most;
+        options.segment_bytes = growth.max_bytes;
         let directory = options.directory.clone();
         if !create && !Self::try_exists(&*disk, &directory)? {
             return Err(Fault::Unusable {

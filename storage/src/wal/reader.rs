@@ -243,8 +243,8 @@ impl Run {
                     payload_bytes,
                     ..
                 } if position == expected && payload_bytes == location.payload_bytes as usize => continue,
-                Found::Wrong(what) => what,
-                Found::Record { .. } | Found::EndOfGroup(_) | Found::Lost => {
+                Found::Corrupt(what) => what,
+                Found::Record { .. } | Found::EndOfGroup(_) | Found::Unwritten => {
                     "the expected entry is not at its recorded offset"
                 }
             };

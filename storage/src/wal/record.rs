@@ -270,9 +270,9 @@ pub(super) enum Found {
     /// The group ends here; the next can start at this offset.
     EndOfGroup(u64),
     /// A sector that should hold this record was not written in the file's current generation.
-    Lost,
+    Unwritten,
     /// The sectors were written but are corrupt, for the given reason.
-    Wrong(&'static str),
+    Corrupt(&'static str),
 }
 
 /// Reads the record at the data offset `at`. With `previous`, it must follow the record of that checksum.
@@ -282,45 +282,45 @@ pub(super) fn read(sectors: &Sectors, identity: Identity, at: u64, previous: Opt
         return found;
     }
     let Some(&[first]) = sectors.data(at, 1) else {
-        return Found::Wrong("a record starts past the end of the segment");
+        return Found::Corrupt("a record starts past the end of the segment");
     };
     if first == 0 {
         let next = sector_start(next_sector(at + 1));
         let unused = usize::try_from(next - at).expect("less than a sector");
         return match sectors.data(at, unused) {
             Some(zeros) if zeros.iter().all(|byte| *byte == 0) => Found::EndOfGroup(next),
-            _ => Found::Wrong("the unused end of a sector is not zero"),
+            _ => Found::Corrupt("the unused end of a sector is not zero"),
         };
     }
     let body = at + HEADER_BYTES as u64;
     if body > end_of_segment {
-        return Found::Wrong("a record starts too close to the end of the segment");
+        return Found::Corrupt("a record starts too close to the end of the segment");
     }
     if let Some(found) = unwritten(sectors, identity, at, body) {
         return found;
     }
     let Some(header) = sectors.data(at, HEADER_BYTES) else {
-        return Found::Wrong("a record starts past the end of the segment");
+        return Found::Corrupt("a record starts past the end of the segment");
     };
     let field = |from: usize| u32::from_le_bytes(header[from..from + 4].try_into().expect("4 bytes"));
     let crc = field(16);
     if header_crc(identity, at, &header[..16]) != crc {
-        return Found::Wrong("the checksum of a record's header does not match");
+        return Found::Corrupt("the checksum of a record's header does not match");
     }
     if previous.is_some_and(|previous| previous != field(8)) {
-        return Found::Wrong("a record does not follow the one before it");
+        return Found::Corrupt("a record does not follow the one before it");
     }
     let payload_bytes = field(4) as usize;
     let end = body + u64::from(field(4));
     if end > end_of_segment {
-        return Found::Wrong("a record is longer than its segment");
+        return Found::Corrupt("a record is longer than its segment");
     }
     if let Some(found) = unwritten(sectors, identity, at, end) {
         return found;
     }
     let payload = sectors.data(body, payload_bytes).unwrap_or_default();
     if crc32fast::hash(payload) != field(12) {
-        return Found::Wrong("the checksum of a record's payload does not match");
+        return Found::Corrupt("the checksum of a record's payload does not match");
     }
     match Kind::from_byte(first).and_then(|kind| Content::decode(kind, payload)) {
         Some(content) => Found::Record {
@@ -329,7 +329,7 @@ pub(super) fn read(sectors: &Sectors, identity: Identity, at: u64, previous: Opt
             crc,
             end,
         },
-        None => Found::Wrong("a record has an unknown kind or a malformed payload"),
+        None => Found::Corrupt("a record has an unknown kind or a malformed payload"),
     }
 }
 
@@ -339,12 +339,12 @@ fn unwritten(sectors: &Sectors, identity: Identity, from: u64, to: u64) -> Optio
     let mut lost = None;
     for sector in sector_of(from)..next_sector(to) {
         if sector >= sectors.end() {
-            return Some(Found::Wrong("a record reaches past the end of the segment"));
+            return Some(Found::Corrupt("a record reaches past the end of the segment"));
         }
         match sectors.age(sector, identity.generation) {
             Age::Current => {}
-            Age::Older => lost = Some(Found::Lost),
-            Age::Impossible => return Some(Found::Wrong("the stamp of a sector is corrupt")),
+            Age::Older => lost = Some(Found::Unwritten),
+            Age::Impossible => return Some(Found::Corrupt("the stamp of a sector is corrupt")),
         }
     }
     lost

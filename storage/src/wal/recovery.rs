@@ -51,13 +51,13 @@ pub(super) fn segment_numbers(names: &[String]) -> Vec<u64> {
 /// Reads and validates all segments. `numbers` must not be empty.
 pub(super) fn replay(disk: &dyn Disk, options: &WalOptions, numbers: &[u64]) -> Result<Replay, Fault> {
     let segments = open_all(disk, options, numbers)?;
-    let mut reading = Reading::after(segments[0].1.base);
+    let mut replayer = Replayer::after(segments[0].1.base);
     let mut closed = VecDeque::new();
     let mut loaded = Sectors::default();
     for pair in segments.windows(2) {
         let ((segment, header), (_, next)) = (&pair[0], &pair[1]);
         load(&mut loaded, segment, header)?;
-        reading.read_closed(segment, &loaded, next)?;
+        replayer.read_closed(segment, &loaded, next)?;
         crate::cover!("wal_closed_segment_read");
         closed.push_back(Closed {
             segment: Arc::clone(segment),
@@ -67,21 +67,24 @@ pub(super) fn replay(disk: &dyn Disk, options: &WalOptions, numbers: &[u64]) -> 
     }
     let (segment, header) = segments.last().expect("there is at least one segment");
     load(&mut loaded, segment, header)?;
-    let tail = reading.read_last(segment, &loaded)?;
+    let tail = replayer.read_last(segment, &loaded)?;
     rewrite_tail(segment, &tail)?;
     for (segment, _) in &segments {
-        reading.table.segments.insert(segment.number, Arc::clone(segment));
+        replayer
+            .table
+            .segments
+            .insert(segment.number, Arc::clone(segment));
     }
-    reading.check_complete(&segments[0].0)?;
+    replayer.check_complete(&segments[0].0)?;
     Ok(Replay {
         last: Resume {
             segment: Arc::clone(segment),
             sectors: loaded.end(),
-            end: reading.end,
-            crc: reading.crc,
+            end: replayer.end,
+            crc: replayer.crc,
         },
-        state: reading.state,
-        table: reading.table,
+        state: replayer.state,
+        table: replayer.table,
         closed,
         tail_cut: tail.cut.map(|(from, bytes)| (segment.path.clone(), from, bytes)),
         generation: segments
@@ -150,7 +153,7 @@ fn rewrite_tail(segment: &Segment, tail: &Tail) -> Result<(), Fault> {
 }
 
 /// The state of a replay, after the records read so far.
-pub(super) struct Reading {
+pub(super) struct Replayer {
     pub(super) state: State,
     pub(super) table: Table,
     /// Data offset after the last record, and its checksum.
@@ -162,7 +165,7 @@ pub(super) struct Reading {
     oldest: bool,
 }
 
-impl Reading {
+impl Replayer {
     /// Starts a replay at a segment that was created when the log ended at `base`.
     pub(super) fn after(base: Option<LogPosition>) -> Self {
         Self {
@@ -206,8 +209,8 @@ impl Reading {
                     at = next;
                     continue;
                 }
-                Found::Lost => "a synced sector is missing",
-                Found::Wrong(what) => what,
+                Found::Unwritten => "a synced sector is missing",
+                Found::Corrupt(what) => what,
             };
             return Err(Fault::damaged(&segment.path, file_offset(at), what));
         }
@@ -242,10 +245,10 @@ impl Reading {
                     (self.crc, self.end, at) = (crc, end, end);
                 }
                 Found::EndOfGroup(next) => at = next,
-                Found::Lost => break,
+                Found::Unwritten => break,
                 // M07: corruption in the middle of the log is treated as a torn tail.
-                Found::Wrong(_) if mutant!("M07") => break,
-                Found::Wrong(what) => return Err(Fault::damaged(&segment.path, file_offset(at), what)),
+                Found::Corrupt(_) if mutant!("M07") => break,
+                Found::Corrupt(what) => return Err(Fault::damaged(&segment.path, file_offset(at), what)),
             }
         }
         if !self.state_seen {
@@ -290,23 +293,23 @@ impl Reading {
         content: Content,
         payload_bytes: usize,
     ) -> Result<(), Fault> {
-        let damaged = |what| Err(Fault::damaged(&segment.path, file_offset(offset), what));
+        let corrupt = |what| Err(Fault::damaged(&segment.path, file_offset(offset), what));
         match content {
             Content::Group { .. } => {}
             Content::State(state) => {
                 if self.oldest {
                     self.state = state;
                 } else if self.state != state {
-                    return damaged("the segment's initial state does not match the previous segment");
+                    return corrupt("the segment's initial state does not match the previous segment");
                 }
                 self.state_seen = true;
             }
             Content::Entry(_) | Content::Operation(_) if !self.state_seen => {
-                return damaged("the segment does not begin with a state record");
+                return corrupt("the segment does not begin with a state record");
             }
             Content::Entry(position) => {
                 if position.index != next_index(self.table.last()) {
-                    return damaged("an entry does not follow the one before it");
+                    return corrupt("an entry does not follow the one before it");
                 }
                 self.table.push(Location {
                     term: position.term,

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::open::lock;
 use super::reader::Table;
-use super::recovery::{Reading, segment_numbers};
+use super::recovery::{Replayer, segment_numbers};
 use super::sector::{SECTOR_BYTES, Sectors};
 use super::segment::{self, Header, Name, Segment};
 use super::{Wal, WalReader};
@@ -36,7 +36,7 @@ pub struct Salvaged {
 
 /// Consecutive valid records.
 struct Run {
-    reading: Reading,
+    replayer: Replayer,
     /// What ended the run; `None` if it reaches the end of the log.
     fault: Option<Fault>,
     torn_tail: Option<(PathBuf, u64, u64)>,
@@ -117,29 +117,29 @@ fn read_runs(segments: Vec<Opened>) -> Vec<Run> {
             Ok(opened) => opened,
             Err(fault) => {
                 runs.push(Run {
-                    reading: current.take().unwrap_or_else(|| Reading::after(None)),
+                    replayer: current.take().unwrap_or_else(|| Replayer::after(None)),
                     fault: Some(fault),
                     torn_tail: None,
                 });
                 continue;
             }
         };
-        let mut reading = current.take().unwrap_or_else(|| Reading::after(header.base));
-        reading
+        let mut replayer = current.take().unwrap_or_else(|| Replayer::after(header.base));
+        replayer
             .table
             .segments
             .insert(segment.number, Arc::clone(&segment));
         let next = segments.peek().and_then(|next| Some(&next.as_ref().ok()?.1));
-        let (fault, torn_tail) = match read_segment(&mut reading, &segment, &mut sectors, next) {
+        let (fault, torn_tail) = match read_segment(&mut replayer, &segment, &mut sectors, next) {
             Ok(_) if segments.peek().is_some() => {
-                current = Some(reading);
+                current = Some(replayer);
                 continue;
             }
             Ok(cut) => (None, cut.map(|(from, bytes)| (segment.path.clone(), from, bytes))),
             Err(fault) => (Some(fault), None),
         };
         runs.push(Run {
-            reading,
+            replayer,
             fault,
             torn_tail,
         });
@@ -147,10 +147,10 @@ fn read_runs(segments: Vec<Opened>) -> Vec<Run> {
     runs
 }
 
-/// Adds the records of `segment` to `reading`, up to the first invalid one. Returns the offset and length of a
+/// Adds the records of `segment` to `replayer`, up to the first invalid one. Returns the offset and length of a
 /// torn write at its end.
 fn read_segment(
-    reading: &mut Reading,
+    replayer: &mut Replayer,
     segment: &Segment,
     sectors: &mut Sectors,
     next: Option<&Header>,
@@ -160,8 +160,8 @@ fn read_segment(
     let present = length.min(segment.bytes) / SECTOR_BYTES as u64;
     sectors.reload(&*segment.file, 0, present).map_err(unreadable)?;
     let read = match next {
-        Some(next) => reading.read_closed(segment, sectors, next).map(|()| None),
-        None => reading.read_last(segment, sectors).map(|tail| tail.cut),
+        Some(next) => replayer.read_closed(segment, sectors, next).map(|()| None),
+        None => replayer.read_last(segment, sectors).map(|tail| tail.cut),
     };
     segment.check_length(length).and(read)
 }
@@ -174,13 +174,13 @@ fn choose(
     log_end: u64,
 ) -> (Table, Option<Fault>) {
     let continues = |run: &Run| {
-        let table = &run.reading.table;
+        let table = &run.replayer.table;
         let holds = applied.is_some_and(|at| table.position_of(at.index) == applied);
         holds || (table.before() == applied && !table.segments.is_empty())
     };
     if let Some(place) = runs.iter().rposition(continues) {
         let run = runs.swap_remove(place);
-        return (run.reading.table, run.fault);
+        return (run.replayer.table, run.fault);
     }
     let unusable = |what: &str| Fault::Unusable {
         path: directory.to_owned(),
@@ -190,10 +190,12 @@ fn choose(
         None => Some(unusable("no log found in this directory")),
         // As at startup, an intact log may end before a database that a snapshot or a quorum has supplied.
         Some(Run {
-            reading, fault: None, ..
-        }) if reading.table.last() < applied => {
-            let last = reading.table.last().map_or(0, |last| last.index);
-            let is_complete = last >= log_end || reading.state.committed == applied;
+            replayer,
+            fault: None,
+            ..
+        }) if replayer.table.last() < applied => {
+            let last = replayer.table.last().map_or(0, |last| last.index);
+            let is_complete = last >= log_end || replayer.state.committed == applied;
             (!is_complete).then(|| unusable("the newest segments of the log are missing"))
         }
         Some(_) => {

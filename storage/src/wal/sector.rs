@@ -128,10 +128,10 @@ impl SectorWriter {
 
     pub(super) fn push(&mut self, mut data: &[u8]) {
         while !data.is_empty() {
-            let room = SECTOR_DATA_BYTES - self.bytes.len() % SECTOR_BYTES;
-            let (now, later) = data.split_at(room.min(data.len()));
+            let capacity = SECTOR_DATA_BYTES - self.bytes.len() % SECTOR_BYTES;
+            let (now, later) = data.split_at(capacity.min(data.len()));
             self.bytes.extend_from_slice(now);
-            if now.len() == room {
+            if now.len() == capacity {
                 self.bytes.extend_from_slice(&self.stamp);
             }
             data = later;
@@ -281,7 +281,7 @@ mod tests {
 
     /// Otherwise the first write to each page of a recycled file makes the kernel read that page.
     #[test]
-    fn a_page_is_written_whole_by_the_first_write_to_it() {
+    fn the_first_write_to_a_page_covers_the_whole_page() {
         // First sector, sectors with data, sectors of the file; sectors written.
         for (first, sectors, end, written) in [
             (0, 1, 64, 8),

@@ -143,7 +143,7 @@ impl Header {
         let long = |at: usize| u64::from_le_bytes(data[at..at + 8].try_into().expect("8 bytes"));
         let header_crc = word(CRC_AT);
         if data[..8] != MAGIC || crc32fast::hash(&data[..CRC_AT]) != header_crc {
-            return Ok(Err(HeaderError::Damaged(
+            return Ok(Err(HeaderError::Corrupt(
                 "the checksum of the segment's header does not match",
             )));
         }
@@ -151,12 +151,12 @@ impl Header {
             return Ok(Err(HeaderError::Version(word(8))));
         }
         let Some(generation) = Generation::new(word(12)) else {
-            return Ok(Err(HeaderError::Damaged(
+            return Ok(Err(HeaderError::Corrupt(
                 "the segment's generation is out of range",
             )));
         };
         if sectors.age(0, generation) != super::sector::Age::Current {
-            return Ok(Err(HeaderError::Damaged(
+            return Ok(Err(HeaderError::Corrupt(
                 "the stamp of the segment's header is corrupt",
             )));
         }
@@ -185,7 +185,7 @@ impl Header {
 
 enum HeaderError {
     Empty,
-    Damaged(&'static str),
+    Corrupt(&'static str),
     Version(u32),
 }
 
@@ -229,7 +229,7 @@ pub(super) fn open_header(
         Ok(loaded) => loaded,
         // The header was synced before the file got its name.
         Err(HeaderError::Empty) => return Err(Fault::damaged(&path, 0, "the segment's header is missing")),
-        Err(HeaderError::Damaged(what)) => return Err(Fault::damaged(&path, 0, what)),
+        Err(HeaderError::Corrupt(what)) => return Err(Fault::damaged(&path, 0, what)),
         Err(HeaderError::Version(version)) => {
             return Err(unusable(format!(
                 "the log has format {version}, this version of kelson supports {FORMAT_VERSION}"
@@ -273,6 +273,6 @@ pub(super) fn spare_generation(file: &dyn DiskFile) -> std::io::Result<Option<u3
     Ok(match Header::load(file)? {
         Ok((header, _)) => Some(header.generation.number()),
         Err(HeaderError::Empty) => Some(0),
-        Err(HeaderError::Damaged(_) | HeaderError::Version(_)) => None,
+        Err(HeaderError::Corrupt(_) | HeaderError::Version(_)) => None,
     })
 }

@@ -79,7 +79,7 @@ impl Spares {
             disk,
             directory: options.directory.clone(),
             growth,
-            segment_bytes: growth.least,
+            segment_bytes: growth.min_bytes,
             ready: Vec::new(),
             unfilled: Vec::new(),
             unneeded: Vec::new(),
@@ -114,13 +114,14 @@ impl Spares {
             .disk
             .open(&path, false)
             .map_err(|error| Fault::io("open", &path, error))?;
-        let last_life = segment::spare_generation(&*file).map_err(|error| Fault::io("read", &path, error))?;
+        let last_generation =
+            segment::spare_generation(&*file).map_err(|error| Fault::io("read", &path, error))?;
         let bytes = file
             .length()
             .map_err(|error| Fault::io("measure", &path, error))?;
         // A file of unknown generation may hold records of any generation, and one of the wrong size is
         // useless.
-        match last_life {
+        match last_generation {
             Some(generation) if self.can_use(bytes) => {
                 self.generation = self.generation.max(generation);
                 self.ready.push(Spare { file, path, bytes });
@@ -150,7 +151,7 @@ impl Spares {
     }
 
     /// Sets the size of new files for a log of `log_bytes`.
-    pub(super) fn follow(&mut self, log_bytes: u64) {
+    pub(super) fn set_log_bytes(&mut self, log_bytes: u64) {
         self.segment_bytes = self.growth.next(log_bytes);
     }
 
@@ -170,7 +171,7 @@ impl Spares {
     }
 
     /// Whether fewer than [`SPARES_KEPT`] spares are ready.
-    pub(super) fn wanted(&self) -> bool {
+    pub(super) fn is_short(&self) -> bool {
         self.ready.len() < SPARES_KEPT
     }
 
@@ -211,7 +212,7 @@ impl Spares {
         self.ready.push(spare);
     }
 
-    /// Queues a file for deletion. It must have been durably renamed to a [`Spares::last_path`].
+    /// Queues a file for deletion. It must have been durably renamed to a [`Spares::deletion_path`].
     pub(super) fn retire(&mut self, spare: Spare) {
         self.unneeded.push(spare);
     }
@@ -223,14 +224,14 @@ impl Spares {
     }
 
     /// Returns an unused path for a file that is being deleted. Startup removes any file with such a name.
-    pub(super) fn last_path(&mut self) -> PathBuf {
+    pub(super) fn deletion_path(&mut self) -> PathBuf {
         self.next_name += 1;
         Name::unfinished(&self.directory, self.next_name - 1)
     }
 
     /// Whether a spare needs filling or a file needs deleting.
-    pub(super) fn have_work(&self) -> bool {
-        !self.unneeded.is_empty() || (self.wanted() && !self.out_of_space)
+    pub(super) fn has_work(&self) -> bool {
+        !self.unneeded.is_empty() || (self.is_short() && !self.out_of_space)
     }
 
     /// Truncates an unneeded file by one step; the last step removes it. Returns whether there was such a

@@ -43,7 +43,7 @@ fn segments(directory: &Path) -> Vec<u64> {
 }
 
 #[test]
-fn everything_saved_is_there_after_a_reopen() {
+fn everything_saved_survives_a_reopen() {
     let scratch = tempfile::tempdir().unwrap();
     let (mut wal, recovered) = open(scratch.path(), true).unwrap();
     assert_eq!(recovered, Recovered::default());
@@ -121,7 +121,7 @@ fn an_entry_larger_than_a_segment_is_kept() {
 }
 
 #[test]
-fn purged_segments_are_used_again() {
+fn purged_segments_are_recycled() {
     let scratch = tempfile::tempdir().unwrap();
     let (mut wal, _) = open(scratch.path(), true).unwrap();
     for index in 0..300 {
@@ -147,7 +147,7 @@ fn purged_segments_are_used_again() {
 
 /// Removing a file of 64 MiB in one call blocks every fsync on the device for up to 60 ms.
 #[test]
-fn segments_that_are_too_many_go_a_part_at_a_time() {
+fn surplus_segments_are_deleted_in_steps() {
     const PART: u64 = 1024 * 1024;
     let disk = Arc::new(FaultyDisk::new());
     let options = WalOptions {
@@ -172,7 +172,7 @@ fn segments_that_are_too_many_go_a_part_at_a_time() {
 }
 
 #[test]
-fn what_is_beyond_a_number_of_files_is_known_and_never_the_newest_entry() {
+fn the_purge_index_for_a_file_limit_keeps_the_newest_entry() {
     let scratch = tempfile::tempdir().unwrap();
     let (mut wal, _) = open(scratch.path(), true).unwrap();
     let reader = wal.reader();
@@ -211,17 +211,14 @@ fn spares_on(disk: &FaultyDisk) -> Vec<u64> {
 /// Zero-filling takes as much disk bandwidth as the entries do, which costs a new member 17% of its
 /// throughput with puts of 16 KiB.
 #[test]
-fn under_load_the_next_segments_get_their_space_and_no_zeros() {
+fn under_load_spares_are_allocated_but_not_zero_filled() {
     let disk = FaultyDisk::new();
     let directory = Path::new("/member");
     disk.create_directory(&options(directory).directory).unwrap();
     let (mut wal, _) = Wal::open(Arc::new(disk.clone()), options(directory), true).unwrap();
     wal.append(&entry(1, 0, 2000)).unwrap();
     wal.flush_in_steps(true, |_| ()).unwrap();
-    assert!(
-        spares_on(&disk).is_empty(),
-        "whoever waits for a flush waits for no spare"
-    );
+    assert!(spares_on(&disk).is_empty(), "a flush allocates no spare");
     for spares in [1, 2, 2] {
         wal.keep_up().unwrap();
         assert_eq!(spares_on(&disk), vec![4096; spares]);
@@ -234,14 +231,18 @@ fn under_load_the_next_segments_get_their_space_and_no_zeros() {
         wal.keep_up().unwrap();
     }
     while wal.tidy().unwrap() {}
-    assert_eq!(wal.spare_segments(), spares::SPARES_KEPT, "idle, it fills them");
+    assert_eq!(
+        wal.spare_segments(),
+        spares::SPARES_KEPT,
+        "an idle log fills them"
+    );
     drop(wal);
     let (wal, _) = Wal::open(Arc::new(disk.crash(1)), options(directory), false).unwrap();
     assert_eq!(wal.reader().read(0, 20, usize::MAX).unwrap().len(), 20);
 }
 
 #[test]
-fn a_segment_being_read_is_not_used_again() {
+fn a_segment_being_read_is_not_recycled() {
     let scratch = tempfile::tempdir().unwrap();
     let (mut wal, _) = open(scratch.path(), true).unwrap();
     append(&mut wal, 1, 0..20, 900);
@@ -319,7 +320,7 @@ fn another_owner_a_missing_log_and_a_log_in_use_are_refused() {
 }
 
 #[test]
-fn a_missing_segment_is_damage() {
+fn a_missing_segment_is_corruption() {
     let scratch = tempfile::tempdir().unwrap();
     let (mut wal, _) = open(scratch.path(), true).unwrap();
     append(&mut wal, 1, 0..20, 900);
@@ -354,7 +355,7 @@ fn file_sizes(directory: &Path) -> (Vec<u64>, u64) {
 }
 
 #[test]
-fn a_busy_log_grows_its_segments_and_gives_the_space_back_after_a_purge() {
+fn a_busy_log_grows_its_segments_and_reclaims_space_after_a_purge() {
     const LARGEST: u64 = 64 * 1024;
     let scratch = tempfile::tempdir().unwrap();
     let open = || {

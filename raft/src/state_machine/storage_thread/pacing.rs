@@ -231,7 +231,7 @@ mod tests {
     /// If each wakeup ended the pause, a compaction during 500 puts per second would take twice its share of
     /// the CPU, and wait half as long for long reads.
     #[tokio::test(start_paused = true)]
-    async fn what_rings_amid_a_pause_does_not_end_it() {
+    async fn a_wakeup_during_a_pause_does_not_end_it() {
         let mut pacer = Pacer::default();
         let wait = |length| Some(Next::Wait(Some(length)));
         assert_eq!(pacer.remaining(Some(BATCH_PAUSE)), wait(BATCH_PAUSE));
@@ -249,7 +249,7 @@ mod tests {
     /// If a compaction of 700,000 rows is squeezed into 15 s of each minute, members at 80% of peak
     /// throughput fall behind, and puts take up to 2 s.
     #[test]
-    fn a_compaction_takes_its_time_but_not_more_than_it_has() {
+    fn the_compaction_pause_shrinks_with_more_dead_rows_within_its_bounds() {
         let pause = |dead: u64| {
             compaction_pause(IndexFileAge {
                 keys: 1_000_000,
@@ -267,26 +267,22 @@ mod tests {
     /// With full pauses, a compaction of two million rows takes 30 s at 500 puts per second, and puts take up
     /// to twice as long meanwhile.
     #[test]
-    fn few_puts_are_quiet_however_seldom_checkpoints_come() {
+    fn quietness_depends_on_the_write_rate_not_the_checkpoint_interval() {
         let second = Duration::from_secs(1);
         assert!(is_quiet(QUIET_BYTES - 1, second));
         assert!(!is_quiet(QUIET_BYTES, second));
         assert!(is_quiet(QUIET_BYTES, second * 4));
-        assert!(!is_quiet(0, Duration::ZERO), "nothing is known of no time");
+        assert!(!is_quiet(0, Duration::ZERO), "an empty interval has no rate");
     }
 
     /// With a checkpoint every second, 500 puts per second have 1.2 to 1.4 times their baseline p99 during a
     /// compaction.
     #[test]
-    fn little_waits_longer_for_a_checkpoint() {
+    fn checkpoints_are_less_frequent_while_little_is_unsynced() {
         assert_eq!(durable_every(0, Some(0)), DURABLE_EVERY_MAX);
         assert_eq!(durable_every(DURABLE_BYTES_MIN, Some(0)), DURABLE_EVERY);
         assert_eq!(durable_every(0, Some(DURABLE_FILE_BYTES_MIN)), DURABLE_EVERY);
-        assert_eq!(
-            durable_every(0, None),
-            DURABLE_EVERY,
-            "the file system does not say"
-        );
+        assert_eq!(durable_every(0, None), DURABLE_EVERY, "the amount is unknown");
     }
 
     #[test]
@@ -327,16 +323,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn another_pause_begins_anew_and_none_is_none() {
+    async fn a_different_pause_restarts_the_wait_and_a_zero_pause_ends_it() {
         let mut pacer = Pacer::default();
         assert_eq!(pacer.remaining(None), Some(Next::Wait(None)));
-        assert_eq!(pacer.remaining(None), Some(Next::Wait(None)), "rung for nothing");
+        assert_eq!(pacer.remaining(None), Some(Next::Wait(None)), "a spurious wakeup");
         tokio::time::advance(STEP_PAUSE).await;
         assert_eq!(
             pacer.remaining(Some(STEP_PAUSE)),
             Some(Next::Wait(Some(STEP_PAUSE)))
         );
         assert!(pacer.is_pausing_for(Some(STEP_PAUSE)) && !pacer.is_pausing_for(None));
-        assert_eq!(pacer.remaining(Some(Duration::ZERO)), None, "somebody waits");
+        assert_eq!(pacer.remaining(Some(Duration::ZERO)), None, "a caller waits");
     }
 }
