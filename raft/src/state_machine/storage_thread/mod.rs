@@ -4,28 +4,27 @@
 //! makes the state up to one log position survive a crash. The log may be purged only up to such a position.
 //!
 //! The thread also deletes compacted rows, writes index files, verifies rows and punches holes, in small
-//! batches. [`pacing`] spaces that work out to protect request latency, and [`reclaim`] suspends the pacing
-//! on request.
+//! batches. [`schedule`] decides what each step does and when, with the rules and constants of [`pacing`], which
+//! protect request latency. [`reclaim`] suspends the pacing on request.
 
 mod pacing;
 mod reclaim;
+mod schedule;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use kelson_storage::error::Fault;
 use kelson_storage::revision::LogPosition;
-use kelson_storage::store::{Checkpointer, IndexFileAge};
+use kelson_storage::store::{CheckpointStep, Checkpointer};
 use kelson_storage::sys::throttle;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
-use self::pacing::{
-    BATCH_PAUSE, DURABLE_BYTES_MAX, DURABLE_EVERY, INDEX_FILE_POLL, IndexFiles, Pacer, QUIET_PAUSE_PART,
-    SCAN_PAUSE, STEP_PAUSE, THROTTLED_BYTES_MAX, compaction_pause, durable_every, is_quiet, step_pause,
-};
+use self::pacing::Pacer;
 use self::reclaim::Progress;
+use self::schedule::{Demand, Plan, Schedule};
 use crate::environment::IndexFilePolicy;
 use crate::health::{Activity, DiskMonitor};
 use crate::log::LogStorage;
@@ -69,9 +68,13 @@ struct Inbox {
 }
 
 impl Inbox {
-    /// Whether a caller is waiting for the next step.
-    fn is_urgent(&self) -> bool {
-        self.stop || !self.checkpoints.is_empty()
+    fn demand(&self) -> Demand {
+        Demand {
+            has_new_rows: self.dirty,
+            checkpoint: !self.checkpoints.is_empty(),
+            reclaim: self.reclaims > 0,
+            stop: self.stop,
+        }
     }
 }
 
@@ -97,7 +100,15 @@ impl StorageThread {
             durable: sender,
             disk: log.disk().clone(),
         });
-        let writer = Writer::new(shared.clone(), fault, log, metrics, index_files);
+        let writer = Writer {
+            shared: shared.clone(),
+            fault,
+            log,
+            metrics,
+            pacer: Pacer::default(),
+            schedule: Schedule::new(index_files, Instant::now()),
+            progress: watch::Sender::new(Progress::default()),
+        };
         let progress = writer.progress.subscribe();
         let thread = executor.start("kelson-storage", writer)?;
         Ok((
@@ -158,237 +169,101 @@ impl StorageThread {
     }
 }
 
-/// What the thread does.
+/// The thread's worker: does the I/O of the steps that its [`Schedule`] plans.
 struct Writer {
     shared: Arc<Shared>,
     fault: FaultSignal,
     log: LogStorage,
     metrics: Arc<Metrics>,
     pacer: Pacer,
-    /// When rows were written last, durably or not.
-    last_write: Instant,
-    last_durable: Instant,
-    unsynced_bytes: u64,
-    /// See `CheckpointStep`.
-    unsynced_file_bytes: Option<u64>,
-    unsynced: bool,
-    /// There were more than [`THROTTLED_BYTES_MAX`] to write before the last durable checkpoint.
-    is_write_heavy: bool,
-    /// There were fewer than `QUIET_BYTES` a second to write between the last two durable checkpoints.
-    is_quiet: bool,
-    /// The pause before new rows are written, by the write rate before the last step.
-    step_pause: Duration,
-    /// Durable steps will free more of the database's space.
-    space_pending: bool,
-    /// A compaction has more to delete, an index file more to write, a check more to read, or there is space to give back.
-    pending: bool,
-    /// The pause before it goes on.
-    batch_pause: Duration,
-    /// Pause between two delete batches under normal write load, if a compaction is in progress.
-    compaction_pause: Option<Duration>,
-    /// Whether the last step deferred a compaction for a long read.
-    compaction_waits: bool,
+    schedule: Schedule,
     progress: watch::Sender<Progress>,
-    index_file: IndexFiles,
 }
 
 impl Writer {
-    fn new(
-        shared: Arc<Shared>,
-        fault: FaultSignal,
-        log: LogStorage,
-        metrics: Arc<Metrics>,
-        index_files: IndexFilePolicy,
-    ) -> Self {
-        Self {
-            shared,
-            fault,
-            log,
-            metrics,
-            pacer: Pacer::default(),
-            last_write: Instant::now(),
-            last_durable: Instant::now(),
-            unsynced_bytes: 0,
-            unsynced_file_bytes: None,
-            unsynced: false,
-            is_write_heavy: false,
-            is_quiet: false,
-            step_pause: STEP_PAUSE,
-            space_pending: false,
-            pending: true,
-            batch_pause: BATCH_PAUSE,
-            compaction_pause: None,
-            compaction_waits: false,
-            progress: watch::Sender::new(Progress::default()),
-            index_file: IndexFiles {
-                policy: index_files,
-                age: IndexFileAge::default(),
-                began: Instant::now(),
-                took: Duration::ZERO,
-                in_progress: false,
-                row_bytes: 0,
-            },
-        }
-    }
-
-    /// How long after a durable checkpoint the next one is due.
-    fn durable_every(&self) -> Duration {
-        // What a compaction has deleted takes space until some more have followed.
-        let reclaims_space = self.space_pending && self.compaction_pause.is_none();
-        if reclaims_space {
-            DURABLE_EVERY
-        } else {
-            durable_every(self.unsynced_bytes, self.unsynced_file_bytes)
-        }
-    }
-
-    /// How long to wait between the last step and the next one; none: until there is something to do.
-    fn next_pause(&self, inbox: &Inbox) -> Option<Duration> {
-        if inbox.is_urgent() {
-            Some(Duration::ZERO)
-        } else if self.pending && inbox.reclaims > 0 && !self.compaction_waits {
-            // A deferred compaction keeps its pauses: they add up to the time that a long read is granted.
-            Some(Duration::ZERO)
-        } else if self.index_file.in_progress && self.index_file.lags() && self.compaction_pause.is_none() {
-            Some(Duration::ZERO)
-        } else if self.pending {
-            Some(self.batch_pause)
-        } else if inbox.dirty {
-            // Gather what apply does in the next moments into one transaction.
-            Some(self.step_pause)
-        } else if self.unsynced || self.space_pending {
-            Some(self.durable_every())
-        } else if self.index_file.is_owed() {
-            Some(INDEX_FILE_POLL)
-        } else {
-            None
-        }
-    }
-
-    /// Returns the pause between two delete batches, if a compaction is in progress.
-    fn pause_of_compaction(&self) -> Option<Duration> {
-        let part = if self.is_quiet { QUIET_PAUSE_PART } else { 1 };
-        self.compaction_pause.map(|pause| pause / part)
-    }
-
-    fn write(
-        &mut self,
-        checkpoints: Vec<oneshot::Sender<Option<LogPosition>>>,
-        stop: bool,
-        reclaims: bool,
-    ) -> Result<(), Fault> {
-        let index_file = self.index_file.is_due() || (stop && self.index_file.is_owed());
-        let durable = stop
-            || index_file
-            || !checkpoints.is_empty()
-            || self.unsynced_bytes >= DURABLE_BYTES_MAX
-            || self.last_durable.elapsed() >= self.durable_every();
-        let is_write_heavy = self.unsynced_bytes > THROTTLED_BYTES_MAX;
-        let is_quiet = is_quiet(self.unsynced_bytes, self.last_durable.elapsed());
-        let since_last_write = self.last_write.elapsed();
-        if is_write_heavy || self.is_write_heavy || stop || reclaims || !checkpoints.is_empty() {
+    /// Runs one step. Returns the position that it made durable, if any.
+    fn write(&mut self, demand: Demand) -> Result<Option<LogPosition>, Fault> {
+        let began = Instant::now();
+        let plan = self.schedule.plan(demand, began);
+        if !plan.is_throttled {
             throttle::disable();
         }
-        let began = Instant::now();
-        let step = {
-            let mut checkpointer = self.shared.checkpointer.lock();
-            // Most batches commit nothing, and new rows accumulate meanwhile as usual.
-            let gathers = !durable && self.pending && self.last_write.elapsed() < STEP_PAUSE;
-            if gathers && checkpointer.step_without_commit()? {
-                // A compaction has about as many scan batches as delete batches. They get half the pause.
-                self.batch_pause = self.pause_of_compaction().map_or(SCAN_PAUSE, |pause| pause / 2);
-                return Ok(());
-            }
-            self.last_write = began;
-            checkpointer.log_ends(self.log.flushed());
-            if index_file {
-                checkpointer.write_index_file();
-                self.index_file.began = began;
-            }
-            let finished = checkpointer.finished_compaction();
-            let step = checkpointer.step(durable)?;
-            let (rows, has_finished) = (
-                checkpointer.deleted_rows(),
-                checkpointer.finished_compaction() > finished,
-            );
-            self.metrics
-                .compaction
-                .record_step(began, rows, has_finished, step.compaction_pending);
-            self.progress.send_replace(Progress::after(&step, &checkpointer));
-            self.index_file.row_bytes = checkpointer.mean_row_bytes();
-            if stop {
-                checkpointer.finish_index_file();
-            }
-            if let Some(failure) = checkpointer.take_index_file_failure() {
-                tracing::warn!(%failure, "could not write the index file; the next startup reads all rows");
-            }
-            step
-        };
+        let mut checkpointer = self.shared.checkpointer.lock();
+        if began.elapsed() < plan.commit_delay && checkpointer.step_without_commit()? {
+            self.schedule.record_scan();
+            return Ok(None);
+        }
+        let step = self.commit(&mut checkpointer, plan, began)?;
+        let row_bytes = checkpointer.mean_row_bytes();
+        if demand.stop {
+            checkpointer.finish_index_file();
+        }
+        if let Some(failure) = checkpointer.take_index_file_failure() {
+            tracing::warn!(%failure, "could not write the index file; the next startup reads all rows");
+        }
+        drop(checkpointer);
+
         self.metrics.backend_commit.observe(began.elapsed());
-        if !durable {
-            self.step_pause = step_pause(
-                step.unsynced_bytes.saturating_sub(self.unsynced_bytes),
-                since_last_write,
-            );
-        }
-        self.unsynced_bytes = step.unsynced_bytes;
-        self.unsynced_file_bytes = step.unsynced_file_bytes;
-        self.unsynced = !durable;
-        self.space_pending = step.space_pending;
-        self.compaction_waits = step.compaction_waits;
-        self.pending =
-            step.compaction_pending || step.index_file_pending || step.check_pending || step.space_is_free;
-        // It gets shorter when a larger compaction follows at once, and no longer while fewer and fewer rows are left.
-        self.compaction_pause = step.compaction_pending.then(|| {
-            let pause = compaction_pause(step.index_file);
-            self.compaction_pause.map_or(pause, |before| before.min(pause))
-        });
-        self.batch_pause = match self.pause_of_compaction() {
-            Some(pause) if !step.compaction_waits => pause,
-            _ => BATCH_PAUSE,
-        };
-        self.index_file.age = step.index_file;
-        if self.index_file.in_progress && !step.index_file_pending {
-            self.index_file.took = self.index_file.began.elapsed();
-        }
-        self.index_file.in_progress = step.index_file_pending;
-        if durable {
+        self.schedule
+            .record_commit(plan, &step, row_bytes, began..Instant::now());
+        if plan.is_durable {
             self.metrics.checkpoint.observe(began.elapsed());
-            self.last_durable = Instant::now();
-            self.is_write_heavy = is_write_heavy;
-            self.is_quiet = is_quiet;
             if let Some(at) = step.durable {
-                self.log.watermarks().checkpointed(at.index);
-                // A snapshot may have replaced the database since this step released the checkpointer.
-                self.shared
-                    .durable
-                    .send_modify(|durable| *durable = step.durable.max(*durable));
+                self.publish_durable(at);
             }
         }
-        for done in checkpoints {
-            // The caller may have given up.
-            let _ = done.send(step.durable);
+        Ok(step.durable)
+    }
+
+    /// Commits the new rows and one batch of background work, and reports the compaction's progress.
+    fn commit(
+        &self,
+        checkpointer: &mut Checkpointer,
+        plan: Plan,
+        began: Instant,
+    ) -> Result<CheckpointStep, Fault> {
+        checkpointer.log_ends(self.log.flushed());
+        if plan.starts_index_file {
+            checkpointer.write_index_file();
         }
-        Ok(())
+        let finished = checkpointer.finished_compaction();
+        let step = checkpointer.step(plan.is_durable)?;
+        let rows = checkpointer.deleted_rows();
+        let has_finished = checkpointer.finished_compaction() > finished;
+        self.metrics
+            .compaction
+            .record_step(began, rows, has_finished, step.compaction_pending);
+        self.progress.send_replace(Progress::after(&step, checkpointer));
+        Ok(step)
+    }
+
+    /// Announces that the database is durable up to `at`, which allows the log to be purged up to there.
+    fn publish_durable(&self, at: LogPosition) {
+        self.log.watermarks().checkpointed(at.index);
+        // A snapshot may have replaced the database since this step released the checkpointer.
+        self.shared
+            .durable
+            .send_modify(|durable| *durable = Some(at).max(*durable));
     }
 
     fn next(&mut self) -> Next {
-        let (checkpoints, stop, reclaims) = {
+        let (demand, checkpoints) = {
             let mut inbox = self.shared.inbox.lock();
-            let length = self.next_pause(&inbox);
-            if let Some(wait) = self.pacer.remaining(length) {
+            let demand = inbox.demand();
+            if let Some(wait) = self.pacer.remaining(self.schedule.next_pause(demand)) {
                 return wait;
             }
             inbox.dirty = false;
-            (
-                std::mem::take(&mut inbox.checkpoints),
-                inbox.stop,
-                inbox.reclaims > 0,
-            )
+            (demand, std::mem::take(&mut inbox.checkpoints))
         };
-        match self.write(checkpoints, stop, reclaims) {
-            Ok(()) if stop => Next::End,
-            Ok(()) => Next::Again,
+        match self.write(demand) {
+            Ok(durable) => {
+                for done in checkpoints {
+                    // The caller may have given up.
+                    let _ = done.send(durable);
+                }
+                if demand.stop { Next::End } else { Next::Again }
+            }
             Err(error) => {
                 self.fault.raise(error);
                 Next::End
@@ -406,7 +281,10 @@ impl Worker for Writer {
     fn wait(&self, limit: Option<Duration>) {
         let mut inbox = self.shared.inbox.lock();
         // Work that arrived since the last step has sent its notification already.
-        if self.pacer.is_pausing_for(self.next_pause(&inbox)) {
+        if self
+            .pacer
+            .is_pausing_for(self.schedule.next_pause(inbox.demand()))
+        {
             self.signal().wait(&mut inbox, limit);
         }
     }

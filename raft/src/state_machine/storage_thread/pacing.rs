@@ -146,7 +146,9 @@ impl Pacer {
 pub(super) struct IndexFiles {
     pub(super) policy: IndexFilePolicy,
     pub(super) age: IndexFileAge,
+    /// When the last index file was started.
     pub(super) began: Instant,
+    /// How long the last complete index file took to write.
     pub(super) took: Duration,
     pub(super) in_progress: bool,
     /// Mean size of the database's rows.
@@ -173,13 +175,14 @@ impl IndexFiles {
         self.is_slow(self.age.behind)
     }
 
-    /// Whether a new index file is needed and may be started now.
-    pub(super) fn is_due(&self) -> bool {
+    /// Whether a new index file is needed and may be started at `now`.
+    pub(super) fn is_due(&self, now: Instant) -> bool {
+        let since_last = now - self.began;
         // A compaction that passes the file's revision makes a startup read all rows.
         let is_urgent = self.lags() || (self.age.void && self.is_slow(self.age.rows));
         if is_urgent
             && self.is_owed()
-            && self.began.elapsed() >= INDEX_FILE_POLL.max(self.took * INDEX_FILE_URGENT_SHARE)
+            && since_last >= INDEX_FILE_POLL.max(self.took * INDEX_FILE_URGENT_SHARE)
         {
             return true;
         }
@@ -188,7 +191,7 @@ impl IndexFiles {
         } else {
             self.policy.every
         };
-        self.is_owed() && self.began.elapsed() >= every.max(self.took * INDEX_FILE_SHARE)
+        self.is_owed() && since_last >= every.max(self.took * INDEX_FILE_SHARE)
     }
 }
 
@@ -310,7 +313,7 @@ mod tests {
                 in_progress: false,
                 row_bytes,
             };
-            files.is_due()
+            files.is_due(Instant::now())
         };
         assert!(!is_due(100_000, false, 300, 1));
         assert!(is_due(400_000, false, 300, 1), "many rows");
