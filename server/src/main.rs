@@ -152,7 +152,7 @@ fn run(Loaded { config, notes }: Loaded, arguments: &[String]) -> ExitCode {
 
 /// A write beyond a limit on file sizes becomes a failed write, which has a path and a log line, instead of a signal.
 fn turn_size_limits_into_errors() {
-    // SAFETY: ignoring a signal runs no code of ours.
+    // SAFETY: ignoring a signal runs no code of ours. rustix has no stable API for signal dispositions.
     unsafe { libc::signal(libc::SIGXFSZ, libc::SIG_IGN) };
 }
 

@@ -244,6 +244,7 @@ pub(super) fn local_time(at: Duration) -> libc::tm {
     // SAFETY: an all-zero `tm` is a valid value of that plain C struct.
     let mut local: libc::tm = unsafe { std::mem::zeroed() };
     // SAFETY: both pointers are to live values of the right types, and the function keeps neither.
+    // rustix has no `localtime_r`: time zones belong to the C library.
     unsafe { libc::localtime_r(&raw const seconds, &raw mut local) };
     local
 }

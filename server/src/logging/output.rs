@@ -2,8 +2,11 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
+
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::Errno;
 
 use super::rotation::RotatingFile;
 use crate::config::{LogOutput, LogRotation};
@@ -91,18 +94,9 @@ impl Output {
         let Sink::File(file) = &self.sink else {
             return Err(io::ErrorKind::WouldBlock.into());
         };
-        let mut request = libc::pollfd {
-            fd: file.as_raw_fd(),
-            events: libc::POLLOUT,
-            revents: 0,
-        };
-        // SAFETY: the pointer is to one live `pollfd`, and the descriptor is open while `self` is borrowed.
-        if unsafe { libc::poll(&raw mut request, 1, -1) } >= 0 {
-            return Ok(());
-        }
-        match io::Error::last_os_error() {
-            error if error.kind() == io::ErrorKind::Interrupted => Ok(()),
-            error => Err(error),
+        match poll(&mut [PollFd::new(file, PollFlags::OUT)], None) {
+            Ok(_) | Err(Errno::INTR) => Ok(()),
+            Err(errno) => Err(errno.into()),
         }
     }
 }

@@ -7,11 +7,11 @@ mod listen;
 mod reverse;
 
 use std::io::{self, IoSlice};
-use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use socket2::SockRef;
+use rustix::net::{RecvFlags, recv};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
@@ -39,17 +39,16 @@ impl Socket {
 
     /// Waits for the next byte and returns it without consuming it. Fails at the end of the stream.
     pub(crate) async fn peek(&self) -> io::Result<u8> {
-        let peek = |socket: SockRef<'_>| {
-            let mut byte = [MaybeUninit::new(0)];
-            match socket.peek(&mut byte)? {
-                0 => Err(io::ErrorKind::UnexpectedEof.into()),
-                // SAFETY: the byte was initialized, and the kernel writes only initialized bytes.
-                _ => Ok(unsafe { byte[0].assume_init() }),
+        let peek = |socket: BorrowedFd<'_>| {
+            let mut byte = [0];
+            match recv(socket, &mut byte, RecvFlags::PEEK)? {
+                (0, _) => Err(io::ErrorKind::UnexpectedEof.into()),
+                _ => Ok(byte[0]),
             }
         };
         match self {
-            Self::Tcp(stream) => stream.async_io(Interest::READABLE, || peek(stream.into())).await,
-            Self::Unix(stream) => stream.async_io(Interest::READABLE, || peek(stream.into())).await,
+            Self::Tcp(stream) => stream.async_io(Interest::READABLE, || peek(stream.as_fd())).await,
+            Self::Unix(stream) => stream.async_io(Interest::READABLE, || peek(stream.as_fd())).await,
         }
     }
 }

@@ -11,6 +11,7 @@ use kelson_storage::limits::CacheBudget;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::store::outcome::Outcome;
 use kelson_storage::store::{ApplySink, Checkpointer, Store, StoreOptions};
+use rustix::time::{ClockId, clock_gettime};
 
 /// Bytes of the values that the store is filled with.
 pub const VALUE_BYTES: usize = 256;
@@ -102,14 +103,7 @@ impl Bench {
 
 /// CPU time this thread has used.
 pub fn cpu_time() -> Duration {
-    let mut time = libc::timespec {
-        tv_sec: 0,
-        tv_nsec: 0,
-    };
-    // SAFETY: `time` is a valid timespec that outlives the call.
-    let result = unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) };
-    assert_eq!(result, 0, "every thread has a CPU clock");
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("CPU time is not negative")
 }
 
 /// The key with this number.

@@ -7,13 +7,13 @@
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
 use std::ops::Range;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use rustix::fs::{FallocateFlags, FlockOperation};
 
 use super::direct_io::Direct;
 use super::write_back::write_back;
@@ -201,7 +201,7 @@ impl DiskFile for RealFile {
     }
 
     fn allocate(&self, length: u64) -> io::Result<()> {
-        match fallocate(&self.file, 0, 0..length) {
+        match fallocate(&self.file, FallocateFlags::empty(), 0..length) {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => self.set_length(length),
             allocated => allocated,
         }
@@ -261,7 +261,7 @@ fn make_hole(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
     let end = offset.checked_add(bytes).ok_or(io::ErrorKind::InvalidInput)?;
     fallocate(
         file,
-        libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE,
+        FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
         offset..end,
     )
 }
@@ -271,52 +271,46 @@ fn make_hole(_file: &File, _offset: u64, _bytes: u64) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
-/// Changes what space these bytes of the file take; `mode` says how, 0 reserves it.
+/// Rejects an offset or length above `i64::MAX`. rustix would pass it on as a negative number, and the kernel's
+/// error would be mistaken for a lack of support or for the end of the file.
 #[cfg(target_os = "linux")]
-fn fallocate(file: &File, mode: libc::c_int, bytes: Range<u64>) -> io::Result<()> {
-    let offset = |at: u64| libc::off_t::try_from(at).map_err(|_| io::ErrorKind::InvalidInput);
-    let (start, length) = (offset(bytes.start)?, offset(bytes.end - bytes.start)?);
-    loop {
-        // SAFETY: the descriptor is open for as long as `file` is borrowed; the call touches no memory of ours.
-        let result = unsafe { libc::fallocate(file.as_raw_fd(), mode, start, length) };
-        if result == 0 {
-            return Ok(());
-        }
-        let error = io::Error::last_os_error();
-        return Err(match error.raw_os_error() {
-            Some(libc::EINTR) => continue,
-            // Kernels and file systems that cannot do it say so in several ways.
-            Some(libc::EOPNOTSUPP | libc::ENOSYS | libc::EINVAL | libc::EPERM) => {
-                io::ErrorKind::Unsupported.into()
-            }
-            _ => error,
-        });
-    }
+fn checked_offset(offset: u64) -> io::Result<u64> {
+    i64::try_from(offset).map_err(|_| io::ErrorKind::InvalidInput)?;
+    Ok(offset)
+}
+
+/// Allocates the blocks of `bytes` if `mode` is empty, and otherwise changes them as `mode` specifies.
+#[cfg(target_os = "linux")]
+fn fallocate(file: &File, mode: FallocateFlags, bytes: Range<u64>) -> io::Result<()> {
+    use rustix::io::{Errno, retry_on_intr};
+    let (start, length) = (
+        checked_offset(bytes.start)?,
+        checked_offset(bytes.end - bytes.start)?,
+    );
+    retry_on_intr(|| rustix::fs::fallocate(file, mode, start, length)).map_err(|errno| match errno {
+        // Kernels and file systems report a lack of support in several ways.
+        Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::PERM => io::ErrorKind::Unsupported.into(),
+        errno => errno.into(),
+    })
 }
 
 #[cfg(not(target_os = "linux"))]
-fn fallocate(_file: &File, _mode: i32, _bytes: Range<u64>) -> io::Result<()> {
+fn fallocate(_file: &File, _mode: FallocateFlags, _bytes: Range<u64>) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
-/// As [`DiskFile::next_data`]. Moves the place in the file that reads without an offset begin at, of which there are none.
+/// Implements [`DiskFile::next_data`]. It moves the file offset, which positioned reads and writes do not use.
 #[cfg(target_os = "linux")]
 fn next_data(file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
-    let seek = |from: u64, whence| {
-        let from = libc::off64_t::try_from(from).map_err(|_| io::ErrorKind::InvalidInput)?;
-        // SAFETY: the descriptor is open for as long as `file` is borrowed; the call touches no memory of ours.
-        let place = unsafe { libc::lseek64(file.as_raw_fd(), from, whence) };
-        u64::try_from(place).map_err(|_| io::Error::last_os_error())
-    };
-    let data = seek(from, libc::SEEK_DATA).and_then(|start| Ok(start..seek(start, libc::SEEK_HOLE)?));
-    match data {
+    use rustix::fs::{SeekFrom, seek};
+    use rustix::io::Errno;
+    let start = seek(file, SeekFrom::Data(checked_offset(from)?));
+    match start.and_then(|start| Ok(start..seek(file, SeekFrom::Hole(start))?)) {
         Ok(data) => Ok(Some(data)),
-        Err(error) => match error.raw_os_error() {
-            Some(libc::ENXIO) => Ok(None),
-            // File systems that cannot tell.
-            Some(libc::EINVAL | libc::EOPNOTSUPP | libc::ENOSYS) => all_from(file, from),
-            _ => Err(error),
-        },
+        Err(Errno::NXIO) => Ok(None),
+        // The file system does not report holes.
+        Err(Errno::INVAL | Errno::OPNOTSUPP | Errno::NOSYS) => all_from(file, from),
+        Err(errno) => Err(errno.into()),
     }
 }
 
@@ -331,20 +325,27 @@ fn all_from(file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
     Ok((from < length).then_some(from..length))
 }
 
-/// Takes the lock of an open file without waiting; the system gives it back however the process ends.
+/// Locks an open file without waiting. The kernel releases the lock however the process ends.
 pub(crate) fn lock_exclusively(file: &File) -> io::Result<()> {
-    // SAFETY: the descriptor is open for as long as `file` is borrowed; flock touches no memory of ours.
-    let result = unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) };
-    if result == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::last_os_error())
-    }
+    Ok(rustix::fs::flock(file, FlockOperation::NonBlockingLockExclusive)?)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn an_offset_above_the_kernels_range_is_invalid_input() {
+        let file = tempfile::tempfile().unwrap();
+        let results = [
+            make_hole(&file, 1 << 63, 4096),
+            make_hole(&file, 0, 1 << 63),
+            next_data(&file, 1 << 63).map(drop),
+        ];
+        let kinds = results.map(|result| result.map_err(|error| error.kind()));
+        assert_eq!(kinds, [Err(io::ErrorKind::InvalidInput); 3]);
+    }
 
     #[test]
     fn what_went_to_the_device_in_parts_is_still_read() {

@@ -16,7 +16,8 @@ pub(super) fn write_back(file: &File, bytes: Range<u64>) -> io::Result<()> {
     let offset = |at: u64| libc::off64_t::try_from(at).map_err(|_| io::ErrorKind::InvalidInput);
     let (start, length) = (offset(bytes.start)?, offset(bytes.end - bytes.start)?);
     write_and_wait(|flags| {
-        // SAFETY: the descriptor is open for as long as `file` is borrowed; the call touches no memory of ours.
+        // SAFETY: the descriptor is open while `file` is borrowed, and the call takes no pointers.
+        // rustix has no `sync_file_range`.
         let result = unsafe { libc::sync_file_range(file.as_raw_fd(), start, length, flags) };
         (result == 0).then_some(()).ok_or_else(io::Error::last_os_error)
     })

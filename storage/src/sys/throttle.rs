@@ -86,7 +86,8 @@ const LONGEST_SLICE: u64 = 100_000_000;
 pub fn set_long_slice() -> io::Result<()> {
     let mut attributes = get_attributes()?;
     attributes.sched_runtime = LONGEST_SLICE;
-    // SAFETY: The structure is as long as its first field says, and lives until the call returns. 0 is the calling thread.
+    // SAFETY: the structure has the size in its first field, and outlives the call. 0 is the calling thread.
+    // rustix has no `sched_setattr`.
     let result = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
     (result == 0).then_some(()).ok_or_else(io::Error::last_os_error)
 }
@@ -99,10 +100,11 @@ pub fn set_long_slice() -> io::Result<()> {
 /// Returns the scheduling attributes of the calling thread.
 #[cfg(target_os = "linux")]
 fn get_attributes() -> io::Result<libc::sched_attr> {
-    // SAFETY: It holds numbers only, for which zero is a value.
+    // SAFETY: the structure holds only integers, for which zero is valid.
     let mut attributes: libc::sched_attr = unsafe { std::mem::zeroed() };
     let size = u32::try_from(size_of::<libc::sched_attr>()).expect("a structure of some dozens of bytes");
-    // SAFETY: The system writes `size` bytes at most, which the structure has. 0 is the calling thread.
+    // SAFETY: the kernel writes at most `size` bytes, the structure's size. 0 is the calling thread.
+    // rustix has no `sched_getattr`.
     let result = unsafe { libc::syscall(libc::SYS_sched_getattr, 0, &raw mut attributes, size, 0) };
     (result == 0)
         .then_some(attributes)
