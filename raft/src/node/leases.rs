@@ -1,1 +1,71 @@
-//! What the server's lease expiry needs from the node.
+//! What the server's lease expiry needs from the node: the lease commands that are in the leader's log and not yet
+//! applied.
+//!
+//! The log is read on demand, so writes cost nothing while no lease is renewed or due. Otherwise the command headers of
+//! each unapplied entry are read once.
+
+use bytes::Bytes;
+use kelson_storage::store::UnappliedLeases;
+use openraft::entry::RaftEntry;
+use openraft::storage::RaftLogStorage;
+use openraft::{EntryPayload, RaftLogReader};
+use parking_lot::Mutex;
+
+use super::Node;
+use crate::type_config::position;
+
+impl Node {
+    /// As [`Node::confirm_leadership`], and also returns an index that covers everything that was committed before the
+    /// call. It does not wait for apply.
+    pub async fn confirm_commit(&self) -> Option<(u64, u64)> {
+        let before = *self.inner.leadership.borrow();
+        if before.leader != self.id() {
+            return None;
+        }
+        let committed = self.inner.leader_reads.confirm().await?;
+        let after = *self.inner.leadership.borrow();
+        (after == before).then(|| (before.term, committed.map_or(0, |id| id.index())))
+    }
+
+    /// Brings `unapplied` up to the end of the log, and returns the index of the last entry. Returns `None` if this
+    /// member is not the leader of `term` or cannot read its log.
+    ///
+    /// The [`LeaseChange`](super::LeaseChange)s of all entries that `unapplied` omits have been sent by then.
+    pub async fn read_unapplied_leases(&self, term: u64, unapplied: &Mutex<UnappliedLeases>) -> Option<u64> {
+        let mut log = self.inner.log.clone();
+        let last = log.get_log_state().await.ok()?.last_log_id?.index();
+        let applied = || self.inner.applied.borrow().0.map_or(0, |at| at.index);
+        loop {
+            self.leads(term)?;
+            let next = unapplied.lock().resume(term, applied());
+            if next > last {
+                return Some(last);
+            }
+            let entries = log.limited_get_log_entries(next, last + 1).await;
+            let entries = entries.unwrap_or_default();
+            self.leads(term)?;
+            // Entries that were applied meanwhile may have been purged.
+            if entries.first().is_none_or(|first| first.index() != next) {
+                (applied() >= next).then_some(())?;
+                continue;
+            }
+            let is_complete = entries.last().is_some_and(|entry| entry.index() == last);
+            for entry in entries {
+                let (at, mut unapplied) = (position(&entry.log_id()), unapplied.lock());
+                match entry.payload {
+                    EntryPayload::Normal(batch) => unapplied.add_batch(at, &batch.proposals()),
+                    EntryPayload::Membership(_) => unapplied.add_membership(at),
+                    EntryPayload::Blank => unapplied.add_batch(at, &Bytes::new()),
+                }
+            }
+            if !is_complete {
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    fn leads(&self, term: u64) -> Option<()> {
+        let vote = self.inner.log.vote_state().vote_for(self.id())?;
+        (vote.leader_id.term == term).then_some(())
+    }
+}

@@ -38,6 +38,8 @@ enum Stage {
     Counting,
     /// Proposed, waiting for the outcome; not in `due`.
     Proposed,
+    /// Past its deadline but never proposed, and in `due` at this time.
+    Postponed(Instant),
     /// In `due` at this time, to be proposed again.
     Retrying(Instant),
 }
@@ -120,6 +122,8 @@ impl Expiry {
                 cover!("lease_renewal_too_late");
                 Renewal::Ending
             }
+            // The deadline that it gets with `become_leader` is a later one.
+            _ if self.term.is_none() => Renewal::Renewed,
             _ => {
                 self.count(id, deadline(now, ttl));
                 Renewal::Renewed
@@ -140,18 +144,36 @@ impl Expiry {
 
     /// At most `room` leases whose expiry is to be proposed now. Each is followed by one [`Expiry::decided`] or
     /// [`Expiry::undecided`].
-    pub(crate) fn due(&mut self, now: Instant, room: usize) -> Vec<i64> {
+    ///
+    /// A lease for which `is_contested` holds is postponed. Its id may be granted again after the revocation that is in
+    /// the log, and an expiry would then end the new lease.
+    pub(crate) fn due(&mut self, now: Instant, room: usize, is_contested: impl Fn(i64) -> bool) -> Vec<i64> {
         let mut proposed = Vec::new();
         while proposed.len() < room
             && let Some((at, id)) = self.due.first().copied()
             && at <= now
         {
             self.due.pop_first();
-            let counted = self.leases.get_mut(&id);
-            counted.expect("what is due is counted").stage = Stage::Proposed;
+            let counted = self.leases.get_mut(&id).expect("what is due is counted");
+            if is_contested(id) {
+                let again = now + RETRY_DELAY;
+                counted.stage = match counted.stage {
+                    Stage::Retrying(_) => Stage::Retrying(again),
+                    _ => Stage::Postponed(again),
+                };
+                self.due.insert((again, id));
+                continue;
+            }
+            counted.stage = Stage::Proposed;
             proposed.push(id);
         }
         proposed
+    }
+
+    /// Whether an expiry of lease `id` has been proposed and may still take effect.
+    pub(crate) fn is_expiring(&self, id: i64) -> bool {
+        let stage = self.leases.get(&id).map(|counted| counted.stage);
+        matches!(stage, Some(Stage::Proposed | Stage::Retrying(_)))
     }
 
     /// The expiry proposed for `term` was applied, or found no lease.
@@ -200,7 +222,7 @@ impl Counted {
     fn due(&self) -> Instant {
         match self.stage {
             Stage::Counting | Stage::Proposed => self.deadline,
-            Stage::Retrying(at) => at,
+            Stage::Postponed(at) | Stage::Retrying(at) => at,
         }
     }
 }

@@ -9,17 +9,22 @@ use kelson_raft::node::{LeaderService, LeaseChange, Node, NodeStatus};
 use kelson_storage::command::Command;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::store::outcome::Outcome;
+use kelson_storage::store::{LeaseForecast, UnappliedLeases};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
-/// See the methods of the same names of [`Node`] and its reader.
+/// See the methods of the same names of [`Node`], its reader and [`UnappliedLeases`].
 pub(crate) trait Host: Clone + Send + Sync + 'static {
     fn status(&self) -> NodeStatus;
     fn applied(&self) -> Option<LogPosition>;
     fn leases(&self) -> Vec<(i64, i64)>;
-    fn lease_ttl(&self, id: i64) -> Option<i64>;
     fn lease_keys(&self, id: i64) -> Option<Vec<Bytes>>;
     fn propose(&self, command: Command) -> impl Future<Output = Result<Outcome, ProposeError>> + Send;
-    fn confirm_leadership(&self) -> impl Future<Output = Option<u64>> + Send;
+    fn confirm_commit(&self) -> impl Future<Output = Option<(u64, u64)>> + Send;
+    /// [`Node::read_unapplied_leases`], for `forecast` and `has_revocation`.
+    fn refresh(&self, term: u64) -> impl Future<Output = Option<u64>> + Send;
+    fn forecast(&self, id: i64, committed: u64, horizon: u64) -> LeaseForecast;
+    fn has_revocation(&self, id: i64) -> bool;
     fn ask_leader(&self, request: Bytes) -> impl Future<Output = Result<Bytes, LeaderCallError>> + Send;
     fn serve_leader(&self, service: Arc<dyn LeaderService>);
     fn lease_changes(&self) -> mpsc::UnboundedReceiver<LeaseChange>;
@@ -29,60 +34,87 @@ pub(crate) trait Host: Clone + Send + Sync + 'static {
     fn election_timeout(&self) -> Duration;
 }
 
-impl Host for Node {
+/// The [`Host`] of a running member.
+#[derive(Clone)]
+pub(crate) struct NodeHost {
+    node: Node,
+    unapplied: Arc<Mutex<UnappliedLeases>>,
+}
+
+impl NodeHost {
+    pub(crate) fn new(node: Node) -> Self {
+        Self {
+            node,
+            unapplied: Arc::default(),
+        }
+    }
+}
+
+impl Host for NodeHost {
     fn status(&self) -> NodeStatus {
-        Node::status(self)
+        self.node.status()
     }
 
     fn applied(&self) -> Option<LogPosition> {
-        self.reader().applied()
+        self.node.reader().applied()
     }
 
     fn leases(&self) -> Vec<(i64, i64)> {
-        self.reader().leases()
-    }
-
-    fn lease_ttl(&self, id: i64) -> Option<i64> {
-        self.reader().lease_ttl(id)
+        self.node.reader().leases()
     }
 
     fn lease_keys(&self, id: i64) -> Option<Vec<Bytes>> {
-        self.reader().lease_keys(id)
+        self.node.reader().lease_keys(id)
     }
 
     async fn propose(&self, command: Command) -> Result<Outcome, ProposeError> {
-        Node::propose(self, command).await
+        self.node.propose(command).await
     }
 
-    async fn confirm_leadership(&self) -> Option<u64> {
-        Node::confirm_leadership(self).await
+    async fn confirm_commit(&self) -> Option<(u64, u64)> {
+        self.node.confirm_commit().await
+    }
+
+    async fn refresh(&self, term: u64) -> Option<u64> {
+        self.node.read_unapplied_leases(term, &self.unapplied).await
+    }
+
+    fn forecast(&self, id: i64, committed: u64, horizon: u64) -> LeaseForecast {
+        let unapplied = self.unapplied.lock();
+        self.node
+            .reader()
+            .lease_forecast(&unapplied, id, committed, horizon)
+    }
+
+    fn has_revocation(&self, id: i64) -> bool {
+        self.unapplied.lock().has_revocation(id)
     }
 
     async fn ask_leader(&self, request: Bytes) -> Result<Bytes, LeaderCallError> {
-        Node::ask_leader(self, request).await
+        self.node.ask_leader(request).await
     }
 
     fn serve_leader(&self, service: Arc<dyn LeaderService>) {
-        Node::serve_leader(self, service);
+        self.node.serve_leader(service);
     }
 
     fn lease_changes(&self) -> mpsc::UnboundedReceiver<LeaseChange> {
-        Node::lease_changes(self)
+        self.node.lease_changes()
     }
 
     fn leader_changes(&self) -> watch::Receiver<(u64, u64)> {
-        Node::leader_changes(self)
+        self.node.leader_changes()
     }
 
     fn applied_revisions(&self) -> watch::Receiver<u64> {
-        Node::applied_revisions(self)
+        self.node.applied_revisions()
     }
 
     fn request_timeout(&self) -> Duration {
-        Node::request_timeout(self)
+        self.node.request_timeout()
     }
 
     fn election_timeout(&self) -> Duration {
-        Node::election_timeout(self)
+        self.node.election_timeout()
     }
 }

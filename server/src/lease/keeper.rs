@@ -12,19 +12,20 @@ use futures::future::BoxFuture;
 use kelson_raft::error::LeaderCallError;
 use kelson_raft::metrics::Histogram;
 use kelson_raft::node::{LeaderService, Node};
-use parking_lot::Mutex;
+use kelson_storage::store::LeaseForecast;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::confirm::{self, Asking};
+use super::confirm::{self, Asking, Confirmed};
 use super::expiry::{Expiry, Renewal};
-use super::host::Host;
+use super::host::{Host, NodeHost};
 use super::task::ExpiryTask;
 use super::wire::{Question, Reply};
 use super::{KeepAliveAnswer, LeaseCounts, LeaseError, TimeToLiveAnswer};
 
-/// Time between attempts while leadership is in doubt. Source: etcd's pause between tries of a lease renewal.
+/// Time between attempts while leadership or the fate of a lease is in doubt. Source: etcd's pause between tries of a lease renewal.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The countdown, shared between the task that expires leases and the calls that renew them. Locked for a few lines
@@ -41,6 +42,11 @@ impl Desk {
     /// Resolves when `id` has ended, or may have because this member leads no more.
     fn end_of(&mut self, id: i64) -> oneshot::Receiver<()> {
         let (ended, end) = oneshot::channel();
+        if self.waiting.len() == self.waiting.capacity() {
+            // A lease that survives wakes no request, so its abandoned waits are dropped before the map grows.
+            self.waiting
+                .retain(|_, waiting| waiting.iter().any(|other| !other.is_closed()));
+        }
         let waiting = self.waiting.entry(id).or_default();
         waiting.retain(|other| !other.is_closed());
         waiting.push(ended);
@@ -92,14 +98,14 @@ pub(crate) struct Shared<H> {
 /// Handle of the lease keeper. Cheap to clone.
 #[derive(Clone)]
 pub struct LeaseKeeper {
-    shared: Arc<Shared<Node>>,
+    shared: Arc<Shared<NodeHost>>,
 }
 
 impl LeaseKeeper {
     /// A keeper over `node`, registered as what answers other members' lease questions, and the task that counts
     /// leases out. The task ends when the node stops.
     pub fn start(node: Node) -> (Self, impl Future<Output = ()>) {
-        let (shared, task) = start(node);
+        let (shared, task) = start(NodeHost::new(node));
         (Self { shared }, task)
     }
 
@@ -230,71 +236,95 @@ impl<H: Host> Shared<H> {
 
     /// Answers as the leader. [`LeaseError::NotPrimary`] if this member is not, or not any more.
     async fn answer(&self, question: &Question) -> Result<Reply, LeaseError> {
-        let term = confirm::ask(&self.asking).await?;
-        if question.look {
-            return self.look(question, term);
+        let mut log = confirm::ask(&self.asking).await?;
+        if question.keys {
+            confirm::wait_for_apply(&self.host, log.committed).await?;
         }
+        // Later commands are concurrent with the request. If they counted, a user could stall it forever with
+        // revocations that apply denies.
+        let horizon = if question.look { log.committed } else { log.last };
         loop {
-            match self.renew(question.id, term)? {
-                Renewing::Answered(ttl) => return Ok(Reply::renewed(ttl)),
-                // It is woken by being dropped, hence the error that says nothing.
-                Renewing::Ending(end) => drop(end.await),
+            let attempt = match question.look {
+                true => self.look(question, log),
+                false => self.renew(question.id, log, horizon),
+            };
+            match attempt? {
+                Attempt::Answered(reply) => return Ok(reply),
+                // It is woken by being dropped, hence the result that says nothing.
+                Attempt::Undecided(end) => drop(timeout(RETRY_DELAY, end).await),
             }
-        }
-    }
-
-    fn renew(&self, id: i64, term: u64) -> Result<Renewing, LeaseError> {
-        let mut desk = self.desk.lock();
-        if desk.expiry.term() != Some(term) {
-            return Err(LeaseError::NotPrimary);
-        }
-        // The store decides whether there is such a lease; the countdown may not have heard yet.
-        let Some(ttl) = self.host.lease_ttl(id) else {
-            return Ok(Renewing::Answered(0));
-        };
-        Ok(match desk.expiry.renew(id, ttl, Instant::now()) {
-            Renewal::Renewed => {
-                self.counters.renewed.fetch_add(1, Ordering::Relaxed);
-                Renewing::Answered(ttl)
-            }
-            Renewal::Ending => Renewing::Ending(desk.end_of(id)),
-        })
-    }
-
-    fn look(&self, question: &Question, term: u64) -> Result<Reply, LeaseError> {
-        let remaining = {
-            let desk = self.desk.lock();
-            if desk.expiry.term() != Some(term) {
+            let newer = confirm::ask(&self.asking).await?;
+            if newer.term != log.term {
                 return Err(LeaseError::NotPrimary);
             }
-            desk.expiry.remaining(question.id, Instant::now())
+            if !question.look {
+                log = newer;
+            }
+        }
+    }
+
+    /// Locks the deadlines, unless they are those of another term than `term`. There are none until this member has
+    /// applied an entry of its own term.
+    fn desk_of(&self, term: u64) -> Result<MutexGuard<'_, Desk>, LeaseError> {
+        let desk = self.desk.lock();
+        let is_current = desk.expiry.term().is_none_or(|counted| counted == term);
+        is_current.then_some(desk).ok_or(LeaseError::NotPrimary)
+    }
+
+    fn renew(&self, id: i64, log: Confirmed, horizon: u64) -> Result<Attempt, LeaseError> {
+        let mut desk = self.desk_of(log.term)?;
+        let now = Instant::now();
+        // The store and the log decide whether there is such a lease; the countdown may not have heard yet.
+        let ttl = match self.host.forecast(id, log.committed, horizon) {
+            LeaseForecast::Gone => return Ok(Attempt::Answered(Reply::renewed(0))),
+            LeaseForecast::Exists(ttl) if desk.expiry.renew(id, ttl, now) == Renewal::Renewed => ttl,
+            // Its TTL starts when the grant is applied.
+            LeaseForecast::Granted(ttl) if !desk.expiry.is_expiring(id) => ttl,
+            LeaseForecast::Contested(ttl) => {
+                // Should apply reject the revocation, the lease must not have run out while this request waited.
+                desk.expiry.renew(id, ttl, now);
+                return Ok(Attempt::Undecided(desk.end_of(id)));
+            }
+            _ => return Ok(Attempt::Undecided(desk.end_of(id))),
         };
-        let Some(granted_ttl) = self.host.lease_ttl(question.id) else {
-            return Ok(Reply {
-                ttl: -1,
-                ..Reply::default()
-            });
+        self.counters.renewed.fetch_add(1, Ordering::Relaxed);
+        Ok(Attempt::Answered(Reply::renewed(ttl)))
+    }
+
+    fn look(&self, question: &Question, log: Confirmed) -> Result<Attempt, LeaseError> {
+        let id = question.id;
+        let mut desk = self.desk_of(log.term)?;
+        let (granted_ttl, remaining) = match self.host.forecast(id, log.committed, log.committed) {
+            LeaseForecast::Exists(ttl) => (ttl, desk.expiry.remaining(id, Instant::now())),
+            LeaseForecast::Granted(ttl) => (ttl, None),
+            LeaseForecast::Gone => {
+                return Ok(Attempt::Answered(Reply {
+                    ttl: -1,
+                    ..Reply::default()
+                }));
+            }
+            _ => return Ok(Attempt::Undecided(desk.end_of(id))),
         };
+        drop(desk);
         let keys = match question.keys {
-            true => self.host.lease_keys(question.id).unwrap_or_default(),
+            true => self.host.lease_keys(id).unwrap_or_default(),
             false => Vec::new(),
         };
         let seconds = |left: Duration| i64::try_from(left.as_secs()).unwrap_or(i64::MAX);
-        Ok(Reply {
+        Ok(Attempt::Answered(Reply {
             ttl: remaining.map_or(granted_ttl, seconds),
             granted_ttl,
             keys,
             ..Reply::default()
-        })
+        }))
     }
 }
 
-/// What became of a renewal.
-enum Renewing {
-    /// The granted TTL, or 0: there is no such lease.
-    Answered(i64),
-    /// The lease is about to end; look again when this resolves.
-    Ending(oneshot::Receiver<()>),
+/// The result of one attempt to answer.
+enum Attempt {
+    Answered(Reply),
+    /// The lease may be about to end, or to begin. This resolves if it ends.
+    Undecided(oneshot::Receiver<()>),
 }
 
 /// Answers other members, as long as the keeper lives. Weak, because the node would otherwise keep itself alive.

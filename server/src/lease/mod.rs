@@ -9,6 +9,9 @@
 //!                             └─ LeaseRevoke{expiry_term} ──> log
 //! ```
 //!
+//! Keepalives do not wait for apply. The leader reads the lease commands in its unapplied log, and forecasts their
+//! effect ([`kelson_storage::store::LeaseForecast`]). A request waits only while the fate of its own lease is open.
+//!
 //! `expiry.rs` is the state machine and `task.rs` drives it. `keeper.rs` serves requests, forwards them in
 //! the encoding of `wire.rs`, and confirms leadership through `confirm.rs`.
 

@@ -62,9 +62,9 @@ impl<H: Host> ExpiryTask<H> {
     /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
         loop {
-            let in_doubt = self.follow_elections();
             self.take_changes();
-            self.propose_due();
+            let in_doubt = self.follow_elections();
+            self.propose_due().await;
             let wake = self.next_wake(in_doubt);
             tokio::select! {
                 biased;
@@ -82,7 +82,7 @@ impl<H: Host> ExpiryTask<H> {
     }
 
     /// Starts or stops counting as elections demand. Returns whether this member leads but has not applied an entry
-    /// of its own term: until then, leases of earlier terms may still be on their way out.
+    /// of its own term. Until then it renews leases and expires none, and every TTL starts afterwards.
     ///
     /// Counting goes on while the term does not change, whatever is known about the leader: nobody else can lead in
     /// this term, and to count afresh could renew a lease whose expiry is on its way.
@@ -152,20 +152,27 @@ impl<H: Host> ExpiryTask<H> {
         }
     }
 
-    fn propose_due(&mut self) {
-        // A lease may have been revoked and granted again; its old deadline must not end the new one.
+    async fn propose_due(&mut self) {
+        let now = Instant::now();
+        let room = PROPOSALS_MAX - self.proposals.len();
+        let term = {
+            let expiry = &self.shared.desk.lock().expiry;
+            let is_due = room > 0 && expiry.next_due().is_some_and(|due| due <= now);
+            expiry.term().filter(|_| is_due)
+        };
+        let Some(term) = term else { return };
+        // A lease may have been revoked and granted again; its old deadline must not end the new one. Such a
+        // revocation is either in the refreshed view of the log or among the changes.
+        let host = &self.shared.host;
+        if host.refresh(term).await.is_none() {
+            self.expired_at = now;
+            return;
+        }
         if !self.changes.is_empty() {
             return;
         }
-        let now = Instant::now();
-        let room = PROPOSALS_MAX - self.proposals.len();
-        let (ids, term) = {
-            let mut desk = self.shared.desk.lock();
-            let Some(term) = desk.expiry.term() else {
-                return;
-            };
-            (desk.expiry.due(now, room), term)
-        };
+        let is_contested = |id| host.has_revocation(id);
+        let ids = self.shared.desk.lock().expiry.due(now, room, is_contested);
         if ids.is_empty() {
             return;
         }

@@ -6,6 +6,7 @@
 //! | `state`, `state_lock`, [`leases`], `sessions` | The state in memory |
 //! | `apply`, [`compare`], [`outcome`] | Command execution and its results |
 //! | `reader`, `query`, `response`, `pins` | Immediate and deferred reads |
+//! | `lease_forecast` | The effect of unapplied entries on a lease |
 //! | [`event_ring`] | Recent events, for watchers |
 //! | `checkpoint`, `index_file` | Background writes, compaction and verification |
 //! | `recovery`, `newest_records` | Rebuilding the state from a checkpoint |
@@ -32,6 +33,7 @@ mod checkpoint;
 pub mod event_ring;
 mod hash;
 mod index_file;
+mod lease_forecast;
 pub mod leases;
 mod newest_records;
 pub mod outcome;
@@ -66,6 +68,7 @@ pub use apply::batch::DecodedBatch;
 pub use apply::compare;
 pub(crate) use builder::Builder;
 pub use checkpoint::{CheckpointStep, Checkpointer, IndexFileAge};
+pub use lease_forecast::{LeaseForecast, UnappliedLeases};
 pub use query::{RangeCursor, RangeQuery};
 pub use reader::{ReadView, StoreReader};
 pub use recovery::Opening;

@@ -15,7 +15,7 @@ use super::pins::Pin;
 use super::query::{Basis, RangeQuery, named_revision};
 use super::response::DeferredResponse;
 use super::state::row_missing;
-use super::{HashKv, HistoryBatch, Operations, ReadError, Shared, hash};
+use super::{HashKv, HistoryBatch, LeaseForecast, Operations, ReadError, Shared, UnappliedLeases, hash};
 use crate::auth::{Actor, Auth};
 use crate::command::{AlarmKind, Command, Range, Txn};
 use crate::error::{Fault, Rejected};
@@ -90,6 +90,18 @@ impl StoreReader {
     /// Granted TTL of a lease, in seconds.
     pub fn lease_ttl(&self, id: i64) -> Option<i64> {
         self.shared.state.lock().leases.ttl(id)
+    }
+
+    /// Returns what lease `id` is after the log up to index `horizon`, of which `committed` is known to be committed.
+    /// `unapplied` must hold every entry up to `horizon` that the store has not applied.
+    pub fn lease_forecast(
+        &self,
+        unapplied: &UnappliedLeases,
+        id: i64,
+        committed: u64,
+        horizon: u64,
+    ) -> LeaseForecast {
+        unapplied.forecast(&self.shared.state.lock(), id, committed, horizon)
     }
 
     /// Keys attached to a lease, sorted; none if there is no such lease.

@@ -40,6 +40,14 @@ impl Sessions {
         session.admit(id.seq)
     }
 
+    /// Whether [`Sessions::admit`] would accept command `id` now.
+    pub fn would_admit(&self, id: CommandId) -> bool {
+        self.by_origin.get(&id.origin).is_none_or(|known| {
+            let is_open = id.seq >= known.next && !known.above.contains(&id.seq);
+            id.session > known.session || (id.session == known.session && is_open)
+        })
+    }
+
     /// Returns the newest session in which a command of `origin` was admitted, or 0.
     pub fn newest(&self, origin: u64) -> u64 {
         self.by_origin.get(&origin).map_or(0, |session| session.session)

@@ -10,6 +10,7 @@ use kelson_raft::node::{LeaderService, LeaseChange, NodeStatus};
 use kelson_storage::command::Command;
 use kelson_storage::error::Rejected;
 use kelson_storage::revision::LogPosition;
+use kelson_storage::store::LeaseForecast;
 use kelson_storage::store::outcome::{Applied, Outcome};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -44,6 +45,8 @@ struct World {
     lost: Vec<bool>,
     /// Expiries rejected because their term was over.
     stale: usize,
+    /// The lease of which a revocation with an open outcome is in the log.
+    contested: Option<i64>,
     members: BTreeMap<u64, MemberState>,
 }
 
@@ -180,6 +183,7 @@ impl Cluster {
             lives: Vec::new(),
             lost: Vec::new(),
             stale: 0,
+            contested: None,
             members: (1..=count).map(member).collect(),
         }));
         let mut tasks = JoinSet::new();
@@ -259,6 +263,11 @@ impl Cluster {
         self.world.lock().apply(&Command::LeaseRevoke { id, expiry_term });
     }
 
+    /// Sets the lease of which a revocation with an open outcome is in the log.
+    pub(super) fn contest(&self, id: Option<i64>) {
+        self.world.lock().contested = id;
+    }
+
     /// Every lease there ever was.
     pub(super) fn lives(&self) -> Vec<Life> {
         self.world.lock().lives.clone()
@@ -298,12 +307,26 @@ impl Host for Member {
         world.leases.iter().map(|(id, ttl)| (*id, *ttl)).collect()
     }
 
-    fn lease_ttl(&self, id: i64) -> Option<i64> {
-        self.world.lock().leases.get(&id).copied()
+    fn lease_keys(&self, id: i64) -> Option<Vec<Bytes>> {
+        let exists = self.world.lock().leases.contains_key(&id);
+        exists.then(|| vec![Bytes::from_static(b"key")])
     }
 
-    fn lease_keys(&self, id: i64) -> Option<Vec<Bytes>> {
-        self.lease_ttl(id).map(|_ttl| vec![Bytes::from_static(b"key")])
+    async fn refresh(&self, _term: u64) -> Option<u64> {
+        Some(self.world.lock().applied.index)
+    }
+
+    fn forecast(&self, id: i64, _committed: u64, _horizon: u64) -> LeaseForecast {
+        let world = self.world.lock();
+        match world.leases.get(&id) {
+            Some(ttl) if world.contested == Some(id) => LeaseForecast::Contested(*ttl),
+            Some(ttl) => LeaseForecast::Exists(*ttl),
+            None => LeaseForecast::Gone,
+        }
+    }
+
+    fn has_revocation(&self, id: i64) -> bool {
+        self.world.lock().contested == Some(id)
     }
 
     async fn propose(&self, command: Command) -> Result<Outcome, ProposeError> {
@@ -325,7 +348,7 @@ impl Host for Member {
     }
 
     /// A former leader that does not know yet gets no answer from anybody.
-    async fn confirm_leadership(&self) -> Option<u64> {
+    async fn confirm_commit(&self) -> Option<(u64, u64)> {
         sleep(LATENCY).await;
         let (believed, truth) = {
             let world = self.world.lock();
@@ -339,7 +362,7 @@ impl Host for Member {
             std::future::pending::<()>().await;
         }
         sleep(LATENCY).await;
-        Some(truth.1)
+        Some((truth.1, self.world.lock().applied.index))
     }
 
     async fn ask_leader(&self, request: Bytes) -> Result<Bytes, LeaderCallError> {

@@ -25,9 +25,13 @@ fn leading(leases: &[(i64, i64)]) -> (Expiry, Instant) {
 fn new_leader_gives_full_ttl_and_an_election_timeout() {
     let (mut expiry, now) = leading(&[(7, 5), (-3, 2)]);
     assert_eq!(expiry.next_due(), Some(now + seconds(3)));
-    assert!(expiry.due(now + Duration::from_millis(2999), 10).is_empty());
-    assert_eq!(expiry.due(now + seconds(3), 10), [-3]);
-    assert_eq!(expiry.due(now + seconds(60), 10), [7]);
+    assert!(
+        expiry
+            .due(now + Duration::from_millis(2999), 10, |_| false)
+            .is_empty()
+    );
+    assert_eq!(expiry.due(now + seconds(3), 10, |_| false), [-3]);
+    assert_eq!(expiry.due(now + seconds(60), 10, |_| false), [7]);
 }
 
 #[test]
@@ -38,7 +42,7 @@ fn member_that_does_not_lead_counts_nothing() {
     assert_eq!((expiry.next_due(), expiry.term()), (None, None));
     let (mut expiry, now) = leading(&[(1, 2)]);
     expiry.step_down();
-    assert!(expiry.due(now + seconds(60), 10).is_empty());
+    assert!(expiry.due(now + seconds(60), 10, |_| false).is_empty());
 }
 
 #[test]
@@ -48,7 +52,7 @@ fn renewal_starts_the_ttl_anew_but_not_after_the_deadline() {
     assert_eq!(expiry.renew(1, 5, now + seconds(4)), Renewal::Renewed);
     assert_eq!(expiry.remaining(1, now + seconds(6)), Some(seconds(3)));
     assert_eq!(expiry.renew(1, 5, now + seconds(9)), Renewal::Ending);
-    assert_eq!(expiry.due(now + seconds(9), 10), [1]);
+    assert_eq!(expiry.due(now + seconds(9), 10, |_| false), [1]);
     assert_eq!(expiry.renew(1, 5, now + seconds(9)), Renewal::Ending);
     assert_eq!(expiry.remaining(1, now + seconds(11)), Some(Duration::ZERO));
 }
@@ -57,28 +61,38 @@ fn renewal_starts_the_ttl_anew_but_not_after_the_deadline() {
 fn undecided_expiry_is_proposed_again_and_never_renewed() {
     let (mut expiry, now) = leading(&[]);
     expiry.granted(1, 5, now);
-    assert_eq!(expiry.due(now + seconds(5), 10), [1]);
+    assert_eq!(expiry.due(now + seconds(5), 10, |_| false), [1]);
     assert!(
-        expiry.due(now + seconds(6), 10).is_empty(),
+        expiry.due(now + seconds(6), 10, |_| false).is_empty(),
         "one proposal at a time"
     );
     expiry.undecided(1, 1, now + seconds(6));
     assert_eq!(expiry.renew(1, 5, now + seconds(6)), Renewal::Ending);
-    assert_eq!(expiry.due(now + seconds(7), 10), [1]);
+    assert_eq!(expiry.due(now + seconds(7), 10, |_| false), [1]);
     expiry.decided(1, 1);
     assert_eq!((expiry.remaining(1, now), expiry.next_due()), (None, None));
+}
+
+#[test]
+fn expiry_waits_while_a_revocation_is_in_the_log() {
+    let (mut expiry, now) = leading(&[]);
+    expiry.granted(1, 5, now);
+    expiry.granted(2, 5, now);
+    assert_eq!(expiry.due(now + seconds(5), 10, |id| id == 1), [2]);
+    assert_eq!((expiry.is_expiring(1), expiry.is_expiring(2)), (false, true));
+    assert_eq!(expiry.due(now + seconds(6), 10, |_| false), [1]);
 }
 
 #[test]
 fn outcome_of_a_former_life_or_term_is_ignored() {
     let (mut expiry, now) = leading(&[]);
     expiry.granted(1, 5, now);
-    assert_eq!(expiry.due(now + seconds(5), 10), [1]);
+    assert_eq!(expiry.due(now + seconds(5), 10, |_| false), [1]);
     expiry.revoked(1);
     expiry.granted(1, 5, now + seconds(5));
     expiry.decided(1, 1);
     assert_eq!(expiry.remaining(1, now + seconds(5)), Some(seconds(5)));
-    assert_eq!(expiry.due(now + seconds(10), 10), [1]);
+    assert_eq!(expiry.due(now + seconds(10), 10, |_| false), [1]);
     expiry.step_down();
     expiry.become_leader(2, now + seconds(10), vec![(1, 5)], EXTENSION);
     expiry.decided(1, 1);
@@ -89,7 +103,7 @@ fn outcome_of_a_former_life_or_term_is_ignored() {
 #[test]
 fn longest_ttl_does_not_overflow() {
     let (mut expiry, now) = leading(&[(1, 9_000_000_000), (2, i64::MAX)]);
-    assert!(expiry.due(now + seconds(1_000_000), 10).is_empty());
+    assert!(expiry.due(now + seconds(1_000_000), 10, |_| false).is_empty());
     assert_eq!(expiry.renew(1, i64::MAX, now), Renewal::Renewed);
 }
 
@@ -142,7 +156,7 @@ proptest! {
                 },
                 Step::Pass(milliseconds) => now += Duration::from_millis(milliseconds),
                 Step::Expire(room) => {
-                    let due = expiry.due(now, room);
+                    let due = expiry.due(now, room, |_| false);
                     prop_assert!(due.len() <= room);
                     for id in due {
                         let (_, deadline, ending) = alive.get_mut(&id).expect("only living leases end");
@@ -167,7 +181,7 @@ proptest! {
         for id in proposed {
             expiry.undecided(id, 1, now);
         }
-        let mut ended = expiry.due(now + seconds(1), usize::MAX);
+        let mut ended = expiry.due(now + seconds(1), usize::MAX, |_| false);
         ended.sort_unstable();
         prop_assert_eq!(ended, alive.into_keys().collect::<Vec<_>>());
     }

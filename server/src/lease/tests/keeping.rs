@@ -150,19 +150,18 @@ async fn former_leader_neither_renews_nor_expires() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leader_counts_only_after_an_entry_of_its_own_term() {
+async fn leader_renews_immediately_and_counts_only_after_an_entry_of_its_own_term() {
     let cluster = Cluster::start(3);
     sleep(SECOND).await;
     cluster.grant(1, 2);
     cluster.elect_without_applying(2);
     sleep(5 * SECOND).await;
     assert_eq!(cluster.alive(), 1);
-    let applying = async {
-        sleep(SECOND).await;
-        cluster.advance();
-    };
-    let (answer, ()) = tokio::join!(keep_alive(&cluster, 2, 1), applying);
-    assert_eq!(answer, Ok(2));
+    assert_eq!(keep_alive(&cluster, 2, 1).await, Ok(2));
+    sleep(5 * SECOND).await;
+    cluster.advance();
+    sleep(2 * SECOND).await;
+    assert_eq!(cluster.alive(), 1);
     sleep(5 * SECOND).await;
     assert_eq!(cluster.alive(), 0);
 }
@@ -216,4 +215,38 @@ async fn leader_lists_leases_by_remaining_time() {
     sleep(SECOND).await;
     assert_eq!(cluster.keepers[0].leases_ordered(), [2, 3, 1]);
     assert_eq!(cluster.keepers[1].leases_ordered().len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn keepalive_waits_for_an_open_revocation_and_keeps_the_lease_meanwhile() {
+    for (is_accepted, ttl) in [(true, 0), (false, 2)] {
+        let cluster = Cluster::start(3);
+        sleep(SECOND).await;
+        cluster.grant(1, 2);
+        cluster.contest(Some(1));
+        let applying = async {
+            sleep(5 * SECOND).await;
+            cluster.contest(None);
+            if is_accepted {
+                cluster.revoke(1);
+            }
+        };
+        let (answer, ()) = tokio::join!(keep_alive(&cluster, 2, 1), applying);
+        assert_eq!(answer, Ok(ttl));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn deadline_of_a_revoked_lease_does_not_end_its_successor() {
+    let cluster = Cluster::start(3);
+    sleep(SECOND).await;
+    cluster.grant(1, 2);
+    cluster.contest(Some(1));
+    sleep(5 * SECOND).await;
+    assert_eq!(cluster.alive(), 1, "no expiry follows the revocation");
+    cluster.revoke(1);
+    cluster.grant(1, 60);
+    cluster.contest(None);
+    sleep(30 * SECOND).await;
+    assert_eq!(cluster.alive(), 1);
 }

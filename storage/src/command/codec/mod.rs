@@ -138,24 +138,47 @@ impl Iterator for Kinds<'_> {
     type Item = (CommandId, CommandKind);
 
     fn next(&mut self) -> Option<Self::Item> {
+        self.next_head().map(|head| (head.id, head.kind))
+    }
+}
+
+/// What precedes the fields of a proposal's command.
+pub(crate) struct Head<'a> {
+    pub id: CommandId,
+    pub low: u64,
+    pub kind: CommandKind,
+    /// The whole proposal, which is a batch by itself.
+    pub frame: &'a [u8],
+}
+
+/// As [`kinds`], with the whole [`Head`] of each proposal.
+pub(crate) fn heads(batch: &[u8]) -> impl Iterator<Item = Head<'_>> {
+    let mut kinds = kinds(batch);
+    std::iter::from_fn(move || kinds.next_head())
+}
+
+impl<'a> Kinds<'a> {
+    fn next_head(&mut self) -> Option<Head<'a>> {
         let (length, rest) = self.rest.split_first_chunk()?;
         let (frame, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
         let (origin, frame) = frame.split_first_chunk()?;
         let (session, frame) = frame.split_first_chunk()?;
         let (seq, frame) = frame.split_first_chunk()?;
-        let (_low, mut command) = frame.split_first_chunk::<8>()?;
+        let (low, mut command) = frame.split_first_chunk()?;
         if let [kind::AS_USER, actor @ ..] = command {
             let (name_bytes, actor) = actor.split_first_chunk()?;
             command = actor.get(u32::from_le_bytes(*name_bytes) as usize + size_of::<u64>()..)?;
         }
         let kind = kind::of(*command.first()?)?;
+        let frame = &self.rest[..self.rest.len() - rest.len()];
         self.rest = rest;
         let id = CommandId {
             origin: u64::from_le_bytes(*origin),
             session: u64::from_le_bytes(*session),
             seq: u64::from_le_bytes(*seq),
         };
-        Some((id, kind))
+        let low = u64::from_le_bytes(*low);
+        Some(Head { id, low, kind, frame })
     }
 }
 

@@ -154,7 +154,7 @@ impl State {
 
     /// Returns the rejection of `command` by an active alarm. CORRUPT rejects every change to keys, leases or
     /// the compact revision. NOSPACE rejects puts, lease grants, and transactions with a put in any branch.
-    fn refused_by_alarm(&self, command: &Command) -> Option<Rejected> {
+    pub(in crate::store) fn refused_by_alarm(&self, command: &Command) -> Option<Rejected> {
         if self.alarms.is_empty() {
             return None;
         }
