@@ -70,7 +70,7 @@ pub(super) fn kind(command: &Command) -> &'static str {
         Command::Compact { .. } => "compaction",
         Command::LeaseGrant { .. } => "lease_grant",
         Command::LeaseRevoke { .. } => "lease_revoke",
-        Command::Alarm { .. } => "alarm",
+        Command::Alarm { .. } | Command::QuotaExceeded { .. } => "alarm",
         Command::PublishMember { .. } => "cluster_member_attr_set",
         Command::ClusterVersion { .. } => "cluster_version_set",
         // etcd has no such request, so it is printed without one.
@@ -103,6 +103,9 @@ pub(super) fn raft_request(command: &Command) -> InternalRaftRequest {
             member,
             alarm,
         } => request.alarm = Some(alarm_request(*action, *member, *alarm)),
+        Command::QuotaExceeded { member } => {
+            request.alarm = Some(alarm_request(AlarmAction::Activate, *member, AlarmKind::NoSpace));
+        }
         Command::PublishMember {
             id,
             name,

@@ -64,7 +64,7 @@ impl RequestKind {
             Command::Compact { .. } => Self::Compaction,
             Command::LeaseGrant { .. } => Self::LeaseGrant,
             Command::LeaseRevoke { .. } => Self::LeaseRevoke,
-            Command::Alarm { .. } => Self::Alarm,
+            Command::Alarm { .. } | Command::QuotaExceeded { .. } => Self::Alarm,
             Command::PublishMember { .. } => Self::ClusterMemberAttrSet,
             Command::ClusterVersion { .. } => Self::ClusterVersionSet,
             _ => Self::Unknown,

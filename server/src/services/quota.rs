@@ -3,14 +3,20 @@
 //!
 //! The quota counts the bytes in use by rows, both live and historical, from the moment they are applied. Freed
 //! pages are reused before the file grows, so no defragmentation is needed to get below the quota. Once there is
-//! space again, the member clears the alarm that it raised; etcd leaves that to the operator.
+//! space again, the member clears the alarm that it raised; etcd leaves that to the operator. The leader does so, by its
+//! own quota, for a member that is down or was removed.
+//!
+//! An alarm that was raised by hand stays. From feature level 3 on, the replicated state records which alarms a quota
+//! raised. Of any other, a member concludes it when it has refused a write or sees the database full.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kelson_proto::etcdserverpb as pb;
 use kelson_storage::command::{AlarmAction, AlarmKind, Command};
+use kelson_storage::feature_level::FeatureLevel;
 
 use super::ServiceContext;
 use crate::status::ClientError;
@@ -72,58 +78,95 @@ struct Easing {
 
 impl Easing {
     /// Takes note of a look at a database that stands under an alarm; true: it may go.
-    fn look(&mut self, raised_here: bool, in_use: u64, quota: u64) -> bool {
+    fn look(&mut self, is_from_quota: bool, in_use: u64, quota: u64) -> bool {
         let has_room = u128::from(in_use) * 100 < u128::from(quota) * u128::from(ROOM_PERCENT);
-        self.used_up |= raised_here || !has_room;
+        self.used_up |= is_from_quota || !has_room;
         self.looks = if has_room { self.looks + 1 } else { 0 };
         self.used_up && self.looks >= LOOKS
     }
 }
 
-/// Takes back the NOSPACE alarm of this member's quota once there is room, for as long as it is run.
+/// Clears the NOSPACE alarms that a quota has raised once there is room, for as long as it is run.
 pub async fn watch(context: Arc<ServiceContext>) {
-    let Some(quota) = context.quota_bytes() else {
-        return;
-    };
-    let own = (context.node.id(), AlarmKind::NoSpace);
-    let mut easing = Easing::default();
+    let mut easings = BTreeMap::<u64, Easing>::new();
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        if !context.reader().alarms().contains(&own) {
+        let members = alarms_to_judge(&context);
+        easings.retain(|member, _| members.contains(member));
+        if !members.contains(&context.node.id()) {
             context.shared.quota_used_up.store(false, Ordering::Relaxed);
-            easing = Easing::default();
-            continue;
         }
-        let raised_here = context.shared.quota_used_up.load(Ordering::Relaxed);
-        let in_use_bytes = context.reader().projected_in_use();
-        if easing.look(raised_here, in_use_bytes, quota) {
-            tracing::info!(
-                in_use_bytes,
-                quota_bytes = quota,
-                "database size is below the quota, clearing alarm"
-            );
-            set_alarm(&context, AlarmAction::Deactivate).await;
+        for member in members {
+            judge(&context, member, easings.entry(member).or_default()).await;
         }
+    }
+}
+
+/// Returns the members with a NOSPACE alarm that this one is responsible for. A member that runs judges its own, because
+/// quotas can differ.
+fn alarms_to_judge(context: &ServiceContext) -> Vec<u64> {
+    let node = &context.node;
+    let is_leader = node.status().is_leader();
+    let is_absent = |member| context.reader().is_removed(member) || !node.is_connected_to(member);
+    let alarms = context.reader().alarms().into_iter();
+    alarms
+        .filter_map(|(member, kind)| (kind == AlarmKind::NoSpace).then_some(member))
+        .filter(|member| *member == node.id() || (is_leader && is_absent(*member)))
+        .collect()
+}
+
+/// Clears the alarm of `member` if it is due, and otherwise records its cause if that has become known.
+async fn judge(context: &ServiceContext, member: u64, easing: &mut Easing) {
+    let reader = context.reader();
+    let is_recorded = reader.quota_alarms().contains(&member);
+    let has_refused = member == context.node.id() && context.shared.quota_used_up.load(Ordering::Relaxed);
+    // Nothing but the removed member knew the cause.
+    let is_orphaned = reader.feature_level() < FeatureLevel::Three && reader.is_removed(member);
+    let (in_use_bytes, quota) = (reader.projected_in_use(), context.quota_bytes());
+    let is_from_quota = is_recorded || has_refused || is_orphaned;
+    if easing.look(is_from_quota, in_use_bytes, quota.unwrap_or(u64::MAX)) {
+        tracing::info!(
+            in_use_bytes,
+            quota_bytes = context.quota_flag_or_default(),
+            "member-id" = format_args!("{member:x}"),
+            "database size is below the quota, clearing alarm"
+        );
+        propose(context, no_space(AlarmAction::Deactivate, member)).await;
+    } else if easing.used_up && !is_recorded && records_causes(context) {
+        propose(context, Command::QuotaExceeded { member }).await;
     }
 }
 
 async fn raise_alarm(context: &ServiceContext, quota_bytes: u64) {
     context.shared.quota_used_up.store(true, Ordering::Relaxed);
-    let own = (context.node.id(), AlarmKind::NoSpace);
-    if !context.reader().alarms().contains(&own) {
+    let member = context.node.id();
+    if !context.reader().alarms().contains(&(member, AlarmKind::NoSpace)) {
         tracing::warn!(quota_bytes, "database quota exceeded, raising alarm");
-        set_alarm(context, AlarmAction::Activate).await;
+        let command = match records_causes(context) {
+            true => Command::QuotaExceeded { member },
+            false => no_space(AlarmAction::Activate, member),
+        };
+        propose(context, command).await;
     }
 }
 
-async fn set_alarm(context: &ServiceContext, action: AlarmAction) {
-    let command = Command::Alarm {
+/// Whether [`Command::QuotaExceeded`] may be proposed.
+fn records_causes(context: &ServiceContext) -> bool {
+    let reader = context.reader();
+    reader.feature_level() >= FeatureLevel::Three && reader.downgrade_target().is_none()
+}
+
+fn no_space(action: AlarmAction, member: u64) -> Command {
+    Command::Alarm {
         action,
-        member: context.node.id(),
+        member,
         alarm: AlarmKind::NoSpace,
-    };
-    if let Err(error) = context.propose(command).await {
-        tracing::warn!(%error, ?action, "failed to update the alarm");
+    }
+}
+
+async fn propose(context: &ServiceContext, command: Command) {
+    if let Err(error) = context.propose(command.clone()).await {
+        tracing::warn!(%error, ?command, "failed to update the alarm");
     }
 }
 

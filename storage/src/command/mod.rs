@@ -78,6 +78,12 @@ pub enum Command {
         /// What to do.
         command: Box<Command>,
     },
+    /// Raises a member's NOSPACE alarm, and records that its quota is the cause, so that the alarm may be cleared once
+    /// there is room. It needs feature level 3.
+    QuotaExceeded {
+        /// The member whose quota is used up.
+        member: u64,
+    },
 }
 
 /// Which [`Command`] it is.
@@ -95,7 +101,7 @@ pub enum CommandKind {
     LeaseGrant,
     /// [`Command::LeaseRevoke`].
     LeaseRevoke,
-    /// [`Command::Alarm`].
+    /// [`Command::Alarm`] and [`Command::QuotaExceeded`].
     Alarm,
     /// [`Command::PublishMember`].
     PublishMember,
@@ -128,7 +134,7 @@ impl Command {
             Self::Compact { .. } => CommandKind::Compact,
             Self::LeaseGrant { .. } => CommandKind::LeaseGrant,
             Self::LeaseRevoke { .. } => CommandKind::LeaseRevoke,
-            Self::Alarm { .. } => CommandKind::Alarm,
+            Self::Alarm { .. } | Self::QuotaExceeded { .. } => CommandKind::Alarm,
             Self::PublishMember { .. } => CommandKind::PublishMember,
             Self::ClusterVersion { .. } | Self::SetFeatureLevel { .. } | Self::Auth(_) => {
                 CommandKind::ClusterVersion
@@ -159,6 +165,7 @@ impl Command {
             Self::SetFeatureLevel { level } => FeatureLevel::Two.max(*level),
             Self::Auth(change) => change.feature_level(),
             Self::AsUser { command, .. } => FeatureLevel::Two.max(command.feature_level()),
+            Self::QuotaExceeded { .. } => FeatureLevel::Three,
             _ => FeatureLevel::One,
         }
     }

@@ -8,6 +8,7 @@ use ring::digest;
 
 use super::schema::{self, STORAGE_VERSION};
 use crate::bbolt::{Layout, Writer};
+use crate::command::AlarmKind;
 use crate::error::Fault;
 use crate::key_value::KeyValue;
 use crate::revision::Revision;
@@ -95,8 +96,13 @@ impl Export {
         Ok(writer.finish()?)
     }
 
+    /// Writes the alarms, except those that a quota raised. The format has no place for their cause, so they would never
+    /// clear themselves. A restored member's own quota raises the alarm again if it must.
     fn write_alarms(&self, writer: &mut Writer<impl Write>) -> io::Result<()> {
-        let keys = self.meta.alarms.iter().map(|&(member, kind)| {
+        let is_kept = |(member, kind): &&(u64, AlarmKind)| {
+            *kind != AlarmKind::NoSpace || !self.extras.quota_alarms.contains(member)
+        };
+        let keys = self.meta.alarms.iter().filter(is_kept).map(|&(member, kind)| {
             let number = (0..).zip(schema::ALARM_KINDS).find(|(_, known)| *known == kind);
             let kind = number.map_or(0, |(number, _)| number);
             schema::Alarm { member, kind }.encode_to_vec()

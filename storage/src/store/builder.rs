@@ -3,7 +3,7 @@
 //! It computes what apply would have: the links between a key's rows, and the rolling hash. It also checks the
 //! rules that reads rely on, so that no imported history can make the store panic or return wrong results.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
@@ -196,6 +196,7 @@ impl Builder {
             FeatureLevel::Two,
             &Sessions::default(),
             &self.hash,
+            &BTreeSet::new(),
             bump_row,
             auth,
         );

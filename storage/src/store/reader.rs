@@ -152,6 +152,11 @@ impl StoreReader {
         self.shared.state.lock().alarms.iter().copied().collect()
     }
 
+    /// The sorted ids of the members whose NOSPACE alarm was raised by [`Command::QuotaExceeded`].
+    pub fn quota_alarms(&self) -> Vec<u64> {
+        self.shared.state.lock().quota_alarms.iter().copied().collect()
+    }
+
     /// Members by id.
     pub fn members(&self) -> Vec<MemberRecord> {
         self.shared.state.lock().members.values().cloned().collect()

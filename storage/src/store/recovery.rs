@@ -90,10 +90,14 @@ pub(super) fn recover(
         level: feature_level,
         sessions,
         hash: mut log_hash,
+        quota_alarms,
         bump_row,
         auth,
     } = Extras::of(&meta, &tables)?;
     log_hash.replace_auth(&[], auth.encoded());
+    for member in &quota_alarms {
+        log_hash.add_quota_alarm(*member);
+    }
     let checkpoint = Checkpoint {
         tables: &tables,
         meta: &meta,
@@ -155,6 +159,7 @@ pub(super) fn recover(
         events: Vec::new(),
         leases: rebuilt.leases,
         alarms: meta.alarms.into_iter().collect(),
+        quota_alarms,
         members: meta
             .members
             .into_iter()

@@ -57,6 +57,8 @@ pub(super) struct State {
 
     pub leases: Leases,
     pub alarms: BTreeSet<(u64, AlarmKind)>,
+    /// The members whose NOSPACE alarm was raised by their quota. Empty below level 3.
+    pub quota_alarms: BTreeSet<u64>,
     pub members: BTreeMap<u64, MemberRecord>,
     pub removed_members: BTreeSet<u64>,
     pub cluster_version: Option<String>,
@@ -198,6 +200,7 @@ impl State {
                 self.feature_level,
                 &self.sessions,
                 &self.hash,
+                &self.quota_alarms,
                 self.bump_row,
                 &self.auth,
             ),
@@ -258,12 +261,16 @@ pub(super) fn row_missing(tables: &Tables, revision: Revision) -> Fault {
     )
 }
 
+/// Precedes the quota alarms in [`Meta::sessions`]. No bump row has this revision.
+const QUOTA_ALARMS_TAG: [u8; 8] = [0xff; 8];
+
 /// Encodes the bytes of [`Meta::sessions`]: `feature level u8 | log part of the rolling hash u64 | sessions |
-/// [bump row u64 | [auth]]`, big-endian. A bump row of 0 is none.
+/// [tag | count u32 | member u64*] | [bump row u64 | [auth]]`, big-endian. A bump row of 0 is none.
 pub(super) fn encode_extras(
     level: FeatureLevel,
     sessions: &Sessions,
     hash: &RollingHash,
+    quota_alarms: &BTreeSet<u64>,
     bump_row: Option<u64>,
     auth: &Auth,
 ) -> Bytes {
@@ -271,6 +278,11 @@ pub(super) fn encode_extras(
     bytes.put_u8(level as u8);
     bytes.put_u64(hash.log());
     sessions.encode(&mut bytes);
+    if !quota_alarms.is_empty() {
+        bytes.put_slice(&QUOTA_ALARMS_TAG);
+        bytes.put_u32(quota_alarms.len() as u32);
+        quota_alarms.iter().for_each(|member| bytes.put_u64(*member));
+    }
     if bump_row.is_some() || !auth.encoded().is_empty() {
         bytes.put_u64(bump_row.unwrap_or(0));
         bytes.put_slice(auth.encoded());
@@ -284,6 +296,7 @@ pub(crate) struct Extras {
     pub(super) level: FeatureLevel,
     pub(super) sessions: Sessions,
     pub(super) hash: RollingHash,
+    pub(crate) quota_alarms: BTreeSet<u64>,
     pub(crate) bump_row: Option<u64>,
     pub(crate) auth: Auth,
 }
@@ -308,6 +321,12 @@ impl Extras {
             sessions: Sessions::decode(&mut bytes)?,
             ..Self::default()
         };
+        if let Some(rest) = bytes.strip_prefix(&QUOTA_ALARMS_TAG) {
+            bytes = rest;
+            for _ in 0..bytes.try_get_u32().ok()? {
+                extras.quota_alarms.insert(bytes.try_get_u64().ok()?);
+            }
+        }
         if !bytes.is_empty() {
             extras.bump_row = Some(bytes.try_get_u64().ok()?).filter(|revision| *revision != 0);
             extras.auth = Auth::decode(bytes)?;

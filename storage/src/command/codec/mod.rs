@@ -199,6 +199,7 @@ mod kind {
     pub const SET_FEATURE_LEVEL: u8 = 11;
     pub const AUTH: u8 = 12;
     pub const AS_USER: u8 = 13;
+    pub const QUOTA_EXCEEDED: u8 = 14;
 
     pub fn of(byte: u8) -> Option<CommandKind> {
         Some(match byte {
@@ -208,7 +209,7 @@ mod kind {
             COMPACT => CommandKind::Compact,
             LEASE_GRANT => CommandKind::LeaseGrant,
             LEASE_REVOKE => CommandKind::LeaseRevoke,
-            ALARM => CommandKind::Alarm,
+            ALARM | QUOTA_EXCEEDED => CommandKind::Alarm,
             PUBLISH_MEMBER => CommandKind::PublishMember,
             CLUSTER_VERSION | SET_FEATURE_LEVEL | AUTH => CommandKind::ClusterVersion,
             _ => return None,
@@ -276,6 +277,10 @@ fn put_command(out: &mut BytesMut, command: &Command) {
         Command::SetFeatureLevel { level } => {
             out.put_u8(kind::SET_FEATURE_LEVEL);
             out.put_u32_le(level.number());
+        }
+        Command::QuotaExceeded { member } => {
+            out.put_u8(kind::QUOTA_EXCEEDED);
+            out.put_u64_le(*member);
         }
         Command::Auth(change) => {
             out.put_u8(kind::AUTH);
@@ -531,6 +536,7 @@ impl Input {
             },
             kind::AUTH => Command::Auth(Box::new(self.auth_change()?)),
             kind::AS_USER => self.user_command()?,
+            kind::QUOTA_EXCEEDED => Command::QuotaExceeded { member: self.u64()? },
             _ => return Err(DecodeError("unknown command kind")),
         })
     }

@@ -114,6 +114,7 @@ fn command() -> impl Strategy<Value = Command> {
         any::<i64>().prop_map(|revision| Command::Compact { revision }),
         any::<(i64, i64)>().prop_map(|(id, ttl)| Command::LeaseGrant { id, ttl }),
         any::<(i64, Option<u64>)>().prop_map(|(id, expiry_term)| Command::LeaseRevoke { id, expiry_term }),
+        any::<u64>().prop_map(|member| Command::QuotaExceeded { member }),
         alarm.prop_map(|(action, member, alarm)| Command::Alarm {
             action,
             member,

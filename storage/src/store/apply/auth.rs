@@ -74,6 +74,7 @@ impl State {
             Command::LeaseRevoke { .. }
             | Command::Compact { .. }
             | Command::Alarm { .. }
+            | Command::QuotaExceeded { .. }
             | Command::PublishMember { .. }
             | Command::ClusterVersion { .. }
             | Command::SetFeatureLevel { .. } => Ok(()),

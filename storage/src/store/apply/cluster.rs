@@ -31,10 +31,24 @@ impl State {
                 if removed {
                     self.hash.remove_alarm(member, kind);
                 }
+                if kind == AlarmKind::NoSpace && self.quota_alarms.remove(&member) {
+                    self.hash.remove_quota_alarm(member);
+                }
                 removed
             }
         };
         Vec::from_iter(touched.then_some((member, kind)))
+    }
+
+    pub(super) fn quota_exceeded(&mut self, member: u64) -> Result<Applied, Rejected> {
+        if self.feature_level < FeatureLevel::Three {
+            return Err(Rejected::FeatureLevel);
+        }
+        if self.quota_alarms.insert(member) {
+            self.hash.add_quota_alarm(member);
+        }
+        let raised = self.alarm(AlarmAction::Activate, member, AlarmKind::NoSpace);
+        Ok(Applied::Alarm(raised))
     }
 
     pub(super) fn publish(
@@ -67,6 +81,11 @@ impl State {
         // The kind of token changes here. Members that were removed below level 3 still have the key.
         if (level >= FeatureLevel::Three) != (self.feature_level >= FeatureLevel::Three) {
             self.discard_token_key();
+        }
+        if level < FeatureLevel::Three {
+            for member in std::mem::take(&mut self.quota_alarms) {
+                self.hash.remove_quota_alarm(member);
+            }
         }
         self.hash.replace_feature_level(self.feature_level, level);
         self.feature_level = level;
@@ -152,6 +171,32 @@ mod tests {
         fixture.run(version(DOWNGRADE_VERSION_OF_LEVEL_2)).unwrap();
         fixture.run(set(FeatureLevel::Two)).unwrap();
         assert_eq!(reopen(fixture).1, 3);
+    }
+
+    #[test]
+    fn the_cause_of_an_alarm_lasts_until_it_is_cleared_or_level_3_is_left() {
+        let exceeded = |member| Command::QuotaExceeded { member };
+        let mut fixture = Fixture::new();
+        assert_eq!(fixture.run(exceeded(1)), Err(Rejected::FeatureLevel));
+        let disarm = Command::Alarm {
+            action: AlarmAction::Deactivate,
+            member: 2,
+            alarm: AlarmKind::NoSpace,
+        };
+        for command in [set(FeatureLevel::Three), exceeded(1), exceeded(2), disarm] {
+            fixture.run(command).unwrap();
+        }
+        // Opening verifies the state hash.
+        let (mut fixture, _) = reopen(fixture);
+        assert_eq!(fixture.store.reader().quota_alarms(), [1]);
+        assert_eq!(fixture.run(put("k", "v")), Err(Rejected::NoSpace));
+
+        fixture.run(version(DOWNGRADE_VERSION_OF_LEVEL_2)).unwrap();
+        fixture.run(set(FeatureLevel::Two)).unwrap();
+        let (fixture, format) = reopen(fixture);
+        let reader = fixture.store.reader();
+        assert_eq!((format, reader.quota_alarms()), (3, Vec::new()));
+        assert_eq!(reader.alarms(), [(1, AlarmKind::NoSpace)]);
     }
 
     fn set_members(fixture: &mut Fixture, ids: &[u64]) {

@@ -138,6 +138,7 @@ impl Applying<'_> {
                 Ok(Ok(Applied::Done))
             }
             Command::SetFeatureLevel { level } => Ok(self.set_feature_level(level)),
+            Command::QuotaExceeded { member } => Ok(self.quota_exceeded(member)),
             Command::Auth(change) => Ok(self.change_auth(*change)),
             Command::AsUser { command, .. } => self.execute(*command, term, responder, effects),
         }
@@ -163,6 +164,7 @@ impl State {
             Command::Txn(txn) => (compare::has_put(txn), !compare::is_read_only(txn)),
             Command::DeleteRange(_) | Command::LeaseRevoke { .. } | Command::Compact { .. } => (false, true),
             Command::Alarm { .. }
+            | Command::QuotaExceeded { .. }
             | Command::PublishMember { .. }
             | Command::ClusterVersion { .. }
             | Command::SetFeatureLevel { .. }

@@ -72,6 +72,16 @@ impl RollingHash {
         self.replace(hash_alarm(member, kind), 0);
     }
 
+    /// Adds the record that the quota of `member` has raised its alarm.
+    pub fn add_quota_alarm(&mut self, member: u64) {
+        self.replace(0, hash_numbers(Kind::QuotaAlarm, &[member]));
+    }
+
+    /// Removes the record that the quota of `member` has raised its alarm.
+    pub fn remove_quota_alarm(&mut self, member: u64) {
+        self.replace(hash_numbers(Kind::QuotaAlarm, &[member]), 0);
+    }
+
     /// Adds, updates or removes a member.
     pub fn replace_member(&mut self, old: Option<&MemberRecord>, new: Option<&MemberRecord>) {
         self.replace(old.map_or(0, hash_member), new.map_or(0, hash_member));
@@ -154,6 +164,7 @@ enum Kind {
     Command,
     FeatureLevel,
     Auth,
+    QuotaAlarm,
 }
 
 /// An odd number without pattern: 2^64 divided by the golden ratio.
