@@ -33,6 +33,11 @@ impl Failure {
     }
 }
 
+/// Whether [`settle`] may have a change to make. Until it has, the member must accept no password and no token.
+pub(crate) fn is_needed(config: &Config) -> bool {
+    config.membership.force_new_cluster || !matches!(RootReset::read(&config.data_dir), Ok(None))
+}
+
 /// Makes the changes that this start calls for. A change that is refused is logged, and does not stop the member.
 pub async fn settle(node: &Node, config: &Config) {
     if config.membership.force_new_cluster

@@ -4,7 +4,8 @@
 //! (`import/adoption/`), claims the data directory, determines the member's ids (`plan.rs`,
 //! `join/`), starts the Raft node, the watch hub and the lease keeper, and publishes the member's name and client
 //! URLs (`publish.rs`). The metrics listeners serve before the node starts. Client connections wait in the listen
-//! backlog until publication has been applied; then [`systemd`] is notified and `auto_compaction.rs` starts.
+//! backlog until publication has been applied; then [`systemd`] is notified and `auto_compaction.rs` starts. A
+//! member that restarts without a quorum accepts clients earlier (`without_quorum.rs`), but is not reported as ready.
 //!
 //! A graceful shutdown, triggered by [`signals`] or by the member's removal, transfers leadership, drains client
 //! calls, and then stops the node and its log. A fault ends the process with exit code 1. `host.rs` separates
@@ -20,6 +21,7 @@ mod plan;
 mod publish;
 pub mod signals;
 pub mod systemd;
+mod without_quorum;
 
 use std::future::Future;
 use std::process::ExitCode;
@@ -157,6 +159,15 @@ struct Server {
     workers: Workers,
 }
 
+/// The client listeners and what they will serve. Connections wait in the listen backlog until they are opened.
+struct Clients {
+    metrics_site: Site<Router>,
+    front: Router,
+    client: Vec<Listener>,
+    client_http: Vec<Listener>,
+    endpoints: Endpoints,
+}
+
 impl Server {
     /// Starts a member. `is_refused` says that the previous attempt ended with [`Startup::Refused`].
     async fn start(config: Arc<Config>, host: &mut Host, is_refused: bool) -> Result<Startup, ServerError> {
@@ -255,7 +266,15 @@ impl Server {
             workers,
         };
         let may_start_over = plan::may_start_over(&server.config) && !is_refused;
-        match server.join(host, &*transport).await {
+        let context = Arc::new(context);
+        let mut clients = Some(Clients {
+            metrics_site: site,
+            front: Router::new(context.clone()),
+            client: listeners.client,
+            client_http: listeners.client_http,
+            endpoints,
+        });
+        match server.join(host, &*transport, &mut clients).await {
             Ok(true) => join::Known::of(&server.config)
                 .clear()
                 .map_err(ServerError::Start)?,
@@ -267,7 +286,6 @@ impl Server {
             }
             Err(cause) => return Ok(Startup::Ended(server.fail(cause).await)),
         }
-        let context = Arc::new(context);
         let watching = quota::watch(context.clone());
         server
             .service_tasks
@@ -277,13 +295,9 @@ impl Server {
             let backups = server.stop.drain.clone().run_until_cancelled_owned(backups.run());
             server.service_tasks.spawn(backups);
         }
-        server.open(
-            site,
-            Router::new(context),
-            listeners.client,
-            listeners.client_http,
-            endpoints,
-        );
+        info!("ready to serve client requests");
+        server.open(&mut clients);
+        server.start_cluster_tasks();
         host.ready();
         Ok(Startup::Serving(Box::new(server)))
     }
@@ -311,36 +325,51 @@ impl Server {
         self.end().await
     }
 
-    /// Waits until the cluster knows this member by name; false: told to stop first.
-    async fn join(&mut self, host: &mut Host, transport: &dyn Transport) -> Result<bool, ServerError> {
-        let publication = async {
-            publish::publish(self.node.clone(), self.config.clone()).await;
-            crate::auth::startup::settle(&self.node, &self.config).await;
-        };
-        tokio::select! {
-            () = publication => Ok(true),
-            () = plan::founded_in_vain(&self.config, &self.node, transport), if !self.data_dir.has_joined() => {
-                let what = "the peers run a cluster that this member does not belong to".to_owned();
-                Err(Fault::Unusable { path: self.config.data_dir.clone(), what }.into())
-            }
-            cause = first_failure(&self.node, &mut self.vital, &mut self.faults) => Err(cause),
-            signal = host.stop_signal() => {
-                info!(signal, "received signal; shutting down");
-                Ok(false)
+    /// Waits until the cluster knows this member by name; false: told to stop first. Without a quorum it may open
+    /// `clients` meanwhile.
+    async fn join(
+        &mut self,
+        host: &mut Host,
+        transport: &dyn Transport,
+        clients: &mut Option<Clients>,
+    ) -> Result<bool, ServerError> {
+        let (node, config) = (self.node.clone(), self.config.clone());
+        let mut publication = std::pin::pin!(async {
+            publish::publish(node.clone(), config.clone()).await;
+            crate::auth::startup::settle(&node, &config).await;
+        });
+        loop {
+            tokio::select! {
+                () = &mut publication => return Ok(true),
+                () = plan::founded_in_vain(&config, &node, transport), if !self.data_dir.has_joined() => {
+                    let what = "the peers run a cluster that this member does not belong to".to_owned();
+                    return Err(Fault::Unusable { path: config.data_dir.clone(), what }.into());
+                }
+                cause = first_failure(&node, &mut self.vital, &mut self.faults) => return Err(cause),
+                signal = host.stop_signal() => {
+                    info!(signal, "received signal; shutting down");
+                    return Ok(false);
+                }
+                () = without_quorum::may_serve(&node, &config), if clients.is_some() => {
+                    warn!("no quorum; serving serializable reads, status and snapshots from local data, which may be stale");
+                    self.open(clients);
+                }
             }
         }
     }
 
-    /// Starts to serve clients.
-    fn open(
-        &mut self,
-        metrics_site: Site<Router>,
-        front: Router,
-        client: Vec<Listener>,
-        client_http: Vec<Listener>,
-        endpoints: Endpoints,
-    ) {
-        info!("ready to serve client requests");
+    /// Starts to serve clients, unless it has already.
+    fn open(&mut self, clients: &mut Option<Clients>) {
+        let Some(Clients {
+            metrics_site,
+            front,
+            client,
+            client_http,
+            endpoints,
+        }) = clients.take()
+        else {
+            return;
+        };
         let certificates = endpoints.certificates().clone();
         let endpoints = Some((Surface::Client, endpoints));
         let separate_http = !client_http.is_empty();
@@ -390,6 +419,10 @@ impl Server {
                 ));
             }
         }
+    }
+
+    /// Starts the tasks that propose for the whole cluster.
+    fn start_cluster_tasks(&self) {
         if let Some(settings) = self.config.cluster.auto_compaction {
             let compacting = auto_compaction::run(self.node.clone(), settings);
             self.service_tasks

@@ -9,9 +9,10 @@ mod simple;
 mod tests;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use kelson_storage::auth::{Actor, Auth, Secret};
+use kelson_storage::auth::{Actor, Auth, AuthChange, Secret};
 use kelson_storage::feature_level::FeatureLevel;
 use parking_lot::Mutex;
 
@@ -36,6 +37,16 @@ pub struct Tokens {
     kind: Kind,
     ttl: Duration,
     remembered: Mutex<Remembered>,
+    local: Mutex<Option<LocalKey>>,
+}
+
+/// A key of simple tokens that only this process has, for logins while no quorum can replicate one. It ends with any
+/// change to the users, the roles or the replicated key.
+struct LocalKey {
+    /// The store's value that lacks a key. It is compared by address.
+    keyless: Arc<Auth>,
+    /// The same with the key.
+    keyed: Arc<Auth>,
 }
 
 enum Kind {
@@ -82,12 +93,38 @@ impl Tokens {
             kind,
             ttl: settings.token_ttl,
             remembered: Mutex::default(),
+            local: Mutex::default(),
         })
     }
 
     /// Whether a token cannot be issued before `auth` has a key for it.
     pub fn lacks_key(&self, auth: &Auth) -> bool {
         matches!(self.kind, Kind::Simple) && auth.token_key().is_none()
+    }
+
+    /// Returns `auth`, which lacks a key, with one that only this process has. Tokens that are issued under the result are
+    /// valid on this member for as long as the store holds that same `auth`.
+    pub(crate) fn with_local_key(&self, auth: &Arc<Auth>) -> Result<Arc<Auth>, ClientError> {
+        let mut local = self.local.lock();
+        if let Some(known) = local.as_ref().filter(|known| Arc::ptr_eq(&known.keyless, auth)) {
+            return Ok(known.keyed.clone());
+        }
+        let token_key = new_token_key()?;
+        let keyed = Arc::new(auth.with(AuthChange::SetTokenKey { token_key })?);
+        *local = Some(LocalKey {
+            keyless: auth.clone(),
+            keyed: keyed.clone(),
+        });
+        Ok(keyed)
+    }
+
+    /// Returns the result of [`Tokens::with_local_key`] for `auth`, if there is one.
+    fn local_key_of(&self, auth: &Auth) -> Option<Arc<Auth>> {
+        let local = self.local.lock();
+        let known = local
+            .as_ref()
+            .filter(|known| std::ptr::eq(&*known.keyless, auth))?;
+        Some(known.keyed.clone())
     }
 
     /// Issues a token for user `name`, whose password has been verified against `auth`, in a cluster at `level`.
@@ -122,6 +159,8 @@ impl Tokens {
         token: &[u8],
         now: Duration,
     ) -> Option<Identity> {
+        let local = self.lacks_key(auth).then(|| self.local_key_of(auth)).flatten();
+        let auth = local.as_deref().unwrap_or(auth);
         let is_simple = matches!(self.kind, Kind::Simple);
         let key = auth.token_key().filter(|_| is_simple);
         let accept = |verified: &mut Verified| {
