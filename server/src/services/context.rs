@@ -268,7 +268,7 @@ impl ServiceContext {
     ) -> Result<T, ClientError> {
         let turn = self.shared.long_reads.clone().acquire_owned().await;
         let turn = turn.map_err(|_closed| ClientError::Stopped)?;
-        let reading = tokio::task::spawn_blocking(move || {
+        let reading = kelson_raft::executor::spawn_blocking(move || {
             let _turn = turn;
             read()
         });
