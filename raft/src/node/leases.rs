@@ -1,18 +1,21 @@
 //! What the server's lease expiry needs from the node: the lease commands that are in the leader's log and not yet
-//! applied.
+//! applied, and a way to commit lease checkpoints without waiting for apply.
 //!
 //! The log is read on demand, so writes cost nothing while no lease is renewed or due. Otherwise the command headers of
 //! each unapplied entry are read once.
 
 use bytes::Bytes;
+use kelson_storage::command::codec::encode_batch;
+use kelson_storage::command::{Command, CommandId, LeaseCheckpoint, Proposal};
 use kelson_storage::store::UnappliedLeases;
 use openraft::entry::RaftEntry;
+use openraft::impls::ProgressResponder;
 use openraft::storage::RaftLogStorage;
 use openraft::{EntryPayload, RaftLogReader};
 use parking_lot::Mutex;
 
 use super::Node;
-use crate::type_config::position;
+use crate::type_config::{Batch, position};
 
 impl Node {
     /// As [`Node::confirm_leadership`], and also returns an index that covers everything that was committed before the
@@ -62,6 +65,27 @@ impl Node {
                 tokio::task::yield_now().await;
             }
         }
+    }
+
+    /// Appends the checkpoints of `leases` to the log of this leader of `term`, and returns whether they were committed in
+    /// that term. The entry bypasses the queue of proposals, which waits for apply. It is never resent, so the entries of
+    /// consecutive calls enter the log in order or not at all.
+    pub async fn commit_lease_checkpoints(&self, term: u64, leases: Vec<(i64, LeaseCheckpoint)>) -> bool {
+        let proposal = encode_batch(&[Proposal {
+            id: CommandId::NONE,
+            low: 0,
+            command: Command::CheckpointLeases { term, leases },
+        }]);
+        let batch = Batch::of(std::iter::once(&proposal));
+        let (responder, committed, _applied) = ProgressResponder::new();
+        self.leads(term).is_some()
+            && self
+                .inner
+                .raft
+                .client_write_ff(batch, Some(responder))
+                .await
+                .is_ok()
+            && committed.await.is_ok_and(|id| position(&id).term == term)
     }
 
     fn leads(&self, term: u64) -> Option<()> {

@@ -1,5 +1,7 @@
 //! `--feature-gates`: every gate of etcd 3.7, and how Kelson treats a non-default value.
 
+use std::time::Duration;
+
 /// How far etcd has brought a feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
@@ -59,17 +61,16 @@ pub const GATES: &[Gate] = &[
         "initial-corrupt-check",
         Some("members compare state hashes every second from startup, and every read verifies checksums"),
     ),
-    gate(
-        "LeaseCheckpoint",
-        Stage::Alpha,
-        "enable-lease-checkpoint",
-        Some("leases get their full time to live after a leader change"),
-    ),
+    // Off in etcd. Here a lease that is renewed within the interval costs nothing.
+    Gate {
+        default: true,
+        ..gate("LeaseCheckpoint", Stage::Alpha, "enable-lease-checkpoint", None)
+    },
     gate(
         "LeaseCheckpointPersist",
         Stage::Alpha,
         "enable-lease-checkpoint-persist",
-        Some("leases get their full time to live after a leader change"),
+        Some("lease checkpoints are always persisted"),
     ),
     gate(
         "PriorityRequest",
@@ -98,6 +99,8 @@ pub struct FeatureGates {
     values: Vec<bool>,
     /// `--reclaim-space`: a feature of Kelson's own, which has a flag instead of an entry in [`GATES`].
     pub(super) reclaim_space: bool,
+    /// `--lease-checkpoint-interval`, the parameter of the gate `LeaseCheckpoint`.
+    pub(super) checkpoint_interval: Duration,
 }
 
 impl Default for FeatureGates {
@@ -105,6 +108,7 @@ impl Default for FeatureGates {
         Self {
             values: GATES.iter().map(|gate| gate.default).collect(),
             reclaim_space: true,
+            checkpoint_interval: Duration::from_secs(300),
         }
     }
 }
@@ -153,6 +157,12 @@ impl FeatureGates {
     /// Whether the gate of that name is on; unknown gates are off.
     pub fn enabled(&self, name: &str) -> bool {
         position(name).is_some_and(|at| self.values[at])
+    }
+
+    /// Returns the time without a renewal after which a lease gets a checkpoint; `None` if the gate is off.
+    pub(crate) fn lease_checkpoint_interval(&self) -> Option<Duration> {
+        self.enabled("LeaseCheckpoint")
+            .then_some(self.checkpoint_interval)
     }
 
     /// Sets one gate; unknown names do nothing.
@@ -218,7 +228,7 @@ mod tests {
     #[test]
     fn persisted_checkpoints_need_checkpoints() {
         let judge = |text| FeatureGates::parse(text).expect("readable").validate();
-        assert!(judge("LeaseCheckpointPersist=true").is_err());
+        assert!(judge("LeaseCheckpointPersist=true,LeaseCheckpoint=false").is_err());
         assert_eq!(judge("LeaseCheckpointPersist=true,LeaseCheckpoint=true"), Ok(()));
     }
 }

@@ -456,6 +456,19 @@ fn localhost_is_not_advertised_from_an_unspecified_address() {
 }
 
 #[test]
+fn lease_checkpoints_are_on_unless_turned_off() {
+    let interval = |line| loaded(line).config.feature_gates.lease_checkpoint_interval();
+    assert_eq!(interval(""), Some(Duration::from_secs(300)));
+    assert_eq!(
+        interval("--lease-checkpoint-interval=2s"),
+        Some(Duration::from_secs(2))
+    );
+    assert_eq!(interval("--feature-gates=LeaseCheckpoint=false"), None);
+    assert_eq!(interval("--experimental-enable-lease-checkpoint=false"), None);
+    assert!(read("--lease-checkpoint-interval=0", &[]).is_err());
+}
+
+#[test]
 fn space_is_reclaimed_unless_turned_off() {
     assert!(loaded("").config.reclaims_space());
     let off = loaded("--reclaim-space=false --feature-gates=AllBeta=true");

@@ -61,6 +61,7 @@ pub(super) fn config(
     advertise.replace_unspecified(&listen, notes, default_host);
     let mut feature_gates = values.feature_gates();
     feature_gates.reclaim_space = values.bool("reclaim-space");
+    feature_gates.checkpoint_interval = lease_checkpoint_interval(values)?;
     feature_gates.validate()?;
     for (gate, value) in feature_gates.iter() {
         if let Some(reason) = gate.without_effect.filter(|_| value != gate.default) {
@@ -172,6 +173,14 @@ fn worker_threads(values: &Values) -> Result<usize, String> {
     count.ok_or_else(|| {
         format!("--worker-threads must be auto or a number from 0 to {WORKERS_MAX} (set to {text:?})")
     })
+}
+
+fn lease_checkpoint_interval(values: &Values) -> Result<Duration, String> {
+    let interval = values.duration("lease-checkpoint-interval").length();
+    if interval < Duration::from_secs(1) {
+        return Err("--lease-checkpoint-interval must be at least 1s".to_owned());
+    }
+    Ok(interval)
 }
 
 fn auto_backup(values: &Values) -> Result<Option<super::AutoBackup>, String> {

@@ -86,7 +86,8 @@ impl Restore {
         let database = self.staging.database();
         let imported = std::thread::scope(|scope| {
             let digest = verifies.then(|| scope.spawn(|| source.verify_digest(&mut |_| ())));
-            let imported = etcd::import(source, Arc::new(RealDisk::new()), &database, import, progress);
+            let imported =
+                etcd::import_snapshot(source, Arc::new(RealDisk::new()), &database, import, progress);
             // A wrong digest explains any error of the import.
             digest.map_or(Ok(()), |digest| digest.join().expect("the check does not panic"))?;
             imported

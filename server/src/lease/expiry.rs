@@ -5,7 +5,7 @@
 //! any time, and the expiry is proposed again until its outcome is known. The deadlines of an earlier term
 //! are discarded; apply rejects an expiry from a leader that has been replaced.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
 use kelson_storage::cover;
@@ -25,11 +25,21 @@ pub(crate) struct Expiry {
     leases: HashMap<i64, Counted>,
     /// When something is to be done about a lease: propose its expiry for the first time, or again.
     due: BTreeSet<(Instant, i64)>,
+    /// Time without a renewal after which a lease gets a checkpoint; `None` if none are written.
+    interval: Option<Duration>,
+    /// When each lease that outlasts `interval` gets its next checkpoint.
+    idle: BTreeSet<(Instant, i64)>,
+    /// The leases that were renewed before counting began. The store may still show their checkpoints.
+    renewed_early: HashSet<i64>,
 }
 
 struct Counted {
     deadline: Instant,
     stage: Stage,
+    /// Its time in `idle`.
+    idle_at: Option<Instant>,
+    /// Whether this leader has tried to append a checkpoint, and not cleared it since.
+    has_checkpoint: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -54,42 +64,56 @@ pub(crate) enum Renewal {
 }
 
 impl Expiry {
+    /// Creates deadlines that call for a checkpoint of each lease that is not renewed for `interval`.
+    pub(crate) fn new(interval: Option<Duration>) -> Self {
+        Self {
+            interval,
+            ..Self::default()
+        }
+    }
+
     /// The term this member counts for.
     pub(crate) fn term(&self) -> Option<u64> {
         self.term
     }
 
     /// Starts tracking deadlines, once this member leads `term` and has applied an entry of it. As in etcd,
-    /// every lease gets its full TTL plus `extension`, because clients lost time finding the new leader.
+    /// every lease gets its TTL, or what `checkpoints` leave of it, plus `extension`, because clients lost time finding
+    /// the new leader.
     pub(crate) fn become_leader(
         &mut self,
         term: u64,
         now: Instant,
         leases: Vec<(i64, i64)>,
+        checkpoints: Vec<(i64, i64)>,
         extension: Duration,
     ) {
         assert!(
             self.term.is_none_or(|former| former < term),
             "resetting deadlines within a term could renew a lease whose revocation is in flight"
         );
+        let mut remaining: HashMap<i64, i64> = checkpoints.into_iter().collect();
+        remaining.retain(|id, _| !self.renewed_early.contains(id));
         self.step_down();
         self.term = Some(term);
         if !leases.is_empty() {
             cover!("leader_counts_leases_afresh");
         }
-        let from = now + extension;
-        let counted = |(id, ttl): &(i64, i64)| (deadline(from, *ttl), *id);
-        self.due = leases.iter().map(counted).collect();
-        self.leases = self
-            .due
-            .iter()
-            .map(|(deadline, id)| (*id, Counted::until(*deadline)))
-            .collect();
+        let counted = leases.into_iter().map(|(id, ttl)| {
+            let seconds = remaining.get(&id).copied().unwrap_or(ttl);
+            (deadline(now + extension, seconds), id)
+        });
+        self.due = counted.collect();
+        let counted = |(deadline, id): &(Instant, i64)| (*id, Counted::until(*deadline, self.interval, now));
+        self.leases = self.due.iter().map(counted).collect();
+        let idle =
+            |(deadline, id): &(Instant, i64)| Some((next_checkpoint(self.interval, *deadline, now)?, *id));
+        self.idle = self.due.iter().filter_map(idle).collect();
     }
 
     /// This member leads no more.
     pub(crate) fn step_down(&mut self) {
-        *self = Self::default();
+        *self = Self::new(self.interval);
     }
 
     /// A lease was granted. If it is counted already, because the leases were read when its grant had been applied
@@ -100,9 +124,9 @@ impl Expiry {
         }
         let granted_until = deadline(now, ttl);
         match self.leases.get(&id) {
-            None => self.count(id, granted_until),
+            None => self.count(id, granted_until, now),
             Some(counted) if counted.stage == Stage::Counting && counted.deadline < granted_until => {
-                self.count(id, granted_until);
+                self.count(id, granted_until, now);
             }
             Some(_) => {}
         }
@@ -110,9 +134,7 @@ impl Expiry {
 
     /// A lease is gone.
     pub(crate) fn revoked(&mut self, id: i64) {
-        if let Some(counted) = self.leases.remove(&id) {
-            self.due.remove(&(counted.due(), id));
-        }
+        self.remove(id);
     }
 
     /// A client wants its lease, which exists, to go on.
@@ -123,9 +145,12 @@ impl Expiry {
                 Renewal::Ending
             }
             // The deadline that it gets with `become_leader` is a later one.
-            _ if self.term.is_none() => Renewal::Renewed,
+            _ if self.term.is_none() => {
+                self.renewed_early.insert(id);
+                Renewal::Renewed
+            }
             _ => {
-                self.count(id, deadline(now, ttl));
+                self.count(id, deadline(now, ttl), now);
                 Renewal::Renewed
             }
         }
@@ -180,7 +205,7 @@ impl Expiry {
     pub(crate) fn decided(&mut self, id: i64, term: u64) {
         // A lease that counts again was granted after the expiry.
         if self.is_proposed(id, term) {
-            self.leases.remove(&id);
+            self.remove(id);
         }
     }
 
@@ -198,24 +223,93 @@ impl Expiry {
         }
     }
 
+    /// Returns at most `room` leases that are due for a checkpoint.
+    pub(crate) fn idle(&self, now: Instant, room: usize) -> Vec<i64> {
+        let due = self.idle.range(..=(now, i64::MAX));
+        due.take(room).map(|(_, id)| *id).collect()
+    }
+
+    /// Returns the remaining TTL, in seconds and rounded up, of those of `ids` that are still due for a checkpoint in
+    /// `term` and not contested. Each of them [has a checkpoint](Expiry::has_checkpoint) from now on.
+    pub(crate) fn checkpoint(
+        &mut self,
+        term: u64,
+        ids: &[i64],
+        now: Instant,
+        is_contested: impl Fn(i64) -> bool,
+    ) -> Vec<(i64, i64)> {
+        let mut checkpoints = Vec::new();
+        for id in ids.iter().copied().filter(|_| self.term == Some(term)) {
+            let Some(counted) = self.leases.get_mut(&id) else {
+                continue;
+            };
+            let Some(at) = counted.idle_at.filter(|at| *at <= now) else {
+                continue;
+            };
+            self.idle.remove(&(at, id));
+            counted.idle_at = next_checkpoint(self.interval, counted.deadline, now);
+            self.idle.extend(counted.idle_at.map(|at| (at, id)));
+            if counted.deadline > now && !is_contested(id) {
+                counted.has_checkpoint = true;
+                let left = counted.deadline - now;
+                let seconds = left.as_secs() + u64::from(left.subsec_nanos() > 0);
+                checkpoints.push((id, i64::try_from(seconds).unwrap_or(i64::MAX)));
+            }
+        }
+        checkpoints
+    }
+
+    /// Whether a checkpoint that this leader has written for lease `id` is in the log, or may still enter it.
+    pub(crate) fn has_checkpoint(&self, id: i64) -> bool {
+        self.leases.get(&id).is_some_and(|counted| counted.has_checkpoint)
+    }
+
+    /// Records that an entry which clears the checkpoints of `ids` was committed in `term`.
+    pub(crate) fn cleared(&mut self, term: u64, ids: &[i64]) {
+        for id in ids.iter().filter(|_| self.term == Some(term)) {
+            if let Some(counted) = self.leases.get_mut(id) {
+                counted.has_checkpoint = false;
+            }
+        }
+    }
+
     fn is_proposed(&self, id: i64, term: u64) -> bool {
         let stage = self.leases.get(&id).map(|counted| counted.stage);
         self.term == Some(term) && stage == Some(Stage::Proposed)
     }
 
-    fn count(&mut self, id: i64, deadline: Instant) {
-        if let Some(former) = self.leases.insert(id, Counted::until(deadline)) {
-            self.due.remove(&(former.due(), id));
-        }
+    fn count(&mut self, id: i64, deadline: Instant, now: Instant) {
+        let counted = Counted {
+            has_checkpoint: self.remove(id).is_some_and(|former| former.has_checkpoint),
+            ..Counted::until(deadline, self.interval, now)
+        };
         self.due.insert((deadline, id));
+        self.idle.extend(counted.idle_at.map(|at| (at, id)));
+        self.leases.insert(id, counted);
+    }
+
+    fn remove(&mut self, id: i64) -> Option<Counted> {
+        let counted = self.leases.remove(&id)?;
+        self.due.remove(&(counted.due(), id));
+        if let Some(at) = counted.idle_at {
+            self.idle.remove(&(at, id));
+        }
+        Some(counted)
     }
 }
 
+/// Returns when a lease that ends at `deadline` gets a checkpoint; `None` if it ends first.
+fn next_checkpoint(interval: Option<Duration>, deadline: Instant, now: Instant) -> Option<Instant> {
+    now.checked_add(interval?).filter(|at| *at < deadline)
+}
+
 impl Counted {
-    fn until(deadline: Instant) -> Self {
+    fn until(deadline: Instant, interval: Option<Duration>, now: Instant) -> Self {
         Self {
             deadline,
             stage: Stage::Counting,
+            idle_at: next_checkpoint(interval, deadline, now),
+            has_checkpoint: false,
         }
     }
 

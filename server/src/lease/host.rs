@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kelson_raft::error::{LeaderCallError, ProposeError};
 use kelson_raft::node::{LeaderService, LeaseChange, Node, NodeStatus};
-use kelson_storage::command::Command;
+use kelson_storage::command::{Command, LeaseCheckpoint};
+use kelson_storage::feature_level::FeatureLevel;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::store::outcome::Outcome;
 use kelson_storage::store::{LeaseForecast, UnappliedLeases};
@@ -21,10 +22,19 @@ pub(crate) trait Host: Clone + Send + Sync + 'static {
     fn lease_keys(&self, id: i64) -> Option<Vec<Bytes>>;
     fn propose(&self, command: Command) -> impl Future<Output = Result<Outcome, ProposeError>> + Send;
     fn confirm_commit(&self) -> impl Future<Output = Option<(u64, u64)>> + Send;
-    /// [`Node::read_unapplied_leases`], for `forecast` and `has_revocation`.
+    /// [`Node::read_unapplied_leases`], for the four methods below.
     fn refresh(&self, term: u64) -> impl Future<Output = Option<u64>> + Send;
     fn forecast(&self, id: i64, committed: u64, horizon: u64) -> LeaseForecast;
     fn has_revocation(&self, id: i64) -> bool;
+    fn checkpoint_after_log(&self, id: i64, committed: u64) -> Option<i64>;
+    fn level_after_log(&self) -> Option<FeatureLevel>;
+    fn has_downgrade_target(&self) -> bool;
+    fn lease_checkpoints(&self) -> Vec<(i64, i64)>;
+    fn commit_lease_checkpoints(
+        &self,
+        term: u64,
+        leases: Vec<(i64, LeaseCheckpoint)>,
+    ) -> impl Future<Output = bool> + Send;
     fn ask_leader(&self, request: Bytes) -> impl Future<Output = Result<Bytes, LeaderCallError>> + Send;
     fn serve_leader(&self, service: Arc<dyn LeaderService>);
     fn lease_changes(&self) -> mpsc::UnboundedReceiver<LeaseChange>;
@@ -88,6 +98,29 @@ impl Host for NodeHost {
 
     fn has_revocation(&self, id: i64) -> bool {
         self.unapplied.lock().has_revocation(id)
+    }
+
+    fn checkpoint_after_log(&self, id: i64, committed: u64) -> Option<i64> {
+        let unapplied = self.unapplied.lock();
+        self.node
+            .reader()
+            .lease_checkpoint_forecast(&unapplied, id, committed)
+    }
+
+    fn level_after_log(&self) -> Option<FeatureLevel> {
+        self.node.reader().feature_level_forecast(&self.unapplied.lock())
+    }
+
+    fn has_downgrade_target(&self) -> bool {
+        self.node.reader().downgrade_target().is_some()
+    }
+
+    fn lease_checkpoints(&self) -> Vec<(i64, i64)> {
+        self.node.reader().lease_checkpoints()
+    }
+
+    async fn commit_lease_checkpoints(&self, term: u64, leases: Vec<(i64, LeaseCheckpoint)>) -> bool {
+        self.node.commit_lease_checkpoints(term, leases).await
     }
 
     async fn ask_leader(&self, request: Bytes) -> Result<Bytes, LeaderCallError> {

@@ -11,26 +11,26 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use kelson_raft::error::LeaderCallError;
 use kelson_raft::metrics::Histogram;
-use kelson_raft::node::{LeaderService, Node};
+use kelson_raft::node::{LeaderService, LeaseChange, Node};
 use kelson_storage::store::LeaseForecast;
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::checkpoints::{self, Clearing};
 use super::confirm::{self, Asking, Confirmed};
 use super::expiry::{Expiry, Renewal};
 use super::host::{Host, NodeHost};
 use super::task::ExpiryTask;
 use super::wire::{Question, Reply};
-use super::{KeepAliveAnswer, LeaseCounts, LeaseError, TimeToLiveAnswer};
+use super::{CHECKPOINT_INTERVAL_DEFAULT, KeepAliveAnswer, LeaseCounts, LeaseError, TimeToLiveAnswer};
 
 /// Time between attempts while leadership or the fate of a lease is in doubt. Source: etcd's pause between tries of a lease renewal.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The countdown, shared between the task that expires leases and the calls that renew them. Locked for a few lines
 /// that never await.
-#[derive(Default)]
 pub(crate) struct Desk {
     /// The countdown.
     pub(crate) expiry: Expiry,
@@ -92,7 +92,10 @@ pub(crate) struct Shared<H> {
     pub(crate) desk: Mutex<Desk>,
     /// See [`Counters`].
     pub(crate) counters: Counters,
+    /// What apply has reported. Only the expiry task takes from it.
+    pub(crate) changes: Mutex<mpsc::UnboundedReceiver<LeaseChange>>,
     asking: Asking,
+    clearings: mpsc::UnboundedSender<Clearing>,
 }
 
 /// Handle of the lease keeper. Cheap to clone.
@@ -105,7 +108,13 @@ impl LeaseKeeper {
     /// A keeper over `node`, registered as what answers other members' lease questions, and the task that counts
     /// leases out. The task ends when the node stops.
     pub fn start(node: Node) -> (Self, impl Future<Output = ()>) {
-        let (shared, task) = start(NodeHost::new(node));
+        Self::start_with(node, Some(CHECKPOINT_INTERVAL_DEFAULT))
+    }
+
+    /// As [`LeaseKeeper::start`]. While it leads, this member records the remaining TTL of each lease that is not renewed
+    /// for `checkpoint_interval`. With `None` it records none, but still honors and clears those of other leaders.
+    pub fn start_with(node: Node, checkpoint_interval: Option<Duration>) -> (Self, impl Future<Output = ()>) {
+        let (shared, task) = start(NodeHost::new(node), checkpoint_interval);
         (Self { shared }, task)
     }
 
@@ -142,25 +151,36 @@ impl LeaseKeeper {
 }
 
 /// [`LeaseKeeper::start`] on any host.
-pub(crate) fn start<H: Host>(host: H) -> (Arc<Shared<H>>, impl Future<Output = ()>) {
+pub(crate) fn start<H: Host>(
+    host: H,
+    checkpoint_interval: Option<Duration>,
+) -> (Arc<Shared<H>>, impl Future<Output = ()>) {
     let (asking, questions) = mpsc::unbounded_channel();
+    let (clearings, to_clear) = mpsc::unbounded_channel();
     let shared = Arc::new(Shared {
+        changes: Mutex::new(host.lease_changes()),
         host,
-        desk: Mutex::new(Desk::default()),
+        desk: Mutex::new(Desk {
+            expiry: Expiry::new(checkpoint_interval),
+            waiting: HashMap::new(),
+        }),
         counters: Counters::default(),
         asking,
+        clearings,
     });
     let service = Service {
         shared: Arc::downgrade(&shared),
     };
     shared.host.serve_leader(Arc::new(service));
     let expiring = ExpiryTask::new(shared.clone());
-    let host = shared.host.clone();
+    let running = shared.clone();
+    // One task, so that the writer of checkpoints never runs between the receipt of a change and its handling.
     let task = async move {
         tokio::select! {
             biased;
             () = expiring.run() => {}
-            () = confirm::run_rounds(&host, questions) => {}
+            () = confirm::run_rounds(&running.host, questions) => {}
+            () = checkpoints::run(&running, to_clear) => {}
         }
     };
     (shared, task)
@@ -252,6 +272,7 @@ impl<H: Host> Shared<H> {
                 Attempt::Answered(reply) => return Ok(reply),
                 // It is woken by being dropped, hence the result that says nothing.
                 Attempt::Undecided(end) => drop(timeout(RETRY_DELAY, end).await),
+                Attempt::Checkpointed => self.clear_checkpoint(question.id, log.term).await,
             }
             let newer = confirm::ask(&self.asking).await?;
             if newer.term != log.term {
@@ -261,6 +282,14 @@ impl<H: Host> Shared<H> {
                 log = newer;
             }
         }
+    }
+
+    /// Waits for one attempt to clear the checkpoint of lease `id`.
+    async fn clear_checkpoint(&self, id: i64, term: u64) {
+        let (ended, end) = oneshot::channel();
+        // The task is gone only when the member is stopping, which the next round reports.
+        drop(self.clearings.send(Clearing { id, term, ended }));
+        drop(end.await);
     }
 
     /// Locks the deadlines, unless they are those of another term than `term`. There are none until this member has
@@ -287,6 +316,9 @@ impl<H: Host> Shared<H> {
             }
             _ => return Ok(Attempt::Undecided(desk.end_of(id))),
         };
+        if desk.expiry.has_checkpoint(id) || self.host.checkpoint_after_log(id, log.committed).is_some() {
+            return Ok(Attempt::Checkpointed);
+        }
         self.counters.renewed.fetch_add(1, Ordering::Relaxed);
         Ok(Attempt::Answered(Reply::renewed(ttl)))
     }
@@ -311,8 +343,12 @@ impl<H: Host> Shared<H> {
             false => Vec::new(),
         };
         let seconds = |left: Duration| i64::try_from(left.as_secs()).unwrap_or(i64::MAX);
+        let uncounted = || {
+            let checkpoint = self.host.checkpoint_after_log(id, log.committed);
+            checkpoint.map_or(granted_ttl, |left| left.min(granted_ttl))
+        };
         Ok(Attempt::Answered(Reply {
-            ttl: remaining.map_or(granted_ttl, seconds),
+            ttl: remaining.map_or_else(uncounted, seconds),
             granted_ttl,
             keys,
             ..Reply::default()
@@ -325,6 +361,8 @@ enum Attempt {
     Answered(Reply),
     /// The lease may be about to end, or to begin. This resolves if it ends.
     Undecided(oneshot::Receiver<()>),
+    /// The lease is renewed here, but a later leader would continue from its checkpoint.
+    Checkpointed,
 }
 
 /// Answers other members, as long as the keeper lives. Weak, because the node would otherwise keep itself alive.

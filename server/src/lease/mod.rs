@@ -1,8 +1,8 @@
 //! Lease expiry and keepalives, both handled in the leader's memory.
 //!
-//! A lease's existence and TTL are replicated; its remaining time is not. Only the leader tracks deadlines,
-//! on its monotonic clock, and proposes the revocation of an expired lease. A new leader restarts every lease
-//! at its full TTL. A lease may therefore expire late, but never early (see `docs/guarantees.md`).
+//! A lease's existence and TTL are replicated. Only the leader tracks deadlines, on its monotonic clock, and proposes the
+//! revocation of an expired lease. A new leader restarts every lease at its full TTL, or at its checkpoint if it has one
+//! (`checkpoints.rs`). A lease may therefore expire late, but never early (see `docs/guarantees.md`).
 //!
 //! ```text
 //! apply ──> LeaseChange ──> task ──> Expiry <── keepalive, time to live (local or forwarded)
@@ -15,6 +15,7 @@
 //! `expiry.rs` is the state machine and `task.rs` drives it. `keeper.rs` serves requests, forwards them in
 //! the encoding of `wire.rs`, and confirms leadership through `confirm.rs`.
 
+mod checkpoints;
 mod confirm;
 mod expiry;
 mod host;
@@ -29,6 +30,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub use self::keeper::LeaseKeeper;
+
+/// Time without a renewal after which a lease gets a checkpoint. Source: etcd `defaultLeaseCheckpointInterval`.
+const CHECKPOINT_INTERVAL_DEFAULT: Duration = Duration::from_secs(300);
 
 /// Smallest TTL granted, in seconds: 1.5 election timeouts, rounded up, so that a lease outlives a leader change.
 /// Source: etcd `minTTL`.

@@ -1,6 +1,7 @@
 //! [`ExpiryTask`]: passes applied lease changes and leader changes to the expiry state machine, and proposes
 //! the revocation of expired leases.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use kelson_storage::command::Command;
 use kelson_storage::error::Rejected;
 use kelson_storage::limits::BATCH_COMMANDS_MAX;
 use kelson_storage::store::outcome::Outcome;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{debug, info};
 
@@ -40,7 +41,6 @@ type Proposed = (i64, u64, Result<Outcome, ProposeError>);
 /// The task that expires leases. It runs on every member, but has deadlines to track only on the leader.
 pub(crate) struct ExpiryTask<H> {
     shared: Arc<Shared<H>>,
-    changes: mpsc::UnboundedReceiver<LeaseChange>,
     leader: watch::Receiver<(u64, u64)>,
     proposals: FuturesUnordered<BoxFuture<'static, Proposed>>,
     /// When leases were expired last.
@@ -51,7 +51,6 @@ impl<H: Host> ExpiryTask<H> {
     /// A task that hears of every change from now on.
     pub(crate) fn new(shared: Arc<Shared<H>>) -> Self {
         Self {
-            changes: shared.host.lease_changes(),
             leader: shared.host.leader_changes(),
             shared,
             proposals: FuturesUnordered::new(),
@@ -68,7 +67,7 @@ impl<H: Host> ExpiryTask<H> {
             let wake = self.next_wake(in_doubt);
             tokio::select! {
                 biased;
-                change = self.changes.recv() => match change {
+                change = poll_fn(|context| self.shared.changes.lock().poll_recv(context)) => match change {
                     Some(change) => self.on_change(change),
                     None => return,
                 },
@@ -100,7 +99,9 @@ impl<H: Host> ExpiryTask<H> {
         if !status.is_leader() || desk.expiry.term().is_some() {
             return false;
         }
-        if self.shared.host.applied().map(|at| at.term) != Some(status.term) {
+        // The changes are checked second: a grant that was reported late would undo the checkpoint of its lease.
+        let is_applied = self.shared.host.applied().map(|at| at.term) == Some(status.term);
+        if !is_applied || !self.shared.changes.lock().is_empty() {
             return true;
         }
         let leases = self.shared.host.leases();
@@ -109,15 +110,16 @@ impl<H: Host> ExpiryTask<H> {
             leases = leases.len(),
             "tracking lease expiry as the new leader"
         );
+        let checkpoints = self.shared.host.lease_checkpoints();
         let extension = self.shared.host.election_timeout();
         desk.expiry
-            .become_leader(status.term, Instant::now(), leases, extension);
+            .become_leader(status.term, Instant::now(), leases, checkpoints, extension);
         false
     }
 
     fn take_changes(&mut self) {
         for _ in 0..SLICE_CHANGES {
-            let Ok(change) = self.changes.try_recv() else {
+            let Ok(change) = self.shared.changes.lock().try_recv() else {
                 return;
             };
             self.on_change(change);
@@ -168,7 +170,7 @@ impl<H: Host> ExpiryTask<H> {
             self.expired_at = now;
             return;
         }
-        if !self.changes.is_empty() {
+        if !self.shared.changes.lock().is_empty() {
             return;
         }
         let is_contested = |id| host.has_revocation(id);

@@ -77,6 +77,7 @@ pub(super) fn kind(command: &Command) -> &'static str {
         Command::SetFeatureLevel { .. } => "feature_level_set",
         // Its content is left out, because it can hold a password hash.
         Command::Auth(_) => "auth",
+        Command::CheckpointLeases { .. } => "lease_checkpoint",
         _ => "unknown",
     }
 }

@@ -524,7 +524,8 @@ fn services(
         }
     };
     vital.spawn_on(batched(watching), &runtime);
-    let (leases, expiring) = LeaseKeeper::start(node.clone());
+    let (leases, expiring) =
+        LeaseKeeper::start_with(node.clone(), config.feature_gates.lease_checkpoint_interval());
     vital.spawn(batched(async move {
         expiring.await;
         std::future::pending().await

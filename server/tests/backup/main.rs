@@ -9,6 +9,7 @@ mod auth;
 mod data;
 mod freshness;
 mod input;
+mod leases;
 mod manual;
 mod member;
 mod rescue;

@@ -33,7 +33,7 @@ async fn start() -> Members {
 }
 
 /// Stalls apply on `members`, and returns a time before which none of them resumes.
-async fn stall(cluster: &Members, members: &[usize], token: Option<&str>) -> (Instant, JoinHandle<()>) {
+pub async fn stall(cluster: &Members, members: &[usize], token: Option<&str>) -> (Instant, JoinHandle<()>) {
     for member in members {
         // Entries that are still on their way must not hit the fail point.
         let request = with_metadata(single("x"), token.map(|token| ("token", token)));
@@ -63,7 +63,7 @@ async fn stall(cluster: &Members, members: &[usize], token: Option<&str>) -> (In
 }
 
 /// Returns the TTL of one keepalive's response.
-async fn renew(cluster: &Members, member: usize, id: i64, token: Option<&str>) -> i64 {
+pub async fn renew(cluster: &Members, member: usize, id: i64, token: Option<&str>) -> i64 {
     let requests = tokio_stream::once(pb::LeaseKeepAliveRequest { id });
     let requests = with_metadata(requests, token.map(|token| ("token", token)));
     let replies = cluster.client(member).lease().lease_keep_alive(requests).await;

@@ -4,8 +4,10 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
+use std::time::Duration;
 
 use kelson_proto::authpb::UserAddOptions;
+use kelson_proto::etcdserverpb::alarm_request::AlarmAction;
 use kelson_proto::etcdserverpb::{self as pb, auth_client::AuthClient};
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::feature_level::FeatureLevel;
@@ -16,6 +18,14 @@ use crate::fixtures::{Fixtures, database};
 use crate::member::{Member, put};
 
 const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/level-3/data.tar.gz");
+
+const LEASES_ARCHIVE: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/tests/released/level-3/leases.tar.gz"
+);
+
+/// The one lease of [`LEASES_ARCHIVE`].
+const LEASE: pb::LeaseGrantRequest = pb::LeaseGrantRequest { id: 7, ttl: 3600 };
 
 /// The password that the fixture's WAL gives root, and the one that its pending request sets.
 const PASSWORDS: [&str; 2] = ["applied", "requested"];
@@ -112,4 +122,43 @@ async fn write_fixture() {
     member.kill().await;
     request_reset(&data_dir, PASSWORDS[1]);
     std::fs::rename(data_dir.join("member/root-reset"), output.join("root-reset")).unwrap();
+}
+
+#[tokio::test]
+async fn a_directory_keeps_its_lease_checkpoint_and_the_cause_of_its_alarm() {
+    let fixtures = Fixtures::unpack_from(LEASES_ARCHIVE);
+    let member = Member::start(BINARY, &fixtures.path("stopped")).await;
+    let request = pb::LeaseTimeToLiveRequest {
+        id: LEASE.id,
+        keys: false,
+    };
+    let left = member
+        .lease()
+        .lease_time_to_live(request)
+        .await
+        .unwrap()
+        .into_inner();
+    assert_eq!(left.granted_ttl, LEASE.ttl);
+    assert!((LEASE.ttl - 100..LEASE.ttl - 5).contains(&left.ttl), "{left:?}");
+    assert_eq!(member.alarm(AlarmAction::Get, 0).await.len(), 1);
+    let cleared = async {
+        while !member.alarm(AlarmAction::Get, 0).await.is_empty() {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), cleared)
+        .await
+        .expect("the default quota has room");
+}
+
+#[tokio::test]
+#[ignore = "writes the fixture; see README.md"]
+async fn write_leases_fixture() {
+    let output = PathBuf::from(std::env::var("KELSON_FIXTURES_DIR").expect("an empty directory"));
+    let flags = ["--lease-checkpoint-interval=5s", "--quota-backend-bytes=1048576"];
+    let member = Member::start_with(BINARY, &output.join("stopped"), &flags).await;
+    member.lease().lease_grant(LEASE).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(13)).await;
+    while member.kv().put(put("key", vec![0; 64 << 10], 0)).await.is_ok() {}
+    member.stop().await;
 }

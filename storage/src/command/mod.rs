@@ -84,6 +84,26 @@ pub enum Command {
         /// The member whose quota is used up.
         member: u64,
     },
+    /// Records or clears the remaining TTL of leases. It needs feature level 3. The leader appends it with
+    /// [`CommandId::NONE`].
+    CheckpointLeases {
+        /// The term of the leader that counts the TTLs. Rejected in any other term.
+        term: u64,
+        /// Each lease's id and change. Leases that do not exist are skipped.
+        leases: Vec<(i64, LeaseCheckpoint)>,
+    },
+}
+
+/// A change to the checkpoint of a lease: the remaining TTL from which a new leader continues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LeaseCheckpoint {
+    /// Removes the checkpoint, so that a new leader starts at the granted TTL.
+    Clear,
+    /// Gives a lease without a checkpoint one of its granted TTL.
+    Mark,
+    /// Sets the checkpoint, in seconds, if the lease has one. It is clamped between 1 and the granted TTL.
+    Remaining(i64),
 }
 
 /// Which [`Command`] it is.
@@ -105,7 +125,8 @@ pub enum CommandKind {
     Alarm,
     /// [`Command::PublishMember`].
     PublishMember,
-    /// The cluster's settings: [`Command::ClusterVersion`], [`Command::SetFeatureLevel`] and [`Command::Auth`].
+    /// The cluster's settings: [`Command::ClusterVersion`], [`Command::SetFeatureLevel`] and [`Command::Auth`]. Also
+    /// [`Command::CheckpointLeases`], which no client sends either.
     ClusterVersion,
 }
 
@@ -136,9 +157,10 @@ impl Command {
             Self::LeaseRevoke { .. } => CommandKind::LeaseRevoke,
             Self::Alarm { .. } | Self::QuotaExceeded { .. } => CommandKind::Alarm,
             Self::PublishMember { .. } => CommandKind::PublishMember,
-            Self::ClusterVersion { .. } | Self::SetFeatureLevel { .. } | Self::Auth(_) => {
-                CommandKind::ClusterVersion
-            }
+            Self::ClusterVersion { .. }
+            | Self::SetFeatureLevel { .. }
+            | Self::Auth(_)
+            | Self::CheckpointLeases { .. } => CommandKind::ClusterVersion,
             Self::AsUser { command, .. } => command.kind(),
         }
     }
@@ -165,7 +187,7 @@ impl Command {
             Self::SetFeatureLevel { level } => FeatureLevel::Two.max(*level),
             Self::Auth(change) => change.feature_level(),
             Self::AsUser { command, .. } => FeatureLevel::Two.max(command.feature_level()),
-            Self::QuotaExceeded { .. } => FeatureLevel::Three,
+            Self::QuotaExceeded { .. } | Self::CheckpointLeases { .. } => FeatureLevel::Three,
             _ => FeatureLevel::One,
         }
     }
@@ -180,6 +202,16 @@ pub struct CommandId {
     pub session: u64,
     /// Counts the commands of that session, from 1.
     pub seq: u64,
+}
+
+impl CommandId {
+    /// The id of a [`Command::CheckpointLeases`] that is appended once and never resent. It belongs to no session, and
+    /// apply reports no outcome for it.
+    pub const NONE: Self = Self {
+        origin: 0,
+        session: 0,
+        seq: 0,
+    };
 }
 
 /// A command on its way through the log.

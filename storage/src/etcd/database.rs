@@ -160,6 +160,19 @@ impl Database {
         Ok(leases)
     }
 
+    /// Returns the remaining TTL of each lease that has a checkpoint below its granted TTL, in seconds.
+    pub(super) fn lease_checkpoints(&self) -> Result<BTreeMap<i64, i64>, Fault> {
+        let mut checkpoints = BTreeMap::new();
+        self.for_each(schema::LEASE, |_, value| {
+            let lease = schema::Lease::decode(value).ok()?;
+            if (1..lease.ttl).contains(&lease.remaining_ttl) {
+                checkpoints.insert(lease.id, lease.remaining_ttl);
+            }
+            Some(())
+        })?;
+        Ok(checkpoints)
+    }
+
     /// Returns the rows of the key history, in revision order.
     pub fn changes(&self) -> Changes<'_> {
         Changes {

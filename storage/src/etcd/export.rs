@@ -180,10 +180,14 @@ impl Export {
         // bbolt compares keys as unsigned bytes, so negative ids come last. The table has them first.
         for negative in [false, true] {
             let mut leases = self.txn.leases()?;
-            while let Some(lease) = leases.next()? {
+            while let Some((lease, remaining)) = leases.next()? {
                 if (lease.id < 0) == negative {
-                    let (id, ttl) = (lease.id, lease.ttl);
-                    writer.put(&id.to_be_bytes(), &schema::Lease { id, ttl }.encode_to_vec())?;
+                    let value = schema::Lease {
+                        id: lease.id,
+                        ttl: lease.ttl,
+                        remaining_ttl: remaining.unwrap_or(0),
+                    };
+                    writer.put(&lease.id.to_be_bytes(), &value.encode_to_vec())?;
                 }
             }
         }

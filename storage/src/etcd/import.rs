@@ -77,6 +77,30 @@ pub fn import(
     import: Import,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Imported, Fault> {
+    build(source, disk, path, import, &BTreeMap::new(), progress)
+}
+
+/// As [`import()`], and keeps the checkpoints of the leases. If there are any, the result is at feature level 3.
+///
+/// All members must import the same file: etcd's members can differ in the checkpoints that they have stored.
+pub fn import_snapshot(
+    source: &Database,
+    disk: Arc<dyn Disk>,
+    path: &Path,
+    import: Import,
+    progress: &mut dyn FnMut(u64),
+) -> Result<Imported, Fault> {
+    build(source, disk, path, import, &source.lease_checkpoints()?, progress)
+}
+
+fn build(
+    source: &Database,
+    disk: Arc<dyn Disk>,
+    path: &Path,
+    import: Import,
+    checkpoints: &BTreeMap<i64, i64>,
+    progress: &mut dyn FnMut(u64),
+) -> Result<Imported, Fault> {
     let header = source.header();
     let to_revision = import.rewrite.and_then(|rewrite| rewrite.to_revision);
     let oldest = header.compacted.unwrap_or(0).max(1);
@@ -136,7 +160,7 @@ pub fn import(
         alarms: header.alarms.clone(),
         ..Meta::default()
     };
-    builder.finish(meta, &leases, bump_row, &header.auth)?;
+    builder.finish(meta, &leases, checkpoints, bump_row, &header.auth)?;
     Ok(imported)
 }
 

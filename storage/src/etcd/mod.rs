@@ -24,6 +24,6 @@ pub mod wal;
 
 pub use database::{Change, Changes, Database, Header};
 pub use export::{DIGEST_BYTES, Export, ExportError, MeasuredExport};
-pub use import::{Import, Imported, ROLLED_BACK_LEASE_TTL_SECONDS, Rewrite, import};
+pub use import::{Import, Imported, ROLLED_BACK_LEASE_TTL_SECONDS, Rewrite, import, import_snapshot};
 pub use schema::STORAGE_VERSION;
 pub use status::Status;

@@ -36,13 +36,16 @@ pub(super) const TERM: &[u8] = b"term";
 /// Largest revision, log index or term that is imported. It leaves room to count on within an `i64`.
 pub(super) const COUNTER_MAX: u64 = 1 << 62;
 
-/// A value of `lease`: etcd's `leasepb.Lease`. Its third field, the checkpointed remaining TTL, is ignored.
+/// A value of `lease`: etcd's `leasepb.Lease`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Lease {
     #[prost(int64, tag = "1")]
     pub id: i64,
     #[prost(int64, tag = "2")]
     pub ttl: i64,
+    /// The checkpoint, in seconds; 0 if there is none.
+    #[prost(int64, tag = "3")]
+    pub remaining_ttl: i64,
 }
 
 /// A key of `alarm`: etcd's `AlarmMember`.

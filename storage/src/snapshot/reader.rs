@@ -14,9 +14,10 @@ use crate::error::Fault;
 use crate::limits::SNAPSHOT_FRAME_BYTES;
 use crate::revision::Revision;
 use crate::tables::schema::fields::Fields;
+use crate::tables::schema::lease::decode_ttls;
 use crate::tables::schema::meta::{self, BadMeta};
 use crate::tables::schema::row;
-use crate::tables::{LeaseRow, Meta, Tables, WriteBatch};
+use crate::tables::{LeaseCheckpoints, Meta, Tables, WriteBatch};
 
 /// Bytes of records that are collected before they are written to the new file.
 const WRITE_BYTES: usize = 4 * 1024 * 1024;
@@ -39,6 +40,8 @@ pub struct ImageReader {
     /// The state record, once it has come.
     state: Option<State>,
     batch: WriteBatch,
+    /// The remaining TTLs of the leases in `batch`.
+    remaining: LeaseCheckpoints,
     batch_bytes: usize,
     leases: u64,
     rows: u64,
@@ -67,6 +70,7 @@ impl ImageReader {
             pending: BytesMut::new(),
             state: None,
             batch: WriteBatch::default(),
+            remaining: LeaseCheckpoints::new(),
             batch_bytes: 0,
             leases: 0,
             rows: 0,
@@ -111,7 +115,7 @@ impl ImageReader {
         self.batch.meta = state.meta;
         let tables = self.tables.take().expect("taken only here");
         crate::fail_point!("raftBeforeSaveSnap");
-        tables.write(&self.batch, true)?;
+        tables.write_with(&self.batch, &self.remaining, true)?;
         tables.close()?;
         crate::fail_point!("raftAfterSaveSnap");
         self.finished = true;
@@ -195,11 +199,9 @@ impl ImageReader {
             return None;
         }
         let mut fields = Fields(body);
-        let lease = LeaseRow {
-            id: fields.i64()?,
-            ttl: fields.i64()?,
-        };
-        fields.end()?;
+        let (lease, remaining) = decode_ttls(fields.i64()?, fields)?;
+        self.remaining
+            .extend(remaining.map(|seconds| (lease.id, seconds)));
         self.batch.leases_put.push(lease);
         self.batch_bytes += body.len();
         self.leases += 1;
@@ -238,9 +240,10 @@ impl ImageReader {
 
     fn write_batch(&mut self) -> Result<(), Fault> {
         let tables = self.tables.as_ref().expect("taken only at the end");
-        tables.write(&self.batch, false)?;
+        tables.write_with(&self.batch, &self.remaining, false)?;
         self.batch.rows.clear();
         self.batch.leases_put.clear();
+        self.remaining.clear();
         self.batch_bytes = 0;
         Ok(())
     }

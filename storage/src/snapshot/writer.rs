@@ -118,7 +118,7 @@ impl ImageWriter {
     fn next_record(&mut self) -> Result<bool, Fault> {
         match &mut self.section {
             Section::Leases(leases) => match leases.next()? {
-                Some(lease) => self.put_lease(lease),
+                Some((lease, remaining)) => self.put_lease(lease, remaining),
                 None => self.section = Section::Rows(self.tables.rows(Revision::default())?),
             },
             Section::Rows(rows) => match rows.next()? {
@@ -130,10 +130,13 @@ impl ImageWriter {
         Ok(true)
     }
 
-    fn put_lease(&mut self, lease: LeaseRow) {
-        self.begin_record(LEASE, 16);
+    fn put_lease(&mut self, lease: LeaseRow, remaining: Option<i64>) {
+        self.begin_record(LEASE, if remaining.is_some() { 24 } else { 16 });
         self.pending.put_i64(lease.id);
         self.pending.put_i64(lease.ttl);
+        if let Some(seconds) = remaining {
+            self.pending.put_i64(seconds);
+        }
         self.leases += 1;
     }
 

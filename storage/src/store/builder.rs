@@ -25,7 +25,7 @@ use crate::mvcc::history::History;
 use crate::mvcc::index::{Index, KeyMeta};
 use crate::mvcc::live_changes::LiveChanges;
 use crate::revision::Revision;
-use crate::tables::{LeaseRow, Meta, Row, Tables, WriteBatch};
+use crate::tables::{LeaseCheckpoints, LeaseRow, Meta, Row, Tables, WriteBatch};
 
 /// Most bytes of rows, and most rows, that are collected before they are written.
 const BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -180,6 +180,7 @@ impl Builder {
         mut self,
         mut meta: Meta,
         leases: &BTreeMap<i64, i64>,
+        checkpoints: &LeaseCheckpoints,
         bump_row: Option<u64>,
         auth: &Auth,
     ) -> Result<(), Fault> {
@@ -192,8 +193,12 @@ impl Builder {
         meta.compact_scheduled = self.compacted;
         meta.compact_finished = self.compact_finished;
         // No member replays this state from the log, so it need not start at level 1.
+        let level = match checkpoints.is_empty() {
+            true => FeatureLevel::Two,
+            false => FeatureLevel::Three,
+        };
         meta.sessions = encode_extras(
-            FeatureLevel::Two,
+            level,
             &Sessions::default(),
             &self.hash,
             &BTreeSet::new(),
@@ -202,11 +207,12 @@ impl Builder {
         );
         self.hash.replace_auth(&[], auth.encoded());
         let leases = leases.iter().map(|(id, ttl)| (*id, *ttl));
-        add_the_rest(&mut self.hash, &Leases::restore(leases.clone()), &meta);
+        let restored = Leases::restore(leases.clone()).with_checkpoints(checkpoints.clone());
+        add_the_rest(&mut self.hash, &restored, &meta);
         meta.hash = self.hash.value();
         self.batch.leases_put = leases.map(|(id, ttl)| LeaseRow { id, ttl }).collect();
         self.batch.meta = meta;
-        self.tables.write(&self.batch, true)?;
+        self.tables.write_with(&self.batch, checkpoints, true)?;
         // Without it the first startup would read all rows again, and need about twice the memory.
         let moment = Moment {
             revision: self.batch.meta.revision,

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use crate::error::Rejected;
 use crate::limits::LEASE_TTL_SECONDS_MAX;
+use crate::tables::LeaseCheckpoints;
 
 /// A hasher with fixed keys, so that two runs of the same commands do the same work.
 type FixedHasher = BuildHasherDefault<DefaultHasher>;
@@ -17,7 +18,9 @@ type FixedHasher = BuildHasherDefault<DefaultHasher>;
 #[derive(Debug, Default)]
 pub struct Leases {
     by_id: BTreeMap<i64, Lease>,
-    /// Ids granted or revoked since the last [`Leases::take_changed`].
+    /// Only of leases that exist. Empty below feature level 3.
+    checkpoints: LeaseCheckpoints,
+    /// Ids granted, revoked or checkpointed since the last [`Leases::take_changed`].
     changed: BTreeSet<i64>,
 }
 
@@ -36,8 +39,34 @@ impl Leases {
             .collect();
         Self {
             by_id,
-            changed: BTreeSet::new(),
+            ..Self::default()
         }
+    }
+
+    /// Adds the stored remaining TTLs to restored leases.
+    pub(super) fn with_checkpoints(self, checkpoints: LeaseCheckpoints) -> Self {
+        Self { checkpoints, ..self }
+    }
+
+    /// Returns the remaining TTL that is recorded for a lease, in seconds.
+    pub(super) fn checkpoint(&self, id: i64) -> Option<i64> {
+        self.checkpoints.get(&id).copied()
+    }
+
+    pub(super) fn checkpoints(&self) -> &LeaseCheckpoints {
+        &self.checkpoints
+    }
+
+    /// Sets or removes the remaining TTL of a lease that exists, and returns the former one.
+    pub(super) fn set_checkpoint(&mut self, id: i64, remaining: Option<i64>) -> Option<i64> {
+        let old = match remaining {
+            Some(seconds) => self.checkpoints.insert(id, seconds),
+            None => self.checkpoints.remove(&id),
+        };
+        if old != remaining {
+            self.changed.insert(id);
+        }
+        old
     }
 
     /// Creates a lease of `ttl` seconds. As in etcd, an excessive TTL is reported before a duplicate id.
@@ -115,8 +144,8 @@ impl Leases {
             .is_some()
     }
 
-    /// Returns the leases granted or revoked since the last call: each id with its TTL, or `None` if it was
-    /// revoked.
+    /// Returns the leases granted, revoked or checkpointed since the last call: each id with its TTL, or `None`
+    /// if it was revoked.
     pub fn take_changed(&mut self) -> Vec<(i64, Option<i64>)> {
         let changed = std::mem::take(&mut self.changed);
         changed.into_iter().map(|id| (id, self.ttl(id))).collect()

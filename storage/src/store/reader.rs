@@ -104,6 +104,29 @@ impl StoreReader {
         unapplied.forecast(&self.shared.state.lock(), id, committed, horizon)
     }
 
+    /// Returns `None` if, after the log that `unapplied` holds, no later leader can find a checkpoint that shortens lease
+    /// `id`. Otherwise it returns the remaining TTL in seconds, or `i64::MAX` if that is open.
+    pub fn lease_checkpoint_forecast(
+        &self,
+        unapplied: &UnappliedLeases,
+        id: i64,
+        committed: u64,
+    ) -> Option<i64> {
+        unapplied.checkpoint(&self.shared.state.lock(), id, committed)
+    }
+
+    /// Returns the feature level after the log that `unapplied` holds; `None` if only apply can tell.
+    pub fn feature_level_forecast(&self, unapplied: &UnappliedLeases) -> Option<FeatureLevel> {
+        unapplied.level(&self.shared.state.lock())
+    }
+
+    /// The leases that have a checkpoint, by id, with their remaining TTL in seconds.
+    pub fn lease_checkpoints(&self) -> Vec<(i64, i64)> {
+        let state = self.shared.state.lock();
+        let checkpoints = state.leases.checkpoints().iter();
+        checkpoints.map(|(id, seconds)| (*id, *seconds)).collect()
+    }
+
     /// Keys attached to a lease, sorted; none if there is no such lease.
     pub fn lease_keys(&self, id: i64) -> Option<Vec<Bytes>> {
         let mut keys = self.shared.state.lock().leases.keys_unordered(id)?;

@@ -23,7 +23,7 @@ use crate::mvcc::index::{Index, KeyMeta};
 use crate::mvcc::live_changes::LiveChanges;
 use crate::mvcc::overlay::Overlay;
 use crate::revision::Revision;
-use crate::tables::{LeaseRow, Meta, Row, Tables};
+use crate::tables::{LeaseCheckpoints, LeaseRow, Meta, Row, Tables};
 
 /// The revision of an empty database. It has no rows.
 pub(super) const FIRST_REVISION: u64 = 1;
@@ -98,11 +98,13 @@ pub(super) fn recover(
     for member in &quota_alarms {
         log_hash.add_quota_alarm(*member);
     }
+    let (leases, remaining) = tables.leases_and_checkpoints()?;
     let checkpoint = Checkpoint {
         tables: &tables,
         meta: &meta,
         log_hash,
-        leases: tables.leases()?,
+        leases,
+        remaining,
     };
     let mut file_revision = None;
     let (from_file, unfit) = match index_file {
@@ -190,6 +192,7 @@ struct Checkpoint<'a> {
     /// The part of the rolling hash that only the checkpoint knows.
     log_hash: RollingHash,
     leases: Vec<LeaseRow>,
+    remaining: LeaseCheckpoints,
 }
 
 impl Checkpoint<'_> {
@@ -263,7 +266,8 @@ impl Checkpoint<'_> {
         history: impl FnOnce(I) -> Result<History, Failure>,
     ) -> Result<Rebuilt, Failure> {
         let mut hash = self.log_hash;
-        let mut leases = Leases::restore(self.leases.iter().map(|lease| (lease.id, lease.ttl)));
+        let mut leases = Leases::restore(self.leases.iter().map(|lease| (lease.id, lease.ttl)))
+            .with_checkpoints(self.remaining.clone());
         let mut newest = 0;
         let mut failure = None;
         let index = Index::bulk_load(std::iter::from_fn(|| {
@@ -436,6 +440,9 @@ fn read_row<'a>(tables: &Tables, revision: Revision, row: &'a Row) -> Result<(&'
 pub(super) fn add_the_rest(hash: &mut RollingHash, leases: &Leases, meta: &Meta) {
     for (id, ttl) in leases.iter() {
         hash.add_lease(id, ttl);
+    }
+    for (id, seconds) in leases.checkpoints() {
+        hash.replace_lease_checkpoint(*id, None, Some(*seconds));
     }
     for (member, kind) in &meta.alarms {
         hash.add_alarm(*member, *kind);

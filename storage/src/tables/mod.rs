@@ -43,6 +43,7 @@ use engine::{Engine, LEASES, META, PIECES, PieceKey, REVISIONS, RevisionKey, STA
 pub use install::{install, remove_leftovers, temporary_beside};
 pub(crate) use read_txn::{Leases, ReadTxn, Rows};
 use schema::counts::Counts;
+pub(crate) use schema::lease::LeaseCheckpoints;
 pub use schema::lease::LeaseRow;
 pub use schema::meta::Meta;
 pub use schema::row::Row;
@@ -173,8 +174,14 @@ impl Tables {
     /// Creates an empty database in a new file. The file is not valid until the first durable write.
     pub(crate) fn create(disk: &dyn Disk, path: &Path) -> Result<Self, Fault> {
         let engine = Engine::create(disk, path)?;
-        write_batch(&engine, &WriteBatch::default(), Counts::default(), false)
-            .map_err(|error| engine::fault(&engine.file, error))?;
+        write_batch(
+            &engine,
+            &WriteBatch::default(),
+            &LeaseCheckpoints::new(),
+            Counts::default(),
+            false,
+        )
+        .map_err(|error| engine::fault(&engine.file, error))?;
         Self::over(engine)
     }
 
@@ -207,12 +214,18 @@ impl Tables {
 
     /// Returns all leases, ordered by id. Fails if one is missing.
     pub fn leases(&self) -> Result<Vec<LeaseRow>, Fault> {
+        Ok(self.leases_and_checkpoints()?.0)
+    }
+
+    /// As [`Tables::leases`], with their checkpoints.
+    pub(crate) fn leases_and_checkpoints(&self) -> Result<(Vec<LeaseRow>, LeaseCheckpoints), Fault> {
         let mut leases = self.newest().leases()?;
-        let mut all = Vec::new();
-        while let Some(lease) = leases.next()? {
+        let (mut all, mut checkpoints) = (Vec::new(), LeaseCheckpoints::new());
+        while let Some((lease, remaining)) = leases.next()? {
             all.push(lease);
+            checkpoints.extend(remaining.map(|seconds| (lease.id, seconds)));
         }
-        Ok(all)
+        Ok((all, checkpoints))
     }
 
     /// Calls `visit` for every row of the newest commit, in revision order. Fails if one is missing.
@@ -300,6 +313,16 @@ impl Tables {
     /// # Errors
     /// After an error the tables must not be used, because the state on disk is unknown.
     pub fn write(&self, batch: &WriteBatch, durable: bool) -> Result<(), Fault> {
+        self.write_with(batch, &LeaseCheckpoints::new(), durable)
+    }
+
+    /// As [`Tables::write`], with the `checkpoints` of the leases that `batch` puts.
+    pub(crate) fn write_with(
+        &self,
+        batch: &WriteBatch,
+        checkpoints: &LeaseCheckpoints,
+        durable: bool,
+    ) -> Result<(), Fault> {
         let mut writer = self.writer.lock();
         writer.is_durable = false;
         if durable {
@@ -307,7 +330,7 @@ impl Tables {
             writer.free_space.plan_anew();
         }
         let counts = &mut writer.counts;
-        *counts = write_batch(&self.engine, batch, *counts, durable)
+        *counts = write_batch(&self.engine, batch, checkpoints, *counts, durable)
             .map_err(|error| engine::fault(&self.engine.file, error))?;
         if let Some(fault) = self.engine.file.failure() {
             return Err(fault);
@@ -393,6 +416,7 @@ impl Tables {
 fn write_batch(
     engine: &Engine,
     batch: &WriteBatch,
+    checkpoints: &LeaseCheckpoints,
     mut counts: Counts,
     durable: bool,
 ) -> Result<Counts, redb::Error> {
@@ -402,7 +426,7 @@ fn write_batch(
         counts = write_transaction(engine, first, None, counts, durable && mutant!("M04"))?;
         rows = rest;
     }
-    write_transaction(engine, rows, Some(batch), counts, durable)
+    write_transaction(engine, rows, Some((batch, checkpoints)), counts, durable)
 }
 
 /// Splits `rows` after the longest prefix that fits in `bytes`, but after at least one row. Returns `None` if
@@ -422,7 +446,7 @@ fn split_off(rows: &[NewRow], bytes: usize) -> Option<(&[NewRow], &[NewRow])> {
 fn write_transaction(
     engine: &Engine,
     rows: &[NewRow],
-    batch: Option<&WriteBatch>,
+    batch: Option<(&WriteBatch, &LeaseCheckpoints)>,
     mut counts: Counts,
     durable: bool,
 ) -> Result<Counts, redb::Error> {
@@ -433,10 +457,10 @@ fn write_transaction(
     } else {
         transaction.set_durability(Durability::None)?;
     }
-    let deletes = batch.map_or(&[][..], |batch| &batch.deletes);
+    let deletes = batch.map_or(&[][..], |(batch, _)| &batch.deletes);
     write_rows(&transaction, rows, deletes, &mut counts)?;
-    if let Some(batch) = batch {
-        write_leases(&transaction, batch, &mut counts)?;
+    if let Some((batch, checkpoints)) = batch {
+        write_leases(&transaction, batch, checkpoints, &mut counts)?;
         let record = meta::encode(&batch.meta, counts);
         transaction.open_table(META)?.insert(STATE, record.as_slice())?;
     }
@@ -573,14 +597,13 @@ fn insert_rows(
 fn write_leases(
     transaction: &WriteTransaction,
     batch: &WriteBatch,
+    checkpoints: &LeaseCheckpoints,
     counts: &mut Counts,
 ) -> Result<(), redb::Error> {
     let mut table = transaction.open_table(LEASES)?;
     for lease in &batch.leases_put {
-        if table
-            .insert(lease.id, lease::encode(*lease).as_slice())?
-            .is_none()
-        {
+        let value = lease::encode(*lease, checkpoints.get(&lease.id).copied());
+        if table.insert(lease.id, value.as_slice())?.is_none() {
             counts.leases += 1;
         }
     }

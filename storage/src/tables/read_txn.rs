@@ -193,8 +193,8 @@ pub(crate) struct Leases {
 }
 
 impl Leases {
-    /// The next lease; none behind the last one.
-    pub(crate) fn next(&mut self) -> Result<Option<LeaseRow>, Fault> {
+    /// The next lease and its checkpoint; none behind the last one.
+    pub(crate) fn next(&mut self) -> Result<Option<(LeaseRow, Option<i64>)>, Fault> {
         let Some(entry) = self.range.next() else {
             self.tables.check_count("leases", self.found, self.expected)?;
             return Ok(None);

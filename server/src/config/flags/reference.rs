@@ -56,6 +56,10 @@ fn flag_row(flag: &Flag) -> String {
 fn gate_row(gate: &Gate) -> String {
     let (status, description) = match gate.without_effect {
         Some(reason) => ("no effect", sentence(reason)),
+        None if gate.name == "LeaseCheckpoint" => (
+            "served",
+            "[Lease checkpoints](#lease-checkpoints). Off by default in etcd.".to_owned(),
+        ),
         None => ("served", "As in etcd.".to_owned()),
     };
     let (name, default) = (gate.name, gate.default);

@@ -177,6 +177,13 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 Served,
                 "Return free database pages to the file system by punching holes. Kelson only.",
             ),
+            flag(
+                "lease-checkpoint-interval",
+                Duration,
+                "5m",
+                Served,
+                "Time without a renewal after which a lease's remaining TTL is recorded; at least 1s. Kelson only.",
+            ),
             flag("max-snapshots", Uint, "5", OWN_LOG, ""),
             flag(
                 "memory-mlock",

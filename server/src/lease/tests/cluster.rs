@@ -7,8 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use kelson_raft::error::{LeaderCallError, ProposeError};
 use kelson_raft::node::{LeaderService, LeaseChange, NodeStatus};
-use kelson_storage::command::Command;
+use kelson_storage::command::{Command, LeaseCheckpoint};
 use kelson_storage::error::Rejected;
+use kelson_storage::feature_level::FeatureLevel;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::store::LeaseForecast;
 use kelson_storage::store::outcome::{Applied, Outcome};
@@ -25,6 +26,9 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 /// One message between members.
 const LATENCY: Duration = Duration::from_millis(3);
 
+/// The commit of an entry with checkpoints.
+const CHECKPOINT_LATENCY: Duration = Duration::from_millis(200);
+
 /// When a lease existed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Life {
@@ -40,6 +44,9 @@ struct World {
     term: u64,
     applied: LogPosition,
     leases: BTreeMap<i64, i64>,
+    checkpoints: BTreeMap<i64, i64>,
+    /// Entries with checkpoints that were committed.
+    checkpoint_entries: usize,
     lives: Vec<Life>,
     /// Outcomes of coming expiries that get lost; whether the expiry is applied nevertheless.
     lost: Vec<bool>,
@@ -125,10 +132,22 @@ impl World {
         if self.leases.remove(&id).is_none() {
             return Err(Rejected::LeaseNotFound);
         }
+        self.checkpoints.remove(&id);
         let life = self.lives.iter_mut().rev().find(|life| life.id == id);
         life.expect("it was granted").ended = Some(Instant::now());
         self.report(LeaseChange::Revoked { id });
         Ok(Applied::LeaseRevoke)
+    }
+
+    fn checkpoint(&mut self, id: i64, change: LeaseCheckpoint) {
+        let Some(ttl) = self.leases.get(&id) else { return };
+        let old = self.checkpoints.remove(&id);
+        let new = match change {
+            LeaseCheckpoint::Mark => old.or(Some(*ttl)),
+            LeaseCheckpoint::Remaining(seconds) => old.and(Some(seconds.min(*ttl))),
+            _ => None,
+        };
+        self.checkpoints.extend(new.map(|seconds| (id, seconds)));
     }
 
     fn report(&self, change: LeaseChange) {
@@ -166,6 +185,11 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Members 1 to `count`, the first of them leader.
     pub(super) fn start(count: u64) -> Self {
+        Self::start_with(count, None)
+    }
+
+    /// As [`Cluster::start`], with checkpoints at `interval`.
+    pub(super) fn start_with(count: u64, interval: Option<Duration>) -> Self {
         let member = |id| {
             let state = MemberState {
                 changes: None,
@@ -180,6 +204,8 @@ impl Cluster {
             term: 0,
             applied: LogPosition::default(),
             leases: BTreeMap::new(),
+            checkpoints: BTreeMap::new(),
+            checkpoint_entries: 0,
             lives: Vec::new(),
             lost: Vec::new(),
             stale: 0,
@@ -190,7 +216,7 @@ impl Cluster {
         let mut keepers = Vec::new();
         for id in 1..=count {
             let world = world.clone();
-            let (keeper, task) = keeper::start(Member { id, world });
+            let (keeper, task) = keeper::start(Member { id, world }, interval);
             keepers.push(keeper);
             tasks.spawn(task);
         }
@@ -273,6 +299,11 @@ impl Cluster {
         self.world.lock().lives.clone()
     }
 
+    /// Entries with checkpoints that were committed.
+    pub(super) fn checkpoint_entries(&self) -> usize {
+        self.world.lock().checkpoint_entries
+    }
+
     /// Leases there are.
     pub(super) fn alive(&self) -> usize {
         self.world.lock().leases.len()
@@ -327,6 +358,39 @@ impl Host for Member {
 
     fn has_revocation(&self, id: i64) -> bool {
         self.world.lock().contested == Some(id)
+    }
+
+    fn checkpoint_after_log(&self, id: i64, _committed: u64) -> Option<i64> {
+        let world = self.world.lock();
+        let checkpoint = world.checkpoints.get(&id);
+        checkpoint.filter(|_| checkpoint < world.leases.get(&id)).copied()
+    }
+
+    fn level_after_log(&self) -> Option<FeatureLevel> {
+        Some(FeatureLevel::Three)
+    }
+
+    fn has_downgrade_target(&self) -> bool {
+        false
+    }
+
+    fn lease_checkpoints(&self) -> Vec<(i64, i64)> {
+        self.world.lock().checkpoints.clone().into_iter().collect()
+    }
+
+    /// It is slow, so that renewals meet checkpoints that are not in the log yet.
+    async fn commit_lease_checkpoints(&self, term: u64, leases: Vec<(i64, LeaseCheckpoint)>) -> bool {
+        sleep(CHECKPOINT_LATENCY).await;
+        let mut world = self.world.lock();
+        if (world.leader, world.term) != (self.id, term) {
+            return false;
+        }
+        world.advance();
+        world.checkpoint_entries += 1;
+        for (id, change) in leases {
+            world.checkpoint(id, change);
+        }
+        true
     }
 
     async fn propose(&self, command: Command) -> Result<Outcome, ProposeError> {

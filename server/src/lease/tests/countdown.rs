@@ -17,7 +17,7 @@ fn seconds(seconds: u64) -> Duration {
 fn leading(leases: &[(i64, i64)]) -> (Expiry, Instant) {
     let now = Instant::now();
     let mut expiry = Expiry::default();
-    expiry.become_leader(1, now, leases.to_vec(), EXTENSION);
+    expiry.become_leader(1, now, leases.to_vec(), Vec::new(), EXTENSION);
     (expiry, now)
 }
 
@@ -94,7 +94,7 @@ fn outcome_of_a_former_life_or_term_is_ignored() {
     assert_eq!(expiry.remaining(1, now + seconds(5)), Some(seconds(5)));
     assert_eq!(expiry.due(now + seconds(10), 10, |_| false), [1]);
     expiry.step_down();
-    expiry.become_leader(2, now + seconds(10), vec![(1, 5)], EXTENSION);
+    expiry.become_leader(2, now + seconds(10), vec![(1, 5)], Vec::new(), EXTENSION);
     expiry.decided(1, 1);
     expiry.undecided(1, 1, now + seconds(10));
     assert_eq!(expiry.next_due(), Some(now + seconds(16)));

@@ -250,3 +250,45 @@ async fn deadline_of_a_revoked_lease_does_not_end_its_successor() {
     sleep(30 * SECOND).await;
     assert_eq!(cluster.alive(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn leader_changes_do_not_restart_a_checkpointed_ttl() {
+    let cluster = Cluster::start_with(3, Some(10 * SECOND));
+    sleep(SECOND).await;
+    cluster.grant(1, 100);
+    for leader in [2, 3, 1, 2, 3] {
+        sleep(25 * SECOND).await;
+        cluster.elect(leader);
+    }
+    sleep(25 * SECOND).await;
+    let life = cluster.lives()[0];
+    assert!(life.ended.expect("it ended") - life.granted >= 100 * SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lease_that_is_renewed_within_the_interval_writes_nothing() {
+    let cluster = Cluster::start_with(3, Some(10 * SECOND));
+    sleep(SECOND).await;
+    cluster.grant(1, 100);
+    for _ in 0..10 {
+        sleep(9 * SECOND).await;
+        assert_eq!(keep_alive(&cluster, 2, 1).await, Ok(100));
+    }
+    assert_eq!(cluster.checkpoint_entries(), 0);
+}
+
+/// The renewal comes before, between and after the two entries of a checkpoint.
+#[tokio::test(start_paused = true)]
+async fn renewal_outlasts_a_checkpoint_at_any_moment() {
+    for offset_ms in (0..1500).step_by(50) {
+        let cluster = Cluster::start_with(3, Some(10 * SECOND));
+        sleep(SECOND).await;
+        cluster.grant(1, 100);
+        sleep(10 * SECOND + Duration::from_millis(offset_ms)).await;
+        assert_eq!(keep_alive(&cluster, 1, 1).await, Ok(100));
+        sleep(SECOND).await;
+        cluster.elect(2);
+        sleep(SECOND).await;
+        assert!(left(&cluster, 2, 1).await.0 >= 99, "{offset_ms}");
+    }
+}

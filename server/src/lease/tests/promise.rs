@@ -47,8 +47,8 @@ fn step() -> impl Strategy<Value = Step> {
 /// keepalive came.
 type Seen = Arc<Mutex<BTreeMap<i64, (Instant, Instant)>>>;
 
-async fn run(steps: Vec<Step>) {
-    let cluster = Arc::new(Cluster::start(3));
+async fn run(steps: Vec<Step>, checkpoint_interval: Option<Duration>) {
+    let cluster = Arc::new(Cluster::start_with(3, checkpoint_interval));
     let seen: Seen = Arc::default();
     let mut clients = JoinSet::new();
     let mut granted = 0;
@@ -129,12 +129,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: cases(), ..ProptestConfig::default() })]
 
     #[test]
-    fn leases_never_end_early_and_always_end(steps in prop::collection::vec(step(), 1..120)) {
+    fn leases_never_end_early_and_always_end(steps in prop::collection::vec(step(), 1..120), checkpoints: bool) {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
             .build()
             .expect("a runtime without sockets");
-        runtime.block_on(run(steps));
+        runtime.block_on(run(steps, checkpoints.then_some(Duration::from_secs(1))));
     }
 }

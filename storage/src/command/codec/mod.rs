@@ -22,7 +22,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::command::auth::Actor;
 use crate::command::{
     AlarmAction, AlarmKind, Command, CommandId, CommandKind, Compare, CompareOperand, CompareResult,
-    DeleteRange, Proposal, Put, Range, SortOrder, SortTarget, Txn, TxnOp,
+    DeleteRange, LeaseCheckpoint, Proposal, Put, Range, SortOrder, SortTarget, Txn, TxnOp,
 };
 use crate::feature_level::FeatureLevel;
 
@@ -200,6 +200,7 @@ mod kind {
     pub const AUTH: u8 = 12;
     pub const AS_USER: u8 = 13;
     pub const QUOTA_EXCEEDED: u8 = 14;
+    pub const CHECKPOINT_LEASES: u8 = 15;
 
     pub fn of(byte: u8) -> Option<CommandKind> {
         Some(match byte {
@@ -211,7 +212,7 @@ mod kind {
             LEASE_REVOKE => CommandKind::LeaseRevoke,
             ALARM | QUOTA_EXCEEDED => CommandKind::Alarm,
             PUBLISH_MEMBER => CommandKind::PublishMember,
-            CLUSTER_VERSION | SET_FEATURE_LEVEL | AUTH => CommandKind::ClusterVersion,
+            CLUSTER_VERSION | SET_FEATURE_LEVEL | AUTH | CHECKPOINT_LEASES => CommandKind::ClusterVersion,
             _ => return None,
         })
     }
@@ -278,6 +279,7 @@ fn put_command(out: &mut BytesMut, command: &Command) {
             out.put_u8(kind::SET_FEATURE_LEVEL);
             out.put_u32_le(level.number());
         }
+        Command::CheckpointLeases { term, leases } => put_checkpoints(out, *term, leases),
         Command::QuotaExceeded { member } => {
             out.put_u8(kind::QUOTA_EXCEEDED);
             out.put_u64_le(*member);
@@ -292,6 +294,23 @@ fn put_command(out: &mut BytesMut, command: &Command) {
             out.put_u64_le(actor.revision);
             // The decoder refuses a nested wrapper, and apply ignores all but the outermost.
             put_command(out, command.inner());
+        }
+    }
+}
+
+fn put_checkpoints(out: &mut BytesMut, term: u64, leases: &[(i64, LeaseCheckpoint)]) {
+    out.put_u8(kind::CHECKPOINT_LEASES);
+    out.put_u64_le(term);
+    put_count(out, leases.len());
+    for (id, change) in leases {
+        out.put_i64_le(*id);
+        match change {
+            LeaseCheckpoint::Clear => out.put_u8(0),
+            LeaseCheckpoint::Mark => out.put_u8(1),
+            LeaseCheckpoint::Remaining(seconds) => {
+                out.put_u8(2);
+                out.put_i64_le(*seconds);
+            }
         }
     }
 }
@@ -536,6 +555,10 @@ impl Input {
             },
             kind::AUTH => Command::Auth(Box::new(self.auth_change()?)),
             kind::AS_USER => self.user_command()?,
+            kind::CHECKPOINT_LEASES => Command::CheckpointLeases {
+                term: self.u64()?,
+                leases: self.list(Self::checkpoint)?,
+            },
             kind::QUOTA_EXCEEDED => Command::QuotaExceeded { member: self.u64()? },
             _ => return Err(DecodeError("unknown command kind")),
         })
@@ -553,6 +576,17 @@ impl Input {
         }
         let command = Box::new(self.command()?);
         Ok(Command::AsUser { actor, command })
+    }
+
+    fn checkpoint(&mut self) -> Decoded<(i64, LeaseCheckpoint)> {
+        let id = self.i64()?;
+        let change = match self.u8()? {
+            0 => LeaseCheckpoint::Clear,
+            1 => LeaseCheckpoint::Mark,
+            2 => LeaseCheckpoint::Remaining(self.i64()?),
+            _ => return Err(DecodeError("unknown lease checkpoint")),
+        };
+        Ok((id, change))
     }
 
     fn alarm(&mut self) -> Decoded<Command> {

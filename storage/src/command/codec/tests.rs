@@ -102,6 +102,11 @@ fn txn() -> impl Strategy<Value = Txn> {
 
 fn command() -> impl Strategy<Value = Command> {
     use AlarmAction::*;
+    let checkpoint = prop_oneof![
+        Just(LeaseCheckpoint::Clear),
+        Just(LeaseCheckpoint::Mark),
+        any::<i64>().prop_map(LeaseCheckpoint::Remaining),
+    ];
     let alarm = (
         prop::sample::select(vec![Get, Activate, Deactivate]),
         any::<u64>(),
@@ -115,6 +120,8 @@ fn command() -> impl Strategy<Value = Command> {
         any::<(i64, i64)>().prop_map(|(id, ttl)| Command::LeaseGrant { id, ttl }),
         any::<(i64, Option<u64>)>().prop_map(|(id, expiry_term)| Command::LeaseRevoke { id, expiry_term }),
         any::<u64>().prop_map(|member| Command::QuotaExceeded { member }),
+        (any::<u64>(), vec((any::<i64>(), checkpoint), 0..4))
+            .prop_map(|(term, leases)| Command::CheckpointLeases { term, leases }),
         alarm.prop_map(|(action, member, alarm)| Command::Alarm {
             action,
             member,

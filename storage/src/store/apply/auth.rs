@@ -75,6 +75,7 @@ impl State {
             | Command::Compact { .. }
             | Command::Alarm { .. }
             | Command::QuotaExceeded { .. }
+            | Command::CheckpointLeases { .. }
             | Command::PublishMember { .. }
             | Command::ClusterVersion { .. }
             | Command::SetFeatureLevel { .. } => Ok(()),

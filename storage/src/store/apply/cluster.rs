@@ -83,6 +83,7 @@ impl State {
             self.discard_token_key();
         }
         if level < FeatureLevel::Three {
+            self.clear_lease_checkpoints();
             for member in std::mem::take(&mut self.quota_alarms) {
                 self.hash.remove_quota_alarm(member);
             }

@@ -1,11 +1,14 @@
-//! Applies lease grants and revocations. An expiry is a revocation that is valid only in the term that
-//! proposed it.
+//! Applies lease grants, revocations and checkpoints. An expiry is a revocation that, like a checkpoint, is valid only
+//! in the term that proposed it.
 
 use super::guard::Applying;
 use super::{Effect, Executed};
+use crate::command::LeaseCheckpoint;
 use crate::error::Rejected;
+use crate::feature_level::FeatureLevel;
 use crate::mutant;
 use crate::store::outcome::Applied;
+use crate::store::state::State;
 
 impl Applying<'_> {
     pub(super) fn grant(
@@ -45,10 +48,53 @@ impl Applying<'_> {
             self.delete(&key, live.expect("an attached key is alive and knows its lease"));
             self.wrote();
         }
+        self.set_lease_checkpoint(id, None);
         let ttl = self.leases.remove(id).expect("it was there");
         self.hash.remove_lease(id, ttl);
         self.lease_writers.forget(id);
         effects.push(Effect::LeaseRevoked { id });
         Ok(Ok(Applied::LeaseRevoke))
+    }
+}
+
+impl State {
+    /// Applies the checkpoints that the leader of term `counted_in` has put into an entry of `term`.
+    pub(super) fn checkpoint_leases(
+        &mut self,
+        counted_in: u64,
+        term: u64,
+        leases: &[(i64, LeaseCheckpoint)],
+    ) -> Result<Applied, Rejected> {
+        if self.feature_level < FeatureLevel::Three {
+            return Err(Rejected::FeatureLevel);
+        }
+        if counted_in != term {
+            return Err(Rejected::ExpiryStale);
+        }
+        for (id, change) in leases {
+            let Some(ttl) = self.leases.ttl(*id).filter(|ttl| *ttl > 0) else {
+                continue;
+            };
+            let old = self.leases.checkpoint(*id);
+            let new = match change {
+                LeaseCheckpoint::Clear => None,
+                LeaseCheckpoint::Mark => old.or(Some(ttl)),
+                LeaseCheckpoint::Remaining(seconds) => old.and(Some((*seconds).clamp(1, ttl))),
+            };
+            self.set_lease_checkpoint(*id, new);
+        }
+        Ok(Applied::Done)
+    }
+
+    pub(super) fn clear_lease_checkpoints(&mut self) {
+        let ids: Vec<i64> = self.leases.checkpoints().keys().copied().collect();
+        for id in ids {
+            self.set_lease_checkpoint(id, None);
+        }
+    }
+
+    fn set_lease_checkpoint(&mut self, id: i64, remaining: Option<i64>) {
+        let old = self.leases.set_checkpoint(id, remaining);
+        self.hash.replace_lease_checkpoint(id, old, remaining);
     }
 }

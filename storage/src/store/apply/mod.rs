@@ -17,6 +17,8 @@ pub(super) mod key_hints;
 mod kv;
 mod lease;
 #[cfg(test)]
+mod lease_tests;
+#[cfg(test)]
 mod long_tests;
 mod txn;
 
@@ -61,6 +63,18 @@ impl Applying<'_> {
         if level > FeatureLevel::One {
             let index = self.applied.map_or(0, |applied| applied.index + 1);
             self.newest_entries.insert(level, index);
+        }
+        if let (
+            CommandId::NONE,
+            Command::CheckpointLeases {
+                term: counted_in,
+                leases,
+            },
+        ) = (id, &command)
+        {
+            // No origin waits for the outcome.
+            let _ = self.checkpoint_leases(*counted_in, term, leases);
+            return Ok(());
         }
         // M41: a command that was sent again to the next leader happens twice.
         let admitted = self.admit(id, low) || mutant!("M41");
@@ -138,6 +152,10 @@ impl Applying<'_> {
                 Ok(Ok(Applied::Done))
             }
             Command::SetFeatureLevel { level } => Ok(self.set_feature_level(level)),
+            Command::CheckpointLeases {
+                term: counted_in,
+                leases,
+            } => Ok(self.checkpoint_leases(counted_in, term, &leases)),
             Command::QuotaExceeded { member } => Ok(self.quota_exceeded(member)),
             Command::Auth(change) => Ok(self.change_auth(*change)),
             Command::AsUser { command, .. } => self.execute(*command, term, responder, effects),
@@ -165,6 +183,7 @@ impl State {
             Command::DeleteRange(_) | Command::LeaseRevoke { .. } | Command::Compact { .. } => (false, true),
             Command::Alarm { .. }
             | Command::QuotaExceeded { .. }
+            | Command::CheckpointLeases { .. }
             | Command::PublishMember { .. }
             | Command::ClusterVersion { .. }
             | Command::SetFeatureLevel { .. }

@@ -20,7 +20,7 @@ use crate::error::Fault;
 use crate::fail_point;
 use crate::mutant;
 use crate::revision::{LogPosition, Revision};
-use crate::tables::{LeaseRow, Rows, Tables, WriteBatch};
+use crate::tables::{LeaseCheckpoints, LeaseRow, Rows, Tables, WriteBatch};
 
 /// Durable commits after a compaction's last deletion until redb has freed the pages. It retains them for the
 /// previous commit and for read transactions that began earlier.
@@ -98,6 +98,8 @@ pub struct IndexFileAge {
 struct Captured {
     tables: Arc<Tables>,
     batch: WriteBatch,
+    /// The remaining TTLs of the leases in `batch`.
+    remaining: LeaseCheckpoints,
     /// The newest main revision that the database already holds.
     written: u64,
     /// The oldest revision that a long read needs.
@@ -275,7 +277,9 @@ impl Checkpointer {
         }
         // M06: a position is reported as durable without an fsync, so the log is purged too far.
         let synced = durable && !mutant!("M06");
-        captured.tables.write(&captured.batch, synced)?;
+        captured
+            .tables
+            .write_with(&captured.batch, &captured.remaining, synced)?;
         if finishes {
             fail_point!("compactAfterSetFinishedCompact");
         }
@@ -309,7 +313,9 @@ impl Checkpointer {
             meta: state.meta(self.finished),
             ..WriteBatch::default()
         };
+        let mut remaining = LeaseCheckpoints::new();
         for (id, ttl) in state.leases.take_changed() {
+            remaining.extend(state.leases.checkpoint(id).map(|seconds| (id, seconds)));
             match ttl {
                 Some(ttl) => batch.leases_put.push(LeaseRow { id, ttl }),
                 None => batch.leases_removed.push(id),
@@ -324,6 +330,7 @@ impl Checkpointer {
         Captured {
             tables,
             batch,
+            remaining,
             written,
             pinned,
             moment,

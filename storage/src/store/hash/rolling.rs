@@ -4,7 +4,7 @@
 //! It has two parts:
 //!
 //! * `live` is a sum over the current state: each live key with its revisions, version, lease and size;
-//!   leases; alarms; members; the cluster version; the feature level; users and roles; the compact revision. A sum is
+//!   leases and their checkpoints; alarms; members; the cluster version; the feature level; users and roles; the compact revision. A sum is
 //!   order-independent and supports removal, so startup can recompute it from the index and detect rows that
 //!   the database has lost. It excludes values, because removing an old value would require reading it.
 //! * `log` covers the values. It is folded over the bytes of every record, and over every command id and
@@ -60,6 +60,12 @@ impl RollingHash {
     /// Removes a revoked lease.
     pub fn remove_lease(&mut self, id: i64, ttl: i64) {
         self.replace(hash_lease(id, ttl), 0);
+    }
+
+    /// Replaces the remaining TTL that is recorded for lease `id`.
+    pub fn replace_lease_checkpoint(&mut self, id: i64, old: Option<i64>, new: Option<i64>) {
+        let part = |seconds: i64| hash_numbers(Kind::LeaseCheckpoint, &[id, seconds].map(i64::cast_unsigned));
+        self.replace(old.map_or(0, part), new.map_or(0, part));
     }
 
     /// Adds an activated alarm.
@@ -165,6 +171,7 @@ enum Kind {
     FeatureLevel,
     Auth,
     QuotaAlarm,
+    LeaseCheckpoint,
 }
 
 /// An odd number without pattern: 2^64 divided by the golden ratio.

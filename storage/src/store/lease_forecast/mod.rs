@@ -10,7 +10,8 @@ use bytes::Bytes;
 
 use super::state::State;
 use crate::command::codec::{decode_batch, heads};
-use crate::command::{AlarmAction, Command, CommandId, CommandKind};
+use crate::command::{AlarmAction, Command, CommandId, CommandKind, LeaseCheckpoint};
+use crate::feature_level::FeatureLevel;
 use crate::limits::LEASE_TTL_SECONDS_MAX;
 use crate::revision::LogPosition;
 
@@ -45,6 +46,12 @@ pub struct UnappliedLeases {
     floors: BTreeMap<u64, (u64, u64)>,
     /// Index of the newest entry that changes alarms, permissions or members.
     newest_setting: u64,
+    /// By lease, the newest change to its checkpoint, with its log index.
+    checkpoints: BTreeMap<i64, (u64, LeaseCheckpoint)>,
+    /// Index of the newest entry in `checkpoints`, which are discarded together once it is applied.
+    checkpoints_until: u64,
+    /// The newest change of the feature level, with its log index.
+    level: Option<(u64, FeatureLevel)>,
 }
 
 /// A grant or a revocation.
@@ -106,6 +113,17 @@ impl UnappliedLeases {
                 action: AlarmAction::Get,
                 ..
             } => return,
+            Command::CheckpointLeases { term, ref leases } => {
+                self.checkpoints_until = at.index;
+                let changes = leases.iter().filter(|_| term == at.term);
+                return self
+                    .checkpoints
+                    .extend(changes.map(|(id, change)| (*id, (at.index, *change))));
+            }
+            Command::SetFeatureLevel { level } => {
+                (self.newest_setting, self.level) = (at.index, Some((at.index, level)));
+                return;
+            }
             _ => {
                 self.newest_setting = at.index;
                 return;
@@ -130,6 +148,9 @@ impl UnappliedLeases {
     }
 
     fn forget_up_to(&mut self, applied: u64) {
+        if applied >= self.checkpoints_until {
+            self.checkpoints.clear();
+        }
         while let Some((index, lease)) = self.order.front().copied()
             && index <= applied
         {
@@ -148,6 +169,31 @@ impl UnappliedLeases {
     pub fn has_revocation(&self, lease: i64) -> bool {
         let mut commands = self.by_lease.get(&lease).into_iter().flatten();
         commands.any(|logged| logged.command.kind() == CommandKind::LeaseRevoke)
+    }
+
+    /// Returns the feature level after the log; `None` while it holds a change that apply may accept or reject.
+    pub(super) fn level(&self, state: &State) -> Option<FeatureLevel> {
+        let applied = state.applied.map_or(0, |at| at.index);
+        let is_open = |(index, level)| index > applied && level != state.feature_level;
+        (!self.level.is_some_and(is_open)).then_some(state.feature_level)
+    }
+
+    /// Returns `None` if no later leader can find a checkpoint that shortens `lease`. Otherwise it returns the remaining
+    /// TTL in seconds, or `i64::MAX` if that is open.
+    pub(super) fn checkpoint(&self, state: &State, lease: i64, committed: u64) -> Option<i64> {
+        if self.level(state).is_some_and(|level| level < FeatureLevel::Three) {
+            return None;
+        }
+        let applied = state.applied.map_or(0, |at| at.index);
+        match self.checkpoints.get(&lease).filter(|(index, _)| *index > applied) {
+            Some((index, LeaseCheckpoint::Clear)) if *index <= committed => None,
+            Some((_, LeaseCheckpoint::Remaining(seconds))) => Some(*seconds),
+            Some(_) => Some(i64::MAX),
+            None => state
+                .leases
+                .checkpoint(lease)
+                .filter(|seconds| Some(*seconds) < state.leases.ttl(lease)),
+        }
     }
 
     /// Runs the commands about `lease` up to log index `horizon` on `state`, without changing it.

@@ -11,7 +11,7 @@
 
 pub(crate) mod counts;
 pub(crate) mod fields;
-pub(super) mod lease;
+pub(crate) mod lease;
 pub(crate) mod meta;
 pub(super) mod overflow;
 pub(crate) mod row;

@@ -1,0 +1,116 @@
+//! Writes lease checkpoints: the remaining TTL of each lease that has not been renewed for a whole interval. A new leader
+//! continues from it.
+//!
+//! Three rules keep a checkpoint from ending a lease early:
+//!
+//! * A renewal is acknowledged only once an entry that clears the checkpoint is committed.
+//! * One task appends all these entries, each at most once, so a checkpoint cannot overtake its clearing.
+//! * A checkpoint takes two entries. The first marks the lease, and apply ignores the second for an unmarked one. A
+//!   lease that is granted under the same id after the leader has read the deadline is therefore not affected.
+
+use std::time::Duration;
+
+use kelson_storage::command::LeaseCheckpoint;
+use kelson_storage::feature_level::FeatureLevel;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::host::Host;
+use super::keeper::Shared;
+
+/// Most leases in one entry. Source: etcd `maxLeaseCheckpointBatchSize`.
+const BATCH_LEASES_MAX: usize = 1000;
+
+/// Time between two checks for due checkpoints. Source: the period of etcd's lessor.
+const CHECK_EVERY: Duration = Duration::from_millis(500);
+
+/// Pause after a batch. These entries bypass the limit on unapplied ones, so their rate needs a limit of its own.
+const BATCH_PAUSE: Duration = Duration::from_millis(50);
+
+/// A renewal that waits until the checkpoint of its lease is cleared.
+pub(crate) struct Clearing {
+    pub(crate) id: i64,
+    /// The term in which the renewal was confirmed.
+    pub(crate) term: u64,
+    /// Dropped when the attempt has ended, successfully or not.
+    pub(crate) ended: oneshot::Sender<()>,
+}
+
+/// Writes and clears checkpoints until the keeper is gone. `clearings` is bounded by the renewals in flight.
+pub(crate) async fn run<H: Host>(shared: &Shared<H>, mut clearings: mpsc::UnboundedReceiver<Clearing>) {
+    let mut next_check = Instant::now() + CHECK_EVERY;
+    loop {
+        let mut waiting = Vec::new();
+        match timeout_at(next_check, clearings.recv_many(&mut waiting, BATCH_LEASES_MAX)).await {
+            Ok(0) => return,
+            Ok(_) => drop(clear(shared, waiting).await),
+            Err(_elapsed) => {}
+        }
+        if Instant::now() >= next_check && write(shared).await != Some(BATCH_LEASES_MAX) {
+            next_check = Instant::now() + CHECK_EVERY;
+        }
+        sleep(BATCH_PAUSE).await;
+    }
+}
+
+async fn clear<H: Host>(shared: &Shared<H>, mut waiting: Vec<Clearing>) -> Option<()> {
+    let term = waiting.iter().map(|clearing| clearing.term).max()?;
+    waiting.retain(|clearing| clearing.term == term && !clearing.ended.is_closed());
+    let mut ids: Vec<i64> = waiting.iter().map(|clearing| clearing.id).collect();
+    ids.sort_unstable();
+    ids.dedup();
+    shared.host.refresh(term).await?;
+    // Leaving level 3 has cleared them all.
+    if !ids.is_empty() && shared.host.level_after_log()? >= FeatureLevel::Three {
+        let cleared = ids.iter().map(|id| (*id, LeaseCheckpoint::Clear));
+        commit(&shared.host, term, cleared.collect()).await?;
+    }
+    shared.desk.lock().expiry.cleared(term, &ids);
+    Some(())
+}
+
+/// Writes one batch of due checkpoints, and returns the number of leases that were due.
+async fn write<H: Host>(shared: &Shared<H>) -> Option<usize> {
+    let host = &shared.host;
+    let (term, ids) = {
+        let expiry = &shared.desk.lock().expiry;
+        (expiry.term()?, expiry.idle(Instant::now(), BATCH_LEASES_MAX))
+    };
+    if ids.is_empty() {
+        return Some(0);
+    }
+    may_write(host, term).await?;
+    let marks = ids.iter().map(|id| (*id, LeaseCheckpoint::Mark));
+    commit(host, term, marks.collect()).await?;
+    // A revocation before the marks is now in the view of the log, among the changes, or known to the deadlines.
+    may_write(host, term).await?;
+    if !shared.changes.lock().is_empty() {
+        return None;
+    }
+    let remaining = {
+        let expiry = &mut shared.desk.lock().expiry;
+        expiry.checkpoint(term, &ids, Instant::now(), |id| host.has_revocation(id))
+    };
+    let checkpoints = remaining.into_iter();
+    let checkpoints = checkpoints.map(|(id, seconds)| (id, LeaseCheckpoint::Remaining(seconds)));
+    let checkpoints: Vec<_> = checkpoints.collect();
+    if !checkpoints.is_empty() {
+        commit(host, term, checkpoints).await?;
+    }
+    Some(ids.len())
+}
+
+/// Reads the log, and returns `None` unless every member can decode checkpoints and no downgrade is enabled.
+async fn may_write<H: Host>(host: &H, term: u64) -> Option<()> {
+    host.refresh(term).await?;
+    (host.level_after_log()? >= FeatureLevel::Three && !host.has_downgrade_target()).then_some(())
+}
+
+/// Returns `None` if the entry is not known to be committed.
+async fn commit<H: Host>(host: &H, term: u64, leases: Vec<(i64, LeaseCheckpoint)>) -> Option<()> {
+    let committing = timeout(
+        host.request_timeout(),
+        host.commit_lease_checkpoints(term, leases),
+    );
+    committing.await.ok()?.then_some(())
+}
