@@ -360,13 +360,11 @@ impl Wal {
         let operations = std::mem::take(&mut self.pending);
         self.pending_bytes = 0;
         let mut locations = Vec::with_capacity(operations.len());
-        let mut new_segments = Vec::new();
         for operation in &operations {
             let bytes = operation.record_bytes();
             if !self.active.fits(bytes) {
                 self.active.write()?;
                 self.roll(bytes)?;
-                new_segments.push(Arc::clone(&self.active.segment));
             }
             locations.push(self.active.push(operation));
             self.note_written(operation);
@@ -378,7 +376,7 @@ impl Wal {
             done(FlushStep::Synced);
             self.purged_durably = self.state.purged;
         }
-        self.publish(&operations, locations, new_segments);
+        self.publish(&operations, locations);
         self.pending = operations;
         self.pending.clear();
         Ok(())
@@ -397,16 +395,8 @@ impl Wal {
     }
 
     /// Makes the written operations visible to readers.
-    fn publish(
-        &self,
-        operations: &[Operation],
-        locations: Vec<Option<Location>>,
-        new_segments: Vec<Arc<Segment>>,
-    ) {
+    fn publish(&self, operations: &[Operation], locations: Vec<Option<Location>>) {
         let mut table = self.table.lock();
-        for segment in new_segments {
-            table.segments.insert(segment.number, segment);
-        }
         for (operation, location) in operations.iter().zip(locations) {
             match operation {
                 Operation::Truncate(kept) => table.truncate_after(*kept),
@@ -444,6 +434,8 @@ impl Wal {
         let next = Active::create(&*self.disk, &self.options, spare, &header, &self.state)?;
         crate::fail_point!("walAfterRoll");
         crate::cover!("wal_segment_rolled");
+        let segment = Arc::clone(&next.segment);
+        self.table.lock().segments.insert(segment.number, segment);
         let full = std::mem::replace(&mut self.active, next);
         self.closed.push_back(Closed {
             bytes: full.bytes(),

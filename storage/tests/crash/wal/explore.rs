@@ -157,6 +157,7 @@ impl Explorer {
         run(&mut wal, disk, &script, &mut next).map_err(|fault| format!("going on failed: {fault}"))?;
         let mut points = disk.take_recorded();
         points.push(disk.restart());
+        reads_like_a_restart(&mut wal, disk).map_err(|fault| format!("cannot read on: {fault}"))?;
         for point in self.sample(&points, 2) {
             let image = if self.random.chance(1, 8) {
                 point.restart()
@@ -213,4 +214,12 @@ pub fn files(disk: &FaultyDisk) -> Vec<(std::path::PathBuf, u64)> {
     files.retain(|(path, bytes)| path.starts_with(DIRECTORY) && *bytes > 0);
     assert!(disk.exists(Path::new(DIRECTORY)));
     files
+}
+
+/// Asserts that a log which was recovered and then written to returns the entries that a restart would find.
+fn reads_like_a_restart(wal: &mut Wal, disk: &FaultyDisk) -> Result<(), Fault> {
+    wal.flush(false)?;
+    let (restarted, recovered) = open(&disk.restart())?;
+    assert_eq!(Model::of(wal, &recovered)?, Model::of(&restarted, &recovered)?);
+    Ok(())
 }
