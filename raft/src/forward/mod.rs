@@ -212,7 +212,8 @@ impl Forwarder {
     pub(crate) async fn run(&self, mut watched: Watched) {
         let mut sweep = tokio::time::interval(SWEEP_EVERY);
         sweep.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        loop {
+        // Every wait below returns at once when the sender is gone, as after a panic of openraft's core.
+        while watched.leadership.has_changed().is_ok() {
             let leadership = *watched.leadership.borrow_and_update();
             self.begin_again();
             if leadership.leader == 0 {

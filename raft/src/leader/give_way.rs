@@ -12,7 +12,7 @@ use super::successor::{Candidate, choose};
 use super::transfer::Transfer;
 use crate::health::{EXCHANGE_EVERY, ElectionReason};
 
-/// Publishes this member's health and, while it leads, compares it with its peers'.
+/// Publishes this member's health and, while it leads, compares it with its peers'. Also ends a failed transfer.
 pub(crate) struct GiveWay {
     pub(crate) transfer: Transfer,
 }
@@ -28,11 +28,13 @@ impl GiveWay {
         let (mut required, mut next) = (0, (0, Instant::now()));
         loop {
             let now = ticks.tick().await.max(Instant::now());
+            self.transfer.step_down_if_failed().await;
             let own = health.publish();
             if now - next.1 >= self.transfer.election_timeout {
                 (required, next) = (next.0, (self.committed(), now));
             }
-            let choice = self.transfer.leads().then(|| self.candidates(required));
+            let is_active = self.transfer.leads() && self.transfer.attempt.lock().is_none();
+            let choice = is_active.then(|| self.candidates(required));
             let choice = choice.and_then(|peers| choose(&own, &peers, self.transfer.election_timeout));
             health.set_giving_way(choice.is_some_and(|(reason, _)| reason != ElectionReason::DiskSlow));
             let Some((reason, successor)) = choice else {
@@ -83,7 +85,6 @@ impl GiveWay {
             %reason,
             "giving up the leadership"
         );
-        // A leader sends no heartbeat once a transfer has begun, so if this one fails, an election follows.
         self.transfer.begin(successor, reason).await;
     }
 }

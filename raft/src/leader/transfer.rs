@@ -4,8 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kelson_storage::revision::LogPosition;
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver;
+use openraft::raft::VoteRequest;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -14,10 +17,22 @@ use crate::error::TransferError;
 use crate::health::ElectionReason;
 use crate::network::connection::PeerContext;
 use crate::state_machine::Raft;
+use crate::type_config::{Vote, log_id};
 
 /// Time for which a handover waits for the leadership transfer. Source: etcd bounds its attempt by its
 /// request timeout.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time after which a transfer has failed, in election timeouts. [`Transfer::to`] asks again before then.
+const FAILED_AFTER_TIMEOUTS: f32 = 2.25;
+
+/// The newest attempt at a transfer.
+#[derive(Clone, Copy)]
+pub(crate) struct Attempt {
+    term: u64,
+    target: u64,
+    began: Instant,
+}
 
 /// Transfers this member's leadership.
 #[derive(Clone)]
@@ -28,6 +43,7 @@ pub(crate) struct Transfer {
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) election_timeout: Duration,
     pub(crate) request_timeout: Duration,
+    pub(crate) attempt: Arc<Mutex<Option<Attempt>>>,
 }
 
 impl Transfer {
@@ -63,7 +79,45 @@ impl Transfer {
     /// Stops proposing and asks `target` to campaign. Returns `false` if the node has stopped.
     pub(super) async fn begin(&self, target: u64, reason: ElectionReason) -> bool {
         self.context.health.elections.set_cause(reason);
+        *self.attempt.lock() = Some(Attempt {
+            term: self.leadership.borrow().term,
+            target,
+            began: Instant::now(),
+        });
         self.raft.trigger().transfer_leader(target).await.is_ok()
+    }
+
+    /// Steps down if a transfer has failed and no election has followed.
+    ///
+    /// openraft never resumes after a transfer has begun, and never lets a leader campaign. If only this member can win,
+    /// for example because the target's disk hangs, nobody would lead. A vote for the target in the next term makes it a
+    /// follower. That vote elects nobody by itself: the target's own request still has its log checked.
+    pub(super) async fn step_down_if_failed(&self) {
+        let limit = self.election_timeout.mul_f32(FAILED_AFTER_TIMEOUTS);
+        let failed = self
+            .attempt
+            .lock()
+            .take_if(|attempt| attempt.began.elapsed() >= limit);
+        let Some(Attempt { term, target, .. }) = failed else {
+            return;
+        };
+        if self.raft.server_metrics().borrow_watched().vote != Vote::new_committed(term, self.id) {
+            return;
+        }
+        kelson_storage::cover!("transfer_failed");
+        tracing::warn!(
+            transferee_member_id = format!("{target:x}"),
+            term,
+            "leadership transfer failed; stepping down"
+        );
+        let term = term + 1;
+        let request = VoteRequest {
+            vote: Vote::new(term, target),
+            last_log_id: Some(log_id(LogPosition { term, index: 0 })),
+            leadership_transfer: true,
+        };
+        // The response waits for an fsync, and this member's disk may hang.
+        drop(tokio::time::timeout(self.election_timeout, self.raft.vote(request)).await);
     }
 
     /// Transfers leadership to the best other voter, if this member leads and there is one. It gives up after

@@ -614,6 +614,7 @@ fn start_membership(
             leadership: election.leadership.clone(),
             election_timeout,
             request_timeout,
+            attempt: Arc::default(),
         },
         applied: state.applied.clone(),
         election_timeout,

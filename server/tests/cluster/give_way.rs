@@ -11,7 +11,7 @@ use crate::fail_points::ask;
 use crate::harness::client::{put, single};
 use crate::left_behind::{INSTALLED, SHORT_LOG, write_past};
 use crate::members::{Members, wait_for};
-use crate::netns::{self, Networks};
+use crate::netns;
 use crate::settings::{MEMBERS, kelson};
 
 /// Longer than any of these tests.
@@ -91,10 +91,8 @@ async fn a_slow_leader_gives_way_unless_all_are_slow() {
 
 #[tokio::test]
 async fn the_member_with_the_most_links_leads() {
-    let _only = netns::ONE_AT_A_TIME.lock().await;
-    let networks = match Networks::make() {
-        Ok(networks) => networks,
-        Err(why) => return println!("skipped: no network namespaces here ({why})"),
+    let Some((_only, networks)) = netns::exclusive().await else {
+        return;
     };
     let cluster = Members::start_apart(&kelson(), networks).await;
     let old = cluster.leader(0, None).await;
@@ -200,4 +198,26 @@ async fn the_log_outgrows_its_limit_for_a_snapshot_while_the_disk_has_room() {
     } else {
         assert!(cluster.log(leader).contains("the disk has no room for the log"));
     }
+}
+
+#[tokio::test]
+async fn a_leader_whose_successor_hangs_leads_again() {
+    let Some((_only, networks)) = netns::exclusive().await else {
+        return;
+    };
+    let cluster = Members::start_apart(&kelson(), networks).await;
+    let old = cluster.leader(0, None).await;
+    let (hung, apart) = ((old + 1) % MEMBERS, (old + 2) % MEMBERS);
+    serves(&cluster, old).await;
+    // Its vote is the first thing that an idle member syncs, so it looks healthy until it campaigns.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    arm(&cluster, hung, "walBeforeSync", HANG).await;
+    cluster.networks().block_dialing(apart, old);
+    wait_for("a failed transfer", || async {
+        let log = cluster.log(old);
+        log.contains("leadership transfer failed; stepping down")
+            .then_some(())
+    })
+    .await;
+    serves(&cluster, old).await;
 }

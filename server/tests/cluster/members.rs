@@ -96,7 +96,7 @@ impl Members {
             .map(|index| Place {
                 client: networks.client(index),
                 peer: networks.peer(index),
-                fail_points: "127.0.0.1:22381".to_owned(),
+                fail_points: networks.fail_points(index),
                 namespace: Some(networks.namespace(index)),
             })
             .collect();

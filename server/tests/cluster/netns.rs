@@ -5,6 +5,8 @@
 
 use std::process::{Command, Output, Stdio};
 
+use tokio::sync::{Mutex, MutexGuard};
+
 use crate::settings::MEMBERS;
 
 /// Prefix of the names of the namespaces; the id of the process that made them follows.
@@ -13,9 +15,24 @@ const PREFIX: &str = "kelsontest";
 /// Port on which members listen for clients, and for peers: every namespace has all ports to itself.
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
+const FAIL_POINT_PORT: u16 = 22381;
 
 /// Held by a test for as long as it has [`Networks`], whose names and addresses derive from the process id.
-pub static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
+
+/// Waits for the other tests' namespaces to go, and makes new ones. Returns `None` if this machine does not allow it,
+/// which is a failure if `KELSON_REQUIRE_ALL` is set.
+pub async fn exclusive() -> Option<(MutexGuard<'static, ()>, Networks)> {
+    let only = ONE_AT_A_TIME.lock().await;
+    let networks = Networks::make().map_err(|why| skip(&format!("network namespaces ({why})")));
+    Some((only, networks.ok()?))
+}
+
+fn skip(what: &str) {
+    let is_required = std::env::var_os("KELSON_REQUIRE_ALL").is_some();
+    assert!(!is_required, "this test needs {what}");
+    eprintln!("skipped: this test needs {what}");
+}
 
 /// The namespaces of one cluster. They go with it, and with whatever runs in them.
 pub struct Networks {
@@ -24,12 +41,17 @@ pub struct Networks {
 
 impl Networks {
     /// Makes them, or says why this machine does not let us.
-    pub fn make() -> Result<Networks, String> {
+    fn make() -> Result<Networks, String> {
         remove_leftovers();
         let networks = Networks {
             id: std::process::id(),
         };
         networks.build().map(|()| networks)
+    }
+
+    /// Returns the address at which member `index` serves its fail points.
+    pub fn fail_points(&self, index: usize) -> String {
+        format!("{}:{FAIL_POINT_PORT}", self.host(index, 2))
     }
 
     fn build(&self) -> Result<(), String> {

@@ -9,7 +9,7 @@ use crate::harness::client::{put, single};
 use crate::harness::kv_pairs;
 use crate::load::{Load, Route, errors, fresh_writers};
 use crate::members::{Members, wait_for};
-use crate::netns::{self, Networks};
+use crate::netns;
 use crate::settings::{MEMBERS, kelson};
 use crate::verdict::judge;
 
@@ -21,12 +21,8 @@ const WRITES: u64 = 500;
 
 #[tokio::test]
 async fn a_partitioned_leader_is_replaced_and_never_answers_from_the_past() {
-    let _only = netns::ONE_AT_A_TIME.lock().await;
-    let networks = match Networks::make() {
-        Ok(networks) => networks,
-        Err(why) => {
-            return println!("skipped: no network namespaces here, so no partition was tested ({why})");
-        }
+    let Some((_only, networks)) = netns::exclusive().await else {
+        return;
     };
     let cluster = Members::start_apart(&kelson(), networks).await;
     let old = cluster.leader(0, None).await;

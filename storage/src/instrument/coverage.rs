@@ -190,6 +190,10 @@ pub const MARKS: &[(&str, &str)] = &[
         "start_replays_entries",
         "a start found committed entries above its checkpoint",
     ),
+    (
+        "transfer_failed",
+        "a leader stepped down because no election followed its transfer",
+    ),
     ("txn_of_nested_branches", "a transaction within a transaction ran"),
     (
         "wal_closed_segment_read",
