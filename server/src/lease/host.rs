@@ -29,6 +29,7 @@ pub(crate) trait Host: Clone + Send + Sync + 'static {
     fn checkpoint_after_log(&self, id: i64, committed: u64) -> Option<i64>;
     fn level_after_log(&self) -> Option<FeatureLevel>;
     fn has_downgrade_target(&self) -> bool;
+    fn may_miss_clients(&self) -> bool;
     fn lease_checkpoints(&self) -> Vec<(i64, i64)>;
     fn commit_lease_checkpoints(
         &self,
@@ -113,6 +114,10 @@ impl Host for NodeHost {
 
     fn has_downgrade_target(&self) -> bool {
         self.node.reader().downgrade_target().is_some()
+    }
+
+    fn may_miss_clients(&self) -> bool {
+        self.node.may_miss_clients()
     }
 
     fn lease_checkpoints(&self) -> Vec<(i64, i64)> {

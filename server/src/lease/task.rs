@@ -29,6 +29,10 @@ const PROPOSALS_MAX: usize = BATCH_COMMANDS_MAX;
 /// Leases that end within this time of each other are expired together.
 const EXPIRY_PERIOD: Duration = Duration::from_millis(100);
 
+/// Longest time by which an expiry is put off while clients may be cut off from this leader, in election timeouts of at
+/// least 1 s. It covers detecting a broken link and giving way.
+const PAUSE_TIMEOUTS_MAX: u32 = 6;
+
 /// How often a new leader looks whether it has applied an entry of its own term.
 const OWN_TERM_POLL: Duration = Duration::from_millis(20);
 
@@ -157,15 +161,20 @@ impl<H: Host> ExpiryTask<H> {
     async fn propose_due(&mut self) {
         let now = Instant::now();
         let room = PROPOSALS_MAX - self.proposals.len();
-        let term = {
+        let (term, due) = {
             let expiry = &self.shared.desk.lock().expiry;
-            let is_due = room > 0 && expiry.next_due().is_some_and(|due| due <= now);
-            expiry.term().filter(|_| is_due)
+            let due = expiry.next_due().filter(|due| room > 0 && *due <= now);
+            (expiry.term(), due)
         };
-        let Some(term) = term else { return };
+        let Some((term, due)) = term.zip(due) else { return };
+        let host = &self.shared.host;
+        let pause_max = host.election_timeout().max(Duration::from_secs(1)) * PAUSE_TIMEOUTS_MAX;
+        if now - due < pause_max && host.may_miss_clients() {
+            self.expired_at = now;
+            return;
+        }
         // A lease may have been revoked and granted again; its old deadline must not end the new one. Such a
         // revocation is either in the refreshed view of the log or among the changes.
-        let host = &self.shared.host;
         if host.refresh(term).await.is_none() {
             self.expired_at = now;
             return;

@@ -54,6 +54,7 @@ struct World {
     stale: usize,
     /// The lease of which a revocation with an open outcome is in the log.
     contested: Option<i64>,
+    may_miss_clients: bool,
     members: BTreeMap<u64, MemberState>,
 }
 
@@ -210,6 +211,7 @@ impl Cluster {
             lost: Vec::new(),
             stale: 0,
             contested: None,
+            may_miss_clients: false,
             members: (1..=count).map(member).collect(),
         }));
         let mut tasks = JoinSet::new();
@@ -292,6 +294,10 @@ impl Cluster {
     /// Sets the lease of which a revocation with an open outcome is in the log.
     pub(super) fn contest(&self, id: Option<i64>) {
         self.world.lock().contested = id;
+    }
+
+    pub(super) fn set_may_miss_clients(&self, may: bool) {
+        self.world.lock().may_miss_clients = may;
     }
 
     /// Every lease there ever was.
@@ -470,6 +476,10 @@ impl Host for Member {
 
     fn request_timeout(&self) -> Duration {
         REQUEST_TIMEOUT
+    }
+
+    fn may_miss_clients(&self) -> bool {
+        self.world.lock().may_miss_clients
     }
 
     fn election_timeout(&self) -> Duration {

@@ -292,3 +292,22 @@ async fn renewal_outlasts_a_checkpoint_at_any_moment() {
         assert!(left(&cluster, 2, 1).await.0 >= 99, "{offset_ms}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn expiry_pauses_for_a_limited_time_while_clients_may_be_cut_off() {
+    let cluster = Cluster::start(3);
+    sleep(SECOND).await;
+    cluster.set_may_miss_clients(true);
+    cluster.grant(1, 2);
+    cluster.grant(2, 6);
+    sleep(7 * SECOND).await;
+    assert_eq!(cluster.alive(), 2);
+    sleep(2 * SECOND).await;
+    assert_eq!(cluster.alive(), 0);
+    cluster.grant(3, 2);
+    sleep(3 * SECOND).await;
+    assert_eq!(cluster.alive(), 1);
+    cluster.set_may_miss_clients(false);
+    sleep(SECOND / 2).await;
+    assert_eq!(cluster.alive(), 0);
+}
