@@ -11,6 +11,7 @@ pub const MEMBERS_MAX: usize = 64;
 
 /// One founding member of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct BootstrapMember {
     /// The member id, derived as etcd derives it.
     pub id: u64,
@@ -20,6 +21,7 @@ pub struct BootstrapMember {
 
 /// The settings of a node. They do not change while it runs.
 #[derive(Clone, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct NodeConfig {
     /// This member's id.
     pub id: u64,

@@ -5,6 +5,7 @@
 
 /// Why a proposal returned no outcome. Each variant states whether the command may still commit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ProposeError {
     /// The encoded command is larger than `max_request_bytes`. It never entered a log.
     #[error("request is too large")]
@@ -33,6 +34,7 @@ pub enum ProposeError {
 
 /// Why a linearizable read could not be confirmed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ReadIndexError {
     /// The deadline passed.
     #[error("request timed out")]
@@ -47,6 +49,7 @@ pub enum ReadIndexError {
 
 /// Why a call to the leader failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum LeaderCallError {
     /// No leader responded before the deadline.
     #[error("no leader")]
@@ -61,6 +64,7 @@ pub enum LeaderCallError {
 
 /// Why leadership was not transferred.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum TransferError {
     /// This node is not the leader.
     #[error("not leader")]

@@ -30,6 +30,7 @@ pub use crate::quarantine::refuse_diverged;
 
 /// The decoded content of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Content {
     /// The empty entry with which a leader begins its term.
     Blank,
@@ -46,6 +47,7 @@ pub enum Content {
 
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Entry {
     /// The entry's term and index.
     pub position: LogPosition,

@@ -37,7 +37,7 @@ pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 
 /// The data that openraft's membership keeps for a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PeerNode {
+pub(crate) struct PeerNode {
     /// Peer URLs, as configured.
     pub urls: Vec<String>,
     /// Whether the member was added as a voter. It is a learner until the leader promotes it, and the mark

@@ -48,6 +48,7 @@ const PRIVATE_MODE: u32 = 0o700;
 
 /// Who a member is, for life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Identity {
     /// The member.
     pub member_id: u64,
@@ -57,6 +58,7 @@ pub struct Identity {
 
 /// What the identity file says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Recorded {
     /// The ids.
     pub identity: Identity,

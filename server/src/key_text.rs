@@ -6,7 +6,7 @@ use std::fmt::Write;
 const SHOWN_BYTES_MAX: usize = 256;
 
 /// Returns `bytes` with `\\` for a backslash, and `\xNN` for each byte that is not printable ASCII.
-pub fn escape(bytes: &[u8]) -> String {
+pub(crate) fn escape(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for &byte in bytes {
         match byte {
@@ -19,7 +19,7 @@ pub fn escape(bytes: &[u8]) -> String {
 }
 
 /// Escapes the first 256 bytes. A longer text ends in `\...`, which is no escape sequence.
-pub fn bounded(bytes: impl AsRef<[u8]>) -> String {
+pub(crate) fn bounded(bytes: impl AsRef<[u8]>) -> String {
     let bytes = bytes.as_ref();
     match bytes.split_at_checked(SHOWN_BYTES_MAX) {
         Some((start, [_, ..])) => escape(start) + "\\...",
@@ -28,7 +28,7 @@ pub fn bounded(bytes: impl AsRef<[u8]>) -> String {
 }
 
 /// Reverses [`escape`]. Other characters stand for their UTF-8. Returns `None` for an unknown escape sequence.
-pub fn unescape(text: &str) -> Option<Vec<u8>> {
+pub(crate) fn unescape(text: &str) -> Option<Vec<u8>> {
     let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.bytes());
     while let Some(byte) = rest.next() {
         if byte != b'\\' {
@@ -48,7 +48,7 @@ pub fn unescape(text: &str) -> Option<Vec<u8>> {
 }
 
 /// Describes a request's `key` and `range_end` with bounded texts, such as `key:"a" range_end:"b"`.
-pub fn range(key: &[u8], range_end: &[u8]) -> String {
+pub(crate) fn range(key: &[u8], range_end: &[u8]) -> String {
     let quoted = |bytes| bounded(bytes).replace('"', "\\x22");
     match range_end {
         [] => format!("key:\"{}\"", quoted(key)),

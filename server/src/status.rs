@@ -16,6 +16,7 @@ use crate::lease::LeaseError;
 /// A gRPC status code (<https://grpc.github.io/grpc/core/md_doc_statuscodes.html>); the number is the wire's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Code {
     /// The caller went away.
     Canceled = 1,

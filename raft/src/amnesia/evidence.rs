@@ -47,7 +47,7 @@ pub(super) fn contradicts(history: &[peer::Incarnation], sighting: &peer::Sighti
             }
             later.first()
         }
-        // A gap in the history is a run of release 6d19d9b, which is never sighted.
+        // A gap in the history is a run of release 0.1.0, which is never sighted.
         _ if from_sighting.len() < history.len() => return true,
         [oldest, ..] => Some(oldest),
     };

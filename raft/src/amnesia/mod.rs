@@ -70,7 +70,7 @@ pub(crate) struct GuardParts {
     /// then unused.
     pub(crate) term_before_restore: Option<u64>,
     /// Returns whether the store holds the name of a member. This covers a peer that last ran release
-    /// 6d19d9b, of which there is no sighting.
+    /// 0.1.0, of which there is no sighting.
     pub(crate) has_published: Box<dyn Fn(u64) -> bool + Send + Sync>,
     /// Returns whether a member was removed. Its sighting is dropped, since its id is refused anyway.
     pub(crate) is_removed: Box<dyn Fn(u64) -> bool + Send + Sync>,
@@ -258,7 +258,7 @@ impl AmnesiaGuard {
     }
 
     /// Checks `peer` and this member against each other's records, and records the peer durably. `report` is
-    /// `None` for a peer of release 6d19d9b.
+    /// `None` for a peer of release 0.1.0.
     ///
     /// # Errors
     /// The reason why the two must not exchange Raft messages. If this member is the cause, it is stopping.

@@ -60,7 +60,7 @@ impl MemberChanges {
             return Ok(None);
         }
         let change = &request.change;
-        // Release 6d19d9b can apply a removal, and without one a dead member would block the upgrade for ever.
+        // Release 0.1.0 can apply a removal, and without one a dead member would block the upgrade for ever.
         if !matches!(change, MemberChange::Remove { .. }) && !self.has_level_2() {
             // A new leader may not have applied the level yet, or the end of a downgrade.
             if self.committed_roster().await.is_none() {

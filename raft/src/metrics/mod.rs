@@ -15,7 +15,7 @@ pub use apply::ApplyMetrics;
 pub(crate) use apply::Tally;
 pub use compaction::CompactionMetrics;
 
-// The names of release 6d19d9b.
+// The names of release 0.1.0.
 #[doc(hidden)]
 pub use self::{ApplyMetrics as ApplyMeters, Metrics as Meters, PeerMetrics as PeerMeters};
 
@@ -184,6 +184,7 @@ impl Default for Metrics {
 
 /// The metrics of the traffic with one peer.
 #[derive(Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PeerMetrics {
     /// Bytes sent to the peer.
     pub sent_bytes: Counter,

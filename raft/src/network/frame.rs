@@ -48,9 +48,9 @@ pub(crate) enum Purpose {
     Forward = 4,
     /// Comparison of state hashes.
     Agreement = 5,
-    /// Exchange of incarnation reports. Release 6d19d9b closes it after the hello.
+    /// Exchange of incarnation reports. Release 0.1.0 closes it after the hello.
     Incarnations = 6,
-    /// Membership changes, sent to the leader. Release 6d19d9b closes it after the hello.
+    /// Membership changes, sent to the leader. Release 0.1.0 closes it after the hello.
     Members = 7,
     /// The requests of a member that has no ids yet. Both ids and the cluster id of its hello are 0.
     Join = 8,

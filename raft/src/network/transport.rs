@@ -27,6 +27,7 @@ pub trait Listener: Send + 'static {
 }
 
 /// Unencrypted TCP with `TCP_NODELAY`.
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct TcpTransport;
 
 impl Transport for TcpTransport {

@@ -143,7 +143,7 @@ impl Gossip {
         }
     }
 
-    /// Exchanges reports until the connection fails. With a peer of release 6d19d9b there is only the hello.
+    /// Exchanges reports until the connection fails. With a peer of release 0.1.0 there is only the hello.
     async fn exchange_on_one_connection(&self, peer: u64) -> io::Result<()> {
         let (guard, statuses) = (&self.context.amnesia, &self.context.directory.statuses);
         let health = &self.context.health;

@@ -11,7 +11,7 @@ const BUCKETS: usize = 112;
 pub(super) struct Latencies([AtomicU64; BUCKETS]);
 
 /// The counts that were taken from a histogram.
-pub struct Distribution([u64; BUCKETS]);
+pub(crate) struct Distribution([u64; BUCKETS]);
 
 impl Default for Latencies {
     fn default() -> Self {
@@ -21,7 +21,7 @@ impl Default for Latencies {
 
 impl Latencies {
     /// Counts one duration.
-    pub fn observe(&self, took: Duration) {
+    pub(crate) fn observe(&self, took: Duration) {
         let micros = usize::try_from(took.as_micros()).unwrap_or(usize::MAX);
         // The power of two, and the two bits after the leading one.
         let shift = (micros | 4).ilog2() as usize - 2;
@@ -30,19 +30,19 @@ impl Latencies {
     }
 
     /// Returns the counts and resets them.
-    pub fn take(&self) -> Distribution {
+    pub(crate) fn take(&self) -> Distribution {
         Distribution(self.0.each_ref().map(|count| count.swap(0, Ordering::Relaxed)))
     }
 }
 
 impl Distribution {
     /// Returns the number of durations.
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.0.iter().sum()
     }
 
     /// Returns a percentile in microseconds, within 13%; `None` if there are no durations.
-    pub fn percentile_micros(&self, percent: u64) -> Option<u64> {
+    pub(crate) fn percentile_micros(&self, percent: u64) -> Option<u64> {
         let (rank, mut seen) = ((self.count() * percent).div_ceil(100).max(1), 0);
         let bucket = self.0.iter().position(|count| {
             seen += count;

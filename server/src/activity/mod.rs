@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-pub use self::latencies::Distribution;
+pub(crate) use self::latencies::Distribution;
 use self::latencies::Latencies;
-pub use self::trace::Trace;
+pub(crate) use self::trace::Trace;
 use crate::auth::wall_time;
 
 /// Number of slow requests that are kept.
@@ -24,7 +24,7 @@ const SLOW_REQUESTS_MAX: usize = 20;
 
 /// The request counters and the recent slow requests of one member.
 #[derive(Default)]
-pub struct Activity {
+pub(crate) struct Activity {
     reads: Latencies,
     writes: Latencies,
     others: AtomicU64,
@@ -34,7 +34,7 @@ pub struct Activity {
 }
 
 /// The calls that ended between two calls of [`Activity::take_counts`].
-pub struct Counts {
+pub(crate) struct Counts {
     /// Range and RangeStream.
     pub reads: Distribution,
     /// Put, DeleteRange and Txn.
@@ -47,7 +47,7 @@ pub struct Counts {
 
 /// The slow requests since startup.
 #[derive(Clone, Default)]
-pub struct SlowRequests {
+pub(crate) struct SlowRequests {
     /// How many there were.
     pub total: u64,
     /// The newest ones, in reverse order of time.
@@ -57,7 +57,7 @@ pub struct SlowRequests {
 /// A call that took longer than `--warning-unary-request-duration`. Its texts are escaped and bounded, and it holds no
 /// value, password or token.
 #[derive(Clone)]
-pub struct SlowRequest {
+pub(crate) struct SlowRequest {
     /// When it ended, since the Unix epoch.
     pub at: Duration,
     /// Time until its response began.
@@ -82,7 +82,7 @@ pub struct SlowRequest {
 
 /// A snapshot that was sent completely to a client.
 #[derive(Clone, Copy)]
-pub struct SentSnapshot {
+pub(crate) struct SentSnapshot {
     /// When it was complete, since the Unix epoch.
     pub at: Duration,
     /// Its revision.
@@ -93,7 +93,7 @@ pub struct SentSnapshot {
 
 impl Activity {
     /// Returns the counters and resets them, so there can be only one caller.
-    pub fn take_counts(&self) -> Counts {
+    pub(crate) fn take_counts(&self) -> Counts {
         Counts {
             reads: self.reads.take(),
             writes: self.writes.take(),
@@ -103,18 +103,18 @@ impl Activity {
     }
 
     /// Returns the slow requests.
-    pub fn slow_requests(&self) -> SlowRequests {
+    pub(crate) fn slow_requests(&self) -> SlowRequests {
         self.slow.lock().clone()
     }
 
     /// Records that a client has been sent a whole snapshot.
-    pub fn sent_snapshot(&self, revision: u64, bytes: u64) {
+    pub(crate) fn sent_snapshot(&self, revision: u64, bytes: u64) {
         let at = wall_time();
         *self.snapshot.lock() = Some(SentSnapshot { at, revision, bytes });
     }
 
     /// Returns the newest snapshot that a client was sent since startup.
-    pub fn last_snapshot(&self) -> Option<SentSnapshot> {
+    pub(crate) fn last_snapshot(&self) -> Option<SentSnapshot> {
         *self.snapshot.lock()
     }
 

@@ -13,7 +13,7 @@ use crate::key_text::bounded;
 use crate::status::ClientError;
 
 /// A call in flight. It is recorded when it is dropped, so a call whose client gave up waiting is reported too.
-pub struct Trace {
+pub(crate) struct Trace {
     activity: Arc<Activity>,
     rpc: &'static str,
     began: Instant,
@@ -29,7 +29,7 @@ pub struct Trace {
 
 impl Trace {
     /// Begins a call to `rpc`, which is slow if it takes longer than `expected`.
-    pub fn begin(
+    pub(crate) fn begin(
         activity: Arc<Activity>,
         rpc: &'static str,
         peer: Option<Arc<Peer>>,

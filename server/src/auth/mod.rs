@@ -5,13 +5,13 @@
 //! and verifies passwords off the runtime, and [`audit`] writes the audit log. [`startup`] makes the changes that a
 //! member's start calls for, among them a [`root_reset`]. [`prompt`] reads a password for the subcommands.
 
-pub mod audit;
+pub(crate) mod audit;
 mod passwords;
 mod peer;
-pub mod policy;
-pub mod prompt;
-pub mod root_reset;
-pub mod startup;
+pub(crate) mod policy;
+pub(crate) mod prompt;
+pub(crate) mod root_reset;
+pub(crate) mod startup;
 mod tokens;
 
 use std::sync::Arc;
@@ -22,9 +22,9 @@ use kelson_storage::auth::{Actor, Auth};
 use kelson_storage::feature_level::FeatureLevel;
 
 use self::audit::AuditLog;
-pub use self::passwords::{Passwords, hash_password};
-pub use self::peer::Peer;
-pub use self::tokens::{Tokens, new_token_key};
+pub(crate) use self::passwords::{Passwords, hash_password};
+pub(crate) use self::peer::Peer;
+pub(crate) use self::tokens::{Tokens, new_token_key};
 use crate::config::LogRotation;
 use crate::config::auth::AuthSettings;
 use crate::status::ClientError;
@@ -36,7 +36,7 @@ const GATEWAY_MARK: HeaderName = HeaderName::from_static("grpcgateway-accept");
 
 /// What a request presents. It has no `Debug`, so that a token cannot reach a log.
 #[derive(Clone, Default)]
-pub struct Credentials {
+pub(crate) struct Credentials {
     token: Option<HeaderValue>,
     peer: Option<Arc<Peer>>,
     ignores_certificate: bool,
@@ -44,12 +44,12 @@ pub struct Credentials {
 
 impl Credentials {
     /// Whether a request has a token.
-    pub fn has_token(headers: &HeaderMap) -> bool {
+    pub(crate) fn has_token(headers: &HeaderMap) -> bool {
         headers.contains_key(TOKEN) || headers.contains_key(header::AUTHORIZATION)
     }
 
     /// Collects the credentials of a request from `peer`.
-    pub fn of(headers: &HeaderMap, peer: Option<Arc<Peer>>) -> Self {
+    pub(crate) fn of(headers: &HeaderMap, peer: Option<Arc<Peer>>) -> Self {
         let token = headers.get(TOKEN).or_else(|| headers.get(header::AUTHORIZATION));
         Self {
             ignores_certificate: token.is_some() || headers.contains_key(GATEWAY_MARK),
@@ -59,7 +59,7 @@ impl Credentials {
     }
 
     /// The client's end of the connection.
-    pub fn peer(&self) -> Option<&Peer> {
+    pub(crate) fn peer(&self) -> Option<&Peer> {
         self.peer.as_deref()
     }
 
@@ -71,7 +71,7 @@ impl Credentials {
 
 /// The result of verifying [`Credentials`].
 #[derive(Clone, Debug, Default)]
-pub struct Identity {
+pub(crate) struct Identity {
     /// The user; `None` for an anonymous caller.
     pub actor: Option<Actor>,
     /// Whether the token is a JWT from before the last auth change. As in etcd, it gives no access to keys.
@@ -79,7 +79,7 @@ pub struct Identity {
 }
 
 /// A member's means of identifying clients.
-pub struct Authenticator {
+pub(crate) struct Authenticator {
     /// Issues and verifies tokens.
     pub tokens: Tokens,
     /// Hashes and verifies passwords.
@@ -91,7 +91,7 @@ pub struct Authenticator {
 
 impl Authenticator {
     /// Reads the JWT keys and opens the audit log. The error names the flag and the cause.
-    pub fn new(settings: &AuthSettings, rotation: Option<&LogRotation>) -> Result<Self, String> {
+    pub(crate) fn new(settings: &AuthSettings, rotation: Option<&LogRotation>) -> Result<Self, String> {
         let audit = settings
             .audit_log
             .as_ref()
@@ -107,7 +107,7 @@ impl Authenticator {
     }
 
     /// Returns who `credentials` stand for in a cluster at `level`. A token is ignored while auth is disabled.
-    pub fn identify(
+    pub(crate) fn identify(
         &self,
         auth: &Auth,
         level: FeatureLevel,
@@ -127,7 +127,7 @@ impl Authenticator {
     }
 
     /// Whether `credentials` suggest that auth has been enabled, although `auth` says that it is not.
-    pub fn suggests_lag(&self, auth: &Auth, credentials: &Credentials) -> bool {
+    pub(crate) fn suggests_lag(&self, auth: &Auth, credentials: &Credentials) -> bool {
         let token = credentials.token().filter(|_| !auth.is_enabled());
         token.is_some_and(|token| self.tokens.claimed_revision(token) >= Some(auth.revision()))
     }
@@ -144,6 +144,6 @@ impl Default for Authenticator {
     clippy::disallowed_methods,
     reason = "a token outlives the process and moves between members, so it expires by the wall clock"
 )]
-pub fn wall_time() -> Duration {
+pub(crate) fn wall_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

@@ -14,7 +14,7 @@ const PASSWORD_BYTES_MAX: usize = 72;
 const WAITING_MAX: usize = 1024;
 
 /// Hashes and verifies passwords.
-pub struct Passwords {
+pub(crate) struct Passwords {
     cost: u32,
     /// For logins, which anybody can ask for. It has half of the cores, so that the others serve requests.
     logins: Lane,
@@ -40,7 +40,7 @@ impl Passwords {
     }
 
     /// Returns a salted hash in the form that etcd writes.
-    pub async fn hash(&self, password: String) -> Result<Secret, ClientError> {
+    pub(crate) async fn hash(&self, password: String) -> Result<Secret, ClientError> {
         // Before the queue, which would otherwise hold passwords of any size.
         check_length(&password)?;
         let cost = self.cost;
@@ -49,7 +49,7 @@ impl Passwords {
 
     /// Returns whether `password` matches `hash`. Only its first 72 bytes count, because old releases of etcd accepted
     /// longer ones. Nothing matches a malformed hash.
-    pub async fn verify(&self, password: String, hash: Secret) -> Result<bool, ClientError> {
+    pub(crate) async fn verify(&self, password: String, hash: Secret) -> Result<bool, ClientError> {
         let start = password.as_bytes()[..password.len().min(PASSWORD_BYTES_MAX)].to_vec();
         drop(password);
         let matches = move || {
@@ -61,7 +61,7 @@ impl Passwords {
 }
 
 /// Returns a salted hash in the form that etcd writes. It blocks. `cost` must be within 4 to 31.
-pub fn hash_password(password: &str, cost: u32) -> Result<Secret, ClientError> {
+pub(crate) fn hash_password(password: &str, cost: u32) -> Result<Secret, ClientError> {
     check_length(password)?;
     let hash = bcrypt::hash_with_result(password, cost)
         .map_err(|_| ClientError::other(Code::Internal, "bcrypt: cannot draw a salt"))?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 /// Where a request comes from, and the name in its verified client certificate.
 #[derive(Clone, Debug, Default)]
-pub struct Peer {
+pub(crate) struct Peer {
     address: Option<SocketAddr>,
     has_certificate: bool,
     common_name: Option<Arc<str>>,
@@ -14,7 +14,7 @@ pub struct Peer {
 impl Peer {
     /// Describes a client at `address`, which is `None` on a Unix socket. `common_name` is that of its verified
     /// certificate: empty if the certificate has none, and `None` without a certificate.
-    pub fn new(address: Option<SocketAddr>, common_name: Option<&str>) -> Self {
+    pub(crate) fn new(address: Option<SocketAddr>, common_name: Option<&str>) -> Self {
         Self {
             address: address.map(|address| SocketAddr::new(address.ip().to_canonical(), address.port())),
             has_certificate: common_name.is_some(),
@@ -25,17 +25,17 @@ impl Peer {
     }
 
     /// The client's IP address and port.
-    pub fn address(&self) -> Option<SocketAddr> {
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
         self.address
     }
 
     /// Whether the client has presented a certificate that this member trusts.
-    pub fn has_certificate(&self) -> bool {
+    pub(crate) fn has_certificate(&self) -> bool {
         self.has_certificate
     }
 
     /// The common name of the client's certificate; never empty.
-    pub fn common_name(&self) -> Option<&Arc<str>> {
+    pub(crate) fn common_name(&self) -> Option<&Arc<str>> {
         self.common_name.as_ref()
     }
 }

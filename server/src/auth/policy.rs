@@ -7,7 +7,7 @@ use self::Requirement::{Anybody, EachMessage, Keys, Public, Recipe, Root, User};
 
 /// What a caller needs in order to reach a handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Requirement {
+pub(crate) enum Requirement {
     /// Nothing. Credentials are ignored.
     Public,
     /// Nothing, but a token must be valid.
@@ -26,7 +26,7 @@ pub enum Requirement {
 }
 
 /// Every gRPC path and HTTP route, the most frequent first. `/livez` and `/readyz` stand for the paths below them too.
-pub const POLICY: &[(&str, Requirement)] = &[
+pub(crate) const POLICY: &[(&str, Requirement)] = &[
     ("/etcdserverpb.KV/Put", Keys),
     ("/etcdserverpb.KV/Range", Keys),
     ("/etcdserverpb.KV/Txn", Keys),
@@ -105,12 +105,12 @@ pub const POLICY: &[(&str, Requirement)] = &[
 ];
 
 /// Returns the row of `path`; `None` if it must not be served.
-pub fn row(path: &str) -> Option<(&'static str, Requirement)> {
+pub(crate) fn row(path: &str) -> Option<(&'static str, Requirement)> {
     POLICY.iter().find(|(known, _)| *known == path).copied()
 }
 
 /// Whether the plain HTTP request for `path` may be served. These routes take no credentials.
-pub fn is_public_route(path: &str) -> bool {
+pub(crate) fn is_public_route(path: &str) -> bool {
     let end = path.match_indices('/').nth(1).map_or(path.len(), |(at, _)| at);
     row(path)
         .or_else(|| row(&path[..end]))

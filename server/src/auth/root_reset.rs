@@ -22,7 +22,7 @@ const FILE_BYTES_MAX: u64 = 4096;
 
 /// A request for a new root password. It has no `Debug`, so that the hash cannot reach a log.
 #[derive(Deserialize, Serialize)]
-pub struct RootReset {
+pub(crate) struct RootReset {
     format: u32,
     /// The cluster that it is for.
     pub cluster_id: u64,
@@ -36,7 +36,7 @@ pub struct RootReset {
 
 impl RootReset {
     /// Describes a request for the password with the bcrypt hash `hash`.
-    pub fn new(cluster_id: u64, member_id: u64, valid_from: u64, hash: &Secret) -> Self {
+    pub(crate) fn new(cluster_id: u64, member_id: u64, valid_from: u64, hash: &Secret) -> Self {
         Self {
             format: FORMAT,
             cluster_id,
@@ -47,17 +47,17 @@ impl RootReset {
     }
 
     /// The bcrypt hash of the new password.
-    pub fn hash(&self) -> Secret {
+    pub(crate) fn hash(&self) -> Secret {
         Secret::new(self.hash.as_bytes())
     }
 
     /// Returns the path of the request in `data_dir`.
-    pub fn path(data_dir: &Path) -> PathBuf {
+    pub(crate) fn path(data_dir: &Path) -> PathBuf {
         data_dir.join("member").join("root-reset")
     }
 
     /// Durably writes the request, in place of any earlier one. The caller must hold the directory's lock.
-    pub fn write(&self, data_dir: &Path) -> io::Result<()> {
+    pub(crate) fn write(&self, data_dir: &Path) -> io::Result<()> {
         let (disk, path) = (RealDisk::new(), Self::path(data_dir));
         let (line, fresh) = (serde_json::to_string(self)?, path.with_extension("tmp"));
         remove_if_present(&disk, &fresh)?;
@@ -73,7 +73,7 @@ impl RootReset {
     ///
     /// # Errors
     /// [`io::ErrorKind::InvalidData`] if it is corrupt or of another format, and the errors of reading.
-    pub fn read(data_dir: &Path) -> io::Result<Option<Self>> {
+    pub(crate) fn read(data_dir: &Path) -> io::Result<Option<Self>> {
         let mut text = String::new();
         match File::open(Self::path(data_dir)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -93,7 +93,7 @@ impl RootReset {
     }
 
     /// Durably deletes the request in `data_dir`.
-    pub fn remove(data_dir: &Path) -> io::Result<()> {
+    pub(crate) fn remove(data_dir: &Path) -> io::Result<()> {
         let disk = RealDisk::new();
         remove_if_present(&disk, &Self::path(data_dir))?;
         disk.sync_directory(&data_dir.join("member"))
@@ -101,7 +101,7 @@ impl RootReset {
 }
 
 /// Gives `file` to the owner of the member's directory, which could not open a file that was created through `sudo`.
-pub fn give_to_member(data_dir: &Path, file: &Path) -> io::Result<()> {
+pub(crate) fn give_to_member(data_dir: &Path, file: &Path) -> io::Result<()> {
     let directory = data_dir.join("member").metadata()?;
     if file.symlink_metadata()?.uid() == directory.uid() {
         return Ok(());

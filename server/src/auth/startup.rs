@@ -39,7 +39,7 @@ pub(crate) fn is_needed(config: &Config) -> bool {
 }
 
 /// Makes the changes that this start calls for. A change that is refused is logged, and does not stop the member.
-pub async fn settle(node: &Node, config: &Config) {
+pub(crate) async fn settle(node: &Node, config: &Config) {
     if config.membership.force_new_cluster
         && let Err(cause) = retry(|| discard_token_key(node)).await
     {

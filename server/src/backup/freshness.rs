@@ -35,7 +35,7 @@ pub(crate) enum Freshness {
 impl Freshness {
     /// Waits until `node` has caught up or proves to have no leader, for at most the request timeout plus the time
     /// that this proof takes. Fails if it has a leader and is still behind then.
-    pub async fn wait(node: &Node) -> Result<Self, SnapshotError> {
+    pub(crate) async fn wait(node: &Node) -> Result<Self, SnapshotError> {
         let barrier = async {
             loop {
                 match node.read_index().await {

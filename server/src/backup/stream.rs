@@ -59,7 +59,7 @@ impl SnapshotStream {
     /// Starts a snapshot, and returns once its size is known. Corruption of the member's database is reported to
     /// `faults`. `guard` is dropped when the checkpoint is no longer pinned.
     /// `freshness` is the result of the [`Freshness::wait`] that must precede the call.
-    pub async fn start(
+    pub(crate) async fn start(
         node: &Node,
         freshness: Freshness,
         faults: mpsc::UnboundedSender<Fault>,
@@ -88,7 +88,7 @@ impl SnapshotStream {
     }
 
     /// Returns the next block; `None` after the last, which ends with the whole digest.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, SnapshotError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, SnapshotError> {
         if self.remaining_bytes == 0 {
             return Ok(None);
         }
@@ -97,7 +97,7 @@ impl SnapshotStream {
     }
 
     /// As [`SnapshotStream::next`], for a thread outside the runtime.
-    pub fn blocking_next(&mut self) -> Result<Option<Bytes>, SnapshotError> {
+    pub(crate) fn blocking_next(&mut self) -> Result<Option<Bytes>, SnapshotError> {
         if self.remaining_bytes == 0 {
             return Ok(None);
         }

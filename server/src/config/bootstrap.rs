@@ -12,6 +12,7 @@ use super::{ClusterSettings, ids};
 
 /// A cluster to be founded, as one of its members sees it. All members compute the same ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Bootstrap {
     /// This member.
     pub member_id: u64,
@@ -23,7 +24,7 @@ pub struct Bootstrap {
 
 type UrlsByName = BTreeMap<String, Vec<Url>>;
 
-/// The name of [`Bootstrap`] in release 6d19d9b.
+/// The name of [`Bootstrap`] in release 0.1.0.
 #[doc(hidden)]
 pub type Founding = Bootstrap;
 

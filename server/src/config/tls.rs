@@ -9,6 +9,7 @@ use super::urls::Url;
 
 /// A certificate and its key, both in PEM.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct KeyPairFiles {
     /// The certificate, followed by the intermediate ones.
     pub certificate: PathBuf,
@@ -18,6 +19,7 @@ pub struct KeyPairFiles {
 
 /// TLS towards clients, or towards the other members.
 #[derive(Clone, Debug, Default)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct TlsSettings {
     /// `--cert-file` and `--key-file`.
     pub key_pair: Option<KeyPairFiles>,
@@ -40,6 +42,7 @@ pub struct TlsSettings {
 
 /// A version of TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum TlsVersion {
     /// 1.2
     Tls12,
@@ -69,6 +72,7 @@ impl TlsVersion {
 
 /// What is spoken by all TLS of this member.
 #[derive(Clone, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PolicySettings {
     /// `--tls-min-version`.
     pub min: TlsVersion,
@@ -80,6 +84,7 @@ pub struct PolicySettings {
 
 /// Everything about TLS.
 #[derive(Clone, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Security {
     /// Towards clients.
     pub client: TlsSettings,

@@ -7,6 +7,7 @@ use crate::socket::Address;
 
 /// How a listener speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Scheme {
     /// TCP in the clear.
     Http,

@@ -25,7 +25,7 @@ pub(super) struct Call {
 
 impl Call {
     /// Reads the first request from `input` and calls the router. The router's errors come from [`next`](Self::next).
-    pub async fn start(
+    pub(crate) async fn start(
         gateway: &Gateway,
         rpc: &'static Rpc,
         headers: &HeaderMap,
@@ -51,7 +51,7 @@ impl Call {
     }
 
     /// Returns the next piece of JSON, or `None` once the call has succeeded. An error ends the call.
-    pub async fn next(&mut self) -> Result<Option<Piece>, Failure> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Piece>, Failure> {
         if self.responses.is_complete() {
             return Ok(None);
         }

@@ -29,7 +29,7 @@ impl From<ClientError> for Failure {
 
 impl Failure {
     /// Returns the status in the headers or trailers of a gRPC response, or `None` if they have none.
-    pub fn status_in(headers: &HeaderMap) -> Option<Result<(), Self>> {
+    pub(crate) fn status_in(headers: &HeaderMap) -> Option<Result<(), Self>> {
         let code = headers.get(GRPC_STATUS)?.to_str().ok()?.parse().ok()?;
         if code == 0 {
             return Some(Ok(()));
@@ -44,7 +44,7 @@ impl Failure {
     }
 
     /// The status of a response that carries only this failure.
-    pub fn http_status(&self) -> StatusCode {
+    pub(crate) fn http_status(&self) -> StatusCode {
         let status = HTTP_STATUS.get(usize::from(self.code));
         status
             .and_then(|&status| StatusCode::from_u16(status).ok())
@@ -52,18 +52,18 @@ impl Failure {
     }
 
     /// The value of `WWW-Authenticate`, which accompanies Unauthenticated.
-    pub fn challenge(&self) -> Option<&str> {
+    pub(crate) fn challenge(&self) -> Option<&str> {
         (self.code == Code::Unauthenticated.number()).then_some(&self.message)
     }
 
     /// The body of a failed unary call.
-    pub fn to_json(&self) -> String {
+    pub(crate) fn to_json(&self) -> String {
         let message = serde_json::Value::from(self.message.as_str());
         format!(r#"{{"code":{},"message":{message}}}"#, self.code)
     }
 
     /// The last line of a failed stream.
-    pub fn to_line(&self) -> String {
+    pub(crate) fn to_line(&self) -> String {
         format!("{{\"error\":{}}}\n", self.to_json())
     }
 }

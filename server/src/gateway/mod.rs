@@ -66,7 +66,7 @@ pub(crate) struct Gateway {
 
 impl Gateway {
     /// Creates a gateway to `router`, for the member's `--max-request-bytes`.
-    pub fn new(router: Router, max_request_bytes: usize, drain: CancellationToken) -> Self {
+    pub(crate) fn new(router: Router, max_request_bytes: usize, drain: CancellationToken) -> Self {
         let receive_limit = max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
         Self {
             router,
@@ -78,7 +78,7 @@ impl Gateway {
 
     /// Responds to a request for a path that the gateway [`owns`]. If the response accepts a WebSocket, the caller
     /// must run the session.
-    pub async fn answer<B>(&self, request: Request<B>) -> (Response<GatewayBody>, Option<Session>)
+    pub(crate) async fn answer<B>(&self, request: Request<B>) -> (Response<GatewayBody>, Option<Session>)
     where
         B: Body<Data = Bytes> + Send + Unpin + 'static,
     {

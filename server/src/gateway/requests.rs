@@ -47,7 +47,7 @@ impl Requests {
     /// Reads the first message of `input`, and returns the request body of the gRPC call.
     ///
     /// A unary call ignores what follows its message, and no message at all is the empty one.
-    pub async fn open(
+    pub(crate) async fn open(
         input: Input,
         rpc: &'static Rpc,
         limit: usize,

@@ -56,7 +56,7 @@ pub(super) struct Responses {
 }
 
 impl Responses {
-    pub fn new(rpc: &'static Rpc, response: Response<ReplyBody>) -> Self {
+    pub(crate) fn new(rpc: &'static Rpc, response: Response<ReplyBody>) -> Self {
         Self {
             rpc,
             status: Failure::status_in(response.headers()),
@@ -69,12 +69,12 @@ impl Responses {
     }
 
     /// Whether the call has succeeded and all its JSON has been returned.
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.status == Some(Ok(())) && self.printer.is_none()
     }
 
     /// Returns the next piece, or `None` once the call has succeeded. Not cancel safe.
-    pub async fn next(&mut self) -> Result<Option<Piece>, Failure> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Piece>, Failure> {
         let (before, after, piece_bytes) = if self.rpc.streams_responses {
             ("{\"result\":", "}\n", STREAM_PIECE_BYTES)
         } else {

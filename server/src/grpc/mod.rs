@@ -10,7 +10,7 @@ mod gzip;
 pub mod metrics;
 pub(crate) mod repeated;
 
-// Paths of release 6d19d9b.
+// Paths of release 0.1.0.
 #[doc(hidden)]
 pub use self::{decode as inbound, encode as outbound, metrics as meter};
 

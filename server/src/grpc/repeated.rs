@@ -21,7 +21,7 @@ pub(crate) struct RepeatedField {
 
 impl RepeatedField {
     /// The field `number` with these elements.
-    pub fn new(number: u32, elements: Vec<Bytes>) -> Self {
+    pub(crate) fn new(number: u32, elements: Vec<Bytes>) -> Self {
         Self {
             number,
             elements: elements.into_iter(),
@@ -30,7 +30,7 @@ impl RepeatedField {
     }
 
     /// Bytes that are encoded already, and are copied as they are.
-    pub fn encoded(bytes: Bytes) -> Self {
+    pub(crate) fn encoded(bytes: Bytes) -> Self {
         Self {
             partial: bytes,
             ..Self::default()
@@ -38,12 +38,12 @@ impl RepeatedField {
     }
 
     /// Whether everything has been encoded.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.partial.is_empty() && self.elements.as_slice().is_empty()
     }
 
     /// Appends to `chunk` until it has [`CHUNK_BYTES`] or the field ends.
-    pub fn fill(&mut self, chunk: &mut BytesMut) {
+    pub(crate) fn fill(&mut self, chunk: &mut BytesMut) {
         while chunk.len() < CHUNK_BYTES {
             if self.partial.is_empty() {
                 let Some(element) = self.elements.next() else {

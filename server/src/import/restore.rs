@@ -32,7 +32,7 @@ pub(crate) struct Restore {
 impl Restore {
     /// Creates and locks the target directories. They must be empty, apart from the files of an interrupted
     /// restore, which are removed.
-    pub fn claim(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, Fault> {
+    pub(crate) fn claim(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, Fault> {
         let staging = Staging::new(data_dir, wal_dir, SUFFIX)?;
         let targets = staging.separate_wal.iter().chain([&staging.data_dir]);
         let missing = targets.flat_map(|target| target.ancestors().take_while(|path| !path.exists()));
@@ -51,13 +51,13 @@ impl Restore {
     }
 
     /// Returns a directory for temporary files, on the file system of the data directory.
-    pub fn scratch(&self) -> &Path {
+    pub(crate) fn scratch(&self) -> &Path {
         &self.staging.member
     }
 
     /// Imports `source` for this member of `cluster`, and reports the bytes read so far to `progress`. If
     /// `verifies` is set, the digest is checked concurrently, and before anything is installed.
-    pub fn run(
+    pub(crate) fn run(
         mut self,
         source: &Database,
         cluster: &Bootstrap,

@@ -55,7 +55,7 @@ pub(crate) struct LineLog(Arc<Queue>);
 
 impl LineLog {
     /// Opens `output`. `report` formats the line that is written in place of a number of dropped lines.
-    pub fn open(
+    pub(crate) fn open(
         output: &crate::config::LogOutput,
         rotation: Option<&LogRotation>,
         report: impl Fn(u64) -> String + Send + 'static,
@@ -67,7 +67,7 @@ impl LineLog {
     }
 
     /// Queues `line`, which ends in a newline.
-    pub fn push(&self, line: &[u8]) {
+    pub(crate) fn push(&self, line: &[u8]) {
         self.0.push(line, false);
     }
 }

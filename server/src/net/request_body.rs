@@ -29,7 +29,7 @@ pub(crate) struct RequestBody {
 
 impl RequestBody {
     /// Wraps `body`. The discarding task belongs to `tasks`, and ends when `drain` is cancelled.
-    pub fn new(body: Incoming, tasks: TaskTracker, drain: CancellationToken) -> Self {
+    pub(crate) fn new(body: Incoming, tasks: TaskTracker, drain: CancellationToken) -> Self {
         Self {
             body: Some(body),
             tasks,

@@ -14,6 +14,7 @@ use crate::tls;
 
 /// A connection, ready for HTTP.
 #[derive(Debug)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Stream {
     /// In the clear.
     Clear(Socket),

@@ -19,7 +19,7 @@ pub(crate) struct Web {
 
 impl Web {
     /// Serves `status_page` and `gateway`, each if `settings` enable it.
-    pub fn new(settings: HttpSettings, gateway: Gateway, status_page: StatusPage) -> Self {
+    pub(crate) fn new(settings: HttpSettings, gateway: Gateway, status_page: StatusPage) -> Self {
         Self {
             settings,
             gateway,

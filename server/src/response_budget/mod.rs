@@ -123,7 +123,7 @@ impl Default for ResponseBudget {
 
 impl ResponseBudget {
     /// Sets the limit, in bytes. To be called before the first reservation.
-    pub fn set_limit(&self, bytes: u64) {
+    pub(crate) fn set_limit(&self, bytes: u64) {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         let (small, scratch) = (bytes / 8, bytes / 4);
         let pools = &mut self.0.lock().pools;
@@ -133,7 +133,7 @@ impl ResponseBudget {
     }
 
     /// Returns the current metrics.
-    pub fn usage(&self) -> BudgetUsage {
+    pub(crate) fn usage(&self) -> BudgetUsage {
         let state = self.0.lock();
         BudgetUsage {
             limit_bytes: state.pools.iter().map(|pool| pool.limit).sum(),
@@ -144,13 +144,13 @@ impl ResponseBudget {
     }
 
     /// Whether the small or the large pool is more than half full.
-    pub fn is_under_pressure(&self) -> bool {
+    pub(crate) fn is_under_pressure(&self) -> bool {
         let [small, large, _] = &self.0.lock().pools;
         !small.is_half_free_after(0) || !large.is_half_free_after(0)
     }
 
     /// Reserves `bytes` if they are free and no earlier request waits for them.
-    pub fn try_reserve(&self, bytes: usize) -> Option<Reservation> {
+    pub(crate) fn try_reserve(&self, bytes: usize) -> Option<Reservation> {
         if bytes <= EXEMPT_BYTES_MAX {
             return Some(Reservation::default());
         }
@@ -163,7 +163,7 @@ impl ResponseBudget {
     }
 
     /// Reserves `bytes` for an optional buffer, if memory is plentiful.
-    pub fn try_reserve_spare(&self, bytes: usize) -> Option<Reservation> {
+    pub(crate) fn try_reserve_spare(&self, bytes: usize) -> Option<Reservation> {
         let pool = &mut self.0.lock().pools[Kind::Large as usize];
         pool.is_half_free_after(bytes).then(|| {
             pool.reserved += bytes;
@@ -172,7 +172,7 @@ impl ResponseBudget {
     }
 
     /// Reserves `bytes`, waiting up to `timeout`. Refused with ResourceExhausted after that, or if the queue is full.
-    pub async fn reserve(&self, bytes: usize, timeout: Duration) -> Result<Reservation, ClientError> {
+    pub(crate) async fn reserve(&self, bytes: usize, timeout: Duration) -> Result<Reservation, ClientError> {
         if let Some(reservation) = self.try_reserve(bytes) {
             return Ok(reservation);
         }
@@ -189,7 +189,7 @@ impl ResponseBudget {
 
     /// Reserves `bytes`, however long that takes: for the response to an applied write, which must not be refused.
     /// Such waiters are few, because writes reserve before they are proposed once the budget is under pressure.
-    pub async fn wait_for(&self, bytes: usize) -> Reservation {
+    pub(crate) async fn wait_for(&self, bytes: usize) -> Reservation {
         if let Some(reservation) = self.try_reserve(bytes) {
             return reservation;
         }
@@ -214,7 +214,7 @@ impl ResponseBudget {
     }
 
     /// Counts `bytes` even beyond the limit: for the small response that apply has already read for a write.
-    pub fn charge(&self, bytes: usize) -> Reservation {
+    pub(crate) fn charge(&self, bytes: usize) -> Reservation {
         if bytes <= EXEMPT_BYTES_MAX {
             return Reservation::default();
         }
@@ -224,12 +224,12 @@ impl ResponseBudget {
     }
 
     /// Bytes that one sort may use while it runs.
-    pub fn scratch_bytes(&self) -> usize {
+    pub(crate) fn scratch_bytes(&self) -> usize {
         self.0.lock().pools[Kind::Scratch as usize].limit / LONG_READS_MAX
     }
 
     /// Counts one sort's scratch memory. It is always free, because sorts run only in long reads, which are limited.
-    pub fn scratch(&self) -> Reservation {
+    pub(crate) fn scratch(&self) -> Reservation {
         let bytes = self.scratch_bytes();
         self.0.lock().pools[Kind::Scratch as usize].reserved += bytes;
         self.reservation(Kind::Scratch, bytes)
@@ -273,12 +273,12 @@ pub(crate) struct Reservation {
 
 impl Reservation {
     /// Whether nothing is counted.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.held.is_none()
     }
 
     /// Returns a reservation of exactly `bytes`: a part of this one, or else a new one if that is free immediately.
-    pub fn try_resize(mut self, budget: &ResponseBudget, bytes: usize) -> Option<Self> {
+    pub(crate) fn try_resize(mut self, budget: &ResponseBudget, bytes: usize) -> Option<Self> {
         match (&self.held, self.bytes.checked_sub(bytes)) {
             (Some((_, kind)), Some(excess)) => {
                 budget.0.lock().pools[*kind as usize].release(excess);
@@ -293,7 +293,7 @@ impl Reservation {
     }
 
     /// Adds `bytes` for an optional buffer to a reservation in the large pool, if memory is plentiful.
-    pub fn try_add_spare(&mut self, bytes: usize) -> bool {
+    pub(crate) fn try_add_spare(&mut self, bytes: usize) -> bool {
         if let Some((budget, Kind::Large)) = &self.held
             && let Some(mut spare) = budget.try_reserve_spare(bytes)
         {

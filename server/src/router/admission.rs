@@ -25,7 +25,7 @@ pub(super) struct Admission {
 
 impl Admission {
     /// Begins a call to `path`; `None` if the policy has no row for it.
-    pub fn begin(context: &ServiceContext, path: &str, peer: Option<Arc<Peer>>) -> Option<Self> {
+    pub(crate) fn begin(context: &ServiceContext, path: &str, peer: Option<Arc<Peer>>) -> Option<Self> {
         let (rpc, requirement) = policy::row(path)?;
         let log = context.shared.authenticator.audit.as_ref();
         // The messages of a stream have lines of their own.
@@ -39,21 +39,21 @@ impl Admission {
     }
 
     /// Tells the audit log what `request` names.
-    pub fn describe(&mut self, request: &dyn Any) {
+    pub(crate) fn describe(&mut self, request: &dyn Any) {
         if let Some(entry) = &mut self.audit {
             entry.describe(request);
         }
     }
 
     /// Tells the audit log which members `request` changes, with their peer URLs.
-    pub fn describe_members(&mut self, request: &dyn Any, context: &ServiceContext) {
+    pub(crate) fn describe_members(&mut self, request: &dyn Any, context: &ServiceContext) {
         if let Some(entry) = &mut self.audit {
             entry.describe_members(request, || context.node.members());
         }
     }
 
     /// Checks the caller, and replaces `context` with one that acts for it.
-    pub async fn admit(
+    pub(crate) async fn admit(
         &mut self,
         context: &mut Arc<ServiceContext>,
         headers: &HeaderMap,
@@ -96,7 +96,7 @@ impl Admission {
     }
 
     /// Writes the call's line of the audit log.
-    pub fn finish(self, error: Option<&ClientError>) {
+    pub(crate) fn finish(self, error: Option<&ClientError>) {
         if let Some(mut entry) = self.audit {
             entry.finish(error);
         }

@@ -46,7 +46,7 @@ pub struct Router {
     context: Arc<ServiceContext>,
 }
 
-/// The name of [`Router`] in release 6d19d9b.
+/// The name of [`Router`] in release 0.1.0.
 #[doc(hidden)]
 pub type Front = Router;
 

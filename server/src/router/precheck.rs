@@ -19,7 +19,7 @@ const LEADERLESS_ELECTIONS_MAX: u32 = 3;
 
 /// Whether a learner serves a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Learner {
+pub(crate) enum Learner {
     /// A learner serves the call.
     Serves,
     /// A learner refuses the call.
@@ -33,7 +33,11 @@ impl From<bool> for Learner {
 }
 
 /// Lets a call in, or says why not.
-pub fn admit(context: &ServiceContext, headers: &HeaderMap, learner: Learner) -> Result<(), ClientError> {
+pub(crate) fn admit(
+    context: &ServiceContext,
+    headers: &HeaderMap,
+    learner: Learner,
+) -> Result<(), ClientError> {
     let needs_leader = needs_leader(headers);
     if learner == Learner::Refuses || needs_leader {
         let status = context.node.status();
@@ -64,7 +68,7 @@ fn needs_leader(headers: &HeaderMap) -> bool {
 }
 
 /// Lets a stream in, and ends `messages` once there has been no leader for too long if the caller needs one.
-pub fn guard_stream<M: Send + 'static>(
+pub(crate) fn guard_stream<M: Send + 'static>(
     context: &ServiceContext,
     headers: &HeaderMap,
     messages: BoxStream<'static, Result<M, ClientError>>,

@@ -23,7 +23,7 @@ pub mod watch;
 
 pub use self::context::{Limits, ServiceContext};
 
-// Paths of release 6d19d9b.
+// Paths of release 0.1.0.
 #[doc(hidden)]
 pub use self::{concurrency::election, concurrency::lock, metrics as request_meters};
 #[doc(hidden)]

@@ -16,7 +16,7 @@ use crate::status::{ClientError, Code};
 static INDEX: LazyLock<Index> = LazyLock::new(Index::new);
 
 /// Responds to each request of a stream, in order.
-pub fn info(
+pub(crate) fn info(
     requests: impl Stream<Item = Result<pb::ServerReflectionRequest, ClientError>> + Send + 'static,
 ) -> BoxStream<'static, Result<pb::ServerReflectionResponse, ClientError>> {
     requests

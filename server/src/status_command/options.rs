@@ -53,7 +53,7 @@ pub(super) struct Options {
 
 impl Options {
     /// Parses `arguments`. `variable` looks up the environment.
-    pub fn parse(
+    pub(crate) fn parse(
         arguments: &[String],
         variable: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, GrammarError> {

@@ -32,7 +32,7 @@ pub(super) struct History {
 
 impl History {
     /// Creates an empty history that begins now.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             began: Instant::now(),
             points: Mutex::default(),
@@ -41,7 +41,7 @@ impl History {
     }
 
     /// Returns the future that takes samples until it is dropped. Writes count from this call on.
-    pub fn sample(self: Arc<Self>, context: Arc<ServiceContext>) -> impl Future<Output = ()> {
+    pub(crate) fn sample(self: Arc<Self>, context: Arc<ServiceContext>) -> impl Future<Output = ()> {
         let (mut since, mut revision) = (Instant::now(), context.reader().revision());
         async move {
             loop {
@@ -57,12 +57,12 @@ impl History {
     }
 
     /// Returns the points of the charts.
-    pub fn points(&self) -> Vec<Point> {
+    pub(crate) fn points(&self) -> Vec<Point> {
         self.points.lock().iter().cloned().collect()
     }
 
     /// Returns the time that the samples of written keys cover, and those samples.
-    pub fn writes(&self) -> (Duration, Vec<Write>) {
+    pub(crate) fn writes(&self) -> (Duration, Vec<Write>) {
         let intervals = self.writes.lock();
         let samples = intervals.iter().flat_map(|(_, sample)| sample).cloned();
         (

@@ -15,8 +15,8 @@ mod breakdown;
 mod collect;
 mod history;
 mod problems;
-pub mod report;
-pub mod units;
+pub(crate) mod report;
+pub(crate) mod units;
 mod writes;
 
 use std::sync::Arc;
@@ -41,9 +41,9 @@ use crate::status::{ClientError, Code};
 use crate::tls::Certificates;
 
 /// The path of the [`report::Report`].
-pub const REPORT_PATH: &str = "/status/json";
+pub(crate) const REPORT_PATH: &str = "/status/json";
 /// The path that exchanges a [`Login`] for a [`Session`].
-pub const LOGIN_PATH: &str = "/status/login";
+pub(crate) const LOGIN_PATH: &str = "/status/login";
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
@@ -92,12 +92,12 @@ const LOGIN_BYTES_MAX: usize = 64 * 1024;
 const LOGIN_BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether `path` is the page's, or below it.
-pub fn owns(path: &str) -> bool {
+pub(crate) fn owns(path: &str) -> bool {
     path == "/status" || path.starts_with("/status/")
 }
 
 /// The status page of one member.
-pub struct StatusPage {
+pub(crate) struct StatusPage {
     router: Router,
     history: Arc<History>,
     certificates: Certificates,
@@ -105,7 +105,10 @@ pub struct StatusPage {
 
 impl StatusPage {
     /// Returns the page of the member behind `router`, and the endless future that samples its history.
-    pub fn start(router: Router, certificates: Certificates) -> (Self, impl Future<Output = ()> + use<>) {
+    pub(crate) fn start(
+        router: Router,
+        certificates: Certificates,
+    ) -> (Self, impl Future<Output = ()> + use<>) {
         let history = Arc::new(History::new());
         let sampling = history.clone().sample(router.context().clone());
         let page = Self {
@@ -118,7 +121,7 @@ impl StatusPage {
 
     /// Responds to a request for a path that the page [`owns`]. `serves_keys` says whether the request's listener
     /// also serves the KV API, by gRPC or by the gateway.
-    pub async fn answer<B>(&self, request: Request<B>, serves_keys: bool) -> Reply
+    pub(crate) async fn answer<B>(&self, request: Request<B>, serves_keys: bool) -> Reply
     where
         B: Body<Data = Bytes, Error: std::error::Error + Send + Sync + 'static>,
     {

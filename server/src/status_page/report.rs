@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// What one member knows about itself and its cluster.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct Report {
+pub(crate) struct Report {
     pub time_ms: u64,
     pub cluster_id: String,
     pub member_id: String,
@@ -46,13 +46,13 @@ pub struct Report {
 
 impl Report {
     /// Returns the name of the member `id`, or else `id`: a member may not have started, or may have been removed.
-    pub fn name_of<'a>(&'a self, id: &'a str) -> &'a str {
+    pub(crate) fn name_of<'a>(&'a self, id: &'a str) -> &'a str {
         let named = (self.members.iter()).find(|member| member.id == id && !member.name.is_empty());
         named.map_or(id, |member| &member.name)
     }
 
     /// Removes all that names a key. The counts below the prefix go too, because they would let a client spell out a name.
-    pub fn hide_keys(&mut self) {
+    pub(crate) fn hide_keys(&mut self) {
         self.keys_hidden = true;
         (self.keys, self.writes) = Default::default();
         for watcher in &mut self.watchers.slowest {
@@ -67,7 +67,7 @@ impl Report {
 
 /// Something that needs an operator's attention.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct Problem {
+pub(crate) struct Problem {
     /// Whether clients are being refused, or a member is failing.
     pub is_critical: bool,
     pub text: String,
@@ -80,7 +80,7 @@ pub struct Problem {
 
 /// A member, as the reporting one sees it.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct Member {
+pub(crate) struct Member {
     pub id: String,
     pub name: String,
     /// `leader`, `follower`, `learner` or `joining`.
@@ -107,7 +107,7 @@ pub struct Member {
 
 /// A WAL or database that makes no progress.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct Stall {
+pub(crate) struct Stall {
     /// `wal` or `database`.
     pub part: String,
     pub seconds: u64,
@@ -115,14 +115,14 @@ pub struct Stall {
 
 /// Two members of which the first can dial the second, but not the reverse.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct Link {
+pub(crate) struct Link {
     pub from_id: String,
     pub to_id: String,
 }
 
 /// An election that the reporting member has seen.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct Election {
+pub(crate) struct Election {
     pub time_ms: u64,
     pub term: u64,
     pub leader_id: String,
@@ -135,7 +135,7 @@ pub struct Election {
 
 /// The certificate that expires first in one of the reporting member's files.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct Certificate {
+pub(crate) struct Certificate {
     /// The flag that names the file or generates it, without its dashes.
     pub flag: String,
     pub subject: String,
@@ -144,14 +144,14 @@ pub struct Certificate {
 
 /// An active alarm.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct Alarm {
+pub(crate) struct Alarm {
     pub member_id: String,
     pub alarm: String,
 }
 
 /// The size of the reporting member's database.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct Database {
+pub(crate) struct Database {
     pub in_use_bytes: u64,
     pub allocated_bytes: u64,
     pub quota_bytes: Option<u64>,
@@ -159,7 +159,7 @@ pub struct Database {
 
 /// The reporting member's backups.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct Backup {
+pub(crate) struct Backup {
     pub interval_seconds: Option<u64>,
     pub scheduled_time_ms: Option<u64>,
     pub scheduled_failures: u64,
@@ -168,7 +168,7 @@ pub struct Backup {
 
 /// A snapshot that was sent to a client.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     pub time_ms: u64,
     pub revision: u64,
     pub bytes: u64,
@@ -176,7 +176,7 @@ pub struct Snapshot {
 
 /// The requests of one sampling interval. Rates are per second.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct Point {
+pub(crate) struct Point {
     pub time_ms: u64,
     pub reads: f64,
     pub writes: f64,
@@ -190,7 +190,7 @@ pub struct Point {
 
 /// The keys or the writes of a prefix, with its largest parts.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct Breakdown {
+pub(crate) struct Breakdown {
     pub prefix: String,
     pub count: u64,
     pub bytes: u64,
@@ -203,7 +203,7 @@ pub struct Breakdown {
 
 /// A longer prefix, or a single key.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct Row {
+pub(crate) struct Row {
     pub name: String,
     pub is_prefix: bool,
     pub count: u64,
@@ -212,7 +212,7 @@ pub struct Row {
 
 /// The reporting member's watchers.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct Watchers {
+pub(crate) struct Watchers {
     pub total: u64,
     pub slow: u64,
     pub slowest: Vec<Watcher>,
@@ -220,7 +220,7 @@ pub struct Watchers {
 
 /// An unsynced watcher.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct Watcher {
+pub(crate) struct Watcher {
     pub remote: Option<String>,
     pub user: Option<String>,
     pub range: String,
@@ -230,7 +230,7 @@ pub struct Watcher {
 
 /// The reporting member's slow requests.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct SlowRequests {
+pub(crate) struct SlowRequests {
     pub threshold_us: u64,
     pub total: u64,
     pub recent: Vec<SlowRequest>,
@@ -238,7 +238,7 @@ pub struct SlowRequests {
 
 /// The JSON form of [`crate::activity::SlowRequest`].
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct SlowRequest {
+pub(crate) struct SlowRequest {
     pub time_ms: u64,
     pub took_us: u64,
     pub rpc: String,
@@ -253,21 +253,21 @@ pub struct SlowRequest {
 
 /// The body of a login. It has no `Debug`, so that the password cannot reach a log.
 #[derive(Deserialize, Serialize)]
-pub struct Login {
+pub(crate) struct Login {
     pub name: String,
     pub password: String,
 }
 
 /// The response to a login. It has no `Debug`, so that the token cannot reach a log.
 #[derive(Deserialize, Serialize)]
-pub struct Session {
+pub(crate) struct Session {
     /// `None` while auth is disabled.
     pub token: Option<String>,
 }
 
 /// The response to a request that failed.
 #[derive(Deserialize, Serialize)]
-pub struct Failure {
+pub(crate) struct Failure {
     pub error: String,
 }
 

@@ -8,6 +8,7 @@ use super::Rejected;
 
 /// Who listens there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Endpoint {
     /// For clients.
     Client,

@@ -29,7 +29,7 @@ pub(crate) enum Library {
 
 impl Library {
     /// Recognizes the library by the metadata of its call.
-    pub fn of(headers: &HeaderMap) -> Self {
+    pub(crate) fn of(headers: &HeaderMap) -> Self {
         let agent = headers.get(header::USER_AGENT);
         let is_go = agent.is_some_and(|agent| agent.to_str().is_ok_and(|agent| agent.contains("grpc-go/")));
         match (is_go, headers.contains_key("client-api-version")) {

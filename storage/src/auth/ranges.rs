@@ -16,7 +16,7 @@ pub(super) struct Ranges(Vec<Interval>);
 
 impl Ranges {
     /// Merges the ranges of `permissions`. Invalid ones, which old releases of etcd have stored, cover nothing.
-    pub fn of<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Self {
+    pub(crate) fn of<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Self {
         let interval = |permission: &Permission| Interval {
             start: permission.key.clone(),
             end: match &permission.range_end[..] {
@@ -42,7 +42,7 @@ impl Ranges {
     }
 
     /// Returns the end of the interval that contains `key`, which is `Some(None)` if it has no end.
-    pub fn end_from(&self, key: &[u8]) -> Option<Option<&[u8]>> {
+    pub(crate) fn end_from(&self, key: &[u8]) -> Option<Option<&[u8]>> {
         let after = self.0.partition_point(|interval| &interval.start[..] <= key);
         let end = self.0[..after].last()?.end.as_deref();
         end.is_none_or(|end| key < end).then_some(end)

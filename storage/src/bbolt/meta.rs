@@ -29,12 +29,12 @@ pub(super) struct MetaPage {
 
 impl MetaPage {
     /// Whether `page` starts like a meta page, valid or not.
-    pub fn has_magic(page: &[u8; META_BYTES]) -> bool {
+    pub(crate) fn has_magic(page: &[u8; META_BYTES]) -> bool {
         page[NODE_HEADER_BYTES..].starts_with(&MAGIC.to_le_bytes())
     }
 
     /// Decodes a meta page; `None` if its magic, version or checksum is wrong.
-    pub fn decode(page: &[u8; META_BYTES]) -> Option<Self> {
+    pub(crate) fn decode(page: &[u8; META_BYTES]) -> Option<Self> {
         let mut fields = &page[NODE_HEADER_BYTES..];
         let checksum = fnv1a(&fields[..FIELD_BYTES]);
         let format = (fields.get_u32_le(), fields.get_u32_le());
@@ -49,7 +49,7 @@ impl MetaPage {
     }
 
     /// Encodes the whole page with number `id`.
-    pub fn encode(&self, id: u64) -> Vec<u8> {
+    pub(crate) fn encode(&self, id: u64) -> Vec<u8> {
         let mut page = Vec::new();
         page.put_u64_le(id);
         page.put_u16_le(META_NODE);

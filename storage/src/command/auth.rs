@@ -31,6 +31,7 @@ impl fmt::Debug for Secret {
 
 /// A caller whose credentials have been verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Actor {
     /// The user name. No such user need exist.
     pub name: Arc<str>,
@@ -50,6 +51,7 @@ impl Actor {
 
 /// What a permission allows. The numbers are etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Access {
     /// Reading.
     Read = 0,
@@ -70,6 +72,7 @@ impl Access {
 
 /// A permission on a key or a range of keys.
 #[derive(Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Permission {
     /// What it allows.
     pub access: Access,

@@ -22,6 +22,7 @@ pub const ROLLED_BACK_LEASE_TTL_SECONDS: i64 = 60;
 
 /// The Raft state that the imported data starts with.
 #[derive(Clone, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Import {
     /// The log position of the imported state. The log must continue after it.
     pub position: LogPosition,
@@ -37,6 +38,7 @@ pub struct Import {
 
 /// Raises the revision and compacts there, so that every client must list again.
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Rewrite {
     /// What is added to the snapshot's revision; at least 1.
     pub bump: u64,

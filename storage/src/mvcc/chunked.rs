@@ -21,7 +21,7 @@ pub(super) struct Chunked<T> {
 
 impl<T: Copy> Chunked<T> {
     /// An empty list.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             chunks: VecDeque::new(),
             dropped: 0,
@@ -30,12 +30,12 @@ impl<T: Copy> Chunked<T> {
     }
 
     /// The next item's number: how many there ever were.
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.len
     }
 
     /// Adds an item at the end.
-    pub fn push(&mut self, item: T) {
+    pub(crate) fn push(&mut self, item: T) {
         match self.chunks.back_mut() {
             Some(last) if last.len() < CHUNK_ITEMS => last.push(item),
             _ => {
@@ -48,14 +48,14 @@ impl<T: Copy> Chunked<T> {
     }
 
     /// The item with this number; none when it is cut off or not there yet.
-    pub fn item(&self, number: u64) -> Option<T> {
+    pub(crate) fn item(&self, number: u64) -> Option<T> {
         let (chunk, at) = split(number);
         let chunk = usize::try_from(chunk.checked_sub(self.dropped)?).ok()?;
         self.chunks.get(chunk)?.get(at).copied()
     }
 
     /// Frees the chunks that lie wholly before `number`.
-    pub fn cut_before(&mut self, number: u64) {
+    pub(crate) fn cut_before(&mut self, number: u64) {
         let (keep_from, _) = split(number.min(self.len));
         while self.dropped < keep_from && self.chunks.pop_front().is_some() {
             self.dropped += 1;
@@ -63,7 +63,7 @@ impl<T: Copy> Chunked<T> {
     }
 
     /// Bytes of heap in use.
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         self.chunks.len() * CHUNK_ITEMS * size_of::<T>() + self.chunks.capacity() * size_of::<Vec<T>>()
     }
 }

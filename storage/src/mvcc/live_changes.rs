@@ -37,6 +37,7 @@ pub struct LiveChanges {
 
 /// A key came or went.
 #[derive(Clone, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Change {
     /// The main revision of its record.
     pub main: u64,

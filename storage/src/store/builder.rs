@@ -55,7 +55,7 @@ pub(crate) struct Builder {
 
 impl Builder {
     /// Creates the file at `path`, for rows with the given compact revisions.
-    pub fn create(
+    pub(crate) fn create(
         disk: Arc<dyn Disk>,
         path: &Path,
         compacted: Option<u64>,
@@ -79,7 +79,7 @@ impl Builder {
 
     /// Adds the next row in revision order. `encoded` is the encoding of `kv`, and a version of 0 makes it a
     /// tombstone. The inner error says why the row cannot follow the earlier ones.
-    pub fn add(
+    pub(crate) fn add(
         &mut self,
         revision: Revision,
         kv: &KeyValue<'_>,
@@ -139,13 +139,13 @@ impl Builder {
     }
 
     /// The main revision of the store: that of the newest row or of the compaction.
-    pub fn revision(&self) -> u64 {
+    pub(crate) fn revision(&self) -> u64 {
         let newest = self.newest.map(|newest| newest.main);
         newest.or(self.compacted).unwrap_or(0).max(FIRST_REVISION)
     }
 
     /// Moves the store's revision and its compact revision up to `revision`. No row may be added afterwards.
-    pub fn compact_at(&mut self, revision: u64) {
+    pub(crate) fn compact_at(&mut self, revision: u64) {
         assert!(revision > self.revision(), "the revision must rise");
         self.compacted = Some(revision);
         self.newest = None;
@@ -154,18 +154,18 @@ impl Builder {
     }
 
     /// The number of live keys.
-    pub fn keys(&self) -> u64 {
+    pub(crate) fn keys(&self) -> u64 {
         self.index.len_live()
     }
 
     /// The lease of `key`; `None` if the key is not live or has none.
-    pub fn lease_of(&self, key: &[u8]) -> Option<i64> {
+    pub(crate) fn lease_of(&self, key: &[u8]) -> Option<i64> {
         let meta = self.index.get(key)?;
         (meta.live && meta.lease != 0).then_some(meta.lease)
     }
 
     /// Calls `visit` with the lease of each live key that has one.
-    pub fn for_each_lease(&self, mut visit: impl FnMut(i64)) {
+    pub(crate) fn for_each_lease(&self, mut visit: impl FnMut(i64)) {
         self.index.view().for_each(&[], None, |_, meta| {
             if meta.live && meta.lease != 0 {
                 visit(meta.lease);
@@ -176,7 +176,7 @@ impl Builder {
 
     /// Writes the leases (TTL by id), the state record and the index file, durably. `leases` must include
     /// those of all keys. `meta` supplies the log position, the members and the alarms.
-    pub fn finish(
+    pub(crate) fn finish(
         mut self,
         mut meta: Meta,
         leases: &BTreeMap<i64, i64>,

@@ -26,7 +26,7 @@ pub(super) struct NewestRecords {
 
 impl NewestRecords {
     /// Adds the next record. `supersedes` says whether an earlier one has the same key; it affects only memory.
-    pub fn push(&mut self, key: &[u8], meta: KeyMeta, supersedes: bool) {
+    pub(crate) fn push(&mut self, key: &[u8], meta: KeyMeta, supersedes: bool) {
         let start = self.keys.len();
         self.keys.extend_from_slice(key);
         self.records.push((start..self.keys.len(), meta));
@@ -37,7 +37,7 @@ impl NewestRecords {
     }
 
     /// Returns the newest record of each key, in key order.
-    pub fn finish(self) -> impl Iterator<Item = (Bytes, KeyMeta)> {
+    pub(crate) fn finish(self) -> impl Iterator<Item = (Bytes, KeyMeta)> {
         let Self { keys, records, .. } = self.reduced();
         let keys = Bytes::from(keys);
         records

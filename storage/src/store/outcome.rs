@@ -11,6 +11,7 @@ use crate::revision::Revision;
 /// What one command did. It is the same on every replica, except for the records that
 /// [`ResponseReads`](crate::store::ResponseReads) skips or defers.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Outcome {
     /// The store's main revision after the command, for the response header.
     pub revision: u64,
@@ -55,6 +56,7 @@ pub enum Applied {
 
 /// The result of a range deletion.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Deleted {
     /// The number of keys deleted.
     pub deleted: u64,
@@ -64,6 +66,7 @@ pub struct Deleted {
 
 /// The result of a transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct TxnApplied {
     /// Whether the success branch ran.
     pub succeeded: bool,
@@ -73,6 +76,7 @@ pub struct TxnApplied {
 
 /// The result of one operation of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum TxnOpApplied {
     /// A read.
     Range {
@@ -104,6 +108,7 @@ pub enum TxnOpApplied {
 
 /// All changes of one main revision, in order. A watcher receives them atomically.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct EventBatch {
     /// The main revision.
     pub revision: u64,
@@ -113,6 +118,7 @@ pub struct EventBatch {
 
 /// One put or delete.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Event {
     /// Put or delete.
     pub kind: EventKind,
@@ -128,6 +134,7 @@ pub struct Event {
 
 /// The kind of change that an [`Event`] reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum EventKind {
     /// A key was written.
     Put,

@@ -25,7 +25,7 @@ pub(super) struct Pin {
 impl Pins {
     /// Pins the records that are live at `revision`. The caller must hold the state lock and have checked
     /// that the compact revision is not above `revision`, so that no compaction past it has begun.
-    pub fn pin(self: &Arc<Self>, revision: u64) -> Pin {
+    pub(crate) fn pin(self: &Arc<Self>, revision: u64) -> Pin {
         *self.at.lock().entry(revision).or_default() += 1;
         Pin {
             pins: Arc::clone(self),
@@ -34,20 +34,20 @@ impl Pins {
     }
 
     /// The oldest revision that is pinned.
-    pub fn oldest(&self) -> Option<u64> {
+    pub(crate) fn oldest(&self) -> Option<u64> {
         self.at.lock().first_key_value().map(|(revision, _)| *revision)
     }
 
     /// Records that a compaction at `target` proceeds despite older pins. To be called before it deletes
     /// anything.
-    pub fn expire_below(&self, target: u64) {
+    pub(crate) fn expire_below(&self, target: u64) {
         self.expired_below.fetch_max(target, Ordering::SeqCst);
     }
 }
 
 impl Pin {
     /// Whether every compaction beyond the pinned revision has waited so far.
-    pub fn holds(&self) -> bool {
+    pub(crate) fn holds(&self) -> bool {
         self.revision >= self.pins.expired_below.load(Ordering::SeqCst)
     }
 }

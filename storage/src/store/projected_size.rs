@@ -16,7 +16,7 @@ pub(super) struct ProjectedSize {
 }
 
 impl ProjectedSize {
-    pub fn of(state: &State) -> Self {
+    pub(crate) fn of(state: &State) -> Self {
         let size = Self {
             written: AtomicU64::new(0),
             total: AtomicU64::new(0),
@@ -26,19 +26,19 @@ impl ProjectedSize {
     }
 
     /// Updates the size when the overlay's written revision is that of the database.
-    pub fn checkpointed(&self, state: &State) {
+    pub(crate) fn checkpointed(&self, state: &State) {
         self.written.store(state.tables.size().in_use, Ordering::Relaxed);
         self.applied(state);
     }
 
     /// Updates the size after apply has added rows.
-    pub fn applied(&self, state: &State) {
+    pub(crate) fn applied(&self, state: &State) {
         let unwritten = state.overlay.unwritten_encoded_bytes() as u64;
         let total = self.written.load(Ordering::Relaxed) + unwritten;
         self.total.store(total, Ordering::Relaxed);
     }
 
-    pub fn get(&self) -> u64 {
+    pub(crate) fn get(&self) -> u64 {
         self.total.load(Ordering::Relaxed)
     }
 }

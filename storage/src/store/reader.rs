@@ -206,7 +206,7 @@ impl StoreReader {
         self.shared.state.lock().feature_level
     }
 
-    /// Whether the data was restored with a revision bump. Release 6d19d9b cannot read such a state, so it
+    /// Whether the data was restored with a revision bump. Release 0.1.0 cannot read such a state, so it
     /// rules out a downgrade.
     pub fn has_bump_row(&self) -> bool {
         self.shared.state.lock().bump_row.is_some()
@@ -222,7 +222,7 @@ impl StoreReader {
         self.shared.state.lock().is_downgrading()
     }
 
-    /// The index of the newest entry that release 6d19d9b cannot decode, among those applied since the store was
+    /// The index of the newest entry that release 0.1.0 cannot decode, among those applied since the store was
     /// opened or replaced.
     pub fn newest_level_2_entry(&self) -> Option<u64> {
         self.newest_entry_above(FeatureLevel::One)

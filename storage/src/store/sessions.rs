@@ -9,7 +9,7 @@ use crate::command::CommandId;
 
 /// Per origin, the applied commands of its newest session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Sessions {
+pub(crate) struct Sessions {
     by_origin: BTreeMap<u64, Session>,
 }
 
@@ -25,7 +25,7 @@ struct Session {
 impl Sessions {
     /// Records that command `id` is about to be applied. Returns `false` if it is a duplicate or belongs to
     /// an earlier session. `low` is the lowest sequence number for which its origin still awaits an outcome.
-    pub fn admit(&mut self, id: CommandId, low: u64) -> bool {
+    pub(crate) fn admit(&mut self, id: CommandId, low: u64) -> bool {
         let session = self.by_origin.entry(id.origin).or_default();
         if id.session < session.session {
             return false;
@@ -41,7 +41,7 @@ impl Sessions {
     }
 
     /// Whether [`Sessions::admit`] would accept command `id` now.
-    pub fn would_admit(&self, id: CommandId) -> bool {
+    pub(crate) fn would_admit(&self, id: CommandId) -> bool {
         self.by_origin.get(&id.origin).is_none_or(|known| {
             let is_open = id.seq >= known.next && !known.above.contains(&id.seq);
             id.session > known.session || (id.session == known.session && is_open)
@@ -49,18 +49,18 @@ impl Sessions {
     }
 
     /// Returns the newest session in which a command of `origin` was admitted, or 0.
-    pub fn newest(&self, origin: u64) -> u64 {
+    pub(crate) fn newest(&self, origin: u64) -> u64 {
         self.by_origin.get(&origin).map_or(0, |session| session.session)
     }
 
     /// Forgets the session of `origin`. The caller must not admit its commands afterwards.
-    pub fn forget(&mut self, origin: u64) {
+    pub(crate) fn forget(&mut self, origin: u64) {
         self.by_origin.remove(&origin);
     }
 
     /// Appends the big-endian encoding: the number of origins (u32), then for each its origin, session and
     /// `next` (u64), and `above` as a u32 count and u64 values.
-    pub fn encode(&self, out: &mut impl BufMut) {
+    pub(crate) fn encode(&self, out: &mut impl BufMut) {
         out.put_u32(self.by_origin.len() as u32);
         for (origin, session) in &self.by_origin {
             out.put_u64(*origin);
@@ -72,7 +72,7 @@ impl Sessions {
     }
 
     /// Decodes the output of [`Sessions::encode`]; `None` if the input is truncated.
-    pub fn decode(input: &mut impl Buf) -> Option<Self> {
+    pub(crate) fn decode(input: &mut impl Buf) -> Option<Self> {
         let mut sessions = Self::default();
         for _ in 0..input.try_get_u32().ok()? {
             let origin = input.try_get_u64().ok()?;

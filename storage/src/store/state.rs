@@ -91,7 +91,7 @@ impl State {
     ///
     /// # Panics
     /// If it does not: the log has a gap, and continuing would make this member diverge.
-    pub fn check_follows(&self, at: LogPosition) {
+    pub(crate) fn check_follows(&self, at: LogPosition) {
         match self.applied {
             Some(applied) => assert!(
                 at.index == applied.index + 1 && at.term >= applied.term,
@@ -103,7 +103,7 @@ impl State {
 
     /// Returns the fault for a committed entry that cannot be decoded, because it is corrupt or from a later
     /// version.
-    pub fn unreadable(&self, at: LogPosition, error: &DecodeError) -> Fault {
+    pub(crate) fn unreadable(&self, at: LogPosition, error: &DecodeError) -> Fault {
         Fault::Unusable {
             path: self.tables.path().to_owned(),
             what: format!("log entry {at} cannot be applied: {error}"),
@@ -111,13 +111,13 @@ impl State {
     }
 
     /// Returns the fault for a row that should exist but is missing.
-    pub fn row_missing(&self, revision: Revision) -> Fault {
+    pub(crate) fn row_missing(&self, revision: Revision) -> Fault {
         row_missing(&self.tables, revision)
     }
 
     /// Sets the member list from a membership entry. Existing members keep their published attributes. From level 3 on,
     /// the same entry discards the token key if it removes a member, because that member's disk holds the key.
-    pub fn set_members(&mut self, members: Vec<MemberRecord>) {
+    pub(crate) fn set_members(&mut self, members: Vec<MemberRecord>) {
         let mut before = std::mem::take(&mut self.members);
         for mut member in members {
             let old = before.remove(&member.id);
@@ -140,8 +140,8 @@ impl State {
         self.drop_sessions_of_removed();
     }
 
-    /// Frees the sessions of removed members. Level 1 keeps them, as release 6d19d9b does.
-    pub fn drop_sessions_of_removed(&mut self) {
+    /// Frees the sessions of removed members. Level 1 keeps them, as release 0.1.0 does.
+    pub(crate) fn drop_sessions_of_removed(&mut self) {
         if self.feature_level >= FeatureLevel::Two {
             for id in &self.removed_members {
                 self.sessions.forget(*id);
@@ -150,27 +150,27 @@ impl State {
     }
 
     /// Returns the level at which a downgrade holds the cluster; `None` if none is enabled.
-    pub fn downgrade_target(&self) -> Option<FeatureLevel> {
+    pub(crate) fn downgrade_target(&self) -> Option<FeatureLevel> {
         FeatureLevel::downgrade_target(self.cluster_version.as_deref()?)
     }
 
     /// Whether a downgrade to level 1 is enabled.
-    pub fn is_downgrading(&self) -> bool {
+    pub(crate) fn is_downgrading(&self) -> bool {
         self.downgrade_target() == Some(FeatureLevel::One)
     }
 
     /// Returns the index at `revision`, for a reader.
-    pub fn visible_root(&self) -> IndexRoot {
+    pub(crate) fn visible_root(&self) -> IndexRoot {
         self.settled_root.clone().unwrap_or_else(|| self.index.root())
     }
 
     /// Looks up the keys that `commands` put, in one batch, and stores the hints.
-    pub fn locate<'c>(&mut self, commands: impl Iterator<Item = &'c Command>) {
+    pub(crate) fn locate<'c>(&mut self, commands: impl Iterator<Item = &'c Command>) {
         self.key_hints = KeyHints::of(self.index.view(), commands);
     }
 
     /// Returns the state as reads inside apply see it, including the revision in progress.
-    pub fn reading(&self) -> Reading<'_, Self> {
+    pub(crate) fn reading(&self) -> Reading<'_, Self> {
         Reading {
             root: self.index.view(),
             present: self.revision + u64::from(!self.events.is_empty()),
@@ -180,7 +180,7 @@ impl State {
 
     /// Captures the content of an index file. The data is shared, not copied, so this takes microseconds at
     /// any size.
-    pub fn moment(&self) -> Moment {
+    pub(crate) fn moment(&self) -> Moment {
         Moment {
             revision: self.revision,
             root: self.index.root(),
@@ -189,7 +189,7 @@ impl State {
     }
 
     /// Returns the checkpoint metadata: everything except rows and leases.
-    pub fn meta(&self, compact_finished: Option<u64>) -> Meta {
+    pub(crate) fn meta(&self, compact_finished: Option<u64>) -> Meta {
         Meta {
             applied: self.applied,
             membership: self.membership.clone(),

@@ -13,7 +13,7 @@ pub(super) struct StateLock {
 }
 
 impl StateLock {
-    pub fn new(state: State) -> Self {
+    pub(crate) fn new(state: State) -> Self {
         Self {
             state: Mutex::new(state),
             is_contended: AtomicBool::new(false),
@@ -21,7 +21,7 @@ impl StateLock {
     }
 
     /// Locks the state. A long command can be in progress: see [`State::settled_root`].
-    pub fn lock(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
         self.state.try_lock().unwrap_or_else(|| {
             self.is_contended.store(true, Ordering::Relaxed);
             self.state.lock()
@@ -29,7 +29,7 @@ impl StateLock {
     }
 
     /// Whether a thread has had to wait since the last call.
-    pub fn take_contended(&self) -> bool {
+    pub(crate) fn take_contended(&self) -> bool {
         self.is_contended.swap(false, Ordering::Relaxed)
     }
 }

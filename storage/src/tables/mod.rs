@@ -69,6 +69,7 @@ const BULK_KEPT_COMMITS: u8 = 2;
 
 /// The changes of one atomic write.
 #[derive(Clone, Debug, Default)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct WriteBatch {
     /// New rows, in ascending order.
     pub rows: Vec<(Revision, Arc<Row>)>,
@@ -84,6 +85,7 @@ pub struct WriteBatch {
 
 /// The size of the database, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct DatabaseSize {
     /// Bytes of allocated pages (etcd's `dbSize`); never 0.
     pub allocated: u64,
@@ -93,6 +95,7 @@ pub struct DatabaseSize {
 
 /// Counts of what the tables hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Contents {
     /// Rows of `rev`.
     pub rows: u64,

@@ -63,6 +63,7 @@ const PAYLOAD_BYTES_MAX: usize = 1 << 30;
 
 /// The location, owner and segment size of a log.
 #[derive(Clone, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct WalOptions {
     /// Directory of the log; nothing else is kept there.
     pub directory: PathBuf,
@@ -77,6 +78,7 @@ pub struct WalOptions {
 
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct WalEntry {
     /// The entry's term and index.
     pub position: LogPosition,
@@ -86,6 +88,7 @@ pub struct WalEntry {
 
 /// The state that recovery found when the log was opened.
 #[derive(Clone, Debug, Default, PartialEq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Recovered {
     /// The last vote saved.
     pub vote: Option<Bytes>,
@@ -111,6 +114,7 @@ struct Closed {
 
 /// A completed phase of [`Wal::flush_in_steps`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum FlushStep {
     /// The buffered records are written, and the segments that they filled are durable.
     Written,

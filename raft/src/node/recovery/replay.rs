@@ -16,7 +16,7 @@ pub(in crate::node) struct Replay {
 
 impl Replay {
     /// Logs what will be replayed; `None` if the database has every entry, as after a graceful shutdown.
-    pub fn announce(recovered: &Recovered, store: &Store) -> Option<Self> {
+    pub(crate) fn announce(recovered: &Recovered, store: &Store) -> Option<Self> {
         let first = store.applied().map_or(0, |applied| applied.index + 1);
         // Entry 0 is the founding membership, which a new member has just written.
         let last = recovered.last?.index;
@@ -40,7 +40,7 @@ impl Replay {
     }
 
     /// Logs the end of the replay. Entries beyond the commit index wait for a leader, which may replace them.
-    pub async fn report(self, mut applied: watch::Receiver<(Option<LogPosition>, u64)>) {
+    pub(crate) async fn report(self, mut applied: watch::Receiver<(Option<LogPosition>, u64)>) {
         let reached = applied.wait_for(|(at, _)| at.is_some_and(|at| at.index >= self.last));
         if let Ok(revision) = reached.await.map(|applied| applied.1) {
             tracing::info!(

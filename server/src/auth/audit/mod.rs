@@ -31,7 +31,7 @@ const DENIALS: [ClientError; 6] = [
 ];
 
 /// The destination of `--audit-log`.
-pub struct AuditLog(LineLog);
+pub(crate) struct AuditLog(LineLog);
 
 impl AuditLog {
     pub(super) fn open(output: &LogOutput, rotation: Option<&LogRotation>) -> Result<Self, String> {
@@ -45,7 +45,7 @@ impl AuditLog {
     }
 
     /// Begins the line for one request to `rpc`.
-    pub fn begin(self: &Arc<Self>, rpc: &'static str, peer: Option<&Peer>) -> Box<Entry> {
+    pub(crate) fn begin(self: &Arc<Self>, rpc: &'static str, peer: Option<&Peer>) -> Box<Entry> {
         Box::new(Entry {
             log: self.clone(),
             began: wall_time(),
@@ -61,7 +61,7 @@ impl AuditLog {
 }
 
 /// The line of a request in flight. It is written when it is dropped, so a cancelled write leaves one too.
-pub struct Entry {
+pub(crate) struct Entry {
     log: Arc<AuditLog>,
     began: Duration,
     rpc: &'static str,
@@ -76,17 +76,21 @@ pub struct Entry {
 
 impl Entry {
     /// Records the keys, leases, users and roles that `request` names.
-    pub fn describe(&mut self, request: &dyn Any) {
+    pub(crate) fn describe(&mut self, request: &dyn Any) {
         self.targets = Targets::of(request);
     }
 
     /// Records the member that `request` adds or changes, if it does. `members` lists the present ones.
-    pub fn describe_members(&mut self, request: &dyn Any, members: impl FnOnce() -> Vec<MemberRecord>) {
+    pub(crate) fn describe_members(
+        &mut self,
+        request: &dyn Any,
+        members: impl FnOnce() -> Vec<MemberRecord>,
+    ) {
         self.targets.add_membership_change(request, members);
     }
 
     /// Records who the caller is among the users of `auth`, and whether it passed the check at the entrance.
-    pub fn identify(&mut self, actor: Option<&Actor>, auth: &Auth, is_admitted: bool) {
+    pub(crate) fn identify(&mut self, actor: Option<&Actor>, auth: &Auth, is_admitted: bool) {
         self.is_stranger = auth.is_enabled() && actor.is_some_and(|actor| auth.user(&actor.name).is_none());
         self.user = actor.map(|actor| actor.name.clone());
         if !is_admitted {
@@ -95,7 +99,7 @@ impl Entry {
     }
 
     /// Records how the request ended. A failure that is no denial leaves the decision unknown.
-    pub fn finish(&mut self, error: Option<&ClientError>) {
+    pub(crate) fn finish(&mut self, error: Option<&ClientError>) {
         self.error = error.map(|error| targets::escape(error.text().as_bytes()));
         match error {
             None => self.decision = "allowed",

@@ -34,7 +34,7 @@ pub(super) fn escape(bytes: &[u8]) -> String {
 
 impl Targets {
     /// Lists the targets of a request message. One of another type has none.
-    pub fn of(request: &dyn Any) -> Self {
+    pub(crate) fn of(request: &dyn Any) -> Self {
         let mut targets = Self::default();
         macro_rules! by_type {
             ($($type:ty, $name:ident => $list:expr;)*) => {
@@ -79,7 +79,11 @@ impl Targets {
 
     /// Adds the member of a request that changes the membership, once for each peer URL: those that the request sets, or
     /// else those that the member has in `members`.
-    pub fn add_membership_change(&mut self, request: &dyn Any, members: impl FnOnce() -> Vec<MemberRecord>) {
+    pub(crate) fn add_membership_change(
+        &mut self,
+        request: &dyn Any,
+        members: impl FnOnce() -> Vec<MemberRecord>,
+    ) {
         let present = |id| {
             let member = members().into_iter().find(|member| member.id == id);
             member.map(|member| member.peer_urls).unwrap_or_default()

@@ -27,7 +27,11 @@ pub(super) struct Jwt {
 
 impl Jwt {
     /// Reads the keys, and checks that they belong together.
-    pub fn load(method: &str, public_key: Option<&Path>, private_key: Option<&Path>) -> Result<Self, String> {
+    pub(crate) fn load(
+        method: &str,
+        public_key: Option<&Path>,
+        private_key: Option<&Path>,
+    ) -> Result<Self, String> {
         let algorithm: Algorithm = method.parse().map_err(|_| {
             format!("sign-method {method:?} is not one of HS, RS or PS with 256, 384 or 512, ES256, ES384 and EdDSA")
         })?;
@@ -50,7 +54,13 @@ impl Jwt {
     }
 
     /// Signs a token for the user `name` with the password hash `hash`; `None` without a private key.
-    pub fn issue(&self, name: &str, hash: &Secret, revision: u64, expires: Duration) -> Option<String> {
+    pub(crate) fn issue(
+        &self,
+        name: &str,
+        hash: &Secret,
+        revision: u64,
+        expires: Duration,
+    ) -> Option<String> {
         self.sign(&json!({
             "username": name,
             "revision": revision,
@@ -71,7 +81,7 @@ impl Jwt {
 
     /// Returns the content of a token that is authentic, has etcd's claims, has begun to be valid, and is not bound to
     /// another password than the one in `auth`.
-    pub fn verify(&self, auth: &Auth, token: &[u8], now: Duration) -> Option<Verified> {
+    pub(crate) fn verify(&self, auth: &Auth, token: &[u8], now: Duration) -> Option<Verified> {
         let claims = self.claims(token)?;
         let time = |name, absent| match claims.get(name) {
             Some(seconds) => Duration::try_from_secs_f64(seconds.as_f64()?).ok(),

@@ -17,7 +17,7 @@ use kelson_storage::feature_level::FeatureLevel;
 use parking_lot::Mutex;
 
 use self::jwt::Jwt;
-pub use self::simple::new_token_key;
+pub(crate) use self::simple::new_token_key;
 use super::Identity;
 use crate::config::auth::{AuthSettings, TokenKind};
 use crate::status::{ClientError, Code};
@@ -33,7 +33,7 @@ const ENTRY_BYTES: usize = 128;
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
 
 /// The token provider of one member.
-pub struct Tokens {
+pub(crate) struct Tokens {
     kind: Kind,
     ttl: Duration,
     remembered: Mutex<Remembered>,
@@ -98,7 +98,7 @@ impl Tokens {
     }
 
     /// Whether a token cannot be issued before `auth` has a key for it.
-    pub fn lacks_key(&self, auth: &Auth) -> bool {
+    pub(crate) fn lacks_key(&self, auth: &Auth) -> bool {
         matches!(self.kind, Kind::Simple) && auth.token_key().is_none()
     }
 
@@ -128,7 +128,7 @@ impl Tokens {
     }
 
     /// Issues a token for user `name`, whose password has been verified against `auth`, in a cluster at `level`.
-    pub fn issue(
+    pub(crate) fn issue(
         &self,
         auth: &Auth,
         level: FeatureLevel,

@@ -21,7 +21,7 @@ use crate::status::{ClientError, Code};
 const MAC_BYTES: usize = 32;
 
 /// Draws a key from the operating system's random numbers.
-pub fn new_token_key() -> Result<Secret, ClientError> {
+pub(crate) fn new_token_key() -> Result<Secret, ClientError> {
     let mut key = [0; MAC_BYTES];
     aws_lc_rs::rand::fill(&mut key)
         .map_err(|_| ClientError::other(Code::Internal, "auth: cannot draw a token key"))?;

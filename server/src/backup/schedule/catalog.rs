@@ -58,7 +58,7 @@ pub(super) struct Catalog {
 impl Catalog {
     /// Reads the list in the directory `member`, whose store was at `revision` at startup, and which is in `term`. If there is no list,
     /// `inherit` supplies the first entries.
-    pub fn open(
+    pub(crate) fn open(
         directory: Arc<Directory>,
         member: PathBuf,
         revision: u64,
@@ -91,13 +91,13 @@ impl Catalog {
     }
 
     /// Whether `backup` was taken from this data directory.
-    pub fn contains(&self, backup: Backup) -> bool {
+    pub(crate) fn contains(&self, backup: Backup) -> bool {
         self.entries.iter().any(|entry| entry.backup == backup)
     }
 
     /// Lists a backup before its file is written, so that a crash leaves no file that is never deleted. `found` are
     /// the files that exist, in order.
-    pub fn add(&mut self, entry: Entry, found: &[Backup]) {
+    pub(crate) fn add(&mut self, entry: Entry, found: &[Backup]) {
         let is_absent = |entry: &Entry| found.binary_search(&entry.backup).is_err();
         self.entries.retain(|listed| listed.backup != entry.backup);
         let absent = self.entries.iter().filter(|entry| is_absent(entry)).count();
@@ -113,7 +113,7 @@ impl Catalog {
 
     /// Deletes what the newest backup supersedes: older stale ones and, unless it is stale itself, the oldest good
     /// ones beyond `retention`.
-    pub fn prune(&mut self, retention: u64) -> Result<(), Fault> {
+    pub(crate) fn prune(&mut self, retention: u64) -> Result<(), Fault> {
         let found = self.directory.scan()?;
         let listed = self.entries.iter().rev().map(|entry| entry.backup);
         let mut own = listed.filter(|backup| found.binary_search(backup).is_ok());

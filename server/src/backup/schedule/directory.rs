@@ -43,7 +43,7 @@ pub(super) struct Directory {
 
 impl Directory {
     /// Returns the path of a backup.
-    pub fn path_of(&self, Backup { time, is_stale }: Backup) -> PathBuf {
+    pub(crate) fn path_of(&self, Backup { time, is_stale }: Backup) -> PathBuf {
         let time =
             OffsetDateTime::from_unix_timestamp(time.cast_signed()).unwrap_or(OffsetDateTime::UNIX_EPOCH);
         let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
@@ -68,7 +68,7 @@ impl Directory {
 
     /// Creates the directory if it is missing, and removes incomplete backups. Returns the complete ones,
     /// oldest first.
-    pub fn scan(&self) -> Result<Vec<Backup>, Fault> {
+    pub(crate) fn scan(&self) -> Result<Vec<Backup>, Fault> {
         let disk = RealDisk::new();
         let names = disk
             .create_directory(&self.path)
@@ -86,12 +86,12 @@ impl Directory {
     }
 
     /// Deletes a backup.
-    pub fn remove(&self, backup: Backup) -> Result<(), Fault> {
+    pub(crate) fn remove(&self, backup: Backup) -> Result<(), Fault> {
         remove(&self.path_of(backup))
     }
 
     /// Fails unless `bytes` more fit without endangering the member's own files.
-    pub fn check_space(&self, bytes: u64) -> Result<(), Fault> {
+    pub(crate) fn check_space(&self, bytes: u64) -> Result<(), Fault> {
         let failed = |error| Fault::io("look up", &self.path, error);
         let device = fs::metadata(&self.path).map_err(failed)?.dev();
         let is_shared = |data: &PathBuf| fs::metadata(data).is_ok_and(|data| data.dev() == device);

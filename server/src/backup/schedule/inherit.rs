@@ -24,7 +24,7 @@ pub(super) struct Progress {
 
 impl Progress {
     /// Returns the present progress of `store`.
-    pub fn of(store: &StoreReader) -> Self {
+    pub(crate) fn of(store: &StoreReader) -> Self {
         let applied = store.applied().unwrap_or_default();
         Self {
             term: applied.term,

@@ -76,7 +76,7 @@ pub(crate) struct Schedule {
 impl Schedule {
     /// Returns the schedule that `config` asks for, if any. Corruption of the member's own database is reported to
     /// `faults`.
-    pub fn new(
+    pub(crate) fn new(
         config: &Config,
         node: Node,
         metrics: Arc<BackupMetrics>,
@@ -109,7 +109,7 @@ impl Schedule {
     }
 
     /// Takes backups until the future is dropped.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let interval = self.settings.interval;
         // If the directory cannot be read, the first attempt reports it.
         let newest = self.newest_success().await.unwrap_or(0);

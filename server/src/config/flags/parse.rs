@@ -4,6 +4,7 @@ use super::suggest;
 
 /// One flag as it was given.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Given {
     /// Its name, without dashes.
     pub name: String,
@@ -13,6 +14,7 @@ pub struct Given {
 
 /// A command line taken apart.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct CommandLine {
     /// Flags in the order given, repetitions included.
     pub flags: Vec<Given>,
@@ -22,6 +24,7 @@ pub struct CommandLine {
 
 /// What the grammar must know about a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Arity {
     /// May stand alone; a value must be attached with `=`.
     Boolean,
@@ -31,6 +34,7 @@ pub enum Arity {
 
 /// Why a command line cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum GrammarError {
     /// `-h` or `--help`: usage was asked for.
     #[error("help requested")]

@@ -47,7 +47,7 @@ enum Number {
 
 /// The state within one value.
 #[derive(Debug, Default)]
-pub struct Scanner {
+pub(crate) struct Scanner {
     expect: Expect,
     /// The closing bracket of each open object and array.
     open: Vec<u8>,
@@ -57,7 +57,7 @@ pub struct Scanner {
 
 impl Scanner {
     /// Reads the next bytes. Once the value has ended, returns how many of `bytes` belong to it.
-    pub fn push(&mut self, bytes: &[u8]) -> Result<Option<usize>, ClientError> {
+    pub(crate) fn push(&mut self, bytes: &[u8]) -> Result<Option<usize>, ClientError> {
         let mut position = 0;
         while self.expect != Expect::Nothing {
             if self.expect == Expect::Text {
@@ -79,7 +79,7 @@ impl Scanner {
     }
 
     /// Checks that the value can end with the input. Only a number has no closing byte.
-    pub fn finish(&mut self) -> Result<(), ClientError> {
+    pub(crate) fn finish(&mut self) -> Result<(), ClientError> {
         match self.push(b" ") {
             Ok(Some(_)) => Ok(()),
             _ => Err(invalid("unexpected EOF".to_owned())),

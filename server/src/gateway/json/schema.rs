@@ -11,13 +11,13 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, Fi
 const FIELDS_MAX: usize = 64;
 
 /// All message types and RPCs.
-pub struct Schema {
+pub(crate) struct Schema {
     messages: Vec<MessageType>,
     rpcs: HashMap<String, Rpc>,
 }
 
 /// One RPC.
-pub struct Rpc {
+pub(crate) struct Rpc {
     /// The gRPC path: `/package.Service/Method`.
     pub path: String,
     pub streams_requests: bool,
@@ -27,16 +27,16 @@ pub struct Rpc {
 }
 
 /// The type of a message.
-pub struct MessageType {
+pub(crate) struct MessageType {
     pub fields: Vec<Field>,
 }
 
 /// A reference to a message type. Types can be recursive.
 #[derive(Clone, Copy)]
-pub struct TypeId(usize);
+pub(crate) struct TypeId(usize);
 
 /// One field of a message.
-pub struct Field {
+pub(crate) struct Field {
     /// The name in the `.proto` file, which responses use.
     pub name: String,
     /// The name in lowerCamelCase, which requests may use instead.
@@ -49,7 +49,7 @@ pub struct Field {
 }
 
 /// The types that the API's fields have.
-pub enum Kind {
+pub(crate) enum Kind {
     Bool,
     Int32,
     Int64,
@@ -63,14 +63,14 @@ pub enum Kind {
 }
 
 /// Returns the schema of the client API.
-pub fn schema() -> &'static Schema {
+pub(crate) fn schema() -> &'static Schema {
     static SCHEMA: LazyLock<Schema> = LazyLock::new(Schema::new);
     &SCHEMA
 }
 
 impl Schema {
     /// Returns the RPC with the gRPC path `path`.
-    pub fn rpc(&self, path: &str) -> Option<&Rpc> {
+    pub(crate) fn rpc(&self, path: &str) -> Option<&Rpc> {
         self.rpcs.get(path)
     }
 
@@ -118,24 +118,24 @@ impl Schema {
 }
 
 impl Rpc {
-    pub fn request(&self) -> &'static MessageType {
+    pub(crate) fn request(&self) -> &'static MessageType {
         self.request.get()
     }
 
-    pub fn response(&self) -> &'static MessageType {
+    pub(crate) fn response(&self) -> &'static MessageType {
         self.response.get()
     }
 }
 
 impl TypeId {
-    pub fn get(self) -> &'static MessageType {
+    pub(crate) fn get(self) -> &'static MessageType {
         &schema().messages[self.0]
     }
 }
 
 impl Kind {
     /// The name of the type in error texts.
-    pub fn name(&self) -> &'static str {
+    pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Bool => "bool",
             Self::Int32 => "int32",

@@ -18,10 +18,10 @@ const LENGTH_DELIMITED: u64 = 2;
 
 /// Input that is not a message of the expected type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Malformed;
+pub(crate) struct Malformed;
 
 /// The state within one message.
-pub struct Printer {
+pub(crate) struct Printer {
     /// The message, and the nested messages that have begun.
     open: Vec<Open>,
 }
@@ -36,7 +36,7 @@ struct Open {
 
 impl Printer {
     /// Begins a message of `length` bytes in `json`.
-    pub fn new(message_type: &'static MessageType, length: usize, json: &mut Vec<u8>) -> Self {
+    pub(crate) fn new(message_type: &'static MessageType, length: usize, json: &mut Vec<u8>) -> Self {
         json.push(b'{');
         Self {
             open: vec![Open {
@@ -48,7 +48,7 @@ impl Printer {
     }
 
     /// Moves the complete fields at the front of `wire` to `json`. Returns whether the message has ended.
-    pub fn print(&mut self, wire: &mut BytesMut, json: &mut Vec<u8>) -> Result<bool, Malformed> {
+    pub(crate) fn print(&mut self, wire: &mut BytesMut, json: &mut Vec<u8>) -> Result<bool, Malformed> {
         while let Some(message) = self.open.last_mut() {
             if message.left == 0 {
                 message.end_field(json);

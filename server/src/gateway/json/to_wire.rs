@@ -16,7 +16,7 @@ const DEPTH_MAX: usize = 128;
 const QUOTED_CHARS_MAX: usize = 256;
 
 /// Converts `json`, which must be one value that the [scanner](super::scan) has accepted.
-pub fn convert(message_type: &MessageType, json: &[u8]) -> Result<Vec<u8>, ClientError> {
+pub(crate) fn convert(message_type: &MessageType, json: &[u8]) -> Result<Vec<u8>, ClientError> {
     let text = str::from_utf8(json).map_err(|error| {
         let valid = String::from_utf8_lossy(&json[..error.valid_up_to()]);
         invalid(format!(

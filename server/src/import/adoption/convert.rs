@@ -44,7 +44,7 @@ pub(super) struct Conversion {
 
 impl Conversion {
     /// Computes the paths. Nothing is created.
-    pub fn new(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, Fault> {
+    pub(crate) fn new(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, Fault> {
         let staging = Staging::new(data_dir, wal_dir, "adopting")?;
         Ok(Self {
             member: staging.data_dir.join("member"),
@@ -54,7 +54,7 @@ impl Conversion {
     }
 
     /// Finishes an adoption that was interrupted after its commit point.
-    pub fn resume(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Fault> {
+    pub(crate) fn resume(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Fault> {
         if !data_dir.join(KEPT).is_dir() || exists(&data_dir.join("member"))? {
             return Ok(());
         }
@@ -76,7 +76,7 @@ impl Conversion {
     }
 
     /// Refuses to move data to another disk unasked.
-    pub fn check_paths(&self) -> Result<(), Fault> {
+    pub(crate) fn check_paths(&self) -> Result<(), Fault> {
         if let Some(link) = [&self.member, &self.member.join("wal")]
             .into_iter()
             .find(|path| path.is_symlink())
@@ -89,7 +89,7 @@ impl Conversion {
     }
 
     /// Refuses to overwrite the files that an earlier adoption has kept.
-    pub fn check_first(&self) -> Result<(), Fault> {
+    pub(crate) fn check_first(&self) -> Result<(), Fault> {
         for path in self.kept_wal().iter().chain([&self.kept]) {
             if exists(path)? {
                 return Err(unusable(
@@ -102,7 +102,7 @@ impl Conversion {
     }
 
     /// Converts `source`. A lease that the tail grants gets at least `lease_ttl_min` seconds, as in etcd.
-    pub fn run(self, source: &Source, role: Role, lease_ttl_min: i64) -> Result<(), Fault> {
+    pub(crate) fn run(self, source: &Source, role: Role, lease_ttl_min: i64) -> Result<(), Fault> {
         let _lock = self.staging.lock()?;
         if role == Role::Restored {
             self.rename_earlier()?;

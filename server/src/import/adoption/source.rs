@@ -36,7 +36,7 @@ pub(super) struct Source {
 
 impl Source {
     /// Opens the files read-only, and refuses what a conversion would refuse, apart from corrupt rows. It blocks.
-    pub fn open(database_path: &Path, wal_path: &Path) -> Result<Self, Fault> {
+    pub(crate) fn open(database_path: &Path, wal_path: &Path) -> Result<Self, Fault> {
         let disk = Arc::new(ReadOnlyDisk::new());
         // bbolt takes the same lock, and etcd opens its database before its WAL. The disk keeps the file open.
         let locked = disk.open(database_path, false).and_then(|file| file.try_lock());
@@ -93,17 +93,17 @@ impl Source {
     }
 
     /// The ids and log positions.
-    pub fn summary(&self) -> &Summary {
+    pub(crate) fn summary(&self) -> &Summary {
         self.wal.summary()
     }
 
     /// The sorted ids of the voters.
-    pub fn voters(&self) -> Vec<u64> {
+    pub(crate) fn voters(&self) -> Vec<u64> {
         voters_of(&self.members)
     }
 
     /// Passes each log entry that the database lacks to `visit`, as the request that it amounts to, if any.
-    pub fn for_each_in_tail(
+    pub(crate) fn for_each_in_tail(
         &self,
         mut visit: impl FnMut(LogPosition, Option<Logged>) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
@@ -118,7 +118,7 @@ impl Source {
     }
 
     /// Returns the fault for an entry of the tail that cannot be applied. `what` completes "the entry ...".
-    pub fn refusal(&self, position: LogPosition, what: &str) -> Fault {
+    pub(crate) fn refusal(&self, position: LogPosition, what: &str) -> Fault {
         let index = position.index;
         let why = format!("entry {index} {what}, and etcd has not saved it; {RUN_ETCD_ONCE}");
         unusable(&self.wal_path, why)

@@ -116,7 +116,7 @@ pub(super) struct Logged {
 impl Logged {
     /// Returns the command to apply to `store`; `None` if etcd has denied it. The error completes the sentence "the
     /// entry ...".
-    pub fn if_permitted(self, store: &StoreReader) -> Result<Option<Command>, &'static str> {
+    pub(crate) fn if_permitted(self, store: &StoreReader) -> Result<Option<Command>, &'static str> {
         let auth = store.auth();
         if !auth.is_enabled() {
             return Ok(Some(self.command));

@@ -27,7 +27,7 @@ const PONG_BYTES: usize = PONG_HEADER.len() + 8;
 
 /// A stream that holds a short write until the next one or a flush.
 #[derive(Debug)]
-pub struct CoalescingWriter<S> {
+pub(crate) struct CoalescingWriter<S> {
     stream: S,
     held: Vec<u8>,
     /// Ends when a lone answer to a ping has waited long enough; none before the first.
@@ -38,7 +38,7 @@ pub struct CoalescingWriter<S> {
 
 impl<S: AsyncWrite + Unpin> CoalescingWriter<S> {
     /// Wraps a stream.
-    pub fn new(stream: S) -> Self {
+    pub(crate) fn new(stream: S) -> Self {
         Self {
             stream,
             held: Vec::new(),

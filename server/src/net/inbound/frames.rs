@@ -38,7 +38,7 @@ pub(super) struct Header {
 }
 
 impl Header {
-    pub fn parse(bytes: &[u8; HEADER_BYTES]) -> Self {
+    pub(crate) fn parse(bytes: &[u8; HEADER_BYTES]) -> Self {
         let [high, middle, low, kind, flags, stream @ ..] = *bytes;
         Self {
             length: u32::from_be_bytes([0, high, middle, low]) as usize,
@@ -48,7 +48,7 @@ impl Header {
         }
     }
 
-    pub fn write(self, output: &mut Vec<u8>) {
+    pub(crate) fn write(self, output: &mut Vec<u8>) {
         let [.., high, middle, low] = self.length.to_be_bytes();
         output.extend_from_slice(&[high, middle, low, self.kind, self.flags]);
         output.extend_from_slice(&self.stream);
@@ -100,7 +100,7 @@ impl Default for FrameFilter {
 impl FrameFilter {
     /// Passes over the next `length` bytes if they need no inspection. Otherwise returns false, and the caller must
     /// [`push`](Self::push) them.
-    pub fn skip(&mut self, length: usize) -> bool {
+    pub(crate) fn skip(&mut self, length: usize) -> bool {
         match &mut self.state {
             State::OtherProtocol => true,
             State::Passing(left) if *left >= length => {
@@ -112,7 +112,7 @@ impl FrameFilter {
     }
 
     /// Filters the next bytes of the connection into `output`. An incomplete header block is held back.
-    pub fn push(&mut self, mut input: &[u8], output: &mut Vec<u8>) -> Result<(), BadBlock> {
+    pub(crate) fn push(&mut self, mut input: &[u8], output: &mut Vec<u8>) -> Result<(), BadBlock> {
         loop {
             self.state = match self.state {
                 State::Preface(passed) if passed == PREFACE.len() => State::Header,

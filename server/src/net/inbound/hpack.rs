@@ -25,7 +25,7 @@ pub(super) struct FieldFilter {
 
 impl FieldFilter {
     /// Appends `block` to `output` without its authorities. Blocks must be passed in the order of the connection.
-    pub fn filter(&mut self, mut block: &[u8], output: &mut Vec<u8>) -> Result<(), BadBlock> {
+    pub(crate) fn filter(&mut self, mut block: &[u8], output: &mut Vec<u8>) -> Result<(), BadBlock> {
         while let Some(&first) = block.first() {
             // The high bits select the representation, and the low bits begin an integer (section 6).
             let (mask, is_literal) = match first {

@@ -36,7 +36,7 @@ struct BadBlock;
 
 /// A connection whose HTTP/2 input is filtered. HTTP/1 and all writes pass unchanged.
 #[derive(Debug)]
-pub struct InboundFilter<S> {
+pub(crate) struct InboundFilter<S> {
     stream: S,
     filter: FrameFilter,
     /// Filtered bytes, of which the reader has taken the first `taken`.
@@ -48,7 +48,7 @@ pub struct InboundFilter<S> {
 
 impl<S> InboundFilter<S> {
     /// Wraps a connection from which nothing has been read.
-    pub fn new(stream: S) -> Self {
+    pub(crate) fn new(stream: S) -> Self {
         Self {
             stream,
             filter: FrameFilter::default(),

@@ -16,7 +16,7 @@ pub(super) struct Arguments {
 
 impl Arguments {
     /// Parses the arguments after the subcommand's name. Returns `None` if they ask for help.
-    pub fn parse(command: &Command, arguments: &[String]) -> Result<Option<Self>, ToolError> {
+    pub(crate) fn parse(command: &Command, arguments: &[String]) -> Result<Option<Self>, ToolError> {
         let arity = |name: &str| match long_name(name) {
             name if command.valued.contains(&name) => Some(Arity::Valued),
             name if command.boolean.contains(&name) => Some(Arity::Boolean),
@@ -59,28 +59,28 @@ impl Arguments {
     }
 
     /// Returns the last value of the flag `name`.
-    pub fn text(&self, name: &str) -> Option<&str> {
+    pub(crate) fn text(&self, name: &str) -> Option<&str> {
         let given = self.flags.iter().rfind(|given| long_name(&given.name) == name)?;
         Some(&given.value)
     }
 
     /// Returns the value of a flag that is a path; `None` if it is missing or empty.
-    pub fn path(&self, name: &str) -> Option<PathBuf> {
+    pub(crate) fn path(&self, name: &str) -> Option<PathBuf> {
         self.text(name).filter(|text| !text.is_empty()).map(PathBuf::from)
     }
 
     /// Returns the value of a flag that is an unsigned integer.
-    pub fn number(&self, name: &str) -> Result<Option<u64>, ToolError> {
+    pub(crate) fn number(&self, name: &str) -> Result<Option<u64>, ToolError> {
         self.typed(name, go_value::parse_uint)
     }
 
     /// Returns the value of a boolean flag, which is `false` by default.
-    pub fn is_set(&self, name: &str) -> Result<bool, ToolError> {
+    pub(crate) fn is_set(&self, name: &str) -> Result<bool, ToolError> {
         Ok(self.typed(name, go_value::parse_bool)? == Some(true))
     }
 
     /// Returns the value of `--write-out`, which must be one of `formats`. The first is the default.
-    pub fn format(&self, formats: &[&'static str]) -> Result<&'static str, ToolError> {
+    pub(crate) fn format(&self, formats: &[&'static str]) -> Result<&'static str, ToolError> {
         let format = self.typed("write-out", |text| {
             let known = formats.iter().find(|format| **format == text);
             known

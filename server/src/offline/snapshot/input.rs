@@ -24,7 +24,7 @@ pub(super) struct Input {
 impl Input {
     /// Opens the file, stream or data directory that `arguments` names. All but a plain snapshot file is first
     /// written to a temporary file in `scratch`.
-    pub fn open(arguments: &Arguments, scratch: &Path) -> Result<Self, ToolError> {
+    pub(crate) fn open(arguments: &Arguments, scratch: &Path) -> Result<Self, ToolError> {
         let (path, wal_dir) = (arguments.file.as_path(), arguments.path("from-wal-dir"));
         let is_stdin = path == Path::new("-");
         let name = if is_stdin {
@@ -63,7 +63,7 @@ impl Input {
 
     /// As [`Input::open`] with the temporary directory of the environment, and verifies the digest if there is one.
     /// Warnings go to standard error.
-    pub fn open_verified(arguments: &Arguments) -> Result<Database, ToolError> {
+    pub(crate) fn open_verified(arguments: &Arguments) -> Result<Database, ToolError> {
         let Self { database, rescued } = Self::open(arguments, &std::env::temp_dir())?;
         say(&rescued.unwrap_or_default());
         if database.has_digest() {

@@ -27,7 +27,7 @@ pub(super) struct Rescue {
 
 impl Rescue {
     /// Opens a data directory with its log, or a copy of `member/snap/db`. Nothing is modified.
-    pub fn open(path: &Path, wal_dir: Option<&Path>) -> Result<Self, ToolError> {
+    pub(crate) fn open(path: &Path, wal_dir: Option<&Path>) -> Result<Self, ToolError> {
         if path.is_file() {
             return Self::of_database(ReadOnlyDisk::new(), path, wal_dir);
         }
@@ -54,7 +54,7 @@ impl Rescue {
 
     /// Opens the file `database` of `disk` without a log. A `wal_dir` is refused, because nothing would show that
     /// it belongs to that file.
-    pub fn of_database(
+    pub(crate) fn of_database(
         disk: ReadOnlyDisk,
         database: &Path,
         wal_dir: Option<&Path>,
@@ -95,12 +95,12 @@ impl Rescue {
     }
 
     /// The main revision of the state.
-    pub fn revision(&self) -> u64 {
+    pub(crate) fn revision(&self) -> u64 {
         self.rescued.store.reader().revision()
     }
 
     /// Returns the lines that identify the state, and that say what it may lack.
-    pub fn report(&self) -> String {
+    pub(crate) fn report(&self) -> String {
         let LogPosition { term, index } = self.position;
         let owner = match self.rescued.owner {
             Some((cluster, member)) => format!("member {member:x} of cluster {cluster:x}"),
@@ -119,7 +119,7 @@ impl Rescue {
     }
 
     /// Verifies every row and writes the snapshot to `output`. Returns its size in bytes.
-    pub fn write(&self, output: &mut dyn Write) -> Result<u64, ExportError> {
+    pub(crate) fn write(&self, output: &mut dyn Write) -> Result<u64, ExportError> {
         let tables = self.rescued.store.reader().tables();
         let mut reading = progress::bar("reading", tables.contents().row_bytes);
         let export = Export::pin(tables)?.measure(&mut move |bytes| {

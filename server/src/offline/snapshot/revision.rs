@@ -35,7 +35,7 @@ enum Target {
 
 impl Raise {
     /// Reads the revision flags; `None` if they keep the snapshot's revision and history.
-    pub fn parse(arguments: &Arguments) -> Result<Option<Self>, ToolError> {
+    pub(crate) fn parse(arguments: &Arguments) -> Result<Option<Self>, ToolError> {
         let (new, bump, to_revision) = (
             arguments.number("new-revision")?,
             arguments.number("bump-revision")?,
@@ -64,7 +64,11 @@ impl Raise {
 
     /// Returns the change to `source` for a member of `cluster`, and whether its revision depends on a clock or was
     /// chosen by the operator, so that a later restore can be above it.
-    pub fn resolve(self, source: &Database, cluster: &Bootstrap) -> Result<(Rewrite, bool), ToolError> {
+    pub(crate) fn resolve(
+        self,
+        source: &Database,
+        cluster: &Bootstrap,
+    ) -> Result<(Rewrite, bool), ToolError> {
         let (bump, is_absolute) = match self.target {
             Target::Relative(bump) => (bump, false),
             Target::Absolute(revision) => {

@@ -65,7 +65,7 @@ pub(super) struct Unpacker<'a> {
 
 impl Unpacker<'_> {
     /// Returns the content of `input` and its format. An uncompressed regular file is returned as it is.
-    pub fn unpack(&self, mut input: File) -> Result<(File, Format), ToolError> {
+    pub(crate) fn unpack(&self, mut input: File) -> Result<(File, Format), ToolError> {
         let metadata = input.metadata().map_err(|error| self.unreadable(error))?;
         // Standard input can be a regular file of which a part has been read.
         let is_seekable = metadata.is_file() && input.stream_position().is_ok_and(|at| at == 0);
@@ -89,12 +89,12 @@ impl Unpacker<'_> {
     }
 
     /// Creates a file without a name.
-    pub fn temporary_file(&self) -> Result<File, ToolError> {
+    pub(crate) fn temporary_file(&self) -> Result<File, ToolError> {
         tempfile::tempfile_in(self.scratch).map_err(|error| self.unwritable(error))
     }
 
     /// Returns the error for a failed write to a temporary file.
-    pub fn unwritable(&self, error: io::Error) -> ToolError {
+    pub(crate) fn unwritable(&self, error: io::Error) -> ToolError {
         let scratch = self.scratch.display();
         ToolError::Data(format!("cannot write a temporary file in {scratch}: {error}"))
     }

@@ -124,7 +124,7 @@ async fn propose(
 }
 
 /// Waits briefly for feature level 2, which a new or just upgraded cluster is about to reach. A member of release
-/// 6d19d9b would stop at a command that it cannot decode.
+/// 0.1.0 would stop at a command that it cannot decode.
 async fn require_level_2(context: &ServiceContext) -> Result<(), ClientError> {
     let (node, reader) = (&context.node, context.reader());
     // The level may also have fallen without this member's knowledge.

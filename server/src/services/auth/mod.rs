@@ -10,13 +10,13 @@ pub use self::login::authenticate;
 pub use self::queries::*;
 use crate::status::ClientError;
 
-/// Whether `path` is a method of this service that is not served. There is none; release 6d19d9b had some.
+/// Whether `path` is a method of this service that is not served. There is none; release 0.1.0 had some.
 #[doc(hidden)]
 pub fn is_method(_path: &str) -> bool {
     false
 }
 
-/// The error that release 6d19d9b returned for such a method.
+/// The error that release 0.1.0 returned for such a method.
 #[doc(hidden)]
 pub fn not_offered() -> ClientError {
     ClientError::unimplemented("etcdserver: authentication is not implemented")

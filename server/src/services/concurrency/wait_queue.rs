@@ -30,7 +30,7 @@ pub(super) struct Place {
 
 impl Place {
     /// The place of `lease` in the line `name`; without a lease, one is granted.
-    pub async fn of(context: &ServiceContext, name: &[u8], lease: i64) -> Result<Self, ClientError> {
+    pub(crate) async fn of(context: &ServiceContext, name: &[u8], lease: i64) -> Result<Self, ClientError> {
         let lease = if lease == 0 {
             let request = pb::LeaseGrantRequest {
                 id: 0,
@@ -51,12 +51,12 @@ impl Place {
     }
 
     /// "My key does not exist yet."
-    pub fn is_free(&self) -> pb::Compare {
+    pub(crate) fn is_free(&self) -> pb::Compare {
         created_at(&self.key, 0)
     }
 
     /// Writes the key.
-    pub fn put(&self, value: Bytes) -> pb::RequestOp {
+    pub(crate) fn put(&self, value: Bytes) -> pb::RequestOp {
         put_op(self.key.clone(), value, self.lease)
     }
 }

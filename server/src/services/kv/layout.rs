@@ -44,7 +44,7 @@ impl Part {
     }
 
     /// Its length on the wire, in bytes.
-    pub fn length(&self) -> usize {
+    pub(crate) fn length(&self) -> usize {
         match self {
             Self::Encoded(bytes) => bytes.len(),
             Self::Records(field, Measured { size, .. }) => {
@@ -63,7 +63,7 @@ pub(super) struct Reads {
 
 impl Reads {
     /// `measured` must be in operation order.
-    pub fn new(measured: Vec<Measured>) -> Self {
+    pub(crate) fn new(measured: Vec<Measured>) -> Self {
         Self {
             measured: measured.into_iter().peekable(),
             operation: 0,

@@ -22,6 +22,7 @@ use crate::services::metrics::RequestKind;
 use crate::status::ClientError;
 
 /// What a range read comes to.
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum RangeReply {
     /// In memory.
     Whole(pb::RangeResponse),

@@ -32,7 +32,7 @@ impl<M: Message + 'static> Reply<M> {
     }
 
     /// Returns the HTTP response.
-    pub async fn into_response(self) -> Result<http::Response<ReplyBody>, ClientError> {
+    pub(crate) async fn into_response(self) -> Result<http::Response<ReplyBody>, ClientError> {
         let (response, reservation) = match self {
             Self::Whole(message, reservation) => (reply(encode(message).await?), reservation),
             Self::Streamed(long, reservation) => (long_reply(long.length, long.pieces)?, reservation),

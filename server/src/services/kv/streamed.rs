@@ -29,6 +29,7 @@ const IN_FLIGHT_BYTES: usize = SEND_BUFFER_BYTES + 3 * CHUNK_BYTES;
 pub(super) const SORT_ENTRIES_MIN: usize = 8192;
 
 /// An answer that is not in memory.
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LongReply {
     /// Bytes of the message.
     pub length: usize,
@@ -44,7 +45,7 @@ pub(super) struct Plan {
 
 impl Plan {
     /// Measures `reads` and places them in `outline`. Fails if the message is larger than gRPC can send.
-    pub async fn new(
+    pub(crate) async fn new(
         context: &ServiceContext,
         outline: impl Outline,
         reads: Vec<(usize, RangeQuery)>,
@@ -65,7 +66,7 @@ impl Plan {
     }
 
     /// The bytes to reserve before [`Plan::start`]. The reads run one after another, so only the largest counts.
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         let (mut encoded, mut largest_read) = (size_of_val(self.parts.as_slice()), 0);
         for part in &self.parts {
             match part {
@@ -84,7 +85,7 @@ impl Plan {
     }
 
     /// Estimates the reservation for a response that has not been measured, from the `length` of its records.
-    pub fn estimate_memory_bytes(context: &ServiceContext, length: usize) -> usize {
+    pub(crate) fn estimate_memory_bytes(context: &ServiceContext, length: usize) -> usize {
         if length <= WHOLE_BYTES_MAX {
             // A margin for the header and for each record's tag and length.
             return length + length / 4 + 64;
@@ -95,7 +96,7 @@ impl Plan {
 
     /// Returns the message as a stream. `reservation` must have [`Plan::memory_bytes`]; it grows if memory is
     /// plentiful and that saves sort passes.
-    pub fn start(self, context: &Arc<ServiceContext>, reservation: &mut Reservation) -> LongReply {
+    pub(crate) fn start(self, context: &Arc<ServiceContext>, reservation: &mut Reservation) -> LongReply {
         kelson_storage::cover!("response_streamed");
         let sorted = self.parts.iter().filter_map(|part| match part {
             Part::Records(_, read) if read.query.is_sorted() => Some(sort_entries(read)),

@@ -78,7 +78,7 @@ pub(super) struct Windows {
 
 impl Windows {
     /// Starts at the first record of `query`, whose result has `size`.
-    pub fn new(query: &RangeQuery, size: RangeSize, limits: SortLimits) -> Self {
+    pub(crate) fn new(query: &RangeQuery, size: RangeSize, limits: SortLimits) -> Self {
         Self {
             cursor: Some(query.cursor()),
             limits,
@@ -89,13 +89,13 @@ impl Windows {
     }
 
     /// Whether every record has been returned.
-    pub fn is_finished(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         self.records_left == 0
     }
 
     /// Returns the next window; it is empty at the end. The caller has dropped the previous one and has reserved
     /// [`memory_bytes`] for `window_bytes`. The window is larger if memory is plentiful.
-    pub async fn next(
+    pub(crate) async fn next(
         &mut self,
         context: &ServiceContext,
         window_bytes: usize,

@@ -37,6 +37,7 @@ pub fn is_segment(name: &str) -> bool {
 
 /// The content of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Payload {
     /// An encoded `InternalRaftRequest`; empty for the first entry of a term.
     Request(Bytes),

@@ -64,7 +64,12 @@ pub(super) struct Records {
 
 impl Records {
     /// Starts at the beginning of a segment. `crc` is [`Records::crc`] at the end of the previous one.
-    pub fn new(file: Arc<dyn DiskFile>, path: &Path, crc: Option<u32>, is_last: bool) -> Result<Self, Fault> {
+    pub(crate) fn new(
+        file: Arc<dyn DiskFile>,
+        path: &Path,
+        crc: Option<u32>,
+        is_last: bool,
+    ) -> Result<Self, Fault> {
         Ok(Self {
             length: file.length().map_err(|error| Fault::io("read", path, error))?,
             file,
@@ -79,12 +84,12 @@ impl Records {
     }
 
     /// The running CRC after the records so far.
-    pub fn crc(&self) -> Option<u32> {
+    pub(crate) fn crc(&self) -> Option<u32> {
         self.crc
     }
 
     /// Returns a fault that locates `what` at the current record.
-    pub fn damaged(&self, what: impl Into<String>) -> Fault {
+    pub(crate) fn damaged(&self, what: impl Into<String>) -> Fault {
         Fault::damaged(&self.path, self.offset, what)
     }
 
@@ -92,7 +97,7 @@ impl Records {
     ///
     /// etcd discards everything after the first invalid record that looks torn. That also discards
     /// acknowledged entries if the record is corrupt instead, so here no data may follow it.
-    pub fn next(&mut self) -> Result<Option<Record>, Fault> {
+    pub(crate) fn next(&mut self) -> Result<Option<Record>, Fault> {
         self.offset = self.next;
         let start = self.offset + HEADER_BYTES;
         let header = self.read(self.offset, HEADER_BYTES)?;

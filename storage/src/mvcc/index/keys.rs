@@ -68,7 +68,7 @@ impl Clone for PackedKeys {
 
 impl PackedKeys {
     /// Packs keys that strictly ascend.
-    pub fn from_ascending<'a>(
+    pub(crate) fn from_ascending<'a>(
         keys: impl ExactSizeIterator<Item = &'a [u8]> + DoubleEndedIterator + Clone,
     ) -> Self {
         let (Some(first), Some(last)) = (keys.clone().next(), keys.clone().next_back()) else {
@@ -84,43 +84,43 @@ impl PackedKeys {
     }
 
     /// Number of keys.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     /// Bytes of the prefix and all suffixes.
     #[cfg(test)]
-    pub fn text_len(&self) -> usize {
+    pub(crate) fn text_len(&self) -> usize {
         self.text.len()
     }
 
     /// What every key starts with; it may not be the longest such prefix.
-    pub fn prefix(&self) -> &[u8] {
+    pub(crate) fn prefix(&self) -> &[u8] {
         &self.text[..self.prefix_len]
     }
 
     /// The key at `at` without the prefix.
-    pub fn suffix(&self, at: usize) -> &[u8] {
+    pub(crate) fn suffix(&self, at: usize) -> &[u8] {
         &self.text[self.suffix_start(at)..self.ends[at] as usize]
     }
 
     /// The whole key at `at`.
-    pub fn key(&self, at: usize) -> Vec<u8> {
+    pub(crate) fn key(&self, at: usize) -> Vec<u8> {
         [self.prefix(), self.suffix(at)].concat()
     }
 
     /// Asks for the memory outside of the node that a search may need.
-    pub fn prefetch_text(&self) {
+    pub(crate) fn prefetch_text(&self) {
         prefetch(&self.text[..self.text.len().min(PREFETCHED_TEXT_BYTES)]);
     }
 
     /// Whether `key` is the one at `at`.
-    pub fn is(&self, at: usize, key: &[u8]) -> bool {
+    pub(crate) fn is(&self, at: usize, key: &[u8]) -> bool {
         at < self.len && key.strip_prefix(self.prefix()) == Some(self.suffix(at))
     }
 
     /// Where `key` is, or where it belongs.
-    pub fn search(&self, key: &[u8]) -> Result<usize, usize> {
+    pub(crate) fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let prefix = self.prefix();
         let Some(suffix) = key.strip_prefix(prefix) else {
             return Err(if key < prefix { 0 } else { self.len() });
@@ -146,18 +146,18 @@ impl PackedKeys {
     }
 
     /// Number of keys below `bound`.
-    pub fn rank(&self, bound: &[u8]) -> usize {
+    pub(crate) fn rank(&self, bound: &[u8]) -> usize {
         self.search(bound).unwrap_or_else(|at| at)
     }
 
     /// Bytes of text after an insert of `key`.
-    pub fn text_len_with(&self, key: &[u8]) -> usize {
+    pub(crate) fn text_len_with(&self, key: &[u8]) -> usize {
         let shared = common_len(self.prefix(), key);
         self.text.len() + self.expansion(shared) + (key.len() - shared)
     }
 
     /// Inserts `key` at `at`, where [`PackedKeys::search`] said it belongs.
-    pub fn insert(&mut self, at: usize, key: &[u8]) {
+    pub(crate) fn insert(&mut self, at: usize, key: &[u8]) {
         if self.len == 0 {
             *self = Self::from_ascending(std::iter::once(key));
             return;
@@ -185,7 +185,7 @@ impl PackedKeys {
     }
 
     /// Removes the key at `at`.
-    pub fn remove(&mut self, at: usize) {
+    pub(crate) fn remove(&mut self, at: usize) {
         let (start, end) = (self.suffix_start(at), self.ends[at] as usize);
         self.text.drain(start..end);
         self.heads.copy_within(at + 1..self.len, at);
@@ -200,14 +200,14 @@ impl PackedKeys {
     }
 
     /// Keeps the keys before `at` and returns the others; both with the longest prefix they now share.
-    pub fn split_off(&mut self, at: usize) -> Self {
+    pub(crate) fn split_off(&mut self, at: usize) -> Self {
         let right = self.repacked(at..self.len());
         *self = self.repacked(0..at);
         right
     }
 
     /// Adds the keys of `other`, all above the ones here.
-    pub fn append(&mut self, other: &Self) {
+    pub(crate) fn append(&mut self, other: &Self) {
         if self.len == 0 {
             *self = other.clone();
             return;
@@ -226,26 +226,26 @@ impl PackedKeys {
     }
 
     /// Bytes of text after an append of `other`.
-    pub fn text_len_joined(&self, other: &Self) -> usize {
+    pub(crate) fn text_len_joined(&self, other: &Self) -> usize {
         let shared = common_len(self.prefix(), other.prefix());
         self.text.len() + self.expansion(shared) + (other.text.len() - shared) + other.expansion(shared)
     }
 
     /// The place nearest to the middle by bytes of text, at least `least` keys from both ends.
-    pub fn middle_by_bytes(&self, least: usize) -> usize {
+    pub(crate) fn middle_by_bytes(&self, least: usize) -> usize {
         let half = self.prefix_len + (self.text.len() - self.prefix_len) / 2;
         let at = self.ends[..self.len].partition_point(|end| (*end as usize) <= half);
         at.clamp(least, self.len() - least)
     }
 
     /// Bytes of heap in use beside the node itself, with the room not yet used.
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         self.text.capacity()
     }
 
     /// Panics when an invariant does not hold.
     #[cfg(test)]
-    pub fn check(&self) {
+    pub(crate) fn check(&self) {
         assert!(self.prefix_len <= PREFIX_BYTES_MAX, "prefix over its bound");
         let end = self.suffix_start(self.len);
         assert!(

@@ -44,7 +44,7 @@ impl Default for Leaf {
 
 impl Leaf {
     /// A leaf of entries whose keys strictly ascend.
-    pub fn from_ascending<K: AsRef<[u8]>>(entries: &[(K, KeyMeta)]) -> Self {
+    pub(crate) fn from_ascending<K: AsRef<[u8]>>(entries: &[(K, KeyMeta)]) -> Self {
         let mut leaf = Self {
             keys: PackedKeys::from_ascending(entries.iter().map(|(key, _)| key.as_ref())),
             ..Self::default()
@@ -56,23 +56,23 @@ impl Leaf {
     }
 
     /// Number of keys.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.keys.len()
     }
 
     /// The record at `at`.
-    pub fn meta(&self, at: usize) -> KeyMeta {
+    pub(crate) fn meta(&self, at: usize) -> KeyMeta {
         self.metas[self.place(at)].into()
     }
 
     /// Asks for the memory that says where the keys' records are.
-    pub fn prefetch_places(&self) {
+    pub(crate) fn prefetch_places(&self) {
         prefetch(&self.places);
     }
 
     /// Asks for the record that a write to a key would change, or for the place of a new one. `found` is what a search for the
     /// key has said.
-    pub fn prefetch_record(&self, found: Result<usize, usize>) {
+    pub(crate) fn prefetch_record(&self, found: Result<usize, usize>) {
         let place = found.map_or(self.len(), |at| self.place(at));
         if let Some(meta) = self.metas.get(place) {
             prefetch(meta);
@@ -80,13 +80,13 @@ impl Leaf {
     }
 
     /// Replaces the record at `at` and returns the old one.
-    pub fn replace(&mut self, at: usize, meta: KeyMeta) -> KeyMeta {
+    pub(crate) fn replace(&mut self, at: usize, meta: KeyMeta) -> KeyMeta {
         let place = self.place(at);
         std::mem::replace(&mut self.metas[place], meta.into()).into()
     }
 
     /// Inserts a key at `at`, where a search said it belongs.
-    pub fn insert(&mut self, at: usize, key: &[u8], meta: KeyMeta) {
+    pub(crate) fn insert(&mut self, at: usize, key: &[u8], meta: KeyMeta) {
         let len = self.len();
         self.places.copy_within(at..len, at + 1);
         self.places[at] = IN_ORDER[len];
@@ -95,7 +95,7 @@ impl Leaf {
     }
 
     /// Removes the entry at `at`.
-    pub fn remove(&mut self, at: usize) -> KeyMeta {
+    pub(crate) fn remove(&mut self, at: usize) -> KeyMeta {
         let (free, last) = (self.places[at], self.len() - 1);
         let removed = self.meta(at);
         // The last record in use moves to the place that is free now.
@@ -111,7 +111,7 @@ impl Leaf {
     }
 
     /// Keeps the entries before `at` and returns the others.
-    pub fn split_off(&mut self, at: usize) -> Self {
+    pub(crate) fn split_off(&mut self, at: usize) -> Self {
         let metas = self.metas;
         let (left, right) = self.places[..self.len()].split_at(at);
         let in_order = |places: &[u8]| {
@@ -132,7 +132,7 @@ impl Leaf {
     }
 
     /// Adds the entries of `other`, all above the ones here.
-    pub fn append(&mut self, other: &Self) {
+    pub(crate) fn append(&mut self, other: &Self) {
         let len = self.len();
         for at in 0..other.len() {
             self.places[len + at] = IN_ORDER[len + at];
@@ -142,14 +142,14 @@ impl Leaf {
     }
 
     /// What the entries before `at` add up to.
-    pub fn sum_before(&self, at: usize) -> Sum {
+    pub(crate) fn sum_before(&self, at: usize) -> Sum {
         self.places[..at].iter().fold(Sum::default(), |sum, place| {
             sum + self.metas[usize::from(*place)].sum()
         })
     }
 
     /// What all entries add up to.
-    pub fn sum(&self) -> Sum {
+    pub(crate) fn sum(&self) -> Sum {
         let all = self.metas[..self.len()].iter();
         all.fold(Sum::default(), |sum, meta| sum + meta.sum())
     }

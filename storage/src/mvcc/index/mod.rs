@@ -34,6 +34,7 @@ pub use location::Location;
 
 /// What the index knows of a key: its newest record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct KeyMeta {
     /// Main revision at which the key was created (its life before a deletion does not count).
     pub create: u64,

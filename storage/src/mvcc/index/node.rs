@@ -44,7 +44,7 @@ pub(super) struct Child {
 
 impl Node {
     /// Keys of a leaf, separators of an inner node.
-    pub fn keys(&self) -> &PackedKeys {
+    pub(crate) fn keys(&self) -> &PackedKeys {
         match self {
             Self::Leaf(leaf) => &leaf.keys,
             Self::Inner(inner) => &inner.separators,
@@ -52,7 +52,7 @@ impl Node {
     }
 
     /// What all entries below add up to.
-    pub fn sum(&self) -> Sum {
+    pub(crate) fn sum(&self) -> Sum {
         match self {
             Self::Leaf(leaf) => leaf.sum(),
             Self::Inner(inner) => inner.sum_before(inner.children.len()),
@@ -60,7 +60,7 @@ impl Node {
     }
 
     /// Keys of a leaf, children of an inner node.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         match self {
             Self::Leaf(leaf) => leaf.len(),
             Self::Inner(inner) => inner.children.len(),
@@ -68,7 +68,7 @@ impl Node {
     }
 
     /// Bytes of heap of this node and all below, with the room not yet used and the reference counts.
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         const COUNTS_BYTES: usize = 2 * size_of::<usize>();
         let own = COUNTS_BYTES + size_of::<Self>();
         own + match self {
@@ -83,7 +83,7 @@ impl Node {
 
 impl Child {
     /// Adds up a node that is about to become a child.
-    pub fn of(node: Arc<Node>) -> Self {
+    pub(crate) fn of(node: Arc<Node>) -> Self {
         let sum = node.sum();
         Self { node, sum }
     }
@@ -107,7 +107,7 @@ pub(super) struct Split {
 
 impl Inner {
     /// The child that holds `key`, or would.
-    pub fn child_of(&self, key: &[u8]) -> usize {
+    pub(crate) fn child_of(&self, key: &[u8]) -> usize {
         match self.separators.search(key) {
             Ok(at) => at + 1,
             Err(at) => at,
@@ -115,19 +115,19 @@ impl Inner {
     }
 
     /// The last child that can hold keys below `bound`.
-    pub fn last_child_below(&self, bound: &[u8]) -> usize {
+    pub(crate) fn last_child_below(&self, bound: &[u8]) -> usize {
         self.separators.rank(bound)
     }
 
     /// What the children before `at` add up to.
-    pub fn sum_before(&self, at: usize) -> Sum {
+    pub(crate) fn sum_before(&self, at: usize) -> Sum {
         self.children[..at]
             .iter()
             .fold(Sum::default(), |sum, child| sum + child.sum)
     }
 
     /// Puts the right half of child `at` beside it. Splits when there is no room.
-    pub fn insert_right_of(&mut self, at: usize, split: Split) -> Option<Split> {
+    pub(crate) fn insert_right_of(&mut self, at: usize, split: Split) -> Option<Split> {
         let count = self.children.len();
         let fits = count < CHILDREN_MAX && self.separators.text_len_with(&split.separator) <= TEXT_BYTES_MAX;
         if count < CHILDREN_ALWAYS || fits {
@@ -155,7 +155,7 @@ impl Inner {
     }
 
     /// Keeps the children before `at` and returns the others.
-    pub fn split_off(&mut self, at: usize) -> Split {
+    pub(crate) fn split_off(&mut self, at: usize) -> Split {
         let separator = self.separators.key(at - 1);
         let separators = self.separators.split_off(at);
         self.separators.remove(at - 1);
@@ -170,20 +170,20 @@ impl Inner {
     }
 
     /// Adds the children of `other`, all at or above `separator`.
-    pub fn append(&mut self, separator: &[u8], other: &Self) {
+    pub(crate) fn append(&mut self, separator: &[u8], other: &Self) {
         self.separators.insert(self.separators.len(), separator);
         self.separators.append(&other.separators);
         self.children.extend_from_slice(&other.children);
     }
 
     /// Takes out child `at`. Its keys' range goes to a neighbour.
-    pub fn remove_child(&mut self, at: usize) -> Child {
+    pub(crate) fn remove_child(&mut self, at: usize) -> Child {
         self.separators.remove(at.saturating_sub(1));
         self.children.remove(at)
     }
 
     /// Puts the right half of child `at` beside it, without a look at the room.
-    pub fn insert_child(&mut self, at: usize, split: Split) {
+    pub(crate) fn insert_child(&mut self, at: usize, split: Split) {
         self.separators.insert(at, &split.separator);
         grow_by_one(&mut self.children);
         self.children.insert(at + 1, Child::of(split.right));

@@ -42,6 +42,7 @@ const CHANGES_PER_KEY: usize = 8;
 
 /// The result of a range read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RangeResult {
     /// Encoded `mvccpb.KeyValue`s: the stored bytes themselves unless `keys_only`.
     pub kvs: Vec<Bytes>,
@@ -53,6 +54,7 @@ pub struct RangeResult {
 
 /// The keys that a request's `key` and `range_end` select.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Span<'a> {
     /// One key.
     Key(&'a [u8]),
@@ -123,6 +125,7 @@ impl<'a> Span<'a> {
 
 /// What the index knows of a key: where a walk into its past begins.
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Newest {
     /// Its newest record.
     pub modified: Revision,
@@ -147,6 +150,7 @@ pub trait Records {
 }
 
 /// The state as of one revision.
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Reading<'a, R> {
     /// The index.
     pub root: &'a IndexRoot,
@@ -158,6 +162,7 @@ pub struct Reading<'a, R> {
 
 /// A range read that has been answered as far as the records go.
 #[derive(Debug, Default)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RangeRead {
     /// The answer; right only if the caller finds the missing records harmless.
     pub result: RangeResult,

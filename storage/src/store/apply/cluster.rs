@@ -274,7 +274,7 @@ mod tests {
         let mut fixture = Fixture::new();
         set_members(&mut fixture, &[1, 2]);
         set_members(&mut fixture, &[1]);
-        assert!(fixture.admits(from_2(1)), "level 1 applies what 6d19d9b applies");
+        assert!(fixture.admits(from_2(1)), "level 1 applies what 0.1.0 applies");
         fixture.run(put("k", "v")).unwrap();
         let session_bytes = |fixture: &Fixture| fixture.store.shared.state.lock().meta(None).sessions.len();
         let before = session_bytes(&fixture);

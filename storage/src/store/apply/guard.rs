@@ -27,7 +27,7 @@ pub(in crate::store) struct Applying<'a> {
 
 impl<'a> Applying<'a> {
     /// Locks the state. Unless `is_long`, the lock is held until [`Applying::unlock`].
-    pub fn lock(shared: &'a Shared, is_long: bool) -> Self {
+    pub(crate) fn lock(shared: &'a Shared, is_long: bool) -> Self {
         Self {
             shared,
             state: shared.state.lock(),
@@ -37,7 +37,7 @@ impl<'a> Applying<'a> {
     }
 
     /// Releases the lock, to a waiting reader if there is one.
-    pub fn unlock(self) {
+    pub(crate) fn unlock(self) {
         MutexGuard::unlock_fair(self.state);
     }
 

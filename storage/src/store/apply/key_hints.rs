@@ -18,7 +18,7 @@ pub(in crate::store) struct KeyHints {
 
 impl KeyHints {
     /// Looks up the keys that `commands` put.
-    pub fn of<'c>(index: &IndexRoot, commands: impl Iterator<Item = &'c Command>) -> Self {
+    pub(crate) fn of<'c>(index: &IndexRoot, commands: impl Iterator<Item = &'c Command>) -> Self {
         let mut keys: Vec<&[u8]> = Vec::new();
         for command in commands {
             match command.inner() {
@@ -41,7 +41,7 @@ impl KeyHints {
     }
 
     /// Returns the hint for `key`, if there is one, and discards the hints before it.
-    pub fn take(&mut self, key: &[u8]) -> Option<Location> {
+    pub(crate) fn take(&mut self, key: &[u8]) -> Option<Location> {
         let key = address(key);
         while let Some((address, location)) = self.found.get(self.passed)
             && *address <= key

@@ -51,7 +51,7 @@ type Executed<T> = Result<Result<T, Rejected>, Fault>;
 
 impl Applying<'_> {
     /// Applies one command from a log entry of `term`, unless it is a duplicate.
-    pub fn apply(
+    pub(crate) fn apply(
         &mut self,
         proposal: Proposal,
         term: u64,

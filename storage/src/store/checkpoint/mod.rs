@@ -57,6 +57,7 @@ pub struct Checkpointer {
 
 /// The result of [`Checkpointer::step`]: what became durable, and what work remains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct CheckpointStep {
     /// The log position that is durable in the database, if this step was durable.
     pub durable: Option<LogPosition>,
@@ -83,6 +84,7 @@ pub struct CheckpointStep {
 
 /// How far the state has advanced past the index file on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct IndexFileAge {
     /// Rows written since the index file. A compacted revision counts as at most one.
     pub behind: u64,

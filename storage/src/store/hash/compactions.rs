@@ -26,12 +26,12 @@ pub(in crate::store) struct CompactionHashes {
 
 impl CompactionHashes {
     /// Records that the compact revision moves from `previous` to `target`.
-    pub fn scheduled(&mut self, previous: Option<u64>, target: u64) {
+    pub(crate) fn scheduled(&mut self, previous: Option<u64>, target: u64) {
         self.newest = Some((previous, target));
     }
 
     /// Returns the hash at a compact revision.
-    pub fn get(&self, revision: u64) -> Option<HashKv> {
+    pub(crate) fn get(&self, revision: u64) -> Option<HashKv> {
         let hash = self.hashes.iter().find(|hash| hash.hash_revision == revision);
         hash.copied().filter(|_| revision > 0)
     }

@@ -21,29 +21,29 @@ use crate::mvcc::index::KeyMeta;
 
 /// An incrementally updated hash of the current state and of the history of records and commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RollingHash {
+pub(crate) struct RollingHash {
     live: u64,
     log: u64,
 }
 
 impl RollingHash {
     /// Returns a hash with the `log` part from a checkpoint and an empty `live` part.
-    pub fn restore(log: u64) -> Self {
+    pub(crate) fn restore(log: u64) -> Self {
         Self { live: 0, log }
     }
 
     /// Returns both parts combined into one number.
-    pub fn value(&self) -> u64 {
+    pub(crate) fn value(&self) -> u64 {
         mix(self.live ^ self.log.rotate_left(32))
     }
 
     /// Returns the `log` part, which a checkpoint stores for [`RollingHash::restore`].
-    pub fn log(&self) -> u64 {
+    pub(crate) fn log(&self) -> u64 {
         self.log
     }
 
     /// Replaces a key's contribution. A deleted key contributes nothing.
-    pub fn replace_key(&mut self, key: &[u8], old: Option<&KeyMeta>, new: Option<&KeyMeta>) {
+    pub(crate) fn replace_key(&mut self, key: &[u8], old: Option<&KeyMeta>, new: Option<&KeyMeta>) {
         let key = hash_bytes(Kind::Key, key);
         let part = |meta: Option<&KeyMeta>| {
             meta.filter(|meta| meta.live)
@@ -53,53 +53,53 @@ impl RollingHash {
     }
 
     /// Adds a granted lease.
-    pub fn add_lease(&mut self, id: i64, ttl: i64) {
+    pub(crate) fn add_lease(&mut self, id: i64, ttl: i64) {
         self.replace(0, hash_lease(id, ttl));
     }
 
     /// Removes a revoked lease.
-    pub fn remove_lease(&mut self, id: i64, ttl: i64) {
+    pub(crate) fn remove_lease(&mut self, id: i64, ttl: i64) {
         self.replace(hash_lease(id, ttl), 0);
     }
 
     /// Replaces the remaining TTL that is recorded for lease `id`.
-    pub fn replace_lease_checkpoint(&mut self, id: i64, old: Option<i64>, new: Option<i64>) {
+    pub(crate) fn replace_lease_checkpoint(&mut self, id: i64, old: Option<i64>, new: Option<i64>) {
         let part = |seconds: i64| hash_numbers(Kind::LeaseCheckpoint, &[id, seconds].map(i64::cast_unsigned));
         self.replace(old.map_or(0, part), new.map_or(0, part));
     }
 
     /// Adds an activated alarm.
-    pub fn add_alarm(&mut self, member: u64, kind: AlarmKind) {
+    pub(crate) fn add_alarm(&mut self, member: u64, kind: AlarmKind) {
         self.replace(0, hash_alarm(member, kind));
     }
 
     /// Removes a deactivated alarm.
-    pub fn remove_alarm(&mut self, member: u64, kind: AlarmKind) {
+    pub(crate) fn remove_alarm(&mut self, member: u64, kind: AlarmKind) {
         self.replace(hash_alarm(member, kind), 0);
     }
 
     /// Adds the record that the quota of `member` has raised its alarm.
-    pub fn add_quota_alarm(&mut self, member: u64) {
+    pub(crate) fn add_quota_alarm(&mut self, member: u64) {
         self.replace(0, hash_numbers(Kind::QuotaAlarm, &[member]));
     }
 
     /// Removes the record that the quota of `member` has raised its alarm.
-    pub fn remove_quota_alarm(&mut self, member: u64) {
+    pub(crate) fn remove_quota_alarm(&mut self, member: u64) {
         self.replace(hash_numbers(Kind::QuotaAlarm, &[member]), 0);
     }
 
     /// Adds, updates or removes a member.
-    pub fn replace_member(&mut self, old: Option<&MemberRecord>, new: Option<&MemberRecord>) {
+    pub(crate) fn replace_member(&mut self, old: Option<&MemberRecord>, new: Option<&MemberRecord>) {
         self.replace(old.map_or(0, hash_member), new.map_or(0, hash_member));
     }
 
     /// Adds the id of a removed member, which may never rejoin.
-    pub fn add_removed_member(&mut self, id: u64) {
+    pub(crate) fn add_removed_member(&mut self, id: u64) {
         self.replace(0, hash_numbers(Kind::RemovedMember, &[id]));
     }
 
     /// Replaces the cluster version.
-    pub fn replace_version(&mut self, old: Option<&str>, new: Option<&str>) {
+    pub(crate) fn replace_version(&mut self, old: Option<&str>, new: Option<&str>) {
         let part = |version: Option<&str>| {
             version.map_or(0, |version| hash_bytes(Kind::ClusterVersion, version.as_bytes()))
         };
@@ -107,8 +107,8 @@ impl RollingHash {
     }
 
     /// Replaces the feature level. Level 1 contributes nothing, so that the hash equals that of release
-    /// 6d19d9b.
-    pub fn replace_feature_level(&mut self, old: FeatureLevel, new: FeatureLevel) {
+    /// 0.1.0.
+    pub(crate) fn replace_feature_level(&mut self, old: FeatureLevel, new: FeatureLevel) {
         let part = |level: FeatureLevel| match level {
             FeatureLevel::One => 0,
             level => hash_numbers(Kind::FeatureLevel, &[level.number().into()]),
@@ -117,7 +117,7 @@ impl RollingHash {
     }
 
     /// Replaces the encoded users and roles. Those of a new cluster are empty and contribute nothing.
-    pub fn replace_auth(&mut self, old: &[u8], new: &[u8]) {
+    pub(crate) fn replace_auth(&mut self, old: &[u8], new: &[u8]) {
         let part = |encoded: &[u8]| match encoded {
             [] => 0,
             encoded => hash_bytes(Kind::Auth, encoded),
@@ -126,7 +126,7 @@ impl RollingHash {
     }
 
     /// Replaces the compact revision.
-    pub fn replace_compacted(&mut self, old: Option<u64>, new: Option<u64>) {
+    pub(crate) fn replace_compacted(&mut self, old: Option<u64>, new: Option<u64>) {
         let part = |compacted: Option<u64>| {
             compacted.map_or(0, |compacted| hash_numbers(Kind::Compacted, &[compacted]))
         };
@@ -134,13 +134,13 @@ impl RollingHash {
     }
 
     /// Folds a newly written record into the `log` part.
-    pub fn add_record(&mut self, encoded: &[u8]) {
+    pub(crate) fn add_record(&mut self, encoded: &[u8]) {
         let checksum = u64::from(crc32fast::hash(encoded));
         self.fold(checksum << 32 | encoded.len() as u64 & 0xffff_ffff);
     }
 
     /// Folds a command id into the `log` part, with whether it was applied or dropped as a duplicate.
-    pub fn add_command(&mut self, id: CommandId, low: u64, admitted: bool) {
+    pub(crate) fn add_command(&mut self, id: CommandId, low: u64, admitted: bool) {
         let CommandId { origin, session, seq } = id;
         self.fold(hash_numbers(
             Kind::Command,

@@ -17,18 +17,18 @@ use crate::revision::Revision;
 use crate::tables::schema::fields::Fields;
 
 /// A key and its newest record.
-pub type Entry = (Bytes, KeyMeta);
+pub(crate) type Entry = (Bytes, KeyMeta);
 
 /// Why an index file cannot be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{path}: {why}", path = path.display())]
-pub struct Unfit {
+pub(crate) struct Unfit {
     path: PathBuf,
     why: String,
 }
 
 /// An open index file. Its sections must be read in order: changes, entries, links.
-pub struct Reader {
+pub(crate) struct Reader {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
     length: u64,
@@ -49,7 +49,7 @@ struct Frame {
 
 impl Reader {
     /// Opens the index file of the database at `database`, if there is one.
-    pub fn open(disk: &dyn Disk, database: &Path) -> Result<Option<Self>, Unfit> {
+    pub(crate) fn open(disk: &dyn Disk, database: &Path) -> Result<Option<Self>, Unfit> {
         let path = path_beside(database);
         let unfit = |error: std::io::Error| Unfit {
             path: path.clone(),
@@ -87,12 +87,12 @@ impl Reader {
     }
 
     /// The main revision of the state in the file.
-    pub fn revision(&self) -> u64 {
+    pub(crate) fn revision(&self) -> u64 {
         self.revision
     }
 
     /// Returns the error that rejects this file for the reason `why`.
-    pub fn unfit(&self, why: impl Into<String>) -> Unfit {
+    pub(crate) fn unfit(&self, why: impl Into<String>) -> Unfit {
         Unfit {
             path: self.path.clone(),
             why: why.into(),
@@ -100,7 +100,7 @@ impl Reader {
     }
 
     /// Reads the key creations and deletions up to [`Reader::revision`].
-    pub fn live_changes(&mut self) -> Result<LiveChanges, Unfit> {
+    pub(crate) fn live_changes(&mut self) -> Result<LiveChanges, Unfit> {
         let mut changes = None;
         let mut frame = self.frame()?;
         while frame.kind == CHANGES {
@@ -112,7 +112,7 @@ impl Reader {
     }
 
     /// Reads the next frame of entries, in key order; empty after the last.
-    pub fn entries(&mut self) -> Result<Vec<Entry>, Unfit> {
+    pub(crate) fn entries(&mut self) -> Result<Vec<Entry>, Unfit> {
         let frame = self.frame()?;
         if frame.kind != ENTRIES {
             self.next = Some(frame);
@@ -133,7 +133,7 @@ impl Reader {
 
     /// Reads the history up to [`Reader::revision`] and validates the end frame. Must be called after the
     /// last entry. The file does not record which records are deletions.
-    pub fn history(mut self) -> Result<History, Unfit> {
+    pub(crate) fn history(mut self) -> Result<History, Unfit> {
         let mut history = None;
         let mut frame = match self.next.take() {
             Some(frame) => frame,

@@ -32,7 +32,7 @@ const ENTRIES_PER_YIELD: u64 = 512;
 
 /// An index file in progress. Dropping it early removes its temporary file; if that fails, the next startup
 /// does.
-pub struct Writer {
+pub(crate) struct Writer {
     disk: Arc<dyn Disk>,
     target: PathBuf,
     temporary: PathBuf,
@@ -53,7 +53,7 @@ pub struct Writer {
 }
 
 /// A function that calls its argument with the history, under the state lock.
-pub type WithHistory<'a> = dyn FnMut(&mut dyn FnMut(&History)) + 'a;
+pub(crate) type WithHistory<'a> = dyn FnMut(&mut dyn FnMut(&History)) + 'a;
 
 /// What comes next.
 enum Section {
@@ -79,7 +79,7 @@ enum Pause {
 
 impl Writer {
     /// Starts the index file of `database`, in which `moment` must already be durable.
-    pub fn begin(disk: Arc<dyn Disk>, database: &Path, moment: Moment) -> Result<Self, Fault> {
+    pub(crate) fn begin(disk: Arc<dyn Disk>, database: &Path, moment: Moment) -> Result<Self, Fault> {
         let Moment {
             revision,
             root,
@@ -114,7 +114,7 @@ impl Writer {
     }
 
     /// The main revision of the state being written.
-    pub fn revision(&self) -> u64 {
+    pub(crate) fn revision(&self) -> u64 {
         self.revision
     }
 
@@ -124,7 +124,7 @@ impl Writer {
     /// # Errors
     /// Any failed system call. The writer is then unusable, and the final name refers to either the previous
     /// file or the complete new one.
-    pub fn step(&mut self, history: &mut WithHistory<'_>) -> Result<bool, Fault> {
+    pub(crate) fn step(&mut self, history: &mut WithHistory<'_>) -> Result<bool, Fault> {
         let until = self.written + STEP_BYTES;
         while self.written < until {
             match std::mem::replace(&mut self.section, Section::Ended) {

@@ -107,7 +107,7 @@ pub(super) struct Responder<'a> {
 }
 
 impl<'a> Responder<'a> {
-    pub fn new(shared: &'a Arc<Shared>, mode: ResponseReads) -> Self {
+    pub(crate) fn new(shared: &'a Arc<Shared>, mode: ResponseReads) -> Self {
         Self {
             shared,
             mode,
@@ -118,7 +118,7 @@ impl<'a> Responder<'a> {
 
     /// Handles a put or delete, before it changes `state`. Returns the pairs it replaces if they are `wanted`
     /// and read inline.
-    pub fn previous(
+    pub(crate) fn previous(
         &mut self,
         state: &State,
         wanted: bool,
@@ -138,7 +138,7 @@ impl<'a> Responder<'a> {
     }
 
     /// Handles a range. Returns its result if it is read inline, and an empty one otherwise.
-    pub fn range(&mut self, state: &State, range: &Range) -> Result<RangeResult, Fault> {
+    pub(crate) fn range(&mut self, state: &State, range: &Range) -> Result<RangeResult, Fault> {
         let operation = self.operations;
         self.operations += 1;
         let reading = state.reading();
@@ -167,7 +167,7 @@ impl<'a> Responder<'a> {
 
     /// Attaches the deferred reads to `applied` and pins their records. To be called once the command's
     /// revision is complete, under the same lock, so that no compaction comes in between.
-    pub fn finish(self, state: &State, applied: Applied) -> Applied {
+    pub(crate) fn finish(self, state: &State, applied: Applied) -> Applied {
         if self.deferred.is_empty() {
             return applied;
         }

@@ -24,7 +24,7 @@ use crate::revision::LogPosition;
 /// what it wrote is read as it is.
 pub(in crate::tables) const FORMAT_VERSION: u32 = 4;
 
-/// The version that is written at feature level 1, which release 6d19d9b reads.
+/// The version that is written at feature level 1, which release 0.1.0 reads.
 const FORMAT_VERSION_OF_LEVEL_1: u32 = 2;
 
 /// The version that is written at feature level 2, which release 0.2.0 reads.
@@ -32,6 +32,7 @@ const FORMAT_VERSION_OF_LEVEL_2: u32 = 3;
 
 /// Everything but rows and leases that a checkpoint holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Meta {
     /// The last applied log entry.
     pub applied: Option<LogPosition>,

@@ -36,6 +36,7 @@ const CHUNK_BYTES: usize = 64 * 1024;
 
 /// One change of one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Row {
     /// Whether the change deleted the key.
     pub tombstone: bool,
