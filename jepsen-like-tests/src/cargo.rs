@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 /// A cargo that builds what cargo on the command line would build. What `cargo run` and `cargo test` say of a package is
-/// taken out of its environment: build scripts of dependencies (ring's) ask for these names, and would be run, and all that
+/// taken out of its environment: build scripts of dependencies ask for these names, and would be run, and all that
 /// depends on them compiled, anew each time that one cargo follows the other.
 pub fn command() -> Command {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());

@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -27,7 +26,7 @@ pub(crate) struct SnapshotFile {
 
 impl SnapshotFile {
     /// Starts the file that will be `target`, readable by its owner alone. Replaces an incomplete one.
-    pub fn create(target: &Path) -> Result<Self, Fault> {
+    pub(crate) fn create(target: &Path) -> Result<Self, Fault> {
         let mut part = target.as_os_str().to_owned();
         part.push(PART_SUFFIX);
         let part = PathBuf::from(part);
@@ -47,13 +46,13 @@ impl SnapshotFile {
     }
 
     /// Returns the fault for a failed write to this file.
-    pub fn write_failed(&self, error: io::Error) -> Fault {
+    pub(crate) fn write_failed(&self, error: io::Error) -> Fault {
         Fault::io("write", &self.part, error)
     }
 
     /// Makes the file durable, verifies its digest and its rows, and renames it. The file is read twice, and
     /// `progress` receives the bytes read so far.
-    pub fn commit(mut self, progress: &mut dyn FnMut(u64)) -> Result<(), Fault> {
+    pub(crate) fn commit(mut self, progress: &mut dyn FnMut(u64)) -> Result<(), Fault> {
         self.sync()
             .map_err(|error| Fault::io("sync", &self.part, error))?;
         let database = Database::open(&ReadOnlyDisk::new(), &self.part)?;
@@ -80,11 +79,9 @@ impl SnapshotFile {
 
     /// Drops the file from the page cache, so that it is verified as stored and does not displace the database.
     fn evict(&self) {
-        // SAFETY: the descriptor is open, and the call takes no pointer. It is advice, so its result is ignored.
+        // It is advice, so its result is ignored.
         #[cfg(target_os = "linux")]
-        unsafe {
-            libc::posix_fadvise(self.file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED)
-        };
+        let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
     }
 }
 

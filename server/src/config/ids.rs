@@ -1,7 +1,7 @@
 //! Member and cluster ids. They are derived as in etcd, so the same flags give the same ids on every member,
 //! and the ids in existing runbooks stay valid.
 
-use sha1::{Digest, Sha1};
+use aws_lc_rs::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY};
 
 use super::urls::Url;
 
@@ -9,11 +9,11 @@ use super::urls::Url;
 pub fn member_id(peer_urls: &[Url], token: &str) -> u64 {
     let mut urls: Vec<&str> = peer_urls.iter().map(Url::as_str).collect();
     urls.sort_unstable();
-    let mut hash = Sha1::new();
+    let mut hash = Context::new(&SHA1_FOR_LEGACY_USE_ONLY);
     for url in urls {
-        hash.update(url);
+        hash.update(url.as_bytes());
     }
-    hash.update(token);
+    hash.update(token.as_bytes());
     first_eight(hash)
 }
 
@@ -21,17 +21,15 @@ pub fn member_id(peer_urls: &[Url], token: &str) -> u64 {
 pub fn cluster_id(members: &[u64]) -> u64 {
     let mut members = members.to_vec();
     members.sort_unstable();
-    let mut hash = Sha1::new();
+    let mut hash = Context::new(&SHA1_FOR_LEGACY_USE_ONLY);
     for id in members {
-        hash.update(id.to_be_bytes());
+        hash.update(&id.to_be_bytes());
     }
     first_eight(hash)
 }
 
-fn first_eight(hash: Sha1) -> u64 {
-    let digest: [u8; 20] = hash.finalize().into();
-    let [a, b, c, d, e, f, g, h, ..] = digest;
-    u64::from_be_bytes([a, b, c, d, e, f, g, h])
+fn first_eight(hash: Context) -> u64 {
+    u64::from_be_bytes(*hash.finish().as_ref().first_chunk().expect("SHA-1 has 20 bytes"))
 }
 
 #[cfg(test)]

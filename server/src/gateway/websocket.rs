@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -13,7 +14,6 @@ use futures::{FutureExt, SinkExt, StreamExt};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
-use sha1::{Digest, Sha1};
 use tokio::sync::mpsc;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::frame::Frame;
@@ -80,12 +80,8 @@ pub(super) fn accept<B>(
     else {
         return (refusal(StatusCode::BAD_REQUEST), None);
     };
-    let proof = STANDARD.encode(
-        Sha1::new()
-            .chain_update(key)
-            .chain_update(HANDSHAKE_GUID)
-            .finalize(),
-    );
+    let challenge = [key.as_ref(), HANDSHAKE_GUID.as_bytes()].concat();
+    let proof = STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, &challenge));
     let mut response = Response::builder()
         .status(StatusCode::SWITCHING_PROTOCOLS)
         .header(header::CONNECTION, "Upgrade")

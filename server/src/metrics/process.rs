@@ -55,8 +55,8 @@ impl Stat {
         // The name in brackets may hold anything; after it come numbers, the third field first.
         let (_, numbers) = stat.rsplit_once(')')?;
         let field = |number: usize| numbers.split_whitespace().nth(number - 3)?.parse::<u64>().ok();
-        let ticks_per_second = system(libc::_SC_CLK_TCK)?;
-        let page_bytes = system(libc::_SC_PAGESIZE)?;
+        let ticks_per_second = rustix::param::clock_ticks_per_second();
+        let page_bytes = rustix::param::page_size() as u64;
         #[expect(clippy::cast_precision_loss, reason = "ticks of CPU time stay far below 2^52")]
         let cpu_seconds = (field(14)? + field(15)?) as f64 / ticks_per_second as f64;
         Some(Self {
@@ -74,12 +74,6 @@ impl Stat {
         let booted = stat.lines().find_map(|line| line.strip_prefix("btime "))?;
         Some(booted.trim().parse::<u64>().ok()? + self.started_ticks / self.ticks_per_second)
     }
-}
-
-fn system(name: libc::c_int) -> Option<u64> {
-    // SAFETY: takes a number and returns one.
-    let value = unsafe { libc::sysconf(name) };
-    u64::try_from(value).ok().filter(|value| *value > 0)
 }
 
 #[cfg(test)]

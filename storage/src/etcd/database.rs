@@ -6,9 +6,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use aws_lc_rs::digest;
 use bytes::Bytes;
 use prost::Message;
-use ring::digest;
 
 use super::export::DIGEST_BYTES;
 use super::schema::{self, STORAGE_VERSION};

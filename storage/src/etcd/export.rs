@@ -3,8 +3,8 @@
 use std::io::{self, Write};
 use std::sync::Arc;
 
+use aws_lc_rs::digest;
 use prost::Message;
-use ring::digest;
 
 use super::schema::{self, STORAGE_VERSION};
 use crate::bbolt::{Layout, Writer};
@@ -23,6 +23,7 @@ const REPORT_BYTES: u64 = 512 * 1024;
 
 /// Why an export ended early.
 #[derive(Debug, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ExportError {
     /// The member's own database cannot be read, so the member must stop.
     #[error(transparent)]
