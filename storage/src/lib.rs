@@ -49,6 +49,9 @@
 //!
 //! `docs/internals/file-format.md` specifies the files.
 
+// Every public item must work forever, so a new one is private to its crate or can gain fields and variants.
+#![warn(unreachable_pub, clippy::exhaustive_structs, clippy::exhaustive_enums)]
+
 pub mod auth;
 pub mod bbolt;
 pub mod command;
@@ -70,7 +73,7 @@ pub mod tables;
 pub mod testing;
 pub mod wal;
 
-// Module paths of release 6d19d9b, kept for source compatibility.
+// Module paths of release 0.1.0, kept for source compatibility.
 #[doc(hidden)]
 pub use self::{
     command::codec,

@@ -7,28 +7,14 @@
 use std::time::Duration;
 
 use kelson_storage::command::codec::{Kinds, kinds};
-use kelson_storage::command::{CommandId, CommandKind};
+use kelson_storage::command::{CommandId, Operation};
 use kelson_storage::error::Rejected;
 use kelson_storage::store::outcome::Outcome;
 
 use super::Histogram;
 
-/// The kinds of commands in declaration order, with etcd's label for each. Source: etcd
-/// `uberApplier.dispatch`.
-const OPERATIONS: [(CommandKind, &str); 9] = [
-    (CommandKind::Put, "Put"),
-    (CommandKind::DeleteRange, "DeleteRange"),
-    (CommandKind::Txn, "Txn"),
-    (CommandKind::Compact, "Compaction"),
-    (CommandKind::LeaseGrant, "LeaseGrant"),
-    (CommandKind::LeaseRevoke, "LeaseRevoke"),
-    (CommandKind::Alarm, "Alarm"),
-    (CommandKind::PublishMember, "ClusterMemberAttrSet"),
-    (CommandKind::ClusterVersion, "ClusterVersionSet"),
-];
-
-/// By kind, what was rejected and what was not.
-type ByKind<T> = [[T; 2]; OPERATIONS.len()];
+/// One value per operation, for rejected commands and for the others.
+type ByKind<T> = [[T; 2]; Operation::ALL.len()];
 
 /// Histograms of apply latency, by kind of command and by success.
 #[derive(Debug)]
@@ -38,16 +24,18 @@ impl Default for ApplyMetrics {
     fn default() -> Self {
         // Source: etcd's `0.0001 x 2^20` seconds.
         let histogram = |()| Histogram::doubling(Duration::from_micros(100), 20);
-        Self([(); OPERATIONS.len()].map(|()| [(); 2].map(histogram)))
+        Self([(); Operation::ALL.len()].map(|()| [(); 2].map(histogram)))
     }
 }
 
 impl ApplyMetrics {
-    /// Returns every histogram with its labels: the operation and whether it succeeded.
+    /// Returns the histograms to export, each with its labels: the operation and whether it succeeded.
     pub fn labelled(&self) -> impl Iterator<Item = (&'static str, bool, &Histogram)> {
-        self.0.iter().zip(OPERATIONS).flat_map(|(fates, (_, name))| {
+        self.0.iter().zip(Operation::ALL).flat_map(|(fates, operation)| {
             let fates = fates.iter().zip([false, true]);
-            fates.map(move |(histogram, succeeded)| (name, succeeded, histogram))
+            fates
+                .filter(|(histogram, _)| operation.is_always_exported() || histogram.cumulative().1 > 0)
+                .map(|(histogram, succeeded)| (operation.label(), succeeded, histogram))
         })
     }
 
@@ -73,23 +61,29 @@ pub(crate) struct Tally<'a> {
 }
 
 impl<'a> Tally<'a> {
-    /// Creates an empty tally for an entry with these encoded proposals.
+    /// Creates the tally of an entry with these encoded proposals.
     pub(crate) fn of(proposals: &'a [u8]) -> Self {
+        let mut counts = [[0; 2]; Operation::ALL.len()];
+        // A command without an id has an entry to itself, and no outcome.
+        if let Some((CommandId::NONE, operation)) = kinds(proposals).next_operation() {
+            counts[operation as usize][1] = 1;
+        }
         Self {
             commands: kinds(proposals),
-            counts: ByKind::default(),
+            counts,
         }
     }
 
     /// Counts the outcome of a command. Outcomes must arrive in the order of the proposals.
     pub(crate) fn outcome(&mut self, of: CommandId, outcome: &Outcome) {
-        let Some((_, kind)) = self.commands.find(|(id, _)| *id == of) else {
+        let mut commands = std::iter::from_fn(|| self.commands.next_operation());
+        let Some((_, operation)) = commands.find(|(id, _)| *id == of) else {
             debug_assert!(false, "an outcome without a proposal, or out of order");
             return;
         };
         // As in etcd: whoever is told of a compaction was answered.
         let succeeded = matches!(outcome.result, Ok(_) | Err(Rejected::Compacted));
-        self.counts[kind as usize][usize::from(succeeded)] += 1;
+        self.counts[operation as usize][usize::from(succeeded)] += 1;
     }
 }
 
@@ -117,10 +111,22 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_has_a_row_of_its_own() {
-        for (row, kind) in CommandKind::ALL.into_iter().enumerate() {
-            assert_eq!(OPERATIONS[row].0, kind);
-        }
+    fn a_lease_checkpoint_is_counted_without_an_outcome() {
+        let checkpoint = Proposal {
+            id: CommandId::NONE,
+            ..proposal(
+                0,
+                Command::CheckpointLeases {
+                    term: 1,
+                    leases: Vec::new(),
+                },
+            )
+        };
+        let metrics = ApplyMetrics::default();
+        let exported = metrics.labelled().count();
+        metrics.observe(&Tally::of(&encode_batch([&checkpoint])), Duration::from_millis(1));
+        assert_eq!(counts(&metrics), [("LeaseCheckpoint", true, 1)]);
+        assert_eq!(metrics.labelled().count(), exported + 1);
     }
 
     #[test]

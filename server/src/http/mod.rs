@@ -24,10 +24,12 @@ use self::health::Probe;
 use self::member::{Member, Starting};
 use self::query::Query;
 use crate::auth::policy;
+use crate::backup::schedule::BackupMetrics;
+use crate::response_budget::ResponseBudget;
 use crate::tls::Certificates;
 use crate::version::{SERVER_VERSION, STORAGE_VERSION};
 
-// Paths of release 6d19d9b.
+// Paths of release 0.1.0.
 #[doc(hidden)]
 pub use crate::metrics;
 #[doc(hidden)]
@@ -38,6 +40,7 @@ pub type Reply = Response<Full<Bytes>>;
 
 /// The set of endpoints that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Surface {
     /// Client listeners: all.
     Client,
@@ -53,6 +56,7 @@ pub struct Endpoints {
 
 struct Shared {
     member: OnceLock<Box<dyn Member>>,
+    services: OnceLock<(ResponseBudget, Arc<BackupMetrics>)>,
     counters: Counters,
     certificates: Certificates,
 }
@@ -69,6 +73,7 @@ impl Endpoints {
         Self {
             shared: Arc::new(Shared {
                 member: OnceLock::new(),
+                services: OnceLock::new(),
                 counters: Counters::default(),
                 certificates: Certificates::default(),
             }),
@@ -79,6 +84,11 @@ impl Endpoints {
     pub fn serve(&self, member: impl Member) {
         // A server has one member for life.
         let _ = self.shared.member.set(Box::new(member));
+    }
+
+    /// Adds the response budget and the scheduled backups to `/metrics`. A second call changes nothing.
+    pub(crate) fn export_services(&self, budget: ResponseBudget, backups: Arc<BackupMetrics>) {
+        self.shared.services.get_or_init(|| (budget, backups));
     }
 
     /// Returns the certificate expiries that `/metrics` exports. They are empty until their monitor runs.
@@ -136,6 +146,10 @@ impl Endpoints {
         self.member().metrics(&mut text);
         self.shared.counters.write(&mut text);
         crate::metrics::health::certificates(&mut text, &self.certificates().expiries());
+        if let Some((budget, backups)) = self.shared.services.get() {
+            crate::metrics::services(&mut text, budget, backups);
+        }
+        crate::metrics::build(&mut text);
         crate::metrics::process::write(&mut text);
         crate::metrics::descriptors::write(&mut text, crate::descriptors::budget());
         text.counter(

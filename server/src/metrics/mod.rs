@@ -23,15 +23,18 @@ use kelson_storage::command::{AlarmKind, Range};
 use kelson_storage::store::StoreReader;
 
 pub use self::text::Text;
+use crate::backup::schedule::BackupMetrics;
 use crate::config::feature_gates::{FeatureGates, Stage};
 use crate::grpc::metrics::GrpcMeters;
 use crate::lease::LeaseKeeper;
+use crate::response_budget::ResponseBudget;
 use crate::services::metrics::RequestMeters;
 use crate::tls::{Endpoint, Rejections};
-use crate::version::SERVER_VERSION;
+use crate::version::{KELSON_COMMIT, KELSON_VERSION, SERVER_VERSION};
 use crate::watch::WatchHub;
 
 /// What the configuration contributes.
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Facts {
     /// The effective quota, in bytes; 0: none.
     pub quota_backend_bytes: u64,
@@ -58,11 +61,27 @@ pub(crate) fn member(text: &mut Text, node: &Node, watching: &WatchHub, facts: &
     compaction::write(text, &node.metrics().compaction);
     grpc::write(text, &facts.grpc, facts.extensive);
     requests::write(text, &facts.requests);
-    backup::write(text, &facts.requests.backups);
     leases(text, &facts.leases);
     alarms(text, reader);
     store(text, status, reader, facts);
     self::watching(text, watching);
+}
+
+/// Writes the metrics of what only the services know: the response budget and scheduled backups.
+pub(crate) fn services(text: &mut Text, budget: &ResponseBudget, backups: &BackupMetrics) {
+    requests::response_budget(text, budget.usage());
+    backup::write(text, backups);
+}
+
+/// Writes Kelson's own version. `etcd_server_version` is that of the API.
+pub(crate) fn build(text: &mut Text) {
+    let name = "kelson_build_info";
+    text.family(
+        name,
+        "gauge",
+        "Kelson's version, and the commit that it was built from.",
+    );
+    text.sample(name, &[("version", KELSON_VERSION), ("commit", KELSON_COMMIT)], 1);
 }
 
 fn store(text: &mut Text, status: &NodeStatus, reader: &StoreReader, facts: &Facts) {

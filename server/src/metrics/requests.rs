@@ -4,13 +4,12 @@ use super::Text;
 use crate::response_budget::BudgetUsage;
 use crate::services::metrics::{ByFate, RequestMeters};
 
-/// Writes them. Every series is there from the start.
+/// Writes the request durations.
 pub(super) fn write(text: &mut Text, meters: &RequestMeters) {
     let name = "etcd_server_request_duration_seconds";
     text.family(name, "histogram", "How long requests took, by kind.");
-    for (kind, fates) in meters.requests() {
-        let kind = format!("{kind:?}");
-        by_fate(text, name, &[("type", kind.as_str())], fates);
+    for (kind, fates) in meters.labelled() {
+        by_fate(text, name, &[("type", kind)], fates);
     }
     let name = "etcd_server_range_duration_seconds";
     text.family(name, "histogram", "How long ranges took to read.");
@@ -25,10 +24,10 @@ pub(super) fn write(text: &mut Text, meters: &RequestMeters) {
         "Hashes of the history.",
         &meters.hash_kv,
     );
-    response_budget(text, meters.budget.usage());
 }
 
-fn response_budget(text: &mut Text, usage: BudgetUsage) {
+/// Writes the usage of the response budget.
+pub(super) fn response_budget(text: &mut Text, usage: BudgetUsage) {
     text.gauge(
         "kelson_response_memory_limit_bytes",
         "The memory budget for responses.",

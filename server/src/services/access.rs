@@ -7,7 +7,7 @@ use std::any::Any;
 use std::sync::Arc;
 
 use kelson_storage::auth::{Actor, Auth};
-use kelson_storage::command::{Command, CommandKind};
+use kelson_storage::command::{Command, Operation};
 
 use super::ServiceContext;
 use crate::auth::{Credentials, Identity};
@@ -40,11 +40,13 @@ impl ServiceContext {
     }
 
     /// Names the caller in a command whose permissions apply checks. While auth is disabled the command stays
-    /// anonymous, so that it costs nothing and release 6d19d9b can decode it.
+    /// anonymous, so that it costs nothing and release 0.1.0 can decode it.
     pub(super) fn attribute(&self, command: Command) -> Command {
-        use CommandKind::{DeleteRange, LeaseGrant, LeaseRevoke, Put, Txn};
-        let is_checked = matches!(command.kind(), Put | DeleteRange | Txn | LeaseGrant | LeaseRevoke)
-            || matches!(command, Command::Auth(_));
+        use Operation::{DeleteRange, LeaseGrant, LeaseRevoke, Put, Txn};
+        let is_checked = matches!(
+            command.operation(),
+            Put | DeleteRange | Txn | LeaseGrant | LeaseRevoke
+        ) || matches!(command, Command::Auth(_));
         match self.actor() {
             Some(actor) if is_checked && self.reader().is_auth_enabled() => Command::AsUser {
                 actor: actor.clone(),

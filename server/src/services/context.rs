@@ -19,10 +19,11 @@ use tokio_util::task::TaskTracker;
 
 use super::GRPC_OVERHEAD_BYTES;
 use super::access::Caller;
-use super::metrics::{RequestKind, RequestMeters};
+use super::metrics::RequestMeters;
 use super::snapshot::SNAPSHOTS_MAX;
 use crate::activity::Activity;
 use crate::auth::Authenticator;
+use crate::backup::schedule::BackupMetrics;
 use crate::grpc::metrics::GrpcMeters;
 use crate::lease::LeaseKeeper;
 use crate::response_budget::{LONG_READS_MAX, Reservation, ResponseBudget};
@@ -32,16 +33,17 @@ use crate::watch::WatchHub;
 /// Backend quota when the flag is 0, in bytes. Source: etcd `DefaultQuotaBytes`.
 const QUOTA_BYTES_DEFAULT: i64 = 2 * 1024 * 1024 * 1024;
 
-/// What `InternalRaftRequest` adds to a request in etcd, in bytes: header with id, and the tag and length of the
-/// request itself. A request of `max_request_bytes` minus this is the largest accepted.
+/// Bytes that etcd's `InternalRaftRequest` adds to a request: a header with an id, and the request's tag and length.
+/// The largest accepted request is this much smaller than `max_request_bytes`.
 const COMMAND_OVERHEAD_BYTES: usize = 18;
 
-/// Long lists that may hold a window of records at once, so that slow clients do not add up to much memory. The others
-/// read a piece at a time, at a higher cost.
+/// Number of long lists that may each hold a window of records in memory, which bounds what slow clients can take. The
+/// others read one chunk at a time, at a higher cost.
 const WINDOWS_MAX: usize = 3;
 
-/// What clients may ask for.
+/// Limits on client requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Limits {
     /// Largest encoded command in bytes (`--max-request-bytes`).
     pub max_request_bytes: usize,
@@ -49,30 +51,29 @@ pub struct Limits {
     pub max_txn_ops: usize,
     /// Largest database in bytes (`--quota-backend-bytes`); 0: the default of 2 GiB, negative: no quota.
     pub quota_backend_bytes: i64,
-    /// A call with one answer that takes longer than this is worth a line in the log
-    /// (`--warning-unary-request-duration`).
+    /// Duration above which a unary call is logged (`--warning-unary-request-duration`).
     pub warning_unary_request_duration: Duration,
 }
 
-/// What the handlers of all services share, and whose request they serve. A new context is anonymous, so it is denied
+/// The state that all handlers share, and the caller that they act for. A new context is anonymous, so it is denied
 /// everything once auth is enabled; see [`ServiceContext::acting_for`].
 pub struct ServiceContext {
-    /// The Raft participant.
+    /// The Raft node.
     pub node: Node,
     /// Serves watchers.
     pub watch_hub: WatchHub,
-    /// Answers questions about remaining time.
+    /// Serves keepalives and time-to-live requests.
     pub leases: LeaseKeeper,
-    /// What clients may ask for.
+    /// Limits on client requests.
     pub limits: Limits,
     /// Counts calls.
     pub grpc: Arc<GrpcMeters>,
     /// Times requests.
     pub requests: Arc<RequestMeters>,
-    /// Work that outlives its call, such as giving up the place of a client that has gone away while waiting for a
-    /// lock. The owner closes it and waits for it when the server stops.
+    /// Tasks that outlive their call, such as deleting the key of a disconnected lock waiter. The server closes it and
+    /// waits for it at shutdown.
     pub tasks: TaskTracker,
-    /// Reads that found this member's data damaged are reported here: the process must stop.
+    /// Receives the faults of reads that found corrupt data. The process must then stop.
     pub faults: mpsc::UnboundedSender<Fault>,
     /// The state that only this crate uses.
     pub(crate) shared: Arc<Shared>,
@@ -87,7 +88,9 @@ pub(crate) struct Shared {
     pub authenticator: Authenticator,
     /// Counts requests for the status page, and keeps the slow ones.
     pub activity: Arc<Activity>,
-    /// This member's quota refused something since its NOSPACE alarm was last seen cleared.
+    /// The state of scheduled backups, for the status page and the metrics.
+    pub backups: Arc<BackupMetrics>,
+    /// Whether this member's quota has refused a request since its NOSPACE alarm was last cleared.
     pub(super) quota_used_up: AtomicBool,
     /// Bounds the number of concurrent snapshots.
     pub(super) snapshots: Arc<Semaphore>,
@@ -97,7 +100,7 @@ pub(crate) struct Shared {
 }
 
 impl ServiceContext {
-    /// A context whose lease and member ids are drawn from `seed`, and what it reports faults to.
+    /// Creates a context that draws lease and member ids from `seed`. Also returns the receiver of its faults.
     pub fn new(
         node: Node,
         watch_hub: WatchHub,
@@ -108,7 +111,7 @@ impl ServiceContext {
         Self::with_authenticator(node, watch_hub, leases, limits, seed, Authenticator::default())
     }
 
-    /// As [`ServiceContext::new`], with other than the default tokens and password hashes.
+    /// Like [`ServiceContext::new`], with the given settings for tokens and password hashes.
     pub(crate) fn with_authenticator(
         node: Node,
         watch_hub: WatchHub,
@@ -118,21 +121,21 @@ impl ServiceContext {
         authenticator: Authenticator,
     ) -> (Self, mpsc::UnboundedReceiver<Fault>) {
         let (faults, reported) = mpsc::unbounded_channel();
-        let requests = Arc::<RequestMeters>::default();
         let context = Self {
             node,
             watch_hub,
             leases,
             limits,
             grpc: Arc::default(),
-            budget: requests.budget.clone(),
-            requests,
+            budget: ResponseBudget::default(),
+            requests: Arc::default(),
             tasks: TaskTracker::new(),
             faults,
             caller: Caller::default(),
             shared: Arc::new(Shared {
                 authenticator,
                 activity: Arc::default(),
+                backups: Arc::default(),
                 quota_used_up: AtomicBool::new(false),
                 snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
                 ids: Mutex::new(StdRng::seed_from_u64(seed)),
@@ -160,7 +163,7 @@ impl ServiceContext {
         })
     }
 
-    /// Sets the memory budget for responses, in bytes. To be called before the first request.
+    /// Sets the memory budget for responses, in bytes. Call it before the first request.
     pub fn set_response_memory_bytes(&self, bytes: u64) {
         self.budget.set_limit(bytes);
     }
@@ -170,23 +173,23 @@ impl ServiceContext {
         self.budget.reserve(bytes, self.node.request_timeout()).await
     }
 
-    /// The store, for reading.
+    /// Returns the store's reader.
     pub fn reader(&self) -> &StoreReader {
         self.node.reader()
     }
 
-    /// The header of a reply that was read at `revision`.
+    /// Returns the header of a response that was read at `revision`.
     pub fn header_at(&self, revision: u64) -> ResponseHeader {
         let term = self.reader().applied().map_or(0, |position| position.term);
         self.header(revision, term)
     }
 
-    /// The header of a reply about now.
+    /// Returns a response header with the current revision.
     pub fn header_now(&self) -> ResponseHeader {
         self.header_at(self.reader().revision())
     }
 
-    /// The header of a reply without a revision, as etcd's cluster service sends it.
+    /// Returns a response header without a revision, as etcd's cluster service sends it.
     pub fn header_without_revision(&self) -> ResponseHeader {
         self.header_at(0)
     }
@@ -200,20 +203,21 @@ impl ServiceContext {
         }
     }
 
-    /// Replicates a command as the caller, and answers with the reply header and what the command did.
+    /// Replicates a command as the caller, and returns the response header and the command's result.
     pub async fn propose(&self, command: Command) -> Result<(ResponseHeader, Applied), ClientError> {
         self.propose_with(command, ResponseReads::Inline).await
     }
 
-    /// As [`ServiceContext::propose`], with a choice of how apply reads the records of the response.
+    /// Like [`ServiceContext::propose`], with a choice of how apply reads the records of the response.
     pub(super) async fn propose_with(
         &self,
         command: Command,
         reads: ResponseReads,
     ) -> Result<(ResponseHeader, Applied), ClientError> {
-        let (kind, began) = (RequestKind::of(&command), Instant::now());
+        let (operation, began) = (command.operation(), Instant::now());
         let proposed = self.node.propose_with(self.attribute(command), reads).await;
-        self.requests.observe(kind, proposed.is_ok(), began.elapsed());
+        self.requests
+            .observe_command(operation, proposed.is_ok(), began.elapsed());
         let Outcome {
             revision,
             term,
@@ -222,7 +226,7 @@ impl ServiceContext {
         Ok((self.header(revision, term), result?))
     }
 
-    /// Refuses a request of `encoded_bytes` whose command would be larger than is replicated.
+    /// Refuses a request of `encoded_bytes` whose command would exceed `--max-request-bytes`.
     pub fn check_request_size(&self, encoded_bytes: usize) -> Result<(), ClientError> {
         if encoded_bytes + COMMAND_OVERHEAD_BYTES > self.limits.max_request_bytes {
             return Err(ClientError::RequestTooLarge);
@@ -230,12 +234,12 @@ impl ServiceContext {
         Ok(())
     }
 
-    /// Largest gRPC message taken from a client, in bytes.
+    /// Returns the size of the largest gRPC message that a client may send, in bytes.
     pub fn receive_limit_bytes(&self) -> usize {
         self.limits.max_request_bytes + GRPC_OVERHEAD_BYTES
     }
 
-    /// The quota as it is reported: negative if it is switched off.
+    /// Returns the quota as Status reports it, which is negative if it is disabled.
     pub fn quota_flag_or_default(&self) -> i64 {
         match self.limits.quota_backend_bytes {
             0 => QUOTA_BYTES_DEFAULT,
@@ -243,12 +247,12 @@ impl ServiceContext {
         }
     }
 
-    /// The quota in bytes; none if it is switched off.
+    /// Returns the quota in bytes, or `None` if it is disabled.
     pub fn quota_bytes(&self) -> Option<u64> {
         u64::try_from(self.quota_flag_or_default()).ok()
     }
 
-    /// What the client is told about a read that failed. A fault stops the member, too.
+    /// Converts a read's error for the client. A fault also stops the member.
     pub fn read_failed(&self, error: ReadError) -> ClientError {
         match error {
             ReadError::Rejected(rejected) => rejected.into(),
@@ -261,35 +265,35 @@ impl ServiceContext {
         }
     }
 
-    /// Runs a long read on a thread beside the runtime. It runs to its end even if the caller goes away.
+    /// Runs a long read on the blocking pool. It completes even if the caller is cancelled.
     pub async fn long_read<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, ClientError> {
-        let turn = self.shared.long_reads.clone().acquire_owned().await;
-        let turn = turn.map_err(|_closed| ClientError::Stopped)?;
+        let permit = self.shared.long_reads.clone().acquire_owned().await;
+        let permit = permit.map_err(|_closed| ClientError::Stopped)?;
         let reading = kelson_raft::executor::spawn_blocking(move || {
-            let _turn = turn;
+            let _permit = permit;
             read()
         });
         match reading.await {
             Ok(result) => result.map_err(|error| self.read_failed(error)),
-            // The runtime is going down.
+            // The runtime is shutting down.
             Err(_) => Err(ClientError::Stopped),
         }
     }
 
-    /// Leave to hold a window of a long list in memory, for as long as it is kept; none if too many do already.
+    /// Returns a permit to hold a window of a long list in memory, or `None` if [`WINDOWS_MAX`] are taken.
     pub(super) fn window(&self) -> Option<OwnedSemaphorePermit> {
         self.shared.windows.clone().try_acquire_owned().ok()
     }
 
-    /// A random id for a new member.
+    /// Returns a random id for a new member.
     pub(super) fn new_member_id(&self) -> u64 {
         self.shared.ids.lock().random_range(1..=u64::MAX)
     }
 
-    /// A positive id that no lease has here. etcd draws 63 bits, too.
+    /// Returns a random positive id that no lease has on this member. etcd also draws 63 bits.
     pub fn new_lease_id(&self) -> i64 {
         let mut generator = self.shared.ids.lock();
         loop {

@@ -1,16 +1,14 @@
 //! Request duration histograms by request type, which etcd 3.7 exports in addition to its gRPC metrics.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use kelson_raft::metrics::Histogram;
-use kelson_storage::command::Command;
+use kelson_storage::command::{Command, Operation};
 
-use crate::backup::schedule::BackupMetrics;
-use crate::response_budget::ResponseBudget;
-
-/// What is told apart, under etcd's names. Source: etcd `getRequestType` and the two kinds of reads.
+/// A coarse class of request, under etcd's name (`getRequestType`). It cannot gain variants, so commands are
+/// measured by their [`Operation`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum RequestKind {
     /// A read of a range.
     Range,
@@ -34,7 +32,7 @@ pub enum RequestKind {
     ClusterMemberAttrSet,
     /// The cluster's version.
     ClusterVersionSet,
-    /// What is younger than this list.
+    /// Any other request.
     Unknown,
 }
 
@@ -70,7 +68,29 @@ impl RequestKind {
             _ => Self::Unknown,
         }
     }
+
+    /// Returns the index of its histograms in [`RequestMeters`].
+    fn row(self) -> usize {
+        let operation = match self {
+            Self::Range => return 0,
+            Self::ReadonlyTxn => return 1,
+            Self::Unknown => return 2,
+            Self::Put => Operation::Put,
+            Self::DeleteRange => Operation::DeleteRange,
+            Self::Txn => Operation::Txn,
+            Self::Compaction => Operation::Compaction,
+            Self::LeaseGrant => Operation::LeaseGrant,
+            Self::LeaseRevoke => Operation::LeaseRevoke,
+            Self::Alarm => Operation::Alarm,
+            Self::ClusterMemberAttrSet => Operation::ClusterMemberAttrSet,
+            Self::ClusterVersionSet => Operation::ClusterVersionSet,
+        };
+        OTHER_LABELS.len() + operation as usize
+    }
 }
+
+/// The labels of the requests that are no commands.
+const OTHER_LABELS: [&str; 3] = ["Range", "ReadonlyTxn", "Unknown"];
 
 /// A histogram for what failed, and one for what succeeded.
 #[derive(Debug)]
@@ -95,7 +115,7 @@ impl ByFate {
 /// The duration histograms of this member's requests.
 #[derive(Debug)]
 pub struct RequestMeters {
-    /// From the request's arrival at the store to its answer; in the order of [`RequestKind::ALL`].
+    /// From the request's arrival at the store to its answer; for [`OTHER_LABELS`], then for each [`Operation`].
     requests: Vec<ByFate>,
     /// The reading alone, without the wait for the others.
     pub ranges: ByFate,
@@ -103,25 +123,18 @@ pub struct RequestMeters {
     pub hash: Histogram,
     /// Hashes of the history.
     pub hash_kv: Histogram,
-    /// The response budget, whose usage is exported with these metrics.
-    pub(crate) budget: ResponseBudget,
-    /// The state of scheduled backups, which is exported with these metrics.
-    pub(crate) backups: Arc<BackupMetrics>,
 }
 
 impl Default for RequestMeters {
     fn default() -> Self {
         let hashes = || Histogram::doubling(Duration::from_millis(10), 15);
         Self {
-            requests: RequestKind::ALL
-                .iter()
+            requests: (0..OTHER_LABELS.len() + Operation::ALL.len())
                 .map(|_| ByFate::new(Duration::from_millis(1), 14))
                 .collect(),
             ranges: ByFate::new(Duration::from_micros(100), 20),
             hash: hashes(),
             hash_kv: hashes(),
-            budget: ResponseBudget::default(),
-            backups: Arc::default(),
         }
     }
 }
@@ -129,12 +142,30 @@ impl Default for RequestMeters {
 impl RequestMeters {
     /// A request of `kind` took `length`.
     pub fn observe(&self, kind: RequestKind, succeeded: bool, length: Duration) {
-        self.requests[kind as usize].observe(succeeded, length);
+        self.requests[kind.row()].observe(succeeded, length);
     }
 
     /// All kinds with what is known of them.
     pub fn requests(&self) -> impl Iterator<Item = (RequestKind, &ByFate)> {
-        RequestKind::ALL.into_iter().zip(&self.requests)
+        RequestKind::ALL
+            .into_iter()
+            .map(|kind| (kind, &self.requests[kind.row()]))
+    }
+
+    /// Records that a command took `length`.
+    pub(crate) fn observe_command(&self, operation: Operation, succeeded: bool, length: Duration) {
+        self.requests[OTHER_LABELS.len() + operation as usize].observe(succeeded, length);
+    }
+
+    /// Returns the histograms to export, each with its `type` label.
+    pub(crate) fn labelled(&self) -> impl Iterator<Item = (&'static str, &ByFate)> {
+        let (others, commands) = self.requests.split_at(OTHER_LABELS.len());
+        let is_used = |fates: &ByFate| fates.0.iter().any(|histogram| histogram.cumulative().1 > 0);
+        let commands = Operation::ALL.iter().zip(commands);
+        let commands = commands
+            .filter(move |(operation, fates)| operation.is_always_exported() || is_used(fates))
+            .map(|(operation, fates)| (operation.label(), fates));
+        OTHER_LABELS.into_iter().zip(others).chain(commands)
     }
 }
 

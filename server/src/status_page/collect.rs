@@ -214,7 +214,7 @@ fn alarm((member, kind): (u64, AlarmKind)) -> report::Alarm {
 }
 
 fn backup(context: &ServiceContext) -> report::Backup {
-    let scheduled = &context.requests.backups;
+    let scheduled = &context.shared.backups;
     let [interval, time] = [&scheduled.interval_seconds, &scheduled.last_success]
         .map(|seconds| Some(seconds.load(Ordering::Relaxed)).filter(|seconds| *seconds > 0));
     report::Backup {

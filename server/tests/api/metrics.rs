@@ -404,3 +404,29 @@ async fn every_metric_of_the_dashboard_and_the_alert_rules_is_served() {
         );
     }
 }
+
+#[tokio::test]
+async fn changes_to_auth_have_their_own_labels() {
+    let cluster = Cluster::fresh(1, &[]).await;
+    let mut auth = pb::auth_client::AuthClient::new(cluster.client(0).channel());
+    for name in ["a", "b"] {
+        auth.role_add(pb::AuthRoleAddRequest { name: name.into() })
+            .await
+            .unwrap();
+    }
+    let text = unchunked(&exchange(&cluster, 0, "GET", "/metrics").await.2);
+    for histogram in ["apply", "request"] {
+        let name = format!("etcd_server_{histogram}_duration_seconds_count");
+        let is_series = |line: &&str| line.starts_with(&name) && line.contains("\"AuthRoleAdd\"");
+        let counts = text
+            .lines()
+            .filter(is_series)
+            .filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok());
+        assert_eq!(counts.sum::<u64>(), 2, "{histogram}");
+    }
+    let version = format!(
+        "kelson_build_info{{version=\"{}\",commit=",
+        env!("CARGO_PKG_VERSION")
+    );
+    assert_eq!(text.contains(&version), crate::differences::is_kelson());
+}

@@ -5,10 +5,12 @@
 
 pub mod auth;
 pub mod codec;
+mod operation;
 
 use bytes::Bytes;
 
 use self::auth::{Actor, AuthChange};
+pub use self::operation::Operation;
 use crate::feature_level::FeatureLevel;
 
 /// A replicated change, or a read that must be ordered with changes (a transaction).
@@ -63,7 +65,7 @@ pub enum Command {
         /// E.g. `3.7.0`.
         version: String,
     },
-    /// Raises the cluster's feature level or, during a downgrade, lowers it. Release 6d19d9b cannot decode it.
+    /// Raises the cluster's feature level or, during a downgrade, lowers it. Release 0.1.0 cannot decode it.
     SetFeatureLevel {
         /// The new level.
         level: FeatureLevel,
@@ -106,8 +108,9 @@ pub enum LeaseCheckpoint {
     Remaining(i64),
 }
 
-/// Which [`Command`] it is.
+/// A coarse class of [`Command`], which cannot gain variants. [`Operation`] tells all commands apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum CommandKind {
     /// [`Command::Put`].
     Put,
@@ -146,7 +149,7 @@ impl CommandKind {
 }
 
 impl Command {
-    /// Which one it is.
+    /// Returns its coarse class. See also [`Command::operation`].
     pub fn kind(&self) -> CommandKind {
         match self {
             Self::Put(_) => CommandKind::Put,
@@ -195,6 +198,7 @@ impl Command {
 
 /// Which command of which process this is: a second copy is dropped at apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct CommandId {
     /// The member whose client sent it.
     pub origin: u64,
@@ -216,6 +220,7 @@ impl CommandId {
 
 /// A command on its way through the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Proposal {
     /// Identity, for deduplication and for finding the waiter.
     pub id: CommandId,
@@ -227,6 +232,7 @@ pub struct Proposal {
 
 /// Write one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Put {
     /// Not empty.
     pub key: Bytes,
@@ -244,6 +250,7 @@ pub struct Put {
 
 /// Delete every key of a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct DeleteRange {
     /// Start of the range; not empty.
     pub key: Bytes,
@@ -255,6 +262,7 @@ pub struct DeleteRange {
 
 /// A read of a range of keys at one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Range {
     /// Start of the range; not empty.
     pub key: Bytes,
@@ -284,6 +292,7 @@ pub struct Range {
 
 /// etcd's `SortOrder`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum SortOrder {
     /// Ascending by the target. As in etcd, a limit is applied in key order first, before the sort.
     #[default]
@@ -296,6 +305,7 @@ pub enum SortOrder {
 
 /// etcd's `SortTarget`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum SortTarget {
     /// By key.
     #[default]
@@ -312,6 +322,7 @@ pub enum SortTarget {
 
 /// Compare, then one of two branches.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Txn {
     /// All must hold for `success` to run; an empty list holds.
     pub compares: Vec<Compare>,
@@ -323,6 +334,7 @@ pub struct Txn {
 
 /// One operation of a branch.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum TxnOp {
     /// Read.
     Range(Range),
@@ -336,6 +348,7 @@ pub enum TxnOp {
 
 /// One condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Compare {
     /// Start of the range; not empty.
     pub key: Bytes,
@@ -349,6 +362,7 @@ pub struct Compare {
 
 /// `stored RESULT operand`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum CompareResult {
     /// stored == operand
     Equal,
@@ -364,6 +378,7 @@ pub enum CompareResult {
 
 /// The stored field that is compared, and with what.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum CompareOperand {
     /// Number of writes since creation.
     Version(i64),
@@ -381,6 +396,7 @@ pub enum CompareOperand {
 
 /// etcd's `AlarmAction`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum AlarmAction {
     /// List.
     Get,
@@ -392,6 +408,7 @@ pub enum AlarmAction {
 
 /// etcd's `AlarmType`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum AlarmKind {
     /// No alarm; in a list request: all of them.
     None,

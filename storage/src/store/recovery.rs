@@ -30,6 +30,7 @@ pub(super) const FIRST_REVISION: u64 = 1;
 
 /// How the state was loaded at startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Opening {
     /// Whether the index came from the index file.
     pub from_index_file: bool,
@@ -138,6 +139,7 @@ pub(super) fn recover(
         crate::cover!("compaction_began_again");
     }
     let mut revision = meta.revision;
+    // M29: recovery takes the revision from the newest key instead of the state record.
     if mutant!("M29") {
         // What the newest live key says: too low if the last change was a delete.
         revision = rebuilt.newest.max(1);

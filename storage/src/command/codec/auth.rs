@@ -3,6 +3,7 @@
 use bytes::{BufMut, BytesMut};
 
 use super::{DecodeError, Decoded, Input, put_bytes};
+use crate::command::Operation;
 use crate::command::auth::{Access, AuthChange, Permission, Secret};
 
 const ENABLE: u8 = 1;
@@ -19,6 +20,25 @@ const ROLE_GRANT_PERMISSION: u8 = 11;
 const ROLE_REVOKE_PERMISSION: u8 = 12;
 const DISCARD_TOKEN_KEY: u8 = 13;
 const USER_SET_PASSWORD: u8 = 14;
+
+/// Returns the operation of the change whose encoding begins with `number`.
+pub(super) fn operation_of(number: u8) -> Option<Operation> {
+    Some(match number {
+        ENABLE => Operation::AuthEnable,
+        DISABLE => Operation::AuthDisable,
+        SET_TOKEN_KEY | DISCARD_TOKEN_KEY => Operation::AuthTokenKeySet,
+        USER_ADD => Operation::AuthUserAdd,
+        USER_DELETE => Operation::AuthUserDelete,
+        USER_CHANGE_PASSWORD | USER_SET_PASSWORD => Operation::AuthUserChangePassword,
+        USER_GRANT_ROLE => Operation::AuthUserGrantRole,
+        USER_REVOKE_ROLE => Operation::AuthUserRevokeRole,
+        ROLE_ADD => Operation::AuthRoleAdd,
+        ROLE_DELETE => Operation::AuthRoleDelete,
+        ROLE_GRANT_PERMISSION => Operation::AuthRoleGrantPermission,
+        ROLE_REVOKE_PERMISSION => Operation::AuthRoleRevokePermission,
+        _ => return None,
+    })
+}
 
 pub(super) fn put_change(out: &mut BytesMut, change: &AuthChange) {
     let mut put = |number: u8, fields: &[&[u8]]| {

@@ -22,7 +22,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::command::auth::Actor;
 use crate::command::{
     AlarmAction, AlarmKind, Command, CommandId, CommandKind, Compare, CompareOperand, CompareResult,
-    DeleteRange, LeaseCheckpoint, Proposal, Put, Range, SortOrder, SortTarget, Txn, TxnOp,
+    DeleteRange, LeaseCheckpoint, Operation, Proposal, Put, Range, SortOrder, SortTarget, Txn, TxnOp,
 };
 use crate::feature_level::FeatureLevel;
 
@@ -138,7 +138,8 @@ impl Iterator for Kinds<'_> {
     type Item = (CommandId, CommandKind);
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.next_head().map(|head| (head.id, head.kind))
+        self.next_head()
+            .map(|head| (head.id, kind::class_of(head.operation)))
     }
 }
 
@@ -146,7 +147,7 @@ impl Iterator for Kinds<'_> {
 pub(crate) struct Head<'a> {
     pub id: CommandId,
     pub low: u64,
-    pub kind: CommandKind,
+    pub operation: Operation,
     /// The whole proposal, which is a batch by itself.
     pub frame: &'a [u8],
 }
@@ -158,6 +159,11 @@ pub(crate) fn heads(batch: &[u8]) -> impl Iterator<Item = Head<'_>> {
 }
 
 impl<'a> Kinds<'a> {
+    /// Like [`Iterator::next`], with the command's [`Operation`].
+    pub fn next_operation(&mut self) -> Option<(CommandId, Operation)> {
+        self.next_head().map(|head| (head.id, head.operation))
+    }
+
     fn next_head(&mut self) -> Option<Head<'a>> {
         let (length, rest) = self.rest.split_first_chunk()?;
         let (frame, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
@@ -169,7 +175,7 @@ impl<'a> Kinds<'a> {
             let (name_bytes, actor) = actor.split_first_chunk()?;
             command = actor.get(u32::from_le_bytes(*name_bytes) as usize + size_of::<u64>()..)?;
         }
-        let kind = kind::of(*command.first()?)?;
+        let operation = kind::operation_of(command)?;
         let frame = &self.rest[..self.rest.len() - rest.len()];
         self.rest = rest;
         let id = CommandId {
@@ -178,43 +184,66 @@ impl<'a> Kinds<'a> {
             seq: u64::from_le_bytes(*seq),
         };
         let low = u64::from_le_bytes(*low);
-        Some(Head { id, low, kind, frame })
+        Some(Head {
+            id,
+            low,
+            operation,
+            frame,
+        })
     }
 }
 
 mod kind {
-    use crate::command::CommandKind;
+    use crate::command::{CommandKind, Operation};
 
-    pub const PUT: u8 = 1;
-    pub const DELETE_RANGE: u8 = 2;
-    pub const TXN: u8 = 3;
-    pub const COMPACT: u8 = 4;
-    pub const LEASE_GRANT: u8 = 5;
-    pub const LEASE_REVOKE: u8 = 6;
-    pub const ALARM: u8 = 7;
-    pub const PUBLISH_MEMBER: u8 = 8;
-    pub const CLUSTER_VERSION: u8 = 9;
+    pub(crate) const PUT: u8 = 1;
+    pub(crate) const DELETE_RANGE: u8 = 2;
+    pub(crate) const TXN: u8 = 3;
+    pub(crate) const COMPACT: u8 = 4;
+    pub(crate) const LEASE_GRANT: u8 = 5;
+    pub(crate) const LEASE_REVOKE: u8 = 6;
+    pub(crate) const ALARM: u8 = 7;
+    pub(crate) const PUBLISH_MEMBER: u8 = 8;
+    pub(crate) const CLUSTER_VERSION: u8 = 9;
     /// Only as an operation of a transaction.
-    pub const RANGE: u8 = 10;
-    pub const SET_FEATURE_LEVEL: u8 = 11;
-    pub const AUTH: u8 = 12;
-    pub const AS_USER: u8 = 13;
-    pub const QUOTA_EXCEEDED: u8 = 14;
-    pub const CHECKPOINT_LEASES: u8 = 15;
+    pub(crate) const RANGE: u8 = 10;
+    pub(crate) const SET_FEATURE_LEVEL: u8 = 11;
+    pub(crate) const AUTH: u8 = 12;
+    pub(crate) const AS_USER: u8 = 13;
+    pub(crate) const QUOTA_EXCEEDED: u8 = 14;
+    pub(crate) const CHECKPOINT_LEASES: u8 = 15;
 
-    pub fn of(byte: u8) -> Option<CommandKind> {
-        Some(match byte {
-            PUT => CommandKind::Put,
-            DELETE_RANGE => CommandKind::DeleteRange,
-            TXN => CommandKind::Txn,
-            COMPACT => CommandKind::Compact,
-            LEASE_GRANT => CommandKind::LeaseGrant,
-            LEASE_REVOKE => CommandKind::LeaseRevoke,
-            ALARM | QUOTA_EXCEEDED => CommandKind::Alarm,
-            PUBLISH_MEMBER => CommandKind::PublishMember,
-            CLUSTER_VERSION | SET_FEATURE_LEVEL | AUTH | CHECKPOINT_LEASES => CommandKind::ClusterVersion,
+    /// Returns the operation of an encoded command, from its first bytes.
+    pub(crate) fn operation_of(command: &[u8]) -> Option<Operation> {
+        Some(match *command.first()? {
+            PUT => Operation::Put,
+            DELETE_RANGE => Operation::DeleteRange,
+            TXN => Operation::Txn,
+            COMPACT => Operation::Compaction,
+            LEASE_GRANT => Operation::LeaseGrant,
+            LEASE_REVOKE => Operation::LeaseRevoke,
+            ALARM | QUOTA_EXCEEDED => Operation::Alarm,
+            PUBLISH_MEMBER => Operation::ClusterMemberAttrSet,
+            CLUSTER_VERSION => Operation::ClusterVersionSet,
+            SET_FEATURE_LEVEL => Operation::FeatureLevelSet,
+            CHECKPOINT_LEASES => Operation::LeaseCheckpoint,
+            AUTH => super::auth::operation_of(*command.get(1)?)?,
             _ => return None,
         })
+    }
+
+    pub(crate) fn class_of(operation: Operation) -> CommandKind {
+        match operation {
+            Operation::Put => CommandKind::Put,
+            Operation::DeleteRange => CommandKind::DeleteRange,
+            Operation::Txn => CommandKind::Txn,
+            Operation::Compaction => CommandKind::Compact,
+            Operation::LeaseGrant => CommandKind::LeaseGrant,
+            Operation::LeaseRevoke => CommandKind::LeaseRevoke,
+            Operation::Alarm => CommandKind::Alarm,
+            Operation::ClusterMemberAttrSet => CommandKind::PublishMember,
+            _ => CommandKind::ClusterVersion,
+        }
     }
 }
 

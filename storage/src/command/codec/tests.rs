@@ -157,6 +157,10 @@ proptest! {
         let joined = joined.freeze();
         let read: Result<Vec<_>, _> = decode_batch(&joined).collect();
         let all: Vec<_> = first.into_iter().chain(second).collect();
+        let mut heads = kinds(&joined);
+        for proposal in &all {
+            prop_assert_eq!(heads.next_operation(), Some((proposal.id, proposal.command.operation())));
+        }
         let kinds: Vec<_> = kinds(&joined).collect();
         let expected: Vec<_> = all.iter().map(|proposal| (proposal.id, proposal.command.kind())).collect();
         prop_assert_eq!(kinds, expected);
@@ -297,6 +301,10 @@ fn auth_commands_read_back_and_report_the_kind_inside_the_wrapper() {
         let (wrapper, inner) = batch[FRAME_OVERHEAD_BYTES..].split_at(14);
         assert_eq!(wrapper, b"\x0d\x01\0\0\0u\x07\0\0\0\0\0\0\0");
         assert!(!is_change || inner.starts_with(&[12, number]));
+        assert_eq!(
+            kinds(&batch).next_operation(),
+            Some((id, proposal.command.operation()))
+        );
         assert_eq!(decode_batch(&batch).collect::<Vec<_>>(), [Ok(proposal)]);
         assert_eq!(kinds(&batch).collect::<Vec<_>>(), [(id, kind)]);
         let nested = Bytes::from([wrapper, wrapper, inner].concat());

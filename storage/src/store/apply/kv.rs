@@ -205,6 +205,7 @@ impl Applying<'_> {
             deleted: keys.len() as u64,
             prev_kvs: responder.previous(self, delete.prev_kv, &delete.key, &delete.range_end)?,
         };
+        // M26: a delete that matches no key takes a revision.
         if mutant!("M26") && keys.is_empty() {
             // A delete that deleted nothing takes a revision.
             self.revision += 1;

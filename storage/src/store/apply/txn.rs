@@ -21,10 +21,11 @@ impl Applying<'_> {
         match decided {
             Ok(decisions) => self.run_txn(txn, &decisions, responder).map(Ok),
             Err(Undecided::Rejected(rejected)) => {
+                // M23: a transaction that was rejected for an unknown lease takes a revision.
                 if mutant!("M23") && rejected == Rejected::LeaseNotFound {
-                    // A transaction that did nothing takes a revision.
                     self.revision += 1;
                 }
+                // M24: a rejected transaction keeps its first write.
                 if mutant!("M24")
                     && let Some(TxnOp::Put(first)) = txn.success.first()
                     && self.check_put(first).is_ok()
@@ -118,7 +119,7 @@ impl Applying<'_> {
                     }
                 }
                 TxnOp::Txn(nested) if mutant!("M25") => {
-                    // Its compares see what its siblings have just written.
+                    // M25: a nested transaction's compares see what its siblings have written.
                     let now = self.before().decide(nested).unwrap_or_default();
                     TxnOpApplied::Txn(self.run_branch(nested, &mut now.iter(), responder)?)
                 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::state::State;
 use crate::command::codec::{decode_batch, heads};
-use crate::command::{AlarmAction, Command, CommandId, CommandKind, LeaseCheckpoint};
+use crate::command::{AlarmAction, Command, CommandId, LeaseCheckpoint, Operation};
 use crate::feature_level::FeatureLevel;
 use crate::limits::LEASE_TTL_SECONDS_MAX;
 use crate::revision::LogPosition;
@@ -90,8 +90,15 @@ impl UnappliedLeases {
             let floor = self.floors.entry(head.id.origin).or_default();
             *floor = (head.id.session, head.low).max(*floor);
             let is_dropped = (head.id.session, head.id.seq) < *floor;
-            use CommandKind::{Alarm, ClusterVersion, LeaseGrant, LeaseRevoke};
-            if is_dropped || !matches!(head.kind, LeaseGrant | LeaseRevoke | Alarm | ClusterVersion) {
+            let is_irrelevant = matches!(
+                head.operation,
+                Operation::Put
+                    | Operation::DeleteRange
+                    | Operation::Txn
+                    | Operation::Compaction
+                    | Operation::ClusterMemberAttrSet
+            );
+            if is_dropped || is_irrelevant {
                 continue;
             }
             // Apply stops the member at a command that cannot be decoded.
@@ -168,7 +175,7 @@ impl UnappliedLeases {
     /// Whether it holds a revocation of `lease`, which apply may accept or reject.
     pub fn has_revocation(&self, lease: i64) -> bool {
         let mut commands = self.by_lease.get(&lease).into_iter().flatten();
-        commands.any(|logged| logged.command.kind() == CommandKind::LeaseRevoke)
+        commands.any(|logged| logged.command.operation() == Operation::LeaseRevoke)
     }
 
     /// Returns the feature level after the log; `None` while it holds a change that apply may accept or reject.
