@@ -55,6 +55,9 @@
 //! Rejections (deterministic) and refusals (transient) reach the client as a [`status::ClientError`]. A
 //! fault, such as an I/O error or corruption, is local to this member and ends the process.
 
+// Every public item must work forever, so a new one is private to its crate or can gain fields and variants.
+#![warn(unreachable_pub, clippy::exhaustive_structs, clippy::exhaustive_enums)]
+
 mod activity;
 mod auth;
 mod backup;
@@ -87,7 +90,7 @@ pub mod version;
 pub mod watch;
 mod workers;
 
-// Paths of release 6d19d9b.
+// Paths of release 0.1.0.
 #[cfg(debug_assertions)]
 #[doc(hidden)]
 pub use self::server::fail_points;

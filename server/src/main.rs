@@ -5,8 +5,9 @@ use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
+use kelson_server::config::diagnostics::Note;
 use kelson_server::config::flags::{suggest, usage};
-use kelson_server::config::{self, Ending, Loaded, LogSettings};
+use kelson_server::config::{self, Ending, LogSettings, Settings};
 use kelson_server::logging::{self, FATAL};
 use kelson_server::offline;
 use kelson_server::server;
@@ -68,8 +69,8 @@ fn dispatch(arguments: &[String]) -> ExitCode {
     let environment: Vec<(String, String)> = std::env::vars_os()
         .map(|(name, value)| (text(name), text(value)))
         .collect();
-    match config::load(arguments, &environment, config::default_route_address) {
-        Ok(loaded) => run(loaded, arguments),
+    match Settings::load(arguments, &environment, config::default_route_address) {
+        Ok((settings, notes)) => run(settings, &notes, arguments),
         Err(ending) => end(ending),
     }
 }
@@ -123,12 +124,13 @@ fn execute_etcd_tool(program: &str) -> ExitCode {
     ExitCode::from(127)
 }
 
-fn run(Loaded { config, notes }: Loaded, arguments: &[String]) -> ExitCode {
+fn run(settings: Settings, notes: &[Note], arguments: &[String]) -> ExitCode {
+    let config = &settings.config;
     if let Err(cause) = logging::start_with_rotation(&config.log, config.log_rotation.as_ref()) {
         return end(Ending::Invalid(cause));
     }
     logging::die_of_panics();
-    for note in &notes {
+    for note in notes {
         note.log();
     }
     tracing::info!(args = ?config::flags::redacted(arguments), "Running: ");
@@ -144,7 +146,7 @@ fn run(Loaded { config, notes }: Loaded, arguments: &[String]) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let code = runtime.block_on(server::run(config));
+    let code = runtime.block_on(server::run_with(settings));
     // What still runs is reading for clients that are gone.
     runtime.shutdown_background();
     code

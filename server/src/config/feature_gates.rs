@@ -1,9 +1,8 @@
 //! `--feature-gates`: every gate of etcd 3.7, and how Kelson treats a non-default value.
 
-use std::time::Duration;
-
 /// How far etcd has brought a feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Stage {
     /// Off unless asked for.
     Alpha,
@@ -13,6 +12,7 @@ pub enum Stage {
 
 /// One gate.
 #[derive(Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Gate {
     /// As `--feature-gates` spells it.
     pub name: &'static str,
@@ -97,10 +97,9 @@ pub const GATES: &[Gate] = &[
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FeatureGates {
     values: Vec<bool>,
-    /// `--reclaim-space`: a feature of Kelson's own, which has a flag instead of an entry in [`GATES`].
+    /// `--reclaim-space`: a feature of Kelson's own, which has a flag instead of an entry in [`GATES`]. A `Config`
+    /// must carry it for `Config::reclaims_space`. New settings go into `Settings`.
     pub(super) reclaim_space: bool,
-    /// `--lease-checkpoint-interval`, the parameter of the gate `LeaseCheckpoint`.
-    pub(super) checkpoint_interval: Duration,
 }
 
 impl Default for FeatureGates {
@@ -108,7 +107,6 @@ impl Default for FeatureGates {
         Self {
             values: GATES.iter().map(|gate| gate.default).collect(),
             reclaim_space: true,
-            checkpoint_interval: Duration::from_secs(300),
         }
     }
 }
@@ -157,12 +155,6 @@ impl FeatureGates {
     /// Whether the gate of that name is on; unknown gates are off.
     pub fn enabled(&self, name: &str) -> bool {
         position(name).is_some_and(|at| self.values[at])
-    }
-
-    /// Returns the time without a renewal after which a lease gets a checkpoint; `None` if the gate is off.
-    pub(crate) fn lease_checkpoint_interval(&self) -> Option<Duration> {
-        self.enabled("LeaseCheckpoint")
-            .then_some(self.checkpoint_interval)
     }
 
     /// Sets one gate; unknown names do nothing.

@@ -1,11 +1,11 @@
-//! Configuration: turns etcd's flags, environment variables and YAML file into a validated [`Config`].
+//! Configuration: turns etcd's flags, environment variables and YAML file into validated [`Settings`].
 //!
-//! [`load`] is the entry point. [`flags`] parses and merges the three sources, and `validate.rs` checks the
+//! [`Settings::load`] is the entry point. [`flags`] parses and merges the three sources, and `validate.rs` checks the
 //! settings against each other. [`tls`] and [`tls_policy`] hold the TLS settings; [`bootstrap`] and [`ids`]
 //! derive the initial membership. Warnings wait in [`diagnostics`] until logging has started.
 //!
 //! No flag is ignored silently: each is served, accepted without effect and logged, or refused at startup.
-//! `docs/configuration.md` is the reference for operators.
+//! `docs/flags.md` is the reference for operators.
 
 pub mod auth;
 pub mod bootstrap;
@@ -15,6 +15,7 @@ pub mod flags;
 pub mod http;
 pub mod ids;
 mod log;
+mod settings;
 #[cfg(test)]
 mod tests;
 pub mod tls;
@@ -31,21 +32,22 @@ use kelson_storage::disk::os::RealDisk;
 use self::auth::AuthSettings;
 use self::diagnostics::Note;
 use self::feature_gates::FeatureGates;
-use self::flags::merge::Values;
 use self::http::HttpSettings;
 pub use self::log::LogRotation;
+pub use self::settings::Settings;
 use self::tls::Security;
 use self::urls::Url;
 use crate::socket::Address;
 
-// Paths of release 6d19d9b.
+// Paths of release 0.1.0.
 #[doc(hidden)]
 pub use self::flags::{file, go_value, merge as values, parse as grammar, usage};
 #[doc(hidden)]
 pub use self::{bootstrap as founding, diagnostics as note, ids as identity, tls as security};
 
-/// Checked settings of one member.
+/// The validated settings that release 0.2.0 has. It cannot gain fields; [`Settings`] holds it and all others.
 #[derive(Clone, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Config {
     /// `--name`.
     pub name: String,
@@ -128,6 +130,7 @@ impl Config {
 
 /// Settings that should be the same on every member.
 #[derive(Clone, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ClusterSettings {
     /// `--initial-cluster` as given, or this member alone. Read only when there is no data yet: see [`bootstrap`].
     pub initial_cluster: String,
@@ -165,6 +168,7 @@ pub struct MembershipSettings {
 
 /// Where this member listens.
 #[derive(Clone, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Listen {
     /// `--listen-peer-urls`.
     pub peer: Vec<Url>,
@@ -202,6 +206,7 @@ pub struct AutoBackup {
 
 /// What history is kept when nobody compacts by hand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum AutoCompaction {
     /// That of this time. Longer: more history for watchers that come back, more space.
     Periodic(Duration),
@@ -211,6 +216,7 @@ pub enum AutoCompaction {
 
 /// Bounds on what clients may ask.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Limits {
     /// `--max-txn-ops`.
     pub max_txn_ops: usize,
@@ -222,6 +228,7 @@ pub struct Limits {
 
 /// HTTP/2 pings to clients that say nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Keepalive {
     /// `--grpc-keepalive-interval`; none: no pings.
     pub interval: Option<Duration>,
@@ -231,6 +238,7 @@ pub struct Keepalive {
 
 /// Where and how to log.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LogSettings {
     /// `--log-level`.
     pub level: LogLevel,
@@ -252,6 +260,7 @@ impl Default for LogSettings {
 
 /// The least important line that is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum LogLevel {
     /// Everything.
     Debug,
@@ -267,6 +276,7 @@ pub enum LogLevel {
 
 /// The shape of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum LogFormat {
     /// One JSON object.
     Json,
@@ -276,6 +286,7 @@ pub enum LogFormat {
 
 /// Where lines go.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum LogOutput {
     /// Standard error.
     Stderr,
@@ -287,6 +298,7 @@ pub enum LogOutput {
 
 /// A configuration, and what reading it had to say.
 #[derive(Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Loaded {
     /// The settings.
     pub config: Config,
@@ -296,6 +308,7 @@ pub struct Loaded {
 
 /// Why no server is to be started.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Ending {
     /// Print the version, exit 0.
     Version,
@@ -312,21 +325,14 @@ pub enum Ending {
     Invalid(String),
 }
 
-/// Reads a command line (without the program's name), an environment, and the file that they name. `default_host` is asked at most once, for
-/// the address to advertise instead of an unspecified one.
+/// Like [`Settings::load`], for callers that want only a [`Config`]. It refuses the flags that a `Config` cannot hold.
 pub fn load(
     arguments: &[String],
     environment: &[(String, String)],
     default_host: impl FnOnce() -> Option<IpAddr>,
 ) -> Result<Loaded, Ending> {
-    if let Some(command @ ("gateway" | "grpc-proxy")) = arguments.first().map(String::as_str) {
-        return Err(Ending::Invalid(format!(
-            "the command {command} is not served by this server"
-        )));
-    }
-    let mut values = Values::read(arguments, environment)?;
-    let mut notes = values.take_notes();
-    let config = validate::config(&values, &mut notes, default_host).map_err(Ending::Invalid)?;
+    let (settings, notes) = Settings::load(arguments, environment, default_host)?;
+    let config = settings.into_config()?;
     Ok(Loaded { config, notes })
 }
 

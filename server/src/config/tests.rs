@@ -457,7 +457,12 @@ fn localhost_is_not_advertised_from_an_unspecified_address() {
 
 #[test]
 fn lease_checkpoints_are_on_unless_turned_off() {
-    let interval = |line| loaded(line).config.feature_gates.lease_checkpoint_interval();
+    let interval = |line: &str| {
+        let arguments: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
+        let (settings, _) = Settings::load(&arguments, &[], || None).expect(line);
+        settings.lease_checkpoint_interval()
+    };
+    assert!(refused("--lease-checkpoint-interval=2s").contains("Settings::load"));
     assert_eq!(interval(""), Some(Duration::from_secs(300)));
     assert_eq!(
         interval("--lease-checkpoint-interval=2s"),
@@ -465,7 +470,7 @@ fn lease_checkpoints_are_on_unless_turned_off() {
     );
     assert_eq!(interval("--feature-gates=LeaseCheckpoint=false"), None);
     assert_eq!(interval("--experimental-enable-lease-checkpoint=false"), None);
-    assert!(read("--lease-checkpoint-interval=0", &[]).is_err());
+    assert!(refused("--lease-checkpoint-interval=0").contains("at least 1s"));
 }
 
 #[test]

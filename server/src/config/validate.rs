@@ -61,7 +61,6 @@ pub(super) fn config(
     advertise.replace_unspecified(&listen, notes, default_host);
     let mut feature_gates = values.feature_gates();
     feature_gates.reclaim_space = values.bool("reclaim-space");
-    feature_gates.checkpoint_interval = lease_checkpoint_interval(values)?;
     feature_gates.validate()?;
     for (gate, value) in feature_gates.iter() {
         if let Some(reason) = gate.without_effect.filter(|_| value != gate.default) {
@@ -175,12 +174,14 @@ fn worker_threads(values: &Values) -> Result<usize, String> {
     })
 }
 
-fn lease_checkpoint_interval(values: &Values) -> Result<Duration, String> {
+pub(super) fn leases(values: &Values) -> Result<super::settings::LeaseSettings, String> {
     let interval = values.duration("lease-checkpoint-interval").length();
     if interval < Duration::from_secs(1) {
         return Err("--lease-checkpoint-interval must be at least 1s".to_owned());
     }
-    Ok(interval)
+    Ok(super::settings::LeaseSettings {
+        checkpoint_interval: interval,
+    })
 }
 
 fn auto_backup(values: &Values) -> Result<Option<super::AutoBackup>, String> {

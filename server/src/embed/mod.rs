@@ -28,7 +28,7 @@ use tempfile::TempDir;
 
 use self::member::Member;
 use self::port::Port;
-use crate::config::{self, Config, Ending};
+use crate::config::{self, Ending, Settings};
 
 /// The largest cluster. Each member takes three threads and two ports.
 pub const MEMBERS_MAX: usize = 9;
@@ -175,7 +175,13 @@ impl Builder {
             .ok_or_else(|| Error::Invalid("client ports must be from 1 to 65535".into()))
     }
 
-    fn config(&self, index: usize, directory: &Path, client: &Port, peers: &[Port]) -> Result<Config, Error> {
+    fn config(
+        &self,
+        index: usize,
+        directory: &Path,
+        client: &Port,
+        peers: &[Port],
+    ) -> Result<Settings, Error> {
         let name = |index: usize| format!("member-{index}");
         let initial_cluster: Vec<_> = peers
             .iter()
@@ -194,18 +200,17 @@ impl Builder {
             "--worker-threads=0".to_owned(),
         ];
         arguments.extend_from_slice(&self.flags);
-        let loaded = config::load(&arguments, &[], || None).map_err(|ending| match ending {
-            Ending::Syntax(cause) | Ending::Invalid(cause) => Error::Invalid(cause),
-            _ => Error::Invalid("--help and --version do not start a member".into()),
-        })?;
-        for note in &loaded.notes {
+        let (mut settings, notes) =
+            Settings::load(&arguments, &[], || None).map_err(|ending| match ending {
+                Ending::Syntax(cause) | Ending::Invalid(cause) => Error::Invalid(cause),
+                _ => Error::Invalid("--help and --version do not start a member".into()),
+            })?;
+        for note in &notes {
             note.log();
         }
-        Ok(Config {
-            // The flag has only the last component, because the rest need not be UTF-8.
-            data_dir: directory.join(&loaded.config.data_dir),
-            ..loaded.config
-        })
+        // The flag has only the last component, because the rest need not be UTF-8.
+        settings.config.data_dir = directory.join(&settings.config.data_dir);
+        Ok(settings)
     }
 }
 

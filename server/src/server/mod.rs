@@ -1,6 +1,6 @@
 //! The server process: builds, connects, owns and stops every part of a member.
 //!
-//! Startup binds the ports (`listeners.rs`), converts etcd's data directory if it finds one
+//! Startup (`startup.rs`) binds the ports (`listeners.rs`), converts etcd's data directory if it finds one
 //! (`import/adoption/`), claims the data directory, determines the member's ids (`plan.rs`,
 //! `join/`), starts the Raft node, the watch hub and the lease keeper, and publishes the member's name and client
 //! URLs (`publish.rs`). The metrics listeners serve before the node starts. Client connections wait in the listen
@@ -20,6 +20,7 @@ mod listeners;
 mod plan;
 mod publish;
 pub mod signals;
+mod startup;
 pub mod systemd;
 mod without_quorum;
 
@@ -28,7 +29,6 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kelson_raft::environment::Environment;
 use kelson_raft::network::transport::Transport;
 use kelson_raft::node::Node;
 use kelson_raft::runtime::wakeups::batched;
@@ -40,55 +40,57 @@ use tracing::{error, info, warn};
 
 pub(crate) use self::host::Host;
 use self::signals::Signals;
+use self::startup::{Bound, start_node};
 use crate::auth::Authenticator;
 use crate::backup::schedule::Schedule;
-use crate::config::Config;
-use crate::config::tls_policy::Policy;
-use crate::config::urls;
+use crate::config::{Config, Settings, urls};
 use crate::data_dir::DataDir;
 use crate::gateway::Gateway;
 use crate::http::member::Running;
 use crate::http::{Endpoints, Surface};
-use crate::import::{adoption, restore};
 use crate::lease::LeaseKeeper;
 use crate::logging::FATAL;
 use crate::metrics::Facts;
-use crate::net::connection::{Http2Settings, Site, Stop};
+use crate::net::connection::{Site, Stop};
 use crate::net::listener::Listener;
 use crate::net::web::Web;
 use crate::router::Router;
 use crate::services::{Limits, ServiceContext, quota};
 use crate::status_page::StatusPage;
-use crate::tls::Rejections;
+use crate::tls::peers::PeerTransport;
 use crate::version::{KELSON_VERSION, SERVER_VERSION};
 use crate::watch::{WatchHub, WatchOptions};
 use crate::workers::{Pool, Workers};
 
-use self::listeners::Listeners;
-
-/// How long the last tasks may take once clients have been served and before the node is stopped.
+/// Time that service tasks get to finish, after the connections have drained and before the node stops.
 const LAST_TASKS_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a node may take to hand over leadership and write its checkpoint. Its data is safe without.
+/// Time that the node gets to transfer its leadership and write a checkpoint. Its data is safe without either.
 const NODE_STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Why a server ended that was not asked to.
+/// The cause of an unrequested stop.
 #[derive(Debug, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ServerError {
-    /// It never started; the text says why, and what to do.
+    /// Startup failed. The text gives the cause and the remedy.
     #[error("{0}")]
     Start(String),
     /// The member failed: its disk, its data, or its consensus.
     #[error(transparent)]
     Fault(#[from] Fault),
-    /// A task that the server lives from panicked; the log has the panic.
+    /// An essential task panicked. The log has the message.
     #[error("a server task panicked")]
     TaskPanicked,
 }
 
-/// Runs a member until it is told to stop, or fails. Says all there is to say in the log; the code is for the shell.
+/// Like [`run_with`], with the defaults of the settings that a [`Config`] cannot hold.
 pub async fn run(config: Config) -> ExitCode {
+    run_with(config.into()).await
+}
+
+/// Runs a member until a signal stops it or it fails. It logs any failure, and returns the process's exit code.
+pub async fn run_with(settings: Settings) -> ExitCode {
     let exit = match Signals::listen() {
-        Ok(signals) => run_in(Host::Process(signals), config).await,
+        Ok(signals) => run_in(Host::Process(signals), settings).await,
         Err(cause) => failed(&ServerError::Start(format!("cannot listen for signals: {cause}"))),
     };
     exit.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
@@ -98,12 +100,11 @@ pub async fn run(config: Config) -> ExitCode {
 pub(crate) type Exit = Result<(), String>;
 
 /// Runs a member until `host` stops it, it is removed from its cluster, or it fails.
-pub(crate) async fn run_in(mut host: Host, config: Config) -> Exit {
-    let config = Arc::new(config);
-    log_configuration(&config);
+pub(crate) async fn run_in(mut host: Host, settings: Settings) -> Exit {
+    log_configuration(&settings.config);
     let mut is_refused = false;
     loop {
-        match Server::start(config.clone(), &mut host, is_refused).await {
+        match Server::start(&settings, &mut host, is_refused).await {
             Ok(Startup::Serving(server)) => return server.serve(&mut host).await,
             Ok(Startup::Ended(exit)) => return exit,
             Ok(Startup::Refused) => is_refused = true,
@@ -115,7 +116,7 @@ pub(crate) async fn run_in(mut host: Host, config: Config) -> Exit {
 /// How a startup ended.
 enum Startup {
     Serving(Box<Server>),
-    /// The member was told to stop, or was removed.
+    /// The member was stopped or removed.
     Ended(Exit),
     /// The cluster refused the member's id while its directory was empty. The directory is discarded, and the
     /// member starts over.
@@ -144,16 +145,16 @@ fn failed(cause: &ServerError) -> Exit {
 struct Server {
     config: Arc<Config>,
     node: Node,
-    /// Held until the node has stopped: nobody else may open the data.
+    /// The directory's lock, which keeps other processes out until the node has stopped.
     data_dir: DataDir,
     stop: Stop,
-    /// Connections.
+    /// The task of each connection.
     connections: TaskTracker,
-    /// Work of services that outlives its call.
+    /// Background tasks of the services.
     service_tasks: TaskTracker,
     /// Accept loops.
     accepting: JoinSet<()>,
-    /// Tasks that live as long as the server; whoever ends first ends it.
+    /// Essential tasks. The server stops when one of them ends.
     vital: JoinSet<ServerError>,
     faults: mpsc::UnboundedReceiver<Fault>,
     workers: Workers,
@@ -170,114 +171,17 @@ struct Clients {
 
 impl Server {
     /// Starts a member. `is_refused` says that the previous attempt ended with [`Startup::Refused`].
-    async fn start(config: Arc<Config>, host: &mut Host, is_refused: bool) -> Result<Startup, ServerError> {
-        let (policy, _) = Policy::new(&config.security.policy).map_err(ServerError::Start)?;
-        let authenticator =
-            Authenticator::new(&config.auth, config.log_rotation.as_ref()).map_err(ServerError::Start)?;
-        let rejections = Arc::new(Rejections::default());
-        let listeners = Listeners::bind(&config, &policy, &rejections).map_err(ServerError::Start)?;
-        restore::refuse_unfinished(&config.data_dir)
-            .map_err(|fault| ServerError::Start(fault.to_string()))?;
-
-        let workers = Workers::start(config.worker_threads)
-            .map_err(|cause| ServerError::Start(format!("cannot start the worker threads: {cause}")))?;
-        let stop = Stop::default();
-        let connections = TaskTracker::new();
-        let endpoints = Endpoints::new();
-        let site = Site {
-            grpc: None::<Router>,
-            endpoints: Some((Surface::Metrics, endpoints.clone())),
-            http2: Http2Settings {
-                max_concurrent_streams: config.limits.max_concurrent_streams,
-                keepalive: config.keepalive,
-            },
-            stop: stop.clone(),
-            tasks: connections.clone(),
-        };
-        let mut accepting = JoinSet::new();
-        for listener in listeners.metrics {
-            accepting.spawn(site.clone().serve(listener));
-        }
-
-        let transport = listeners::peers(&config, &policy, rejections.clone()).map_err(ServerError::Start)?;
-        match unless_stopped(host, adoption::adopt(&config, &transport)).await {
-            Some(adopted) => adopted.map_err(|fault| ServerError::Start(fault.to_string()))?,
-            None => return Ok(Startup::Ended(Ok(()))),
-        }
-        let mut data_dir = DataDir::claim(&config).map_err(ServerError::Start)?;
-        let planning = plan::plan(&config, &mut data_dir, &transport);
-        let Some(plan) = unless_stopped(host, planning).await else {
+    async fn start(settings: &Settings, host: &mut Host, is_refused: bool) -> Result<Startup, ServerError> {
+        let config = Arc::new(settings.config.clone());
+        let (bound, transport) = Bound::bind(&config).map_err(ServerError::Start)?;
+        let Some((node, data_dir)) = start_node(&config, &transport, host).await? else {
             return Ok(Startup::Ended(Ok(())));
         };
-        let plan = plan.map_err(ServerError::Start)?;
-        let transport = Arc::new(transport);
-        let environment = Environment {
-            disk: Arc::new(config.disk()),
-            transport: transport.clone(),
-            wal_segment_bytes: host.wal_segment_bytes(),
-            ..Environment::real(&plan.node)
-        };
-        let node = match unless_stopped(host, Node::start_with(environment, plan.node, plan.options)).await {
-            Some(Ok(node)) => node,
-            Some(Err(Fault::Removed)) => {
-                log_removal();
-                return Ok(Startup::Ended(Ok(())));
-            }
-            Some(Err(fault)) => return Err(ServerError::Start(fault.to_string())),
-            None => return Ok(Startup::Ended(Ok(()))),
-        };
-        host.node_started(&node);
-        if !data_dir.recorded().is_some_and(|recorded| recorded.started) {
-            data_dir.record(plan.identity, true).map_err(ServerError::Start)?;
-        }
-        let mut vital = JoinSet::new();
-        let (context, faults) = services(&config, &node, authenticator, workers.pool(), &mut vital);
-        context.set_response_memory_bytes(config.response_memory_bytes);
-        let reporter = node.clone();
-        let report = move |expiry| reporter.report_certificate_expiry(expiry);
-        let certificates = endpoints.certificates();
-        let monitor = certificates.monitor(&config.security, listeners.acceptor, transport.clone(), report);
-        context
-            .tasks
-            .spawn(stop.drain.clone().run_until_cancelled_owned(monitor));
-        endpoints.serve(Running {
-            node: node.clone(),
-            watch_hub: context.watch_hub.clone(),
-            facts: Facts {
-                quota_backend_bytes: config.cluster.quota_backend_bytes.unwrap_or(0),
-                feature_gates: config.feature_gates.clone(),
-                rejections,
-                grpc: context.grpc.clone(),
-                requests: context.requests.clone(),
-                leases: context.leases.clone(),
-                extensive: config.extensive_metrics,
-            },
-        });
-        let mut server = Self {
-            service_tasks: context.tasks.clone(),
-            config,
-            node,
-            data_dir,
-            stop,
-            connections,
-            accepting,
-            vital,
-            faults,
-            workers,
-        };
-        let may_start_over = plan::may_start_over(&server.config) && !is_refused;
-        let context = Arc::new(context);
-        let mut clients = Some(Clients {
-            metrics_site: site,
-            front: Router::new(context.clone()),
-            client: listeners.client,
-            client_http: listeners.client_http,
-            endpoints,
-        });
+        let (mut server, context, clients) = Self::assemble(settings, bound, &transport, node, data_dir);
+        let mut clients = Some(clients);
+        let may_start_over = plan::may_start_over(&config) && !is_refused;
         match server.join(host, &*transport, &mut clients).await {
-            Ok(true) => join::Known::of(&server.config)
-                .clear()
-                .map_err(ServerError::Start)?,
+            Ok(true) => join::Known::of(&config).clear().map_err(ServerError::Start)?,
             Ok(false) => return Ok(Startup::Ended(server.end().await)),
             Err(ServerError::Fault(Fault::Removed | Fault::Unusable { .. }))
                 if may_start_over && server.node.is_empty() =>
@@ -286,20 +190,93 @@ impl Server {
             }
             Err(cause) => return Ok(Startup::Ended(server.fail(cause).await)),
         }
-        let watching = quota::watch(context.clone());
-        server
-            .service_tasks
-            .spawn(server.stop.drain.clone().run_until_cancelled_owned(watching));
-        let (metrics, faults) = (context.requests.backups.clone(), context.faults.clone());
-        if let Some(backups) = Schedule::new(&server.config, server.node.clone(), metrics, faults) {
-            let backups = server.stop.drain.clone().run_until_cancelled_owned(backups.run());
-            server.service_tasks.spawn(backups);
-        }
+        server.start_member_tasks(&context);
         info!("ready to serve client requests");
         server.open(&mut clients);
         server.start_cluster_tasks();
         host.ready();
         Ok(Startup::Serving(Box::new(server)))
+    }
+
+    /// Builds the services over a running `node`, and connects the metrics and probes to them.
+    fn assemble(
+        settings: &Settings,
+        bound: Bound,
+        transport: &Arc<PeerTransport>,
+        node: Node,
+        data_dir: DataDir,
+    ) -> (Self, Arc<ServiceContext>, Clients) {
+        let (config, endpoints) = (&settings.config, bound.endpoints);
+        let mut vital = JoinSet::new();
+        let (context, faults) = services(
+            settings,
+            &node,
+            bound.authenticator,
+            bound.workers.pool(),
+            &mut vital,
+        );
+        context.set_response_memory_bytes(config.response_memory_bytes);
+        let reporter = node.clone();
+        let report = move |expiry| reporter.report_certificate_expiry(expiry);
+        let certificates = endpoints.certificates();
+        let monitor = certificates.monitor(
+            &config.security,
+            bound.listeners.acceptor,
+            transport.clone(),
+            report,
+        );
+        endpoints.export_services(context.budget.clone(), context.shared.backups.clone());
+        endpoints.serve(Running {
+            node: node.clone(),
+            watch_hub: context.watch_hub.clone(),
+            facts: Facts {
+                quota_backend_bytes: config.cluster.quota_backend_bytes.unwrap_or(0),
+                feature_gates: config.feature_gates.clone(),
+                rejections: bound.rejections,
+                grpc: context.grpc.clone(),
+                requests: context.requests.clone(),
+                leases: context.leases.clone(),
+                extensive: config.extensive_metrics,
+            },
+        });
+        let server = Self {
+            config: Arc::new(config.clone()),
+            node,
+            data_dir,
+            stop: bound.metrics_site.stop.clone(),
+            connections: bound.metrics_site.tasks.clone(),
+            service_tasks: context.tasks.clone(),
+            accepting: bound.accepting,
+            vital,
+            faults,
+            workers: bound.workers,
+        };
+        server.spawn_until_drained(monitor);
+        let context = Arc::new(context);
+        let clients = Clients {
+            metrics_site: bound.metrics_site,
+            front: Router::new(context.clone()),
+            client: bound.listeners.client,
+            client_http: bound.listeners.client_http,
+            endpoints,
+        };
+        (server, context, clients)
+    }
+
+    /// Runs `task` until it ends or the server drains.
+    fn spawn_until_drained(&self, task: impl Future<Output: Send> + Send + 'static) {
+        let drain = self.stop.drain.clone();
+        self.service_tasks
+            .spawn(async move { drop(drain.run_until_cancelled(task).await) });
+    }
+
+    /// Starts the tasks that look after this member's quota and backups.
+    fn start_member_tasks(&self, context: &Arc<ServiceContext>) {
+        self.spawn_until_drained(quota::watch(context.clone()));
+        let (metrics, faults) = (context.shared.backups.clone(), context.faults.clone());
+        if let Some(backups) = Schedule::new(&self.config, self.node.clone(), metrics, faults) {
+            self.spawn_until_drained(backups.run());
+        }
     }
 
     /// Stops the node and discards its empty data directory.
@@ -325,8 +302,8 @@ impl Server {
         self.end().await
     }
 
-    /// Waits until the cluster knows this member by name; false: told to stop first. Without a quorum it may open
-    /// `clients` meanwhile.
+    /// Waits until this member's name and URLs are published. Returns `false` if a signal comes first. Without a quorum
+    /// it may open `clients` meanwhile.
     async fn join(
         &mut self,
         host: &mut Host,
@@ -380,8 +357,7 @@ impl Server {
         );
         let (status_page, sampling) = StatusPage::start(front.clone(), certificates);
         if self.config.http.status_page {
-            self.service_tasks
-                .spawn(self.stop.drain.clone().run_until_cancelled_owned(sampling));
+            self.spawn_until_drained(sampling);
         }
         let web = Arc::new(Web::new(self.config.http.clone(), gateway, status_page));
         let grpc_site = Site {
@@ -425,15 +401,13 @@ impl Server {
     fn start_cluster_tasks(&self) {
         if let Some(settings) = self.config.cluster.auto_compaction {
             let compacting = auto_compaction::run(self.node.clone(), settings);
-            self.service_tasks
-                .spawn(self.stop.drain.clone().run_until_cancelled_owned(compacting));
+            self.spawn_until_drained(compacting);
         }
         let agreement = publish::agree_on_version(self.node.clone());
-        self.service_tasks
-            .spawn(self.stop.drain.clone().run_until_cancelled_owned(agreement));
+        self.spawn_until_drained(agreement);
     }
 
-    /// Serves until told to stop, or until something fails.
+    /// Serves until a signal or a failure.
     async fn serve(mut self, host: &mut Host) -> Exit {
         tokio::select! {
             signal = host.stop_signal() => info!(signal, "received signal; shutting down"),
@@ -442,7 +416,7 @@ impl Server {
         self.end().await
     }
 
-    /// Ends everything in order. A fault while clients are still being served cuts it short.
+    /// Shuts down gracefully. A fault during the drain aborts that.
     async fn end(mut self) -> Exit {
         let (name, data_dir) = (
             self.config.name.clone(),
@@ -451,13 +425,13 @@ impl Server {
         info!(name, "data-dir" = data_dir, "closing etcd server");
         let node = self.node.clone();
         let mut faults = std::mem::replace(&mut self.faults, mpsc::unbounded_channel().1);
-        let in_order = async {
-            // First: clients that are dropped come back to members that know a leader.
+        let graceful = async {
+            // The transfer comes first, so that clients which reconnect find members that know a leader.
             self.node.hand_over().await;
             self.drain().await;
         };
         tokio::select! {
-            () = in_order => {}
+            () = graceful => {}
             fault = fault_other_than_removal(&node) => return failed(&fault.into()),
             Some(fault) = faults.recv() => return failed(&fault.into()),
         }
@@ -474,10 +448,10 @@ impl Server {
         Ok(())
     }
 
-    /// Lets clients finish, for as long as a request may take; then drops them.
+    /// Lets calls in flight finish, for up to the request timeout, and then closes their connections.
     async fn drain(&mut self) {
         self.stop.drain.cancel();
-        // The accept loops end at once, and their listeners with them.
+        // The accept loops end immediately, which closes their listeners.
         while self.accepting.join_next().await.is_some() {}
         self.connections.close();
         if tokio::time::timeout(self.node.request_timeout(), self.connections.wait())
@@ -492,25 +466,26 @@ impl Server {
             self.connections.wait().await;
         }
         self.service_tasks.close();
-        // What is left is courtesy to other clients, such as giving up a place in a queue for a lock.
+        // These tasks are best-effort, such as deleting the key of a lock waiter.
         let _ = tokio::time::timeout(LAST_TASKS_TIMEOUT, self.service_tasks.wait()).await;
     }
 }
 
-/// Builds what clients talk to, and starts the tasks it lives from.
+/// Builds the services' context, and starts the watch hub and the lease keeper in `vital`.
 fn services(
-    config: &Config,
+    settings: &Settings,
     node: &Node,
     authenticator: Authenticator,
     workers: &Pool,
     vital: &mut JoinSet<ServerError>,
 ) -> (ServiceContext, mpsc::UnboundedReceiver<Fault>) {
+    let config = &settings.config;
     let watch_options = WatchOptions::new(
         config.watch_progress_notify_interval,
         config.limits.max_request_bytes,
     );
     let (watch_hub, watching) = WatchHub::start(node.clone(), watch_options);
-    // Both end well only when the node has stopped or nobody is left to serve; neither is a failure.
+    // Both tasks return without an error only at shutdown, which is no failure.
     let worker = workers.place();
     let runtime = worker
         .as_deref()
@@ -524,8 +499,7 @@ fn services(
         }
     };
     vital.spawn_on(batched(watching), &runtime);
-    let (leases, expiring) =
-        LeaseKeeper::start_with(node.clone(), config.feature_gates.lease_checkpoint_interval());
+    let (leases, expiring) = LeaseKeeper::start_with(node.clone(), settings.lease_checkpoint_interval());
     vital.spawn(batched(async move {
         expiring.await;
         std::future::pending().await
@@ -549,7 +523,7 @@ fn services(
     )
 }
 
-/// Resolves with the first thing that must not happen.
+/// Resolves with the first failure of the node, a read or an essential task.
 async fn first_failure(
     node: &Node,
     vital: &mut JoinSet<ServerError>,
@@ -568,17 +542,6 @@ async fn fault_other_than_removal(node: &Node) -> Fault {
         match node.fault().await {
             Fault::Removed => log_removal(),
             fault => return fault,
-        }
-    }
-}
-
-/// Runs `start`, unless a signal comes first.
-async fn unless_stopped<T>(host: &mut Host, start: impl Future<Output = T>) -> Option<T> {
-    tokio::select! {
-        started = start => Some(started),
-        signal = host.stop_signal() => {
-            info!(signal, "received signal; shutting down");
-            None
         }
     }
 }

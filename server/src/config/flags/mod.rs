@@ -2,7 +2,7 @@
 //!
 //! `table.rs` is the only list of flags. [`parse`] splits the command line, [`go_value`] parses values,
 //! [`mod@file`] reads the YAML file, and [`merge`] combines the sources. `--help` ([`usage`]) and the
-//! flag reference in `docs/configuration.md` are generated from the table. [`suggest`] corrects mistyped names.
+//! flag reference in `docs/flags.md` are generated from the table. [`suggest`] corrects mistyped names.
 
 pub mod file;
 pub mod go_value;
@@ -24,6 +24,7 @@ pub use table::TABLE;
 
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Kind {
     /// Go's `flag.Bool`.
     Bool,
@@ -51,6 +52,7 @@ pub enum Kind {
 
 /// What happens when a flag has a value other than its default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Support {
     /// The flag takes effect.
     Served,
@@ -60,12 +62,13 @@ pub enum Support {
     NotServed,
 }
 
-// The name in release 6d19d9b. Not a type alias, so that variants can be imported through it.
+// The name in release 0.1.0. Not a type alias, so that variants can be imported through it.
 #[doc(hidden)]
 pub use self::Support as Standing;
 
 /// One flag.
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Flag {
     /// Without dashes.
     pub name: &'static str,
@@ -114,6 +117,7 @@ impl Flag {
 
 /// The value of a flag.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Value {
     /// Of [`Kind::Bool`].
     Bool(bool),

@@ -1,4 +1,4 @@
-//! Generates the flag and feature gate tables of `docs/configuration.md`, and tests that they are current.
+//! Generates the flag and feature gate tables of `docs/flags.md`, and tests that they are current.
 //!
 //! To regenerate them: `KELSON_UPDATE_DOCS=1 cargo test -p kelson-server --lib flags::reference`.
 
@@ -58,7 +58,7 @@ fn gate_row(gate: &Gate) -> String {
         Some(reason) => ("no effect", sentence(reason)),
         None if gate.name == "LeaseCheckpoint" => (
             "served",
-            "[Lease checkpoints](#lease-checkpoints). Off by default in etcd.".to_owned(),
+            "[Lease checkpoints](configuration.md#lease-checkpoints). Off by default in etcd.".to_owned(),
         ),
         None => ("served", "As in etcd.".to_owned()),
     };

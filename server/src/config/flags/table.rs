@@ -1,6 +1,6 @@
 //! The flag table, in the order of `--help`. A flag without a usage text is left out of `--help`.
 //!
-//! After a change, regenerate `docs/configuration.md` as `reference.rs` describes.
+//! After a change, regenerate `docs/flags.md` as `reference.rs` describes.
 
 use super::Kind::{Bool, Discarded, Duration, Gates, Int, OneOf, Text, Uint, Uint32, Urls, UrlsOrNone};
 use super::Support::{NotServed, Served, WithoutEffect};
@@ -631,7 +631,7 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 Text,
                 "",
                 Served,
-                "File, 'stdout' or 'stderr' that receives a JSON line per request; empty: no audit log.",
+                "File, 'stdout' or 'stderr' that receives a JSON line per request; empty: no audit log. Kelson only.",
             ),
         ],
     ),

@@ -1,0 +1,89 @@
+//! [`Settings`]: all settings of a member, in a type that can gain more.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::diagnostics::Note;
+use super::flags::merge::Values;
+use super::{Config, Ending, validate};
+
+/// `--lease-checkpoint-interval` by default. Source: etcd's `defaultLeaseCheckpointInterval`.
+const LEASE_CHECKPOINT_INTERVAL_DEFAULT: Duration = Duration::from_secs(300);
+
+/// The validated settings of one member.
+///
+/// A new field in [`Config`] would break the struct literals of its users, so new settings go here.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The settings that release 0.2.0 has.
+    pub config: Config,
+    pub(crate) leases: LeaseSettings,
+}
+
+/// The settings of leases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LeaseSettings {
+    /// `--lease-checkpoint-interval`: the time without a renewal after which a lease gets a checkpoint.
+    pub(super) checkpoint_interval: Duration,
+}
+
+impl Default for LeaseSettings {
+    fn default() -> Self {
+        Self {
+            checkpoint_interval: LEASE_CHECKPOINT_INTERVAL_DEFAULT,
+        }
+    }
+}
+
+impl Settings {
+    /// Reads a command line without the program's name, an environment, and the file that they name. Returns the
+    /// settings, and notes to log once logging has started.
+    ///
+    /// `default_host` is called at most once, for the address to advertise in place of an unspecified one.
+    ///
+    /// # Errors
+    /// The reason why no server is to be started, which includes `--help` and `--version`.
+    pub fn load(
+        arguments: &[String],
+        environment: &[(String, String)],
+        default_host: impl FnOnce() -> Option<IpAddr>,
+    ) -> Result<(Self, Vec<Note>), Ending> {
+        if let Some(command @ ("gateway" | "grpc-proxy")) = arguments.first().map(String::as_str) {
+            return Err(Ending::Invalid(format!(
+                "the command {command} is not served by this server"
+            )));
+        }
+        let mut values = Values::read(arguments, environment)?;
+        let mut notes = values.take_notes();
+        let config = validate::config(&values, &mut notes, default_host).map_err(Ending::Invalid)?;
+        let leases = validate::leases(&values).map_err(Ending::Invalid)?;
+        Ok((Self { config, leases }, notes))
+    }
+
+    /// Returns the [`Config`], unless that would drop a setting which differs from its default.
+    pub(super) fn into_config(self) -> Result<Config, Ending> {
+        let Self { config, leases } = self;
+        if leases != LeaseSettings::default() {
+            let why = "a Config cannot hold --lease-checkpoint-interval; use Settings::load";
+            return Err(Ending::Invalid(why.to_owned()));
+        }
+        Ok(config)
+    }
+
+    /// Returns the time without a renewal after which a lease gets a checkpoint, or `None` if that gate is off.
+    pub(crate) fn lease_checkpoint_interval(&self) -> Option<Duration> {
+        let is_on = self.config.feature_gates.enabled("LeaseCheckpoint");
+        is_on.then_some(self.leases.checkpoint_interval)
+    }
+}
+
+impl From<Config> for Settings {
+    /// Gives the other settings their defaults.
+    fn from(config: Config) -> Self {
+        Self {
+            config,
+            leases: LeaseSettings::default(),
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! The first two phases of startup: binding the ports, and starting the Raft node on the data directory.
+
+use std::sync::Arc;
+
+use kelson_raft::environment::Environment;
+use kelson_raft::node::Node;
+use kelson_storage::error::Fault;
+use tokio::task::JoinSet;
+use tokio_util::task::TaskTracker;
+use tracing::info;
+
+use super::listeners::{self, Listeners};
+use super::{Host, ServerError, log_removal, plan};
+use crate::auth::Authenticator;
+use crate::config::Config;
+use crate::config::tls_policy::Policy;
+use crate::data_dir::DataDir;
+use crate::http::{Endpoints, Surface};
+use crate::import::{adoption, restore};
+use crate::net::connection::{Http2Settings, Site, Stop};
+use crate::router::Router;
+use crate::tls::Rejections;
+use crate::tls::peers::PeerTransport;
+use crate::workers::Workers;
+
+/// A member that has its ports and serves metrics, and has not opened its data yet.
+pub(super) struct Bound {
+    pub(super) authenticator: Authenticator,
+    pub(super) rejections: Arc<Rejections>,
+    /// The client listeners. Those for metrics are in `accepting`.
+    pub(super) listeners: Listeners,
+    pub(super) workers: Workers,
+    pub(super) endpoints: Endpoints,
+    pub(super) metrics_site: Site<Router>,
+    pub(super) accepting: JoinSet<()>,
+}
+
+impl Bound {
+    /// Reads the keys and certificates, and binds the ports. Also returns the transport to the peers.
+    pub(super) fn bind(config: &Config) -> Result<(Self, Arc<PeerTransport>), String> {
+        let (policy, _) = Policy::new(&config.security.policy)?;
+        let authenticator = Authenticator::new(&config.auth, config.log_rotation.as_ref())?;
+        let rejections = Arc::new(Rejections::default());
+        let mut listeners = Listeners::bind(config, &policy, &rejections)?;
+        restore::refuse_unfinished(&config.data_dir).map_err(|fault| fault.to_string())?;
+        let workers = Workers::start(config.worker_threads)
+            .map_err(|cause| format!("cannot start the worker threads: {cause}"))?;
+        let endpoints = Endpoints::new();
+        let metrics_site = Site {
+            grpc: None,
+            endpoints: Some((Surface::Metrics, endpoints.clone())),
+            http2: Http2Settings {
+                max_concurrent_streams: config.limits.max_concurrent_streams,
+                keepalive: config.keepalive,
+            },
+            stop: Stop::default(),
+            tasks: TaskTracker::new(),
+        };
+        let mut accepting = JoinSet::new();
+        for listener in listeners.metrics.drain(..) {
+            accepting.spawn(metrics_site.clone().serve(listener));
+        }
+        let transport = listeners::peers(config, &policy, rejections.clone())?;
+        let bound = Self {
+            authenticator,
+            rejections,
+            listeners,
+            workers,
+            endpoints,
+            metrics_site,
+            accepting,
+        };
+        Ok((bound, Arc::new(transport)))
+    }
+}
+
+/// Adopts etcd's data if there is any, claims the data directory and starts the node. Returns `None` if a signal came
+/// first or the member was removed.
+pub(super) async fn start_node(
+    config: &Arc<Config>,
+    transport: &Arc<PeerTransport>,
+    host: &mut Host,
+) -> Result<Option<(Node, DataDir)>, ServerError> {
+    let Some(adopted) = unless_stopped(host, adoption::adopt(config, &**transport)).await else {
+        return Ok(None);
+    };
+    adopted.map_err(|fault| ServerError::Start(fault.to_string()))?;
+    let mut data_dir = DataDir::claim(config).map_err(ServerError::Start)?;
+    let Some(plan) = unless_stopped(host, plan::plan(config, &mut data_dir, &**transport)).await else {
+        return Ok(None);
+    };
+    let plan = plan.map_err(ServerError::Start)?;
+    let environment = Environment {
+        disk: Arc::new(config.disk()),
+        transport: transport.clone(),
+        wal_segment_bytes: host.wal_segment_bytes(),
+        ..Environment::real(&plan.node)
+    };
+    let node = match unless_stopped(host, Node::start_with(environment, plan.node, plan.options)).await {
+        Some(Ok(node)) => node,
+        Some(Err(Fault::Removed)) => {
+            log_removal();
+            return Ok(None);
+        }
+        Some(Err(fault)) => return Err(ServerError::Start(fault.to_string())),
+        None => return Ok(None),
+    };
+    host.node_started(&node);
+    if !data_dir.recorded().is_some_and(|recorded| recorded.started) {
+        data_dir.record(plan.identity, true).map_err(ServerError::Start)?;
+    }
+    Ok(Some((node, data_dir)))
+}
+
+/// Runs `start`, unless a signal comes first.
+async fn unless_stopped<T>(host: &mut Host, start: impl Future<Output = T>) -> Option<T> {
+    tokio::select! {
+        started = start => Some(started),
+        signal = host.stop_signal() => {
+            info!(signal, "received signal; shutting down");
+            None
+        }
+    }
+}
