@@ -19,6 +19,7 @@ mod roster;
 mod session;
 mod space;
 mod start;
+mod unapplied;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -58,7 +59,7 @@ pub use crate::leader::service::LeaderService;
 pub use crate::network::peer_status::PeerStatus;
 pub use crate::state_machine::LeaseChange;
 
-// The paths of release 6d19d9b.
+// The paths of release 0.1.0.
 #[doc(hidden)]
 pub use crate::config::{BootstrapMember, NodeConfig};
 #[doc(hidden)]
@@ -66,6 +67,7 @@ pub use crate::error::{LeaderCallError as AskLeaderError, ProposeError, ReadInde
 
 /// This node's view of the cluster at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct NodeStatus {
     /// This member's id.
     pub id: u64,
@@ -268,7 +270,7 @@ impl Node {
         contacts.borrow().contains_key(&peer)
     }
 
-    /// Returns the newest report of `peer`; `None` if it has sent none since this member started. Release 6d19d9b
+    /// Returns the newest report of `peer`; `None` if it has sent none since this member started. Release 0.1.0
     /// sends none.
     pub fn peer_status(&self, peer: u64) -> Option<PeerStatus> {
         self.inner.changes.local.context.directory.statuses.get(peer)
@@ -401,7 +403,7 @@ impl Node {
         level::obstacle(self.reader(), &self.inner.changes.local.context)
     }
 
-    /// Whether a downgrade is enabled and release 6d19d9b can open this member's files.
+    /// Whether a downgrade is enabled and release 0.1.0 can open this member's files.
     pub fn is_ready_to_downgrade(&self) -> bool {
         self.inner.is_ready_to_downgrade.load(Ordering::Relaxed)
     }
@@ -471,7 +473,7 @@ impl Node {
     }
 }
 
-// The names of release 6d19d9b.
+// The names of release 0.1.0.
 impl Node {
     #[doc(hidden)]
     pub fn meters(&self) -> &Metrics {

@@ -65,7 +65,7 @@ async fn clear<H: Host>(shared: &Shared<H>, mut waiting: Vec<Clearing>) -> Optio
         let cleared = ids.iter().map(|id| (*id, LeaseCheckpoint::Clear));
         commit(&shared.host, term, cleared.collect()).await?;
     }
-    shared.desk.lock().expiry.cleared(term, &ids);
+    shared.state.lock().expiry.cleared(term, &ids);
     Some(())
 }
 
@@ -73,7 +73,7 @@ async fn clear<H: Host>(shared: &Shared<H>, mut waiting: Vec<Clearing>) -> Optio
 async fn write<H: Host>(shared: &Shared<H>) -> Option<usize> {
     let host = &shared.host;
     let (term, ids) = {
-        let expiry = &shared.desk.lock().expiry;
+        let expiry = &shared.state.lock().expiry;
         (expiry.term()?, expiry.idle(Instant::now(), BATCH_LEASES_MAX))
     };
     if ids.is_empty() {
@@ -88,7 +88,7 @@ async fn write<H: Host>(shared: &Shared<H>) -> Option<usize> {
         return None;
     }
     let remaining = {
-        let expiry = &mut shared.desk.lock().expiry;
+        let expiry = &mut shared.state.lock().expiry;
         expiry.checkpoint(term, &ids, Instant::now(), |id| host.has_revocation(id))
     };
     let checkpoints = remaining.into_iter();

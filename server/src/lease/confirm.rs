@@ -13,7 +13,7 @@ use super::host::Host;
 /// How long the leader may take to apply what it has committed. Source: etcd `applyTimeout`.
 const APPLY_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// How often to look at the applied position when nobody reports that it has moved.
+/// Interval at which the applied position is polled, because an entry that changes no key sends no notification.
 const APPLY_POLL: Duration = Duration::from_millis(10);
 
 /// The leader's log at a time after a request arrived.
@@ -27,37 +27,37 @@ pub(crate) struct Confirmed {
     pub(crate) last: u64,
 }
 
-type Proof = Result<Confirmed, LeaseError>;
+type Confirmation = Result<Confirmed, LeaseError>;
 
-/// Who waits for a proof. Bounded by the questions under way.
-pub(crate) type Asking = mpsc::UnboundedSender<oneshot::Sender<Proof>>;
+/// The queue of requests that wait for a round. The requests in flight bound it.
+pub(crate) type RoundQueue = mpsc::UnboundedSender<oneshot::Sender<Confirmation>>;
 
-/// Asks for a proof of a round that begins after this call.
-pub(crate) async fn ask(asking: &Asking) -> Proof {
-    let (answer, proof) = oneshot::channel();
-    asking.send(answer).map_err(|_gone| LeaseError::Stopped)?;
-    proof.await.map_err(|_gone| LeaseError::Stopped)?
+/// Returns the result of a round that begins after this call.
+pub(crate) async fn confirm(rounds: &RoundQueue) -> Confirmation {
+    let (answer, confirmation) = oneshot::channel();
+    rounds.send(answer).map_err(|_gone| LeaseError::Stopped)?;
+    confirmation.await.map_err(|_gone| LeaseError::Stopped)?
 }
 
-/// Runs round after round for those who ask, until nobody can ask any more.
+/// Runs rounds for the queued requests, until the queue is closed.
 pub(crate) async fn run_rounds<H: Host>(
     host: &H,
-    mut questions: mpsc::UnboundedReceiver<oneshot::Sender<Proof>>,
+    mut requests: mpsc::UnboundedReceiver<oneshot::Sender<Confirmation>>,
 ) {
-    while let Some(first) = questions.recv().await {
+    while let Some(first) = requests.recv().await {
         let mut sharing = vec![first];
-        while let Ok(next) = questions.try_recv() {
+        while let Ok(next) = requests.try_recv() {
             sharing.push(next);
         }
-        let proof = round(host).await;
-        for question in sharing {
-            // Whoever does not wait any more needs no answer.
-            let _ = question.send(proof);
+        let confirmation = round(host).await;
+        for request in sharing {
+            // The request may have been cancelled.
+            let _ = request.send(confirmation);
         }
     }
 }
 
-async fn round<H: Host>(host: &H) -> Proof {
+async fn round<H: Host>(host: &H) -> Confirmation {
     let (term, committed) = leadership(host).await.ok_or(LeaseError::NotPrimary)?;
     let last = host.refresh(term).await.ok_or(LeaseError::NotPrimary)?;
     Ok(Confirmed {
@@ -69,12 +69,12 @@ async fn round<H: Host>(host: &H) -> Proof {
 
 /// Returns the term and the commit index if a quorum confirms that this member leads.
 async fn leadership<H: Host>(host: &H) -> Option<(u64, u64)> {
+    // M39: a deposed leader serves keepalives without a quorum's confirmation.
     if mutant!("M39") {
-        // Nobody is asked whether this member still leads.
         let status = host.status();
         return status.is_leader().then_some((status.term, status.committed));
     }
-    // Without a quorum there is no answer at all.
+    // Without a quorum the confirmation never completes.
     let confirming = timeout(host.election_timeout() * 2, host.confirm_commit());
     confirming.await.ok().flatten()
 }

@@ -13,27 +13,29 @@ use kelson_storage::limits::LEASE_TTL_SECONDS_MAX;
 use kelson_storage::mutant;
 use tokio::time::Instant;
 
-/// How long to wait before an expiry is proposed again that was refused or whose fate is unknown.
+/// Delay before an expiry that was refused, or has no known outcome, is proposed again.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The deadlines of all leases while this member leads, and the expiries that it has proposed.
 #[derive(Default)]
 pub(crate) struct Expiry {
-    /// The term this member counts for; none: it counts nothing.
+    /// The term in which this member leads, or `None` if it tracks no deadlines.
     term: Option<u64>,
-    /// Looked up, never iterated: the order of the map is seen by nobody.
-    leases: HashMap<i64, Counted>,
-    /// When something is to be done about a lease: propose its expiry for the first time, or again.
+    /// The tracked leases. The map is never iterated, which keeps the simulation deterministic.
+    leases: HashMap<i64, Tracked>,
+    /// The time at which the expiry of each lease is next proposed.
     due: BTreeSet<(Instant, i64)>,
     /// Time without a renewal after which a lease gets a checkpoint; `None` if none are written.
     interval: Option<Duration>,
     /// When each lease that outlasts `interval` gets its next checkpoint.
     idle: BTreeSet<(Instant, i64)>,
-    /// The leases that were renewed before counting began. The store may still show their checkpoints.
+    /// The leases that were renewed before tracking began. The store may still show their checkpoints.
     renewed_early: HashSet<i64>,
+    /// The term of `renewed_early`.
+    early_term: u64,
 }
 
-struct Counted {
+struct Tracked {
     deadline: Instant,
     stage: Stage,
     /// Its time in `idle`.
@@ -45,7 +47,7 @@ struct Counted {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     /// In `due` at its deadline.
-    Counting,
+    Running,
     /// Proposed, waiting for the outcome; not in `due`.
     Proposed,
     /// Past its deadline but never proposed, and in `due` at this time.
@@ -54,12 +56,12 @@ enum Stage {
     Retrying(Instant),
 }
 
-/// What a renewal did.
+/// The result of a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Renewal {
-    /// The lease counts from now.
+    /// The TTL starts again.
     Renewed,
-    /// Too late: the lease's end is due or on its way. Its outcome decides.
+    /// The lease's expiry is due or in flight, and its outcome decides.
     Ending,
 }
 
@@ -72,7 +74,7 @@ impl Expiry {
         }
     }
 
-    /// The term this member counts for.
+    /// Returns the term for which deadlines are tracked.
     pub(crate) fn term(&self) -> Option<u64> {
         self.term
     }
@@ -92,6 +94,7 @@ impl Expiry {
             self.term.is_none_or(|former| former < term),
             "resetting deadlines within a term could renew a lease whose revocation is in flight"
         );
+        self.enter_term(term);
         let mut remaining: HashMap<i64, i64> = checkpoints.into_iter().collect();
         remaining.retain(|id, _| !self.renewed_early.contains(id));
         self.step_down();
@@ -99,25 +102,34 @@ impl Expiry {
         if !leases.is_empty() {
             cover!("leader_counts_leases_afresh");
         }
-        let counted = leases.into_iter().map(|(id, ttl)| {
+        let tracked = leases.into_iter().map(|(id, ttl)| {
             let seconds = remaining.get(&id).copied().unwrap_or(ttl);
             (deadline(now + extension, seconds), id)
         });
-        self.due = counted.collect();
-        let counted = |(deadline, id): &(Instant, i64)| (*id, Counted::until(*deadline, self.interval, now));
-        self.leases = self.due.iter().map(counted).collect();
+        self.due = tracked.collect();
+        let tracked = |(deadline, id): &(Instant, i64)| (*id, Tracked::until(*deadline, self.interval, now));
+        self.leases = self.due.iter().map(tracked).collect();
         let idle =
             |(deadline, id): &(Instant, i64)| Some((next_checkpoint(self.interval, *deadline, now)?, *id));
         self.idle = self.due.iter().filter_map(idle).collect();
     }
 
-    /// This member leads no more.
+    /// Records that this member leads `term`. Renewals of earlier terms then no longer override checkpoints, because
+    /// another leader may have written newer ones.
+    pub(crate) fn enter_term(&mut self, term: u64) {
+        if self.early_term < term {
+            self.early_term = term;
+            self.renewed_early.clear();
+        }
+    }
+
+    /// Discards all deadlines, because this member no longer leads.
     pub(crate) fn step_down(&mut self) {
         *self = Self::new(self.interval);
     }
 
-    /// A lease was granted. If it is counted already, because the leases were read when its grant had been applied
-    /// and not yet reported, it only gets more time.
+    /// Records a grant. If the lease is tracked already, because it was read from the store before its grant was
+    /// reported, its deadline can only move later.
     pub(crate) fn granted(&mut self, id: i64, ttl: i64, now: Instant) {
         if self.term.is_none() {
             return;
@@ -125,22 +137,22 @@ impl Expiry {
         let granted_until = deadline(now, ttl);
         match self.leases.get(&id) {
             None => self.count(id, granted_until, now),
-            Some(counted) if counted.stage == Stage::Counting && counted.deadline < granted_until => {
+            Some(tracked) if tracked.stage == Stage::Running && tracked.deadline < granted_until => {
                 self.count(id, granted_until, now);
             }
             Some(_) => {}
         }
     }
 
-    /// A lease is gone.
+    /// Records a revocation.
     pub(crate) fn revoked(&mut self, id: i64) {
         self.remove(id);
     }
 
-    /// A client wants its lease, which exists, to go on.
+    /// Renews a lease that exists.
     pub(crate) fn renew(&mut self, id: i64, ttl: i64, now: Instant) -> Renewal {
         match self.leases.get(&id) {
-            Some(counted) if counted.stage != Stage::Counting || counted.deadline <= now => {
+            Some(tracked) if tracked.stage != Stage::Running || tracked.deadline <= now => {
                 cover!("lease_renewal_too_late");
                 Renewal::Ending
             }
@@ -156,18 +168,18 @@ impl Expiry {
         }
     }
 
-    /// Time a counted lease has left.
+    /// Returns the remaining time of a tracked lease.
     pub(crate) fn remaining(&self, id: i64, now: Instant) -> Option<Duration> {
-        let counted = self.leases.get(&id)?;
-        Some(counted.deadline.saturating_duration_since(now))
+        let tracked = self.leases.get(&id)?;
+        Some(tracked.deadline.saturating_duration_since(now))
     }
 
-    /// When [`Expiry::due`] will have something.
+    /// Returns when the next expiry is due.
     pub(crate) fn next_due(&self) -> Option<Instant> {
         self.due.first().map(|(at, _id)| *at)
     }
 
-    /// At most `room` leases whose expiry is to be proposed now. Each is followed by one [`Expiry::decided`] or
+    /// Returns at most `room` leases whose expiry is to be proposed now. Each is followed by one [`Expiry::decided`] or
     /// [`Expiry::undecided`].
     ///
     /// A lease for which `is_contested` holds is postponed. Its id may be granted again after the revocation that is in
@@ -179,17 +191,17 @@ impl Expiry {
             && at <= now
         {
             self.due.pop_first();
-            let counted = self.leases.get_mut(&id).expect("what is due is counted");
+            let tracked = self.leases.get_mut(&id).expect("what is due is tracked");
             if is_contested(id) {
                 let again = now + RETRY_DELAY;
-                counted.stage = match counted.stage {
+                tracked.stage = match tracked.stage {
                     Stage::Retrying(_) => Stage::Retrying(again),
                     _ => Stage::Postponed(again),
                 };
                 self.due.insert((again, id));
                 continue;
             }
-            counted.stage = Stage::Proposed;
+            tracked.stage = Stage::Proposed;
             proposed.push(id);
         }
         proposed
@@ -197,28 +209,28 @@ impl Expiry {
 
     /// Whether an expiry of lease `id` has been proposed and may still take effect.
     pub(crate) fn is_expiring(&self, id: i64) -> bool {
-        let stage = self.leases.get(&id).map(|counted| counted.stage);
+        let stage = self.leases.get(&id).map(|tracked| tracked.stage);
         matches!(stage, Some(Stage::Proposed | Stage::Retrying(_)))
     }
 
-    /// The expiry proposed for `term` was applied, or found no lease.
+    /// Records that the expiry proposed in `term` was applied, or found no lease.
     pub(crate) fn decided(&mut self, id: i64, term: u64) {
-        // A lease that counts again was granted after the expiry.
+        // A lease that is not marked as proposed was granted after the expiry.
         if self.is_proposed(id, term) {
             self.remove(id);
         }
     }
 
-    /// The expiry proposed for `term` was refused, or its fate is unknown.
+    /// Records that the expiry proposed in `term` was refused, or has no known outcome.
     pub(crate) fn undecided(&mut self, id: i64, term: u64, now: Instant) {
         // M40: an expiry whose fate is unknown is never proposed again.
         if self.is_proposed(id, term)
             && !mutant!("M40")
-            && let Some(counted) = self.leases.get_mut(&id)
+            && let Some(tracked) = self.leases.get_mut(&id)
         {
             cover!("lease_expiry_undecided");
             let again = now + RETRY_DELAY;
-            counted.stage = Stage::Retrying(again);
+            tracked.stage = Stage::Retrying(again);
             self.due.insert((again, id));
         }
     }
@@ -240,18 +252,18 @@ impl Expiry {
     ) -> Vec<(i64, i64)> {
         let mut checkpoints = Vec::new();
         for id in ids.iter().copied().filter(|_| self.term == Some(term)) {
-            let Some(counted) = self.leases.get_mut(&id) else {
+            let Some(tracked) = self.leases.get_mut(&id) else {
                 continue;
             };
-            let Some(at) = counted.idle_at.filter(|at| *at <= now) else {
+            let Some(at) = tracked.idle_at.filter(|at| *at <= now) else {
                 continue;
             };
             self.idle.remove(&(at, id));
-            counted.idle_at = next_checkpoint(self.interval, counted.deadline, now);
-            self.idle.extend(counted.idle_at.map(|at| (at, id)));
-            if counted.deadline > now && !is_contested(id) {
-                counted.has_checkpoint = true;
-                let left = counted.deadline - now;
+            tracked.idle_at = next_checkpoint(self.interval, tracked.deadline, now);
+            self.idle.extend(tracked.idle_at.map(|at| (at, id)));
+            if tracked.deadline > now && !is_contested(id) {
+                tracked.has_checkpoint = true;
+                let left = tracked.deadline - now;
                 let seconds = left.as_secs() + u64::from(left.subsec_nanos() > 0);
                 checkpoints.push((id, i64::try_from(seconds).unwrap_or(i64::MAX)));
             }
@@ -261,40 +273,40 @@ impl Expiry {
 
     /// Whether a checkpoint that this leader has written for lease `id` is in the log, or may still enter it.
     pub(crate) fn has_checkpoint(&self, id: i64) -> bool {
-        self.leases.get(&id).is_some_and(|counted| counted.has_checkpoint)
+        self.leases.get(&id).is_some_and(|tracked| tracked.has_checkpoint)
     }
 
     /// Records that an entry which clears the checkpoints of `ids` was committed in `term`.
     pub(crate) fn cleared(&mut self, term: u64, ids: &[i64]) {
         for id in ids.iter().filter(|_| self.term == Some(term)) {
-            if let Some(counted) = self.leases.get_mut(id) {
-                counted.has_checkpoint = false;
+            if let Some(tracked) = self.leases.get_mut(id) {
+                tracked.has_checkpoint = false;
             }
         }
     }
 
     fn is_proposed(&self, id: i64, term: u64) -> bool {
-        let stage = self.leases.get(&id).map(|counted| counted.stage);
+        let stage = self.leases.get(&id).map(|tracked| tracked.stage);
         self.term == Some(term) && stage == Some(Stage::Proposed)
     }
 
     fn count(&mut self, id: i64, deadline: Instant, now: Instant) {
-        let counted = Counted {
+        let tracked = Tracked {
             has_checkpoint: self.remove(id).is_some_and(|former| former.has_checkpoint),
-            ..Counted::until(deadline, self.interval, now)
+            ..Tracked::until(deadline, self.interval, now)
         };
         self.due.insert((deadline, id));
-        self.idle.extend(counted.idle_at.map(|at| (at, id)));
-        self.leases.insert(id, counted);
+        self.idle.extend(tracked.idle_at.map(|at| (at, id)));
+        self.leases.insert(id, tracked);
     }
 
-    fn remove(&mut self, id: i64) -> Option<Counted> {
-        let counted = self.leases.remove(&id)?;
-        self.due.remove(&(counted.due(), id));
-        if let Some(at) = counted.idle_at {
+    fn remove(&mut self, id: i64) -> Option<Tracked> {
+        let tracked = self.leases.remove(&id)?;
+        self.due.remove(&(tracked.due(), id));
+        if let Some(at) = tracked.idle_at {
             self.idle.remove(&(at, id));
         }
-        Some(counted)
+        Some(tracked)
     }
 }
 
@@ -303,11 +315,11 @@ fn next_checkpoint(interval: Option<Duration>, deadline: Instant, now: Instant) 
     now.checked_add(interval?).filter(|at| *at < deadline)
 }
 
-impl Counted {
+impl Tracked {
     fn until(deadline: Instant, interval: Option<Duration>, now: Instant) -> Self {
         Self {
             deadline,
-            stage: Stage::Counting,
+            stage: Stage::Running,
             idle_at: next_checkpoint(interval, deadline, now),
             has_checkpoint: false,
         }
@@ -315,7 +327,7 @@ impl Counted {
 
     fn due(&self) -> Instant {
         match self.stage {
-            Stage::Counting | Stage::Proposed => self.deadline,
+            Stage::Running | Stage::Proposed => self.deadline,
             Stage::Postponed(at) | Stage::Retrying(at) => at,
         }
     }

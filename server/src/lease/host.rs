@@ -14,7 +14,7 @@ use kelson_storage::store::{LeaseForecast, UnappliedLeases};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
-/// See the methods of the same names of [`Node`], its reader and [`UnappliedLeases`].
+/// The Raft node as leases use it. Each method is that of the same name in [`Node`], its reader or [`UnappliedLeases`].
 pub(crate) trait Host: Clone + Send + Sync + 'static {
     fn status(&self) -> NodeStatus;
     fn applied(&self) -> Option<LogPosition>;

@@ -19,27 +19,26 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::checkpoints::{self, Clearing};
-use super::confirm::{self, Asking, Confirmed};
+use super::confirm::{self, Confirmed, RoundQueue};
 use super::expiry::{Expiry, Renewal};
 use super::host::{Host, NodeHost};
 use super::task::ExpiryTask;
-use super::wire::{Question, Reply};
+use super::wire::{Reply, Request};
 use super::{CHECKPOINT_INTERVAL_DEFAULT, KeepAliveAnswer, LeaseCounts, LeaseError, TimeToLiveAnswer};
 
 /// Time between attempts while leadership or the fate of a lease is in doubt. Source: etcd's pause between tries of a lease renewal.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// The countdown, shared between the task that expires leases and the calls that renew them. Locked for a few lines
-/// that never await.
-pub(crate) struct Desk {
-    /// The countdown.
+/// The lease state that the expiry task and the keepalives share. Its lock is never held across an await.
+pub(crate) struct LeaseState {
+    /// The deadlines.
     pub(crate) expiry: Expiry,
-    /// Keepalives that came too late, by lease: they wait for its end.
+    /// The requests that wait for a lease to end, by lease.
     waiting: HashMap<i64, Vec<oneshot::Sender<()>>>,
 }
 
-impl Desk {
-    /// Resolves when `id` has ended, or may have because this member leads no more.
+impl LeaseState {
+    /// Resolves when `id` has ended, or when this member stops leading.
     fn end_of(&mut self, id: i64) -> oneshot::Receiver<()> {
         let (ended, end) = oneshot::channel();
         if self.waiting.len() == self.waiting.capacity() {
@@ -53,19 +52,19 @@ impl Desk {
         end
     }
 
-    /// Wakes those who wait for the end of `id`.
+    /// Wakes the requests that wait for lease `id` to end.
     pub(crate) fn wake(&mut self, id: i64) {
-        // Waking is dropping: the receivers resolve either way.
+        // Dropping a sender resolves its receiver.
         self.waiting.remove(&id);
     }
 
-    /// Wakes everybody: this member leads no more.
+    /// Wakes all waiting requests, because this member no longer leads.
     pub(crate) fn wake_all(&mut self) {
         self.waiting.clear();
     }
 }
 
-/// [`LeaseCounts`] as they are counted.
+/// The counters behind [`LeaseCounts`].
 #[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) granted: AtomicU64,
@@ -84,17 +83,17 @@ impl Default for Ttls {
     }
 }
 
-/// What handles, the task and the leader service share.
+/// The state that the handles, the tasks and the leader service share.
 pub(crate) struct Shared<H> {
-    /// The node around.
+    /// The Raft node.
     pub(crate) host: H,
-    /// The countdown.
-    pub(crate) desk: Mutex<Desk>,
-    /// See [`Counters`].
+    /// The deadlines and the waiting requests.
+    pub(crate) state: Mutex<LeaseState>,
+    /// The metrics.
     pub(crate) counters: Counters,
-    /// What apply has reported. Only the expiry task takes from it.
+    /// The lease changes that apply reports. Only the expiry task receives them.
     pub(crate) changes: Mutex<mpsc::UnboundedReceiver<LeaseChange>>,
-    asking: Asking,
+    rounds: RoundQueue,
     clearings: mpsc::UnboundedSender<Clearing>,
 }
 
@@ -105,30 +104,30 @@ pub struct LeaseKeeper {
 }
 
 impl LeaseKeeper {
-    /// A keeper over `node`, registered as what answers other members' lease questions, and the task that counts
-    /// leases out. The task ends when the node stops.
+    /// Creates a keeper over `node`, which also serves the lease requests that other members forward. Returns it with
+    /// the task that expires leases, which ends when the node stops.
     pub fn start(node: Node) -> (Self, impl Future<Output = ()>) {
         Self::start_with(node, Some(CHECKPOINT_INTERVAL_DEFAULT))
     }
 
-    /// As [`LeaseKeeper::start`]. While it leads, this member records the remaining TTL of each lease that is not renewed
+    /// Like [`LeaseKeeper::start`]. While it leads, this member records the remaining TTL of each lease that is not renewed
     /// for `checkpoint_interval`. With `None` it records none, but still honors and clears those of other leaders.
     pub fn start_with(node: Node, checkpoint_interval: Option<Duration>) -> (Self, impl Future<Output = ()>) {
         let (shared, task) = start(NodeHost::new(node), checkpoint_interval);
         (Self { shared }, task)
     }
 
-    /// Renews a lease, on whichever member the leader is. A lease whose expiry is on its way is waited for.
+    /// Renews a lease on the leader. If its expiry is in flight, this waits for the outcome.
     pub async fn keep_alive(&self, id: i64) -> Result<KeepAliveAnswer, LeaseError> {
         self.shared.keep_alive(id).await
     }
 
-    /// Asks the leader how long a lease has left, and for its keys if `keys`.
+    /// Returns a lease's remaining TTL from the leader, and its keys if `keys` is set.
     pub async fn time_to_live(&self, id: i64, keys: bool) -> Result<TimeToLiveAnswer, LeaseError> {
         self.shared.time_to_live(id, keys).await
     }
 
-    /// Ids of all leases this member knows; on the leader those that end first come first.
+    /// Returns the ids of all leases on this member. On the leader they are ordered by deadline.
     pub fn leases_ordered(&self) -> Vec<i64> {
         self.shared.leases_ordered()
     }
@@ -138,7 +137,7 @@ impl LeaseKeeper {
         &self.shared.counters.ttls.0
     }
 
-    /// See [`LeaseCounts`].
+    /// Returns the numbers of leases granted, revoked, renewed and expired since startup.
     pub fn counts(&self) -> LeaseCounts {
         let counters = &self.shared.counters;
         LeaseCounts {
@@ -150,22 +149,22 @@ impl LeaseKeeper {
     }
 }
 
-/// [`LeaseKeeper::start`] on any host.
+/// Starts a keeper on any [`Host`], so that tests can replace the node.
 pub(crate) fn start<H: Host>(
     host: H,
     checkpoint_interval: Option<Duration>,
 ) -> (Arc<Shared<H>>, impl Future<Output = ()>) {
-    let (asking, questions) = mpsc::unbounded_channel();
+    let (rounds, requests) = mpsc::unbounded_channel();
     let (clearings, to_clear) = mpsc::unbounded_channel();
     let shared = Arc::new(Shared {
         changes: Mutex::new(host.lease_changes()),
         host,
-        desk: Mutex::new(Desk {
+        state: Mutex::new(LeaseState {
             expiry: Expiry::new(checkpoint_interval),
             waiting: HashMap::new(),
         }),
         counters: Counters::default(),
-        asking,
+        rounds,
         clearings,
     });
     let service = Service {
@@ -179,7 +178,7 @@ pub(crate) fn start<H: Host>(
         tokio::select! {
             biased;
             () = expiring.run() => {}
-            () = confirm::run_rounds(&running.host, questions) => {}
+            () = confirm::run_rounds(&running.host, requests) => {}
             () = checkpoints::run(&running, to_clear) => {}
         }
     };
@@ -187,21 +186,25 @@ pub(crate) fn start<H: Host>(
 }
 
 impl<H: Host> Shared<H> {
-    /// See [`LeaseKeeper::keep_alive`].
+    /// Renews lease `id` on the leader.
     pub(crate) async fn keep_alive(&self, id: i64) -> Result<KeepAliveAnswer, LeaseError> {
-        let question = Question {
+        let request = Request {
             id,
-            look: false,
+            is_time_to_live: false,
             keys: false,
         };
-        let reply = self.ask(question).await?;
+        let reply = self.send(request).await?;
         Ok(KeepAliveAnswer { ttl: reply.ttl })
     }
 
-    /// See [`LeaseKeeper::time_to_live`].
+    /// Returns the remaining TTL of lease `id` from the leader.
     pub(crate) async fn time_to_live(&self, id: i64, keys: bool) -> Result<TimeToLiveAnswer, LeaseError> {
-        let question = Question { id, look: true, keys };
-        let reply = self.ask(question).await?;
+        let request = Request {
+            id,
+            is_time_to_live: true,
+            keys,
+        };
+        let reply = self.send(request).await?;
         Ok(TimeToLiveAnswer {
             ttl_left: reply.ttl,
             granted_ttl: reply.granted_ttl,
@@ -209,28 +212,28 @@ impl<H: Host> Shared<H> {
         })
     }
 
-    /// See [`LeaseKeeper::leases_ordered`].
+    /// Returns the ids of all leases, by deadline if this member leads.
     pub(crate) fn leases_ordered(&self) -> Vec<i64> {
         let leases = self.host.leases();
         let mut ids: Vec<i64> = leases.into_iter().map(|(id, _ttl)| id).collect();
-        let desk = self.desk.lock();
-        if desk.expiry.term().is_some() {
+        let state = self.state.lock();
+        if state.expiry.term().is_some() {
             let now = Instant::now();
-            ids.sort_by_cached_key(|id| desk.expiry.remaining(*id, now).unwrap_or(Duration::MAX));
+            ids.sort_by_cached_key(|id| state.expiry.remaining(*id, now).unwrap_or(Duration::MAX));
         }
         ids
     }
 
-    /// Asks whoever leads, again and again while leadership is in doubt, until the deadline. Both questions may be
-    /// asked twice: a renewal that counts twice counts once.
-    async fn ask(&self, question: Question) -> Result<Reply, LeaseError> {
+    /// Sends `request` to the leader, and retries until the request timeout while leadership is in doubt. Both kinds of
+    /// request are idempotent.
+    async fn send(&self, request: Request) -> Result<Reply, LeaseError> {
         let deadline = Instant::now() + self.host.request_timeout();
         loop {
             let attempt = async {
                 if self.host.status().is_leader() {
-                    self.answer(&question).await
+                    self.serve(&request).await
                 } else {
-                    self.ask_other(&question).await
+                    self.forward(&request).await
                 }
             };
             match timeout_at(deadline, attempt).await {
@@ -244,9 +247,9 @@ impl<H: Host> Shared<H> {
         }
     }
 
-    async fn ask_other(&self, question: &Question) -> Result<Reply, LeaseError> {
-        let asked = self.host.ask_leader(question.encode_to_vec().into()).await;
-        match asked {
+    async fn forward(&self, request: &Request) -> Result<Reply, LeaseError> {
+        let response = self.host.ask_leader(request.encode_to_vec().into()).await;
+        match response {
             Ok(bytes) => Reply::decode_result(bytes),
             Err(LeaderCallError::NoLeader) => Err(LeaseError::NoLeader),
             Err(LeaderCallError::Refused(_)) => Err(LeaseError::NotPrimary),
@@ -254,31 +257,35 @@ impl<H: Host> Shared<H> {
         }
     }
 
-    /// Answers as the leader. [`LeaseError::NotPrimary`] if this member is not, or not any more.
-    async fn answer(&self, question: &Question) -> Result<Reply, LeaseError> {
-        let mut log = confirm::ask(&self.asking).await?;
-        if question.keys {
+    /// Serves `request` as the leader. Fails with [`LeaseError::NotPrimary`] if this member does not lead.
+    async fn serve(&self, request: &Request) -> Result<Reply, LeaseError> {
+        let mut log = confirm::confirm(&self.rounds).await?;
+        if request.keys {
             confirm::wait_for_apply(&self.host, log.committed).await?;
         }
         // Later commands are concurrent with the request. If they counted, a user could stall it forever with
         // revocations that apply denies.
-        let horizon = if question.look { log.committed } else { log.last };
+        let horizon = if request.is_time_to_live {
+            log.committed
+        } else {
+            log.last
+        };
         loop {
-            let attempt = match question.look {
-                true => self.look(question, log),
-                false => self.renew(question.id, log, horizon),
+            let attempt = match request.is_time_to_live {
+                true => self.remaining_ttl(request, log),
+                false => self.renew(request.id, log, horizon),
             };
             match attempt? {
-                Attempt::Answered(reply) => return Ok(reply),
-                // It is woken by being dropped, hence the result that says nothing.
+                Attempt::Served(reply) => return Ok(reply),
+                // The sender is dropped to wake it, so the result carries no information.
                 Attempt::Undecided(end) => drop(timeout(RETRY_DELAY, end).await),
-                Attempt::Checkpointed => self.clear_checkpoint(question.id, log.term).await,
+                Attempt::Checkpointed => self.clear_checkpoint(request.id, log.term).await,
             }
-            let newer = confirm::ask(&self.asking).await?;
+            let newer = confirm::confirm(&self.rounds).await?;
             if newer.term != log.term {
                 return Err(LeaseError::NotPrimary);
             }
-            if !question.look {
+            if !request.is_time_to_live {
                 log = newer;
             }
         }
@@ -294,61 +301,62 @@ impl<H: Host> Shared<H> {
 
     /// Locks the deadlines, unless they are those of another term than `term`. There are none until this member has
     /// applied an entry of its own term.
-    fn desk_of(&self, term: u64) -> Result<MutexGuard<'_, Desk>, LeaseError> {
-        let desk = self.desk.lock();
-        let is_current = desk.expiry.term().is_none_or(|counted| counted == term);
-        is_current.then_some(desk).ok_or(LeaseError::NotPrimary)
+    fn state_of(&self, term: u64) -> Result<MutexGuard<'_, LeaseState>, LeaseError> {
+        let mut state = self.state.lock();
+        state.expiry.enter_term(term);
+        let is_current = state.expiry.term().is_none_or(|tracked| tracked == term);
+        is_current.then_some(state).ok_or(LeaseError::NotPrimary)
     }
 
     fn renew(&self, id: i64, log: Confirmed, horizon: u64) -> Result<Attempt, LeaseError> {
-        let mut desk = self.desk_of(log.term)?;
+        let mut state = self.state_of(log.term)?;
         let now = Instant::now();
-        // The store and the log decide whether there is such a lease; the countdown may not have heard yet.
+        // The store and the log decide whether the lease exists; the deadlines may lag behind them.
         let ttl = match self.host.forecast(id, log.committed, horizon) {
-            LeaseForecast::Gone => return Ok(Attempt::Answered(Reply::renewed(0))),
-            LeaseForecast::Exists(ttl) if desk.expiry.renew(id, ttl, now) == Renewal::Renewed => ttl,
+            LeaseForecast::Gone => return Ok(Attempt::Served(Reply::renewed(0))),
+            LeaseForecast::Exists(ttl) if state.expiry.renew(id, ttl, now) == Renewal::Renewed => ttl,
             // Its TTL starts when the grant is applied.
-            LeaseForecast::Granted(ttl) if !desk.expiry.is_expiring(id) => ttl,
+            LeaseForecast::Granted(ttl) if !state.expiry.is_expiring(id) => ttl,
             LeaseForecast::Contested(ttl) => {
                 // Should apply reject the revocation, the lease must not have run out while this request waited.
-                desk.expiry.renew(id, ttl, now);
-                return Ok(Attempt::Undecided(desk.end_of(id)));
+                state.expiry.renew(id, ttl, now);
+                return Ok(Attempt::Undecided(state.end_of(id)));
             }
-            _ => return Ok(Attempt::Undecided(desk.end_of(id))),
+            _ => return Ok(Attempt::Undecided(state.end_of(id))),
         };
-        if desk.expiry.has_checkpoint(id) || self.host.checkpoint_after_log(id, log.committed).is_some() {
+        if state.expiry.has_checkpoint(id) || self.host.checkpoint_after_log(id, log.committed).is_some() {
             return Ok(Attempt::Checkpointed);
         }
         self.counters.renewed.fetch_add(1, Ordering::Relaxed);
-        Ok(Attempt::Answered(Reply::renewed(ttl)))
+        Ok(Attempt::Served(Reply::renewed(ttl)))
     }
 
-    fn look(&self, question: &Question, log: Confirmed) -> Result<Attempt, LeaseError> {
-        let id = question.id;
-        let mut desk = self.desk_of(log.term)?;
+    fn remaining_ttl(&self, request: &Request, log: Confirmed) -> Result<Attempt, LeaseError> {
+        let id = request.id;
+        let mut state = self.state_of(log.term)?;
         let (granted_ttl, remaining) = match self.host.forecast(id, log.committed, log.committed) {
-            LeaseForecast::Exists(ttl) => (ttl, desk.expiry.remaining(id, Instant::now())),
+            LeaseForecast::Exists(ttl) => (ttl, state.expiry.remaining(id, Instant::now())),
             LeaseForecast::Granted(ttl) => (ttl, None),
             LeaseForecast::Gone => {
-                return Ok(Attempt::Answered(Reply {
+                return Ok(Attempt::Served(Reply {
                     ttl: -1,
                     ..Reply::default()
                 }));
             }
-            _ => return Ok(Attempt::Undecided(desk.end_of(id))),
+            _ => return Ok(Attempt::Undecided(state.end_of(id))),
         };
-        drop(desk);
-        let keys = match question.keys {
+        drop(state);
+        let keys = match request.keys {
             true => self.host.lease_keys(id).unwrap_or_default(),
             false => Vec::new(),
         };
         let seconds = |left: Duration| i64::try_from(left.as_secs()).unwrap_or(i64::MAX);
-        let uncounted = || {
+        let untracked = || {
             let checkpoint = self.host.checkpoint_after_log(id, log.committed);
             checkpoint.map_or(granted_ttl, |left| left.min(granted_ttl))
         };
-        Ok(Attempt::Answered(Reply {
-            ttl: remaining.map_or_else(uncounted, seconds),
+        Ok(Attempt::Served(Reply {
+            ttl: remaining.map_or_else(untracked, seconds),
             granted_ttl,
             keys,
             ..Reply::default()
@@ -356,16 +364,16 @@ impl<H: Host> Shared<H> {
     }
 }
 
-/// The result of one attempt to answer.
+/// The result of one attempt to serve a request.
 enum Attempt {
-    Answered(Reply),
+    Served(Reply),
     /// The lease may be about to end, or to begin. This resolves if it ends.
     Undecided(oneshot::Receiver<()>),
     /// The lease is renewed here, but a later leader would continue from its checkpoint.
     Checkpointed,
 }
 
-/// Answers other members, as long as the keeper lives. Weak, because the node would otherwise keep itself alive.
+/// Serves forwarded requests while the keeper exists. The reference is weak, or the node would keep itself alive.
 struct Service<H> {
     shared: Weak<Shared<H>>,
 }
@@ -374,11 +382,11 @@ impl<H: Host> LeaderService for Service<H> {
     fn answer(&self, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         let shared = self.shared.upgrade();
         async move {
-            let question = Question::decode(request).map_err(|damaged| damaged.to_string())?;
+            let request = Request::decode(request).map_err(|corrupt| corrupt.to_string())?;
             let shared = shared.ok_or("server stopped")?;
             let limit = shared.host.request_timeout();
-            let answering = timeout(limit, shared.answer(&question)).await;
-            let result = answering.unwrap_or(Err(LeaseError::Timeout));
+            let serving = timeout(limit, shared.serve(&request)).await;
+            let result = serving.unwrap_or(Err(LeaseError::Timeout));
             Ok(Reply::encode_result(result))
         }
         .boxed()

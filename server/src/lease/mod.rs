@@ -41,26 +41,29 @@ pub fn minimum_ttl(election_timeout: Duration) -> i64 {
     i64::try_from(seconds).unwrap_or(i64::MAX)
 }
 
-/// Answer of a keepalive.
+/// The result of a keepalive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct KeepAliveAnswer {
-    /// The granted TTL in seconds, counted from now; 0: there is no such lease (any more).
+    /// The granted TTL in seconds, from now on, or 0 if the lease does not exist.
     pub ttl: i64,
 }
 
-/// Answer of a question for the time to live.
+/// The result of a time-to-live request.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct TimeToLiveAnswer {
-    /// Whole seconds left, not below 0; -1: there is no such lease.
+    /// The remaining whole seconds, or -1 if the lease does not exist.
     pub ttl_left: i64,
-    /// The granted TTL in seconds; 0: there is no such lease.
+    /// The granted TTL in seconds, or 0 if the lease does not exist.
     pub granted_ttl: i64,
-    /// Attached keys, sorted; empty if they were not asked for.
+    /// Attached keys, sorted; empty if they were not requested.
     pub keys: Vec<Bytes>,
 }
 
 /// Why a lease request failed. Each variant names the gRPC code and the etcd text that the client receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum LeaseError {
     /// No leader until the deadline (Unavailable, "no leader").
     #[error("no leader")]
@@ -72,7 +75,7 @@ pub enum LeaseError {
     /// The outcome of an expiry was not known at the deadline (Unavailable, "request timed out").
     #[error("request timed out")]
     Timeout,
-    /// The leader could not prove until the deadline that it is one (Unknown, "not a primary lessor").
+    /// The leader could not confirm its leadership before the deadline (Unknown, "not a primary lessor").
     #[error("not a primary lessor")]
     NotPrimary,
     /// This member is stopping (Unavailable, "server stopped").
@@ -80,15 +83,16 @@ pub enum LeaseError {
     Stopped,
 }
 
-/// What happened to leases on this member since the start.
+/// This member's lease counters since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LeaseCounts {
-    /// Leases granted, by whichever member.
+    /// Leases granted, through any member.
     pub granted: u64,
     /// Leases revoked, by clients or by expiry.
     pub revoked: u64,
-    /// Keepalives that this member, as leader, answered with a TTL.
+    /// Keepalives that this member, as leader, served with a TTL.
     pub renewed: u64,
-    /// Leases that this member, as leader, counted out.
+    /// Leases that this member, as leader, expired.
     pub expired: u64,
 }

@@ -22,8 +22,8 @@ use tracing::{debug, info};
 use super::host::Host;
 use super::keeper::Shared;
 
-/// Expiries that wait for their outcome at once: as many as fit one Raft entry. There is no bound per second; a
-/// million leases that end together are gone after a thousand entries.
+/// Maximum number of expiries in flight, which is as many as fit in one Raft entry. There is no rate limit, so a million
+/// leases that end together take a thousand entries.
 const PROPOSALS_MAX: usize = BATCH_COMMANDS_MAX;
 
 /// Leases that end within this time of each other are expired together.
@@ -33,13 +33,13 @@ const EXPIRY_PERIOD: Duration = Duration::from_millis(100);
 /// least 1 s. It covers detecting a broken link and giving way.
 const PAUSE_TIMEOUTS_MAX: u32 = 6;
 
-/// How often a new leader looks whether it has applied an entry of its own term.
+/// Interval at which a new leader checks whether it has applied an entry of its own term.
 const OWN_TERM_POLL: Duration = Duration::from_millis(20);
 
-/// Lease changes handled before other tasks get the runtime.
+/// Number of lease changes that are handled in one batch.
 const SLICE_CHANGES: usize = 1024;
 
-/// One proposed expiry: the lease, the term it was counted in, and what became of it.
+/// One proposed expiry: the lease, the leader's term, and the outcome.
 type Proposed = (i64, u64, Result<Outcome, ProposeError>);
 
 /// The task that expires leases. It runs on every member, but has deadlines to track only on the leader.
@@ -52,7 +52,7 @@ pub(crate) struct ExpiryTask<H> {
 }
 
 impl<H: Host> ExpiryTask<H> {
-    /// A task that hears of every change from now on.
+    /// Creates a task that receives every later change.
     pub(crate) fn new(shared: Arc<Shared<H>>) -> Self {
         Self {
             leader: shared.host.leader_changes(),
@@ -84,23 +84,23 @@ impl<H: Host> ExpiryTask<H> {
         }
     }
 
-    /// Starts or stops counting as elections demand. Returns whether this member leads but has not applied an entry
+    /// Starts or stops tracking deadlines after an election. Returns whether this member leads but has not applied an entry
     /// of its own term. Until then it renews leases and expires none, and every TTL starts afterwards.
     ///
-    /// Counting goes on while the term does not change, whatever is known about the leader: nobody else can lead in
-    /// this term, and to count afresh could renew a lease whose expiry is on its way.
+    /// Tracking continues for the whole term, even without a quorum. No other member can lead in this term, and
+    /// resetting the deadlines could renew a lease whose expiry is in flight.
     fn follow_elections(&mut self) -> bool {
         self.leader.borrow_and_update();
         let status = self.shared.host.status();
-        let mut desk = self.shared.desk.lock();
-        if desk.expiry.term().is_some_and(|term| term != status.term) {
+        let mut state = self.shared.state.lock();
+        if state.expiry.term().is_some_and(|term| term != status.term) {
             info!(term = status.term, "stopped tracking lease expiry");
-            desk.expiry.step_down();
-            desk.wake_all();
+            state.expiry.step_down();
+            state.wake_all();
             // Should one of them still get into the log, its term makes apply reject it.
             self.proposals.clear();
         }
-        if !status.is_leader() || desk.expiry.term().is_some() {
+        if !status.is_leader() || state.expiry.term().is_some() {
             return false;
         }
         // The changes are checked second: a grant that was reported late would undo the checkpoint of its lease.
@@ -116,7 +116,8 @@ impl<H: Host> ExpiryTask<H> {
         );
         let checkpoints = self.shared.host.lease_checkpoints();
         let extension = self.shared.host.election_timeout();
-        desk.expiry
+        state
+            .expiry
             .become_leader(status.term, Instant::now(), leases, checkpoints, extension);
         false
     }
@@ -132,7 +133,7 @@ impl<H: Host> ExpiryTask<H> {
 
     fn on_change(&mut self, change: LeaseChange) {
         let counters = &self.shared.counters;
-        let mut desk = self.shared.desk.lock();
+        let mut state = self.shared.state.lock();
         match change {
             LeaseChange::Granted { id, ttl } => {
                 counters.granted.fetch_add(1, Ordering::Relaxed);
@@ -140,20 +141,20 @@ impl<H: Host> ExpiryTask<H> {
                     .ttls
                     .0
                     .observe(std::time::Duration::from_secs(ttl.unsigned_abs()));
-                desk.expiry.granted(id, ttl, Instant::now());
+                state.expiry.granted(id, ttl, Instant::now());
             }
             LeaseChange::Revoked { id } => {
                 counters.revoked.fetch_add(1, Ordering::Relaxed);
-                desk.expiry.revoked(id);
-                desk.wake(id);
+                state.expiry.revoked(id);
+                state.wake(id);
             }
             LeaseChange::Reset => {
-                // Only a follower gets a snapshot. Should a leader have got one all the same, it counts every lease
-                // that it now has and does not know; the others die as the log rejects or finds them gone.
+                // Only a follower installs a snapshot. If a leader did, it would track the leases that are new to it, and
+                // drop the others when their expiry finds them gone.
                 for (id, ttl) in self.shared.host.leases() {
-                    desk.expiry.granted(id, ttl, Instant::now());
+                    state.expiry.granted(id, ttl, Instant::now());
                 }
-                desk.wake_all();
+                state.wake_all();
             }
         }
     }
@@ -162,7 +163,7 @@ impl<H: Host> ExpiryTask<H> {
         let now = Instant::now();
         let room = PROPOSALS_MAX - self.proposals.len();
         let (term, due) = {
-            let expiry = &self.shared.desk.lock().expiry;
+            let expiry = &self.shared.state.lock().expiry;
             let due = expiry.next_due().filter(|due| room > 0 && *due <= now);
             (expiry.term(), due)
         };
@@ -183,7 +184,7 @@ impl<H: Host> ExpiryTask<H> {
             return;
         }
         let is_contested = |id| host.has_revocation(id);
-        let ids = self.shared.desk.lock().expiry.due(now, room, is_contested);
+        let ids = self.shared.state.lock().expiry.due(now, room, is_contested);
         if ids.is_empty() {
             return;
         }
@@ -208,24 +209,24 @@ impl<H: Host> ExpiryTask<H> {
     }
 
     fn take_outcome(&mut self, (id, term, result): Proposed) {
-        let mut desk = self.shared.desk.lock();
+        let mut state = self.shared.state.lock();
         match result.map(|outcome| outcome.result) {
             Ok(Ok(_)) => {
                 self.shared.counters.expired.fetch_add(1, Ordering::Relaxed);
-                desk.expiry.decided(id, term);
-                desk.wake(id);
+                state.expiry.decided(id, term);
+                state.wake(id);
             }
             Ok(Err(Rejected::LeaseNotFound)) => {
-                desk.expiry.decided(id, term);
-                desk.wake(id);
+                state.expiry.decided(id, term);
+                state.wake(id);
             }
             Ok(Err(rejected)) => {
                 debug!(id, term, %rejected, "lease expiry rejected");
-                desk.expiry.undecided(id, term, Instant::now());
+                state.expiry.undecided(id, term, Instant::now());
             }
             Err(error) => {
                 debug!(id, term, %error, "lease expiry has no outcome yet");
-                desk.expiry.undecided(id, term, Instant::now());
+                state.expiry.undecided(id, term, Instant::now());
             }
         }
     }
@@ -234,11 +235,11 @@ impl<H: Host> ExpiryTask<H> {
         if in_doubt {
             return Some(Instant::now() + OWN_TERM_POLL);
         }
-        // Without room, an outcome is what to wait for.
+        // At the limit, the next outcome wakes the task.
         if self.proposals.len() >= PROPOSALS_MAX {
             return None;
         }
-        let due = self.shared.desk.lock().expiry.next_due()?;
+        let due = self.shared.state.lock().expiry.next_due()?;
         Some(due.max(self.expired_at + EXPIRY_PERIOD))
     }
 }

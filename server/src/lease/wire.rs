@@ -6,38 +6,38 @@ use prost::Message;
 
 use super::LeaseError;
 
-/// A question to the leader.
+/// A keepalive or time-to-live request to the leader.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Question {
-    /// Which lease.
+pub(crate) struct Request {
+    /// The lease's id.
     #[prost(sint64, tag = "1")]
     pub(crate) id: i64,
-    /// Only look (time to live); otherwise renew (keepalive).
+    /// Whether it is a time-to-live request rather than a keepalive.
     #[prost(bool, tag = "2")]
-    pub(crate) look: bool,
+    pub(crate) is_time_to_live: bool,
     /// Whether the attached keys are wanted.
     #[prost(bool, tag = "3")]
     pub(crate) keys: bool,
 }
 
-/// The leader's answer.
+/// The leader's response.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Reply {
-    /// To a renewal: the granted TTL or 0. To a look: whole seconds left or -1.
+    /// For a keepalive, the granted TTL or 0. For a time-to-live request, the remaining seconds or -1.
     #[prost(sint64, tag = "1")]
     pub(crate) ttl: i64,
-    /// To a look: the granted TTL or 0.
+    /// For a time-to-live request, the granted TTL or 0.
     #[prost(sint64, tag = "2")]
     pub(crate) granted_ttl: i64,
-    /// To a look: attached keys, if wanted.
+    /// For a time-to-live request, the attached keys if they were requested.
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub(crate) keys: Vec<Bytes>,
-    /// Not 0: there is no answer.
+    /// The number of an error in [`REFUSALS`], or 0 on success.
     #[prost(uint32, tag = "4")]
     pub(crate) refusal: u32,
 }
 
-/// Numbers of refusals on the wire.
+/// The wire number of each error.
 const REFUSALS: [(u32, LeaseError); 5] = [
     (1, LeaseError::NotPrimary),
     (2, LeaseError::ApplyTimeout),
@@ -47,7 +47,7 @@ const REFUSALS: [(u32, LeaseError); 5] = [
 ];
 
 impl Reply {
-    /// The lease is alive; it has its whole TTL again.
+    /// Creates the response to a keepalive, in which a `ttl` of 0 means that the lease is gone.
     pub(crate) fn renewed(ttl: i64) -> Self {
         Self {
             ttl,
@@ -55,7 +55,7 @@ impl Reply {
         }
     }
 
-    /// Encodes an answer or a refusal.
+    /// Encodes a response or an error.
     pub(crate) fn encode_result(result: Result<Self, LeaseError>) -> Bytes {
         let reply = result.unwrap_or_else(|error| {
             let found = REFUSALS.iter().find(|(_, refusal)| *refusal == error);
@@ -67,10 +67,10 @@ impl Reply {
         reply.encode_to_vec().into()
     }
 
-    /// Reads what [`Reply::encode_result`] wrote. What cannot be read, and refusals of a later version, say nothing
-    /// about the lease: as if the member asked were not the leader.
+    /// Decodes the output of [`Reply::encode_result`]. Malformed bytes and unknown errors become
+    /// [`LeaseError::NotPrimary`], which the caller retries.
     pub(crate) fn decode_result(bytes: Bytes) -> Result<Self, LeaseError> {
-        let reply = Self::decode(bytes).map_err(|_damaged| LeaseError::NotPrimary)?;
+        let reply = Self::decode(bytes).map_err(|_corrupt| LeaseError::NotPrimary)?;
         if reply.refusal == 0 {
             return Ok(reply);
         }

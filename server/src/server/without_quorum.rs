@@ -37,6 +37,14 @@ pub(super) async fn may_serve(node: &Node, config: &Config) {
     if startup::is_needed(config) {
         std::future::pending().await
     }
+    // The applied state could admit clients that an acknowledged change has locked out.
+    if node.has_unapplied_auth_change().await {
+        tracing::warn!(
+            "no quorum, and the log holds a change to auth that may be committed; serving no clients. \
+             `kelson snapshot export` reads a stopped member's data"
+        );
+        std::future::pending().await
+    }
 }
 
 /// Whether the member has joined with this data before, and nothing has cast doubt on the data since.

@@ -88,12 +88,12 @@ fn check_state(context: &ServiceContext) -> Result<(), ClientError> {
     };
     if context.reader().has_bump_row() {
         return Err(refusal(
-            "the data was restored with a revision bump, which release 6d19d9b cannot read".to_owned(),
+            "the data was restored with a revision bump, which Kelson 0.1.0 cannot read".to_owned(),
         ));
     }
     if !context.reader().auth().is_empty() {
         return Err(refusal(
-            "release 6d19d9b has no auth; disable it, and delete all users and roles".to_owned(),
+            "Kelson 0.1.0 has no auth; disable it, and delete all users and roles".to_owned(),
         ));
     }
     match context.node.joining_voters().first() {

@@ -1,6 +1,7 @@
 //! The Lease service: LeaseGrant, LeaseRevoke, LeaseKeepAlive, LeaseTimeToLive and LeaseLeases.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -11,6 +12,7 @@ use kelson_storage::command::Command;
 use kelson_storage::error::Rejected;
 use kelson_storage::limits::LEASE_TTL_SECONDS_MAX;
 use kelson_storage::store::outcome::Applied;
+use tokio::sync::oneshot;
 
 use super::{ServiceContext, quota};
 use crate::auth::Identity;
@@ -18,8 +20,12 @@ use crate::convert;
 use crate::lease::minimum_ttl;
 use crate::status::ClientError;
 
-/// Keepalives of one stream that are under way at once. Replies keep the order of the requests.
+/// Maximum number of keepalives in flight on one stream.
 const KEEP_ALIVES_IN_FLIGHT: usize = 64;
+
+/// Time for which a successful renewal waits for the response before it. Clients put all their leases on one stream, so
+/// one whose revocation awaits apply must not make them give up the others. The shortest TTL is 2 s.
+const OVERTAKE_AFTER: Duration = Duration::from_millis(500);
 
 /// Creates a lease.
 pub async fn grant(
@@ -74,8 +80,8 @@ pub async fn revoke(
     }
 }
 
-/// Renews leases: one reply per request, in order, until the client closes its side. A lease that is gone is
-/// answered with TTL 0; any other failure ends the stream.
+/// Renews leases until the client closes its side, with one response per request. Responses are in order, unless one is
+/// held up for long. A lease that is gone gets TTL 0; any other failure ends the stream.
 pub fn keep_alive(
     context: Arc<ServiceContext>,
     requests: impl Stream<Item = Result<pb::LeaseKeepAliveRequest, ClientError>> + Send + 'static,
@@ -98,7 +104,21 @@ pub fn keep_alive(
             })
         }
     };
-    requests.map(renew).buffered(KEEP_ALIVES_IN_FLIGHT).boxed()
+    // Closed when the preceding response is ready.
+    let (_, mut previous) = oneshot::channel::<()>();
+    let in_order = requests.map(renew).map(move |renewal| {
+        let (ready, own) = oneshot::channel();
+        let previous = std::mem::replace(&mut previous, own);
+        async move {
+            let (_ready, response) = (ready, renewal.await);
+            match response {
+                Ok(_) => drop(tokio::time::timeout(OVERTAKE_AFTER, previous).await),
+                Err(_) => drop(previous.await),
+            }
+            response
+        }
+    });
+    in_order.buffer_unordered(KEEP_ALIVES_IN_FLIGHT).boxed()
 }
 
 /// Requires WRITE on every key of the lease, as this member knows them.

@@ -4,12 +4,13 @@
 //! The quota counts the bytes in use by rows, both live and historical, from the moment they are applied. Freed
 //! pages are reused before the file grows, so no defragmentation is needed to get below the quota. Once there is
 //! space again, the member clears the alarm that it raised; etcd leaves that to the operator. The leader does so, by its
-//! own quota, for a member that is down or was removed.
+//! own quota, for a member that is down, stalled or removed.
 //!
 //! An alarm that was raised by hand stays. From feature level 3 on, the replicated state records which alarms a quota
-//! raised. Of any other, a member concludes it when it has refused a write or sees the database full.
+//! raised. Of an alarm that may predate that level, a member concludes it when it has refused a write or sees the
+//! database full.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -86,12 +87,48 @@ impl Easing {
     }
 }
 
+/// The NOSPACE alarms that were seen to appear without a recorded cause while causes were recorded.
+#[derive(Debug, Default)]
+struct ManualAlarms {
+    members: BTreeSet<u64>,
+    /// The argument of the last update.
+    unrecorded: Option<BTreeSet<u64>>,
+}
+
+impl ManualAlarms {
+    /// Takes note of the present [`unrecorded_alarms`].
+    fn update(&mut self, unrecorded: Option<BTreeSet<u64>>) {
+        match (&self.unrecorded, &unrecorded) {
+            (Some(before), Some(now)) => {
+                self.members.retain(|member| now.contains(member));
+                self.members.extend(now.difference(before));
+            }
+            _ => self.members.clear(),
+        }
+        self.unrecorded = unrecorded;
+    }
+}
+
+/// Returns the members whose NOSPACE alarm has no recorded cause, or `None` while causes are not recorded.
+fn unrecorded_alarms(context: &ServiceContext) -> Option<BTreeSet<u64>> {
+    // In this order, so that an alarm which a quota raises between the two reads is not among them.
+    let (alarms, recorded) = (context.reader().alarms(), context.reader().quota_alarms());
+    let unrecorded = alarms.into_iter().filter_map(|(member, kind)| {
+        (kind == AlarmKind::NoSpace && !recorded.contains(&member)).then_some(member)
+    });
+    records_causes(context).then(|| unrecorded.collect())
+}
+
 /// Clears the NOSPACE alarms that a quota has raised once there is room, for as long as it is run.
 pub async fn watch(context: Arc<ServiceContext>) {
     let mut easings = BTreeMap::<u64, Easing>::new();
+    let mut manual = ManualAlarms::default();
+    manual.update(unrecorded_alarms(&context));
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        let members = alarms_to_judge(&context);
+        manual.update(unrecorded_alarms(&context));
+        let mut members = alarms_to_judge(&context);
+        members.retain(|member| !manual.members.contains(member));
         easings.retain(|member, _| members.contains(member));
         if !members.contains(&context.node.id()) {
             context.shared.quota_used_up.store(false, Ordering::Relaxed);
@@ -107,7 +144,9 @@ pub async fn watch(context: Arc<ServiceContext>) {
 fn alarms_to_judge(context: &ServiceContext) -> Vec<u64> {
     let node = &context.node;
     let is_leader = node.status().is_leader();
-    let is_absent = |member| context.reader().is_removed(member) || !node.is_connected_to(member);
+    let is_stalled = |member| node.health(member).is_some_and(|health| health.stall.is_some());
+    let is_absent =
+        |member| context.reader().is_removed(member) || !node.is_connected_to(member) || is_stalled(member);
     let alarms = context.reader().alarms().into_iter();
     alarms
         .filter_map(|(member, kind)| (kind == AlarmKind::NoSpace).then_some(member))

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use kelson_proto::etcdserverpb::{self as pb, AlarmType, alarm_request::AlarmAction};
 
-use crate::harness::client::put;
+use crate::fail_points::ask;
+use crate::harness::client::{delete_between, put};
 use crate::members::{Members, wait_for};
 use crate::settings::kelson;
 
@@ -142,4 +143,36 @@ async fn alarms_that_were_raised_by_hand_stay() {
     cluster.kill(1);
     tokio::time::sleep(CLEARED_WITHIN).await;
     assert_eq!(alarms(&cluster, 0).await, raised);
+}
+
+#[tokio::test]
+async fn the_leader_clears_the_alarm_of_a_member_whose_disk_hangs() {
+    let (cluster, _) = full().await;
+    let hangs = ask(
+        cluster.fail_points(RAISER),
+        "PUT",
+        "walBeforeSync",
+        "sleep(600000)",
+    );
+    assert_eq!(hangs.await.0, 204);
+    // An entry, so that the member's WAL has work.
+    alarms(&cluster, 0).await;
+    wait_until_writable(&cluster, 0).await;
+}
+
+#[tokio::test]
+async fn an_alarm_that_replaces_a_quotas_by_hand_stays() {
+    let (cluster, id) = full().await;
+    for action in [AlarmAction::Deactivate, AlarmAction::Activate] {
+        alarm(&cluster, RAISER, action, id).await.unwrap();
+    }
+    let client = cluster.client(RAISER);
+    let deleted = client.delete_request(delete_between("k", "l")).await.unwrap();
+    let request = pb::CompactionRequest {
+        revision: deleted.header.unwrap().revision,
+        physical: true,
+    };
+    client.kv().compact(request).await.unwrap();
+    tokio::time::sleep(CLEARED_WITHIN).await;
+    assert_eq!(alarms(&cluster, 0).await, [id]);
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::auth_client::AuthClient;
-use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::fail_points::ask;
@@ -33,11 +33,16 @@ async fn start() -> Members {
 }
 
 /// Stalls apply on `members`, and returns a time before which none of them resumes.
-pub async fn stall(cluster: &Members, members: &[usize], token: Option<&str>) -> (Instant, JoinHandle<()>) {
+pub async fn stall(cluster: &Members, members: &[usize], token: Option<&str>) -> (Instant, JoinSet<()>) {
     for member in members {
         // Entries that are still on their way must not hit the fail point.
         let request = with_metadata(single("x"), token.map(|token| ("token", token)));
-        cluster.client(*member).kv().range(request).await.unwrap();
+        cluster
+            .client(*member)
+            .kv()
+            .range(request)
+            .await
+            .expect("a quorum");
     }
     let until = Instant::now() + STALL;
     let terms = format!("1*sleep({})->off", STALL.as_millis());
@@ -51,7 +56,8 @@ pub async fn stall(cluster: &Members, members: &[usize], token: Option<&str>) ->
     let writer = (0..MEMBERS).find(|member| !members.contains(member));
     let mut kv = cluster.client(writer.unwrap_or(0)).kv();
     // It may time out, and is applied in any case.
-    let writing = tokio::spawn(async move { drop(kv.delete_range(request).await) });
+    let mut writing = JoinSet::new();
+    writing.spawn(async move { drop(kv.delete_range(request).await) });
     for member in members {
         wait_for(POINT, || async {
             let (_, hits) = ask(cluster.fail_points(*member), "GET", &format!("{POINT}/count"), "").await;
@@ -129,7 +135,30 @@ async fn a_lease_is_renewed_with_auth_while_no_member_applies() {
     let token = auth.authenticate(login).await.unwrap().into_inner().token;
     let grant = with_metadata(pb::LeaseGrantRequest { ttl: TTL, id: 7 }, Some(("token", &token)));
     cluster.client(0).lease().lease_grant(grant).await.unwrap();
+    // Whether another user may revoke lease 8 is open until apply. That must not hold up lease 7 on the same stream.
+    let mut leases = cluster.client(0).lease();
+    let as_root = Some(("token", token.as_str()));
+    let grant = with_metadata(pb::LeaseGrantRequest { ttl: 600, id: 8 }, as_root);
+    leases.lease_grant(grant).await.unwrap();
+    let user = pb::AuthUserAddRequest {
+        name: "app".into(),
+        password: "app".into(),
+        ..Default::default()
+    };
+    auth.user_add(with_metadata(user, as_root)).await.unwrap();
+    let login = pb::AuthenticateRequest {
+        name: "app".into(),
+        password: "app".into(),
+    };
+    let app = auth.authenticate(login).await.unwrap().into_inner().token;
+    renew(&cluster, 0, 7, Some(&token)).await;
     let (until, _writing) = stall(&cluster, &[0, 1, 2], Some(&token)).await;
+    let revoke = with_metadata(pb::LeaseRevokeRequest { id: 8 }, Some(("token", &app)));
+    drop(tokio::time::timeout(Duration::from_millis(500), leases.lease_revoke(revoke)).await);
+    let requests = tokio_stream::iter([8, 7].map(|id| pb::LeaseKeepAliveRequest { id }));
+    let responses = leases.lease_keep_alive(with_metadata(requests, as_root)).await;
+    let first = responses.unwrap().into_inner().message().await.unwrap().unwrap();
+    assert_eq!((first.id, first.ttl), (7, TTL));
     keep(&cluster, &[0, 1, 2], 7, until, Some(&token)).await;
 }
 

@@ -70,13 +70,15 @@ async fn enable_auth(client: &Client) -> String {
         password: "secret".into(),
         ..Default::default()
     };
-    auth.user_add(request).await.unwrap();
+    auth.user_add(request).await.expect("a new user");
     let (user, role) = ("root".into(), "root".into());
     let request = pb::AuthUserGrantRoleRequest { user, role };
-    auth.user_grant_role(request).await.unwrap();
-    auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
-    let token = log_in(client, "secret").await.unwrap();
-    write(client, &token).await.unwrap();
+    auth.user_grant_role(request).await.expect("a user");
+    auth.auth_enable(pb::AuthEnableRequest {})
+        .await
+        .expect("root exists");
+    let token = log_in(client, "secret").await.expect("the password");
+    write(client, &token).await.expect("a quorum");
     token
 }
 
@@ -225,4 +227,29 @@ async fn a_quarantined_member_stays_silent() {
 #[tokio::test]
 async fn an_empty_member_stays_silent() {
     assert_silent_alone(&mut Members::prepared(&kelson(), &[])).await;
+}
+
+#[tokio::test]
+async fn it_serves_nothing_while_a_change_to_auth_may_be_committed() {
+    let mut cluster = start().await;
+    let leader = cluster.leader(0, None).await;
+    let client = cluster.client(leader);
+    // The leader's log gets the change, and no commit index beyond it, as when all members crash just after the commit.
+    let followers = (0..MEMBERS).filter(|member| *member != leader);
+    followers.for_each(|member| cluster.stop(member));
+    let mut auth = AuthClient::new(client.channel());
+    let change = auth.role_add(pb::AuthRoleAddRequest { name: "new".into() });
+    assert!(change.await.is_err());
+    kill_all(&mut cluster);
+    cluster.spawn(leader);
+    let refuses = || async {
+        cluster
+            .log(leader)
+            .contains("holds a change to auth")
+            .then_some(())
+    };
+    wait_for("the refusal", refuses).await;
+    assert_eq!(cluster.status(leader).await, None);
+    cluster.spawn((leader + 1) % MEMBERS);
+    cluster.wait_until_healthy().await;
 }

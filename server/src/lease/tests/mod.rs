@@ -2,9 +2,9 @@
 //! clock.
 
 mod cluster;
-mod countdown;
+mod deadlines;
+mod guarantee;
 mod keeping;
-mod promise;
 
 use std::time::Duration;
 

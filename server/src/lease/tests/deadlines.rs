@@ -186,3 +186,14 @@ proptest! {
         prop_assert_eq!(ended, alive.into_keys().collect::<Vec<_>>());
     }
 }
+
+#[test]
+fn an_early_renewal_overrides_a_checkpoint_only_in_its_own_term() {
+    for (term, expected) in [(1, 61), (3, 26)] {
+        let (mut expiry, now) = (Expiry::default(), Instant::now());
+        expiry.enter_term(1);
+        assert_eq!(expiry.renew(7, 60, now), Renewal::Renewed);
+        expiry.become_leader(term, now, vec![(7, 60)], vec![(7, 25)], EXTENSION);
+        assert_eq!(expiry.remaining(7, now), Some(seconds(expected)));
+    }
+}
