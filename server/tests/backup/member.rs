@@ -1,10 +1,11 @@
 //! [`Member`]: a set of flags and directories on which Kelson or etcd can be started.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
+use kelson_launcher::Process;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
@@ -23,7 +24,7 @@ pub struct Member {
     pub client_url: String,
     pub peer_url: String,
     pub initial_cluster: String,
-    child: Option<Child>,
+    child: Option<Process>,
 }
 
 /// Returns the members of a new cluster, with names that start with `prefix`. None is running.
@@ -124,14 +125,8 @@ impl Member {
             format!("--listen-peer-urls={}", self.peer_url),
         ]);
         command.args(["--heartbeat-interval=50", "--election-timeout=500"]);
-        let log = File::create(self.log_path()).expect("a log file");
-        self.child = Some(
-            command
-                .stdout(Stdio::null())
-                .stderr(log)
-                .spawn()
-                .expect("the program starts"),
-        );
+        fs::write(self.log_path(), "").expect("a log file");
+        self.child = Some(Process::spawn(command, &self.log_path()));
     }
 
     fn log_path(&self) -> PathBuf {
@@ -160,7 +155,7 @@ impl Member {
     /// Waits until the process has ended.
     pub async fn ended(&mut self) -> ExitStatus {
         let child = self.child.as_mut().expect("running");
-        let status = eventually(async || child.try_wait().expect("a child")).await;
+        let status = eventually(async || child.exit_status()).await;
         let status = status.unwrap_or_else(|| panic!("{} does not end:\n{}", self.name, self.log()));
         self.child = None;
         status
@@ -174,9 +169,7 @@ impl Member {
     }
 
     pub fn signal(&self, signal: i32) {
-        let pid = self.child.as_ref().expect("running").id().cast_signed();
-        // SAFETY: a plain system call on a child that has not been waited for.
-        assert_eq!(unsafe { libc::kill(pid, signal) }, 0);
+        self.child.as_ref().expect("running").signal(signal);
     }
 
     pub async fn stop(&mut self) {
@@ -190,9 +183,7 @@ impl Member {
     }
 
     pub fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            child.kill().and_then(|()| child.wait()).expect("a child");
-        }
+        self.child = None;
     }
 
     pub async fn channel(&self) -> Channel {
@@ -223,13 +214,8 @@ impl Drop for Member {
     fn drop(&mut self) {
         self.kill();
         if std::thread::panicking() {
-            let log = self.log();
-            let last: Vec<_> = log.lines().rev().take(8).collect();
-            eprintln!(
-                "the last lines of {}, newest first:\n{}",
-                self.name,
-                last.join("\n")
-            );
+            let last = kelson_launcher::tail(&self.log());
+            eprintln!("the last lines of {}:\n{last}", self.name);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A downgrade leaves files that release 6d19d9b can read. `cargo xtask upgrade` starts that release on them.
+//! A downgrade leaves files that release 0.1.0 can read. `cargo xtask upgrade` starts that release on them.
 
 use std::sync::Arc;
 

@@ -100,7 +100,7 @@ async fn a_wiped_member_that_starts_first_cannot_help_a_lagging_one_to_erase_wri
     return_disk(&mut cluster, wiped).await;
 }
 
-/// Members that are upgraded from release 6d19d9b start without the file, and know their peers by their published names.
+/// Members that are upgraded from release 0.1.0 start without the file, and know their peers by their published names.
 #[tokio::test]
 async fn a_wiped_member_is_refused_by_peers_that_have_no_incarnation_file() {
     let (mut cluster, leader, [other, wiped]) = start().await;

@@ -1,10 +1,10 @@
 //! A cluster of real processes: started, killed, stopped, continued, asked how it is.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
+use kelson_launcher::{Process, command, member_flags, tail};
 use kelson_ports::free_ports;
 use kelson_proto::etcdserverpb as pb;
 use tempfile::TempDir;
@@ -63,7 +63,7 @@ struct Member {
     log: PathBuf,
     /// `host:port` of its fail points.
     fail_points: String,
-    child: Option<Child>,
+    child: Option<Process>,
 }
 
 impl Members {
@@ -175,29 +175,15 @@ impl Members {
     pub fn spawn_armed(&mut self, index: usize, fail_points: &str) {
         let member = &mut self.members[index];
         assert!(member.child.is_none(), "the member runs");
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(&member.log)
-            .expect("scratch space is writable");
         let mut command = member.command();
         command
             .args(&member.flags)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log);
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("ETCD_") {
-                command.env_remove(name);
-            }
-        }
-        command
             // Each cluster has members with and without worker threads.
             .env("ETCD_WORKER_THREADS", ["0", "2", "4"][index % 3])
             .env("KELSON_REACHED", member.marks())
             .env("GOFAIL_HTTP", &member.fail_points)
             .env("GOFAIL_FAILPOINTS", fail_points);
-        member.child = Some(command.spawn().expect("the binary can be started"));
+        member.child = Some(Process::spawn(&mut command, &member.log));
     }
 
     /// Returns the namespaces of a cluster that was started apart.
@@ -213,7 +199,7 @@ impl Members {
 
     /// SIGKILL, also to a member that is stopped.
     pub fn kill(&mut self, index: usize) {
-        self.members[index].end();
+        self.members[index].child = None;
     }
 
     /// SIGTERM: the member ends in order.
@@ -243,15 +229,13 @@ impl Members {
 
     fn signal(&self, index: usize, signal: i32) {
         let child = self.members[index].child.as_ref().expect("the member runs");
-        let pid = libc::pid_t::try_from(child.id()).expect("a process id");
-        // SAFETY: plain system call on a child that has not been waited for.
-        assert_eq!(unsafe { libc::kill(pid, signal) }, 0);
+        child.signal(signal);
     }
 
     /// How the member's process ended, if it has.
     pub fn ended(&mut self, index: usize) -> Option<ExitStatus> {
         let child = self.members[index].child.as_mut()?;
-        let status = child.try_wait().expect("own child can be waited for")?;
+        let status = child.exit_status()?;
         self.members[index].child = None;
         Some(status)
     }
@@ -381,10 +365,7 @@ impl Members {
     }
 
     fn log_tail(&self, index: usize) -> String {
-        const TAIL_LINES: usize = 15;
-        let log = self.log(index);
-        let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
+        tail(&self.log(index))
     }
 }
 
@@ -403,19 +384,13 @@ fn on_loopback(members: usize) -> Vec<Place> {
 impl Member {
     fn new(binary: &Path, directory: &Path, index: usize, place: &Place, extra: &[String]) -> Member {
         let data = directory.join(format!("m{index}"));
-        let flags = [
-            format!("--name=m{index}"),
-            format!("--data-dir={}", data.display()),
-            format!("--listen-client-urls=http://{}", place.client),
-            format!("--advertise-client-urls=http://{}", place.client),
-            format!("--listen-peer-urls=http://{}", place.peer),
-            format!("--initial-advertise-peer-urls=http://{}", place.peer),
-        ];
+        let [client, peer] = [&place.client, &place.peer].map(|address| format!("http://{address}"));
+        let flags = member_flags(&format!("m{index}"), &data, &client, &peer);
         Member {
             binary: binary.to_owned(),
             namespace: place.namespace.clone(),
             endpoint: place.client.clone(),
-            flags: [&flags, extra].concat(),
+            flags: [&flags[..], extra].concat(),
             data,
             log: directory.join(format!("m{index}.log")),
             fail_points: place.fail_points.clone(),
@@ -430,25 +405,12 @@ impl Member {
 
     fn command(&self) -> Command {
         let Some(namespace) = &self.namespace else {
-            return Command::new(&self.binary);
+            return command(&self.binary);
         };
         // `ip netns exec` becomes the member: its process id is the member's.
-        let mut command = Command::new("ip");
+        let mut command = command("ip");
         command.args(["netns", "exec", namespace]).arg(&self.binary);
         command
-    }
-
-    fn end(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _already_ended = child.kill();
-            let _status = child.wait();
-        }
-    }
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        self.end();
     }
 }
 

@@ -5,6 +5,7 @@
 
 use std::process::{Command, Output, Stdio};
 
+use kelson_launcher::skip;
 use tokio::sync::{Mutex, MutexGuard};
 
 use crate::settings::MEMBERS;
@@ -26,12 +27,6 @@ pub async fn exclusive() -> Option<(MutexGuard<'static, ()>, Networks)> {
     let only = ONE_AT_A_TIME.lock().await;
     let networks = Networks::make().map_err(|why| skip(&format!("network namespaces ({why})")));
     Some((only, networks.ok()?))
-}
-
-fn skip(what: &str) {
-    let is_required = std::env::var_os("KELSON_REQUIRE_ALL").is_some();
-    assert!(!is_required, "this test needs {what}");
-    eprintln!("skipped: this test needs {what}");
 }
 
 /// The namespaces of one cluster. They go with it, and with whatever runs in them.
@@ -132,6 +127,10 @@ impl Networks {
 
 impl Drop for Networks {
     fn drop(&mut self) {
+        // The kernel removes a namespace's links in the background, and the next test needs their names.
+        for index in 0..MEMBERS {
+            drop(ip(&format!("link delete kt{}c{index}", self.id)));
+        }
         remove(&format!("{PREFIX}{}", self.id));
     }
 }

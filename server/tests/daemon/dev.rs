@@ -8,11 +8,15 @@ use tokio::process::Child;
 use tokio::time::timeout;
 
 use crate::embedded::{read, write};
-use crate::process::{PATIENCE, command, get, run};
+use crate::process::{PATIENCE, command, get, run, skip};
 
 /// Starts `kelson dev` with `temporary` as its `TMPDIR`. Returns the process, its output so far and its endpoints.
 async fn start(members: usize, temporary: &Path) -> (Child, String, Vec<String>) {
-    let mut command = command(&["dev".to_owned(), format!("--members={members}")]);
+    start_with(&["dev".to_owned(), format!("--members={members}")], temporary).await
+}
+
+async fn start_with(arguments: &[String], temporary: &Path) -> (Child, String, Vec<String>) {
+    let mut command = command(arguments);
     // A variable that is meant for a real member must not affect this cluster.
     command
         .env("TMPDIR", temporary)
@@ -87,4 +91,53 @@ async fn a_port_in_use_is_named() {
         ended.stderr
     );
     assert_eq!(temporary.path().read_dir().unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn the_first_screen_of_the_readme_works() {
+    let readme = include_str!("../../../README.md");
+    let block = |language: &str, number| {
+        let rest = readme
+            .split(&format!("```{language}\n"))
+            .nth(number)
+            .unwrap()
+            .to_owned();
+        rest.split_once("```").unwrap().0.to_owned()
+    };
+    if std::process::Command::new("curl")
+        .arg("--version")
+        .output()
+        .is_err()
+    {
+        return skip("curl");
+    }
+    let run = block("sh", 1);
+    let (cargo, arguments) = run.split_once(" -- ").unwrap();
+    assert!(cargo.ends_with(concat!("-p ", env!("CARGO_PKG_NAME"))), "{cargo}");
+    // Any free ports, in place of the well-known ones.
+    let arguments = arguments.replace("--port 2379", "");
+    let arguments: Vec<_> = arguments.split_whitespace().map(str::to_owned).collect();
+    let temporary = tempfile::tempdir().unwrap();
+    let (child, _, endpoints) = start_with(&arguments, temporary.path()).await;
+    let script = block("sh", 2)
+        .replace("http://127.0.0.1:2379/", &format!("{}/", endpoints[0]))
+        .replace("http://127.0.0.1:2380/", &format!("{}/", endpoints[1]));
+    let mut shell = tokio::process::Command::new("sh");
+    let output = shell
+        .args(["-ec", &script])
+        .env("no_proxy", "*")
+        .output()
+        .await
+        .unwrap();
+    let without_ids = |lines: &str| -> Vec<serde_json::Value> {
+        let response = |line| {
+            let mut response: serde_json::Value = serde_json::from_str(line).unwrap();
+            response["header"] = response["header"]["revision"].take();
+            response
+        };
+        lines.lines().map(response).collect()
+    };
+    let printed = String::from_utf8(output.stdout).unwrap();
+    assert_eq!(without_ids(&printed), without_ids(&block("json", 1)));
+    assert_cleans_up(child, libc::SIGINT, temporary.path()).await;
 }

@@ -1,13 +1,15 @@
 //! One `kelson` process under test: its flags, its log, its ports, its end.
 
 use std::path::{Path, PathBuf};
-use std::process::{ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::time::Duration;
 
+pub use kelson_launcher::skip;
+use kelson_launcher::{Process, member_flags};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::TcpStream;
-use tokio::process::{Child, ChildStderr, Command};
+use tokio::process::{ChildStderr, Command};
 
 /// How long anything a test waits for may take on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -21,13 +23,8 @@ pub struct Ended {
 
 /// A command without the environment's settings.
 pub fn command(arguments: &[String]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_kelson"));
-    command.args(arguments).kill_on_drop(true).stdin(Stdio::null());
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("ETCD_") {
-            command.env_remove(name);
-        }
-    }
+    let mut command = Command::from(kelson_launcher::command(env!("CARGO_BIN_EXE_kelson")));
+    command.args(arguments).kill_on_drop(true);
     command
 }
 
@@ -97,24 +94,19 @@ impl Ports {
     /// Flags of a member called `m` that is its whole cluster.
     pub fn flags(self, data_dir: &Path) -> Vec<String> {
         let url = |port: u16| format!("http://127.0.0.1:{port}");
-        [
-            "--name=m".to_owned(),
-            format!("--data-dir={}", data_dir.display()),
-            format!("--listen-client-urls={}", url(self.client)),
-            format!("--advertise-client-urls={}", url(self.client)),
-            format!("--listen-peer-urls={}", url(self.peer)),
-            format!("--initial-advertise-peer-urls={}", url(self.peer)),
+        let mut flags = member_flags("m", data_dir, &url(self.client), &url(self.peer));
+        flags.extend([
             format!("--listen-metrics-urls={}", url(self.metrics)),
             "--heartbeat-interval=50".to_owned(),
             "--election-timeout=250".to_owned(),
-        ]
-        .into()
+        ]);
+        flags
     }
 }
 
 /// A running process.
 pub struct Daemon {
-    child: Child,
+    child: Process,
     log: Lines<BufReader<ChildStderr>>,
     /// Lines read so far.
     pub seen: Vec<Value>,
@@ -129,12 +121,8 @@ impl Daemon {
 
     /// Starts `command` and captures its log.
     pub fn spawn(mut command: Command) -> Self {
-        let mut child = command
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("to start");
-        let log = BufReader::new(child.stderr.take().expect("piped")).lines();
+        let (child, log) = Process::spawn_piped(command.as_std_mut());
+        let log = BufReader::new(ChildStderr::from_std(log).expect("a pipe")).lines();
         Self {
             child,
             log,
@@ -185,13 +173,11 @@ impl Daemon {
     }
 
     pub fn pid(&self) -> libc::pid_t {
-        libc::pid_t::try_from(self.child.id().expect("running")).expect("a process id")
+        self.child.pid()
     }
 
     pub fn signal(&self, signal: i32) {
-        let pid = self.pid();
-        // SAFETY: plain system call on a child that has not been waited for.
-        assert_eq!(unsafe { libc::kill(pid, signal) }, 0);
+        self.child.signal(signal);
     }
 
     /// Reads the rest of the log and waits for the end.
@@ -201,7 +187,8 @@ impl Daemon {
                 self.seen
                     .push(serde_json::from_str(&line).expect("a line of JSON"));
             }
-            self.child.wait().await.expect("to be waited for")
+            eventually("its exit", async || self.child.has_ended()).await;
+            self.child.exit_status().expect("it has ended")
         };
         tokio::time::timeout(PATIENCE, end).await.expect("to end")
     }
@@ -278,15 +265,6 @@ pub fn set_soft_limit(pid: libc::pid_t, resource: libc::__rlimit_resource_t, sof
             0
         );
     }
-}
-
-/// Reports that a test cannot run without `what`. That is a failure if `KELSON_REQUIRE_ALL` is set.
-pub fn skip(what: &str) {
-    assert!(
-        std::env::var_os("KELSON_REQUIRE_ALL").is_none(),
-        "this test needs {what}"
-    );
-    eprintln!("skipped: this test needs {what}");
 }
 
 /// Replaces `file` in one step, as tools that rotate certificates do.

@@ -23,7 +23,7 @@ async fn assert_served(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
 #[tokio::test]
 async fn an_unspecified_address_serves_ipv4_and_ipv6() {
     if std::net::TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_err() {
-        return eprintln!("skipped: this machine has no IPv6");
+        return kelson_launcher::skip("IPv6");
     }
     let scratch = tempfile::tempdir().unwrap();
     let (ports, split) = (Ports::free(), Ports::free().client);

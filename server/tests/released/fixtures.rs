@@ -1,4 +1,4 @@
-//! The committed fixtures of release 6d19d9b, unpacked into a scratch directory.
+//! The committed fixtures of release 0.1.0, unpacked into a scratch directory.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -6,12 +6,12 @@ use std::process::Command;
 use bytes::{Buf, Bytes};
 use tempfile::TempDir;
 
-const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/6d19d9b/data.tar.gz");
+const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.1.0/data.tar.gz");
 
 /// What the release served just before it was stopped with SIGTERM.
-pub const STOPPED_REPORT: &str = include_str!("6d19d9b/stopped.txt");
+pub const STOPPED_REPORT: &str = include_str!("0.1.0/stopped.txt");
 /// What the release served just before it was killed with SIGKILL.
-pub const KILLED_REPORT: &str = include_str!("6d19d9b/killed.txt");
+pub const KILLED_REPORT: &str = include_str!("0.1.0/killed.txt");
 
 /// A private copy of the fixtures, removed when dropped.
 pub struct Fixtures(TempDir);

@@ -119,7 +119,7 @@ async fn write_fixture() {
     let flags = ["--force-new-cluster", "--auth-token-ttl=3153600000"];
     let member = Member::start_with(BINARY, &data_dir, &flags).await;
     std::fs::write(output.join("token"), log_in(&member, PASSWORDS[0]).await).unwrap();
-    member.kill().await;
+    member.kill();
     request_reset(&data_dir, PASSWORDS[1]);
     std::fs::rename(data_dir.join("member/root-reset"), output.join("root-reset")).unwrap();
 }

@@ -49,7 +49,7 @@ async fn check(data_dir: &Path, expected: &str) -> bool {
     member.compact(revision).await;
     let changed = report(&member).await;
 
-    member.kill().await;
+    member.kill();
     let member = Member::start(BINARY, data_dir).await;
     assert_same(&report(&member).await, &changed);
     member.stop().await;

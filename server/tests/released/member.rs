@@ -1,10 +1,10 @@
 //! A single-member cluster on a given binary and data directory, with a client.
 
 use std::path::Path;
-use std::process::Stdio;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kelson_launcher::{Process, command, member_flags};
 use kelson_proto::etcdserverpb::alarm_request::AlarmAction;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use kelson_proto::etcdserverpb::lease_client::LeaseClient;
@@ -14,7 +14,6 @@ use kelson_proto::mvccpb::KeyValue;
 use prost::Message;
 use serde_json::Value;
 use tempfile::NamedTempFile;
-use tokio::process::{Child, Command};
 use tonic::transport::{Channel, Endpoint};
 
 /// Longest wait for anything on a busy machine.
@@ -22,8 +21,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running member, killed when dropped.
 pub struct Member {
-    child: Child,
-    log: NamedTempFile,
+    child: Process,
+    _log: NamedTempFile,
     /// The connection to its client port.
     pub channel: Channel,
 }
@@ -39,28 +38,21 @@ impl Member {
         let ports = kelson_ports::free_ports(2).expect("a machine has free ports");
         let [client, peer] = [0, 1].map(|at| format!("http://127.0.0.1:{}", ports[at]));
         let log = NamedTempFile::new().expect("scratch space is writable");
-        let child = Command::new(binary)
-            .env_clear()
-            .arg("--name=released")
-            .arg(format!("--data-dir={}", data_dir.display()))
-            .arg(format!("--listen-client-urls={client}"))
-            .arg(format!("--advertise-client-urls={client}"))
-            .arg(format!("--listen-peer-urls={peer}"))
-            .arg(format!("--initial-advertise-peer-urls={peer}"))
-            .args(flags)
-            .stdin(Stdio::null())
-            .stderr(log.reopen().expect("the log exists"))
-            .kill_on_drop(true)
-            .spawn()
-            .expect("the binary starts");
+        let mut command = command(binary);
+        command.args(member_flags("released", data_dir, &client, &peer));
+        let child = Process::spawn(command.args(flags), log.path());
         let channel = Endpoint::from_shared(client)
             .expect("a URL")
             .timeout(TIMEOUT)
             .connect_lazy();
-        let mut member = Self { child, log, channel };
+        let mut member = Self {
+            child,
+            _log: log,
+            channel,
+        };
         let deadline = tokio::time::Instant::now() + TIMEOUT;
         while !member.log().contains("ready to serve client requests") {
-            let runs = member.child.try_wait().expect("our own child").is_none();
+            let runs = !member.child.has_ended();
             assert!(
                 runs && tokio::time::Instant::now() < deadline,
                 "no startup:\n{}",
@@ -72,7 +64,7 @@ impl Member {
     }
 
     fn log(&self) -> String {
-        std::fs::read_to_string(self.log.path()).expect("the log is text")
+        self.child.log()
     }
 
     /// Whether startup loaded the index from the index file, according to the log.
@@ -85,20 +77,18 @@ impl Member {
 
     /// Stops it with SIGTERM and expects a clean exit.
     pub async fn stop(mut self) {
-        let pid = libc::pid_t::try_from(self.child.id().expect("it runs")).expect("a process id");
-        // SAFETY: a plain system call on a child that has not been waited for.
-        assert_eq!(unsafe { libc::kill(pid, libc::SIGTERM) }, 0);
-        let status = tokio::time::timeout(TIMEOUT, self.child.wait()).await;
-        assert!(
-            status.expect("it stops").expect("our own child").success(),
-            "{}",
-            self.log()
-        );
+        self.child.signal(libc::SIGTERM);
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
+        while !self.child.has_ended() && tokio::time::Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        let status = self.child.exit_status();
+        assert!(status.is_some_and(|status| status.success()), "{}", self.log());
     }
 
     /// Ends it with SIGKILL.
-    pub async fn kill(mut self) {
-        self.child.kill().await.expect("our own child");
+    pub fn kill(self) {
+        drop(self.child);
     }
 
     pub fn kv(&self) -> KvClient<Channel> {

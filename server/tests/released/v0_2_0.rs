@@ -77,7 +77,7 @@ async fn assert_permissions(member: &Member, user: &str) {
 async fn check(data_dir: &Path, user: &str, expected: &str) {
     let member = Member::start(BINARY, data_dir).await;
     assert_permissions(&member, user).await;
-    member.kill().await;
+    member.kill();
     let member = Member::start(BINARY, data_dir).await;
     assert_permissions(&member, user).await;
     disable_auth(&member).await;
@@ -226,6 +226,6 @@ async fn write_fixtures() {
         .await
         .unwrap();
     member.kv().put(write).await.unwrap();
-    member.kill().await;
+    member.kill();
     write_report(&binary, &killed).await;
 }

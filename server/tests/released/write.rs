@@ -45,7 +45,7 @@ async fn fixtures() {
     let member = Member::start(&binary, &killed).await;
     tail(&member, compact_at + 1).await;
     let acknowledged = report(&member).await;
-    member.kill().await;
+    member.kill();
     let checkpoint = crate::checkpoint_revision(&killed);
     assert!(
         checkpoint < revision_in(&acknowledged),

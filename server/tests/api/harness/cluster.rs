@@ -10,7 +10,7 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use super::client::Client;
 use super::membership::{initial_cluster, unused_url};
-use super::process::Process;
+use super::process::{self, Process};
 use super::{PATIENCE, eventually};
 
 /// Times a cluster is started anew because another process took one of its ports.
@@ -109,7 +109,7 @@ impl Cluster {
             ];
             flags.extend(extra.iter().map(|flag| (*flag).to_owned()));
             let log = directory.path().join(format!("{name}.log"));
-            let process = Some(Process::start(&flags, &log));
+            let process = Some(process::start(&flags, &log));
             Running {
                 endpoint: format!("127.0.0.1:{}", client_ports[index]),
                 flags,
@@ -178,7 +178,7 @@ impl Cluster {
         let log = directory.join(format!("{name}.log"));
         self.members.push(Running {
             endpoint: client_url.trim_start_matches("http://").to_owned(),
-            process: Some(Process::start(&flags, &log)),
+            process: Some(process::start(&flags, &log)),
             flags,
             log,
         });
@@ -263,14 +263,14 @@ impl Cluster {
     pub fn start_again(&mut self, index: usize) {
         let member = &mut self.members[index];
         assert!(member.process.is_none(), "the member runs");
-        member.process = Some(Process::start(&member.flags, &member.log));
+        member.process = Some(process::start(&member.flags, &member.log));
     }
 
     /// Starts every killed member and waits until all serve.
     pub async fn restart_all(&mut self) {
         for member in &mut self.members {
             if member.process.is_none() {
-                member.process = Some(Process::start(&member.flags, &member.log));
+                member.process = Some(process::start(&member.flags, &member.log));
             }
         }
         assert!(self.wait_until_ready().await, "a member did not come back");

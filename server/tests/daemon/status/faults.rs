@@ -38,7 +38,7 @@ impl Cluster {
         advertised: [u16; 3],
         change: impl Fn(usize, &mut Vec<String>),
     ) -> Self {
-        let scratch = tempfile::tempdir().unwrap();
+        let scratch = tempfile::tempdir().expect("scratch space");
         let url = |at: usize| format!("http://127.0.0.1:{}", advertised[at]);
         let peers = [0, 1, 2].map(|at| format!("m{at}={}", url(at)));
         let mut daemons = [0, 1, 2].map(|at| {
@@ -65,21 +65,21 @@ impl Cluster {
     /// Returns the index of the leader, and a report in which all members have started.
     async fn leader(&self) -> (usize, Value) {
         let leader = |it: &Value| {
-            let members = it["members"].as_array().unwrap();
+            let members = it["members"].as_array().expect("a list");
             members.iter().position(|member| member["role"] == "leader")
         };
         let found = report_when(self.ports[0], "a leader", |it| {
             column(&it["members"], "name") == json!(["m0", "m1", "m2"]) && leader(it).is_some()
         })
         .await;
-        (leader(&found).unwrap(), found)
+        (leader(&found).expect("a leader"), found)
     }
 }
 
 /// Returns the first problem of `kind` whose text contains `text`.
 fn problem<'a>(report: &'a Value, kind: &str, text: &str) -> Option<&'a Value> {
-    let mut problems = report["problems"].as_array().unwrap().iter();
-    problems.find(|it| it["kind"] == kind && it["text"].as_str().unwrap().contains(text))
+    let mut problems = report["problems"].as_array().expect("a list").iter();
+    problems.find(|it| it["kind"] == kind && it["text"].as_str().expect("text").contains(text))
 }
 
 /// Waits for a [`problem`], and returns the report that has it.
@@ -103,18 +103,20 @@ async fn printed(ports: Ports) -> String {
 
 /// Delays each fsync of one thread of `daemon` until the result is dropped. `None` if strace cannot attach.
 async fn delay_fsyncs(daemon: &Daemon, thread: &str, delay: &str) -> Option<Child> {
-    let threads = fs::read_dir(format!("/proc/{}/task", daemon.pid())).unwrap();
-    let task = (threads.map(|entry| entry.unwrap().path()))
+    let threads = fs::read_dir(format!("/proc/{}/task", daemon.pid())).expect("it runs");
+    let task = (threads.map(|entry| entry.expect("a thread").path()))
         .find(|task| fs::read_to_string(task.join("comm")).is_ok_and(|name| name.trim() == thread))
         .expect(thread);
     let mut command = Command::new("strace");
     command.args(["-qq", "-o", "/dev/null", "-e", "trace=fsync,fdatasync", "-e"]);
     command.arg(format!("inject=fsync,fdatasync:delay_enter={delay}"));
-    command.arg("-p").arg(task.file_name().unwrap());
+    command.arg("-p").arg(task.file_name().expect("a thread id"));
     if let Ok(mut tracer) = command.kill_on_drop(true).spawn() {
-        let is_traced = || !(fs::read_to_string(task.join("status")).unwrap()).contains("TracerPid:\t0\n");
+        let is_traced = || {
+            !(fs::read_to_string(task.join("status")).expect("the thread runs")).contains("TracerPid:\t0\n")
+        };
         eventually("strace", async || {
-            is_traced() || tracer.try_wait().unwrap().is_some()
+            is_traced() || tracer.try_wait().expect("a child").is_some()
         })
         .await;
         if is_traced() {
@@ -243,11 +245,15 @@ async fn stall_is_reported_until_it_ends(thread: &str, part: &str) {
     let mut changes = health
         .watch(HealthCheckRequest::default())
         .await
-        .unwrap()
+        .expect("the stream opens")
         .into_inner();
     let mut next_status = async || {
         let change = tokio::time::timeout(PATIENCE, changes.message()).await;
-        change.unwrap().unwrap().unwrap().status()
+        change
+            .expect("a status")
+            .expect("a status")
+            .expect("a status")
+            .status()
     };
     assert_eq!(next_status().await, ServingStatus::Serving);
     let Some(tracer) = delay_fsyncs(&cluster.daemons[victim], thread, "600s").await else {
@@ -256,7 +262,10 @@ async fn stall_is_reported_until_it_ends(thread: &str, part: &str) {
     let _writer = keep_writing(cluster.ports[leader]).await;
 
     assert_eq!(next_status().await, ServingStatus::NotServing);
-    let checked = health.check(HealthCheckRequest::default()).await.unwrap();
+    let checked = health
+        .check(HealthCheckRequest::default())
+        .await
+        .expect("a status");
     assert_eq!(checked.into_inner().status(), ServingStatus::NotServing);
     let cause = format!("disk stalled: the {part} has made no progress");
     for (path, expected, text) in [
@@ -295,8 +304,11 @@ async fn stall_is_reported_until_it_ends(thread: &str, part: &str) {
     let seconds = scrape
         .lines()
         .find_map(|line| line.strip_prefix(&series))
-        .unwrap();
-    assert!(seconds.trim().parse::<f64>().unwrap() > 0.0, "{seconds}");
+        .expect("the metric");
+    assert!(
+        seconds.trim().parse::<f64>().expect("a number") > 0.0,
+        "{seconds}"
+    );
 
     drop(tracer);
     assert_eq!(next_status().await, ServingStatus::Serving);
@@ -383,7 +395,7 @@ async fn a_disk_that_fills_up_is_a_warning_and_then_critical() {
 
 /// Forwards the connections to port `from` to port `to`. Dropping the result closes them and the port.
 async fn forward(from: u16, to: u16) -> JoinSet<()> {
-    let listener = TcpListener::bind(("127.0.0.1", from)).await.unwrap();
+    let listener = TcpListener::bind(("127.0.0.1", from)).await.expect("a free port");
     let mut proxy = JoinSet::new();
     proxy.spawn(async move {
         let mut connections = JoinSet::new();
