@@ -4,6 +4,7 @@
 //! `fuzz/corpus/TARGET` and runs as an ordinary test here, so that a target cannot rot and a bug that was found once is
 //! looked for forever.
 
+mod certificates;
 mod clients;
 mod commands;
 mod etcd_files;
@@ -93,6 +94,11 @@ pub const TARGETS: &[Target] = &[
         name: "http2_headers",
         promise: "valid header blocks decode to the same fields after the filter, without :authority",
         run: clients::http2_headers,
+    },
+    Target {
+        name: "certificate",
+        promise: "changing a signed byte of a certificate chain never leaves it accepted",
+        run: certificates::chain,
     },
 ];
 

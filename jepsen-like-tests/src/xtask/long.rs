@@ -40,10 +40,19 @@ enum Action {
     Mutants,
     /// `cargo xtask power-cut` at its default size, with the control.
     PowerCut,
+    /// `cargo semver-checks` against the newest release.
+    Semver,
+    /// `cargo xtask fuzz all`.
+    Fuzz,
 }
 
 /// Every step, in the order of execution.
 const STEPS: &[Step] = &[
+    Step {
+        name: "semver",
+        help: "the public Rust API against the newest release (needs cargo-semver-checks)",
+        action: Action::Semver,
+    },
     Step {
         name: "storage",
         help: "crash images, flipped bits, and the store against its model",
@@ -109,6 +118,11 @@ const STEPS: &[Step] = &[
         name: "mutants",
         help: "mutation testing: every mutant must fail its checker",
         action: Action::Mutants,
+    },
+    Step {
+        name: "fuzz",
+        help: "every fuzz target for KELSON_FUZZ_SECONDS (120), with AddressSanitizer",
+        action: Action::Fuzz,
     },
 ];
 
@@ -193,12 +207,17 @@ struct Runner {
     root: PathBuf,
     /// This program's path, read before any step runs: `cargo test` may replace the file.
     xtask: PathBuf,
+    /// The commit of the newest release.
+    release: String,
 }
 
 impl Runner {
     fn new() -> Result<Self> {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize()?;
+        let newest = crate::release::all(&root)?.into_iter().next();
         Ok(Self {
-            root: Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize()?,
+            release: newest.context("the changelog names no release")?.1,
+            root,
             xtask: std::env::current_exe()?,
         })
     }
@@ -209,11 +228,27 @@ impl Runner {
             Action::Simulation => vec![self.simulation()],
             Action::Mutants => vec![self.xtask(&["mutants"])],
             Action::PowerCut => self.power_cut(),
+            Action::Semver => vec![self.semver()],
+            Action::Fuzz => {
+                let seconds = std::env::var("KELSON_FUZZ_SECONDS");
+                vec![self.xtask(&["fuzz", "all", "--seconds", seconds.as_deref().unwrap_or("120")])]
+            }
         };
         for command in &mut commands {
             command.current_dir(&self.root);
         }
         commands
+    }
+
+    fn semver(&self) -> Command {
+        let mut command = cargo::command();
+        // Without the release type, a new 0.x version would excuse every break.
+        command.args(["semver-checks", "--release-type", "minor", "--all-features"]);
+        command.args(["--baseline-rev", &self.release]);
+        for package in ["kelson-proto", "kelson-storage", "kelson-raft", "kelson-server"] {
+            command.args(["--package", package]);
+        }
+        command
     }
 
     fn simulation(&self) -> Command {

@@ -11,6 +11,7 @@ mod long;
 mod mutants;
 mod power_cut;
 mod recheck;
+mod release;
 mod sim;
 mod upgrade;
 
@@ -56,7 +57,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     },
     Subcommand {
         name: "fuzz",
-        help: "fuzz the WAL, snapshots, peer messages and requests",
+        help: "fuzz the WAL, snapshots, peer messages, requests and certificates",
         run: fuzz::run,
     },
     Subcommand {
@@ -76,7 +77,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     },
     Subcommand {
         name: "upgrade",
-        help: "upgrade three members from another commit under load, and roll them back: --from COMMIT",
+        help: "upgrade three members from a release under load, and roll them back: --from VERSION",
         run: upgrade::run,
     },
 ];

@@ -10,8 +10,8 @@ use kelson_jepsen::process::upgrade;
 
 use crate::commands::{build, succeed};
 
-const USAGE: &str = "usage: cargo xtask upgrade --from COMMIT [flags]
-  --from COMMIT   the release to start on and to return to; built once, and kept in target/upgrade
+const USAGE: &str = "usage: cargo xtask upgrade --from VERSION [flags]
+  --from VERSION  the release, or commit, to start on and to return to; built once, and kept in target/upgrade
   --binary PATH   the server to upgrade to                          [a debug build of the working tree]
   --seed N        order of the members, and the clients' requests   [1]
   --keep          keep data and logs if the run passes, too";
@@ -37,7 +37,8 @@ pub fn run(arguments: Vec<String>) -> Result<()> {
     let from = from.context(USAGE)?;
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize()?;
     let directory = root.join("target/upgrade");
-    let old = Server::of(&build_commit(&root, &from, &directory)?)?;
+    let commit = crate::release::commit_of(&root, &from)?;
+    let old = Server::of(&build_commit(&root, &commit, &directory)?)?;
     let new = Server::of(&binary.map_or_else(|| build(&root), Ok)?)?;
     println!(
         "from {} to {} and back",

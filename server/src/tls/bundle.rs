@@ -61,14 +61,17 @@ impl Bundle {
         read().map_err(|cause| format!("{}: {cause}", file.display()))
     }
 
-    fn empty() -> Self {
+    pub(super) fn empty() -> Self {
         Self {
             anchors: RootCertStore::empty(),
             certificates: Vec::new(),
         }
     }
 
-    fn add(&mut self, certificate: CertificateDer<'static>) -> Result<(), Box<dyn std::error::Error>> {
+    pub(super) fn add(
+        &mut self,
+        certificate: CertificateDer<'static>,
+    ) -> Result<(), Box<dyn std::error::Error>> {
         self.anchors
             .add(Normalized::new(&certificate, Position::Issuer)?.der)?;
         self.certificates.push(certificate);

@@ -23,6 +23,9 @@ mod reload;
 mod revocation;
 mod san;
 mod self_signed;
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub mod testing;
 mod trust;
 mod verifiers;
 
@@ -42,7 +45,7 @@ pub(crate) use self::expiry::{Certificates, Expiry};
 use self::expiry::{InUse, Validity};
 use self::key_pair::ReloadedPair;
 pub(crate) use self::name::common_name_in;
-// Also the path of release 6d19d9b.
+// Also the path of release 0.1.0.
 pub use self::rejections::{Endpoint, Rejections};
 use self::reload::Reloaded;
 pub use self::san::belongs_to;
@@ -73,6 +76,7 @@ struct Trusting<T> {
 
 /// A handshake that did not succeed.
 #[derive(Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Rejected {
     /// The name the client wanted to reach; empty if it did not say.
     pub server_name: String,
