@@ -88,6 +88,9 @@
 //! * **Membership changes one member at a time** (thesis 4.1), without joint consensus. A new voter first
 //!   catches up as a learner, and a leader transfers its leadership before it is removed.
 
+// Every public item must work forever, so a new one is private to its crate or can gain fields and variants.
+#![warn(unreachable_pub, clippy::exhaustive_structs, clippy::exhaustive_enums)]
+
 mod amnesia;
 mod codec;
 pub mod config;
@@ -116,7 +119,7 @@ pub mod testing;
 mod type_config;
 mod vote_state;
 
-// The paths of release 6d19d9b.
+// The paths of release 0.1.0.
 #[doc(hidden)]
 pub use self::metrics as meters;
 #[doc(hidden)]

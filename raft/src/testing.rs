@@ -1,4 +1,4 @@
-//! Entry points for fuzzers: the decoding of a peer's bytes, without a connection.
+//! Entry points for fuzzers and the simulation: the decoding of a peer's bytes, without a connection.
 
 use std::io;
 
@@ -30,6 +30,55 @@ pub fn read_message(kind: u8, body: &[u8]) {
         // As above.
         let _ = read(Frame { kind, body });
     }
+}
+
+/// Describes the consensus messages among the whole frames in `bytes`. It leaves out heartbeats, and the responses to
+/// appends unless they are refusals.
+#[doc(hidden)]
+pub fn describe_frames(bytes: &[u8]) -> Vec<String> {
+    let mut buffer = BytesMut::from(bytes);
+    let frames = std::iter::from_fn(|| take_frame(&mut buffer).ok().flatten());
+    frames.filter_map(describe).collect()
+}
+
+fn describe(frame: Frame) -> Option<String> {
+    use peer::append_reply::Outcome;
+    let id = |id: Option<peer::LogId>| id.map_or("none".to_owned(), |id| format!("{}.{}", id.term, id.index));
+    Some(match frame.kind {
+        kind @ (Kind::Vote | Kind::PreVote) => {
+            let request: peer::VoteRequest = frame.message().ok()?;
+            format!(
+                "{kind:?} for term {}, last entry {}",
+                request.vote?.term,
+                id(request.last)
+            )
+        }
+        Kind::VoteReply => match frame.message::<peer::VoteReply>().ok()?.granted {
+            true => "granted".to_owned(),
+            false => "refused".to_owned(),
+        },
+        Kind::Append => {
+            let request: peer::AppendRequest = frame.message().ok()?;
+            format!(
+                "Append up to {}, committed {}",
+                id(request.entries.last()?.id),
+                id(request.commit)
+            )
+        }
+        Kind::AppendReply => match frame.message::<peer::AppendReply>().ok()?.outcome? {
+            Outcome::Accepted(_) => return None,
+            Outcome::Conflict(at) => format!("conflict at {}", id(Some(at))),
+            Outcome::HigherVote(vote) => format!("refused: it is term {}", vote.term),
+        },
+        kind @ (Kind::Transfer
+        | Kind::Forward
+        | Kind::ReadIndex
+        | Kind::ReadIndexReply
+        | Kind::VoteCheck
+        | Kind::VoteCheckReply
+        | Kind::SnapshotBegin) => format!("{kind:?}"),
+        _ => return None,
+    })
 }
 
 /// As whoever gets a frame of this kind does.

@@ -250,7 +250,7 @@ impl Cluster {
                 command.env_remove(name);
             }
         }
-        // Members with and without worker threads. etcd and release 6d19d9b would refuse the flag, but ignore this.
+        // Members with and without worker threads. etcd and release 0.1.0 would refuse the flag, but ignore this.
         command.env("ETCD_WORKER_THREADS", ["4", "2", "0"][index % 3]);
         if let Some(library) = &self.settings.fake_clock {
             command

@@ -15,13 +15,13 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use kelson_raft::life::BlockingScheduler;
+use kelson_raft::life::{BlockingScheduler, Job};
 use kelson_storage::testing::Random;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// The name of the thread that writes the WAL. All other work uses the database's disk.
-const WAL_THREAD: &str = "kelson-wal";
+/// Longest time that [`Stalls::call`] adds to a call which only waits for the disk. More would be a faulty disk.
+const DISK_CALL_MAX: Duration = Duration::from_millis(300);
 
 /// The duration of an fsync that completes only when the fault ends.
 pub const HUNG: Duration = Duration::from_secs(365 * 86_400);
@@ -121,10 +121,10 @@ impl Scheduler {
         }
     }
 
-    async fn call(&self, work: Work) {
+    async fn call(&self, limit: Duration, work: Work) {
         // Other tasks may run both before the work and between it and its result.
         let half = |stalls: Stalls| {
-            let longest = stalls.call.max(self.usual_call) / 2;
+            let longest = stalls.call.min(limit).max(self.usual_call) / 2;
             Duration::from_micros(self.random.lock().below(longest.as_micros() as u64 + 1))
         };
         self.stall(half).await;
@@ -141,10 +141,11 @@ impl Scheduler {
 }
 
 impl BlockingScheduler for Scheduler {
-    fn run(&self, thread: Option<&str>, work: Work) -> BoxFuture<'_, ()> {
-        match thread {
-            Some(name) => self.step(name == WAL_THREAD, work).boxed(),
-            None => self.call(work).boxed(),
+    fn run(&self, job: Job, work: Work) -> BoxFuture<'_, ()> {
+        match job {
+            Job::WalStep | Job::DatabaseStep => self.step(job == Job::WalStep, work).boxed(),
+            Job::DiskCall => self.call(DISK_CALL_MAX, work).boxed(),
+            _ => self.call(Duration::MAX, work).boxed(),
         }
     }
 }
@@ -232,18 +233,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_slow_fsync_takes_simulated_time_within_the_step_and_only_on_its_disk() {
         let ((_stalls, scheduler), seen) = (scheduler(SECOND, Duration::ZERO), Seen::default());
-        scheduler.run(Some(WAL_THREAD), two_fsyncs(&seen)).await;
-        scheduler.run(Some("kelson-storage"), two_fsyncs(&seen)).await;
+        scheduler.run(Job::WalStep, two_fsyncs(&seen)).await;
+        scheduler.run(Job::DatabaseStep, two_fsyncs(&seen)).await;
         let (slow, fast) = ((true, SECOND), (true, Duration::ZERO));
         assert_eq!(*seen.lock(), [slow, slow, fast, fast]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_hung_disk_holds_steps_and_calls_until_it_recovers() {
-        for thread in [Some("kelson-storage"), None] {
+        for job in [Job::DatabaseStep, Job::DiskCall] {
             let ((stalls, scheduler), start) = (scheduler(Duration::ZERO, HUNG), Instant::now());
             let work = async {
-                scheduler.run(thread, two_fsyncs(&Seen::default())).await;
+                scheduler.run(job, two_fsyncs(&Seen::default())).await;
                 start.elapsed()
             };
             let recover = async {
@@ -257,7 +258,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_kill_fails_the_fsyncs_of_a_suspended_step() {
         let ((_stalls, scheduler), seen) = (scheduler(HUNG, Duration::ZERO), Seen::default());
-        let step = scheduler.run(Some(WAL_THREAD), two_fsyncs(&seen));
+        let step = scheduler.run(Job::WalStep, two_fsyncs(&seen));
         assert!(timeout(SECOND, step).await.is_err());
         assert_eq!(*seen.lock(), [(false, SECOND), (false, Duration::ZERO)]);
     }

@@ -42,6 +42,9 @@ const REVIVAL_MILLIS: u64 = 2000;
 /// Time between progress replies of quiet watchers. Far less than the daemon's, so that runs see some.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
+/// Time without a renewal after which a lease gets a checkpoint. Far less than the daemon's, so that runs see some.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(2);
+
 /// Part of the error with which a member on a wiped or reverted disk must stop.
 const REFUSAL: &str = "has already been bootstrapped";
 
@@ -397,7 +400,7 @@ impl Cluster {
         let config = self.config(member);
         let options = WatchOptions::new(PROGRESS_INTERVAL, config.max_request_bytes);
         let (hub, watching) = WatchHub::start(node.clone(), options);
-        let (leases, expiring) = LeaseKeeper::start(node.clone());
+        let (leases, expiring) = LeaseKeeper::start_with(node.clone(), Some(CHECKPOINT_INTERVAL));
         let limits = Limits {
             max_request_bytes: config.max_request_bytes,
             max_txn_ops: 128,

@@ -164,6 +164,15 @@ async fn restart(cluster: &Cluster, random: &mut Random) {
             Death::PowerCut
         },
     );
+    // A member serves only once it has replayed its log, so a slow apply would be a member that is down.
+    let call = Duration::ZERO;
+    cluster.set_stalls(
+        member,
+        Stalls {
+            call,
+            ..cluster.stalls(member)
+        },
+    );
     record_condition(cluster);
     sleep(millis(random, 3000)).await;
     cluster.start(member);

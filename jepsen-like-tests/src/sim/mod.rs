@@ -31,6 +31,7 @@ mod permissions;
 pub mod plan;
 mod probes;
 mod record;
+pub mod script;
 mod stream;
 mod trace;
 mod watchers;
@@ -43,7 +44,7 @@ use std::sync::Once;
 use std::time::Duration;
 
 use kelson_raft::executor::Executor;
-use tokio::runtime::{Builder, RngSeed};
+use tokio::runtime::{Builder, RngSeed, Runtime};
 use tokio::time::Instant;
 
 use crate::check::availability::{self, Run};
@@ -108,13 +109,7 @@ thread_local! {
 pub fn run(plan: &Plan, print: bool) -> Report {
     catch_panics();
     PANIC.set(None);
-    let mut seed = chance(plan.seed, "runtime");
-    let runtime = Builder::new_current_thread()
-        .enable_time()
-        .start_paused(true)
-        .rng_seed(RngSeed::from_bytes(&seed.number().to_le_bytes()))
-        .build()
-        .expect("a runtime without input and output needs nothing");
+    let runtime = runtime(plan.seed);
     let mut report = catch_unwind(AssertUnwindSafe(|| {
         runtime.block_on(simulate(plan.clone(), print))
     }))
@@ -124,6 +119,18 @@ pub fn run(plan: &Plan, print: bool) -> Report {
         report.violation = Some(format!("panic: {panic}"));
     }
     report
+}
+
+/// Returns a runtime with a paused clock, whose scheduling depends only on `seed`.
+fn runtime(seed: u64) -> Runtime {
+    Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .rng_seed(RngSeed::from_bytes(
+            &chance(seed, "runtime").number().to_le_bytes(),
+        ))
+        .build()
+        .expect("a runtime without input and output needs nothing")
 }
 
 /// Panics inside of tasks end in join handles that nobody reads; a run must not pass with one.

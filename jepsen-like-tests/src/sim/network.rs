@@ -118,6 +118,19 @@ pub(super) struct Pipe {
     writes: u64,
 }
 
+impl Pipe {
+    /// Returns a line for each consensus message in `data`.
+    fn narrate(&self, data: &[u8], is_held: bool) -> String {
+        let (from, to) = (self.from.member, self.to.member);
+        let arrow = if is_held { "-x" } else { "->" };
+        let line = |message| format!("      {from} {arrow} {to}  {message}\n");
+        kelson_raft::testing::describe_frames(data)
+            .into_iter()
+            .map(line)
+            .collect()
+    }
+}
+
 impl SimNetwork {
     /// A network among members with these links.
     pub fn new(seed: u64, quality: LinkQuality, trace: Trace) -> Self {
@@ -319,6 +332,9 @@ impl SimNetwork {
         };
         self.trace
             .event("send", &[pipe.connection, from, to, length, crc]);
+        if let Segment::Data(data) = &segment {
+            self.trace.tell(|| pipe.narrate(data, held));
+        }
         pipe.bytes += length as usize;
         pipe.segments.push_back((arrival, segment));
         pipe.wake_reader();

@@ -127,7 +127,10 @@ impl Probes {
             tokio::select! {
                 biased;
                 reply = replies.message() => {
-                    let (outcome, Some(call)) = (api::renewal(reply), in_flight.pop_front()) else { return };
+                    // A response can overtake that of another lease.
+                    let lease = reply.as_ref().ok().and_then(|reply| Some(reply.as_ref()?.id));
+                    let place = in_flight.iter().position(|(id, _)| Some(*id) == lease).unwrap_or(0);
+                    let (outcome, Some((_, call))) = (api::renewal(reply), in_flight.remove(place)) else { return };
                     recorder.returned(call, outcome.clone());
                     let Outcome::Ok(Response::LeaseKeepAlive(renewal)) = outcome else { return };
                     if renewal.ttl <= 0 && renewal.id == self.lease.load(Ordering::Relaxed) {
@@ -137,7 +140,7 @@ impl Probes {
                 _ = due.tick() => {
                     let id = self.lease.load(Ordering::Relaxed);
                     let request = Request::LeaseKeepAlive(LeaseId { id, keys: false });
-                    in_flight.push_back(recorder.call(self.number() as u32, self.member, request));
+                    in_flight.push_back((id, recorder.call(self.number() as u32, self.member, request)));
                     // If the stream has ended, its reply side reports that.
                     let _ = requests.send(pb::LeaseKeepAliveRequest { id });
                 }

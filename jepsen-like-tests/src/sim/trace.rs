@@ -17,6 +17,7 @@ struct Inner {
     hash: u64,
     events: u64,
     print: bool,
+    is_narrated: bool,
 }
 
 impl Trace {
@@ -28,6 +29,7 @@ impl Trace {
                 hash: 0xcbf2_9ce4_8422_2325,
                 events: 0,
                 print,
+                is_narrated: false,
             })),
         }
     }
@@ -54,6 +56,21 @@ impl Trace {
         let inner = self.inner.lock();
         if inner.print {
             eprintln!("{:>12.3} # {}", inner.start.elapsed().as_secs_f64(), line());
+        }
+    }
+
+    /// Makes [`Trace::tell`] print.
+    pub fn narrate(&self) {
+        self.inner.lock().is_narrated = true;
+    }
+
+    /// Prints `lines` with the time, if the run is narrated. They are not a part of the trace.
+    pub fn tell(&self, lines: impl FnOnce() -> String) {
+        let inner = self.inner.lock();
+        if inner.is_narrated {
+            for line in lines().lines() {
+                println!("{:>7.3} {line}", inner.start.elapsed().as_secs_f64());
+            }
         }
     }
 

@@ -1,4 +1,4 @@
-//! Compile-only test: the public Rust API of release 6d19d9b still exists, with the same types.
+//! Compile-only test: the public Rust API of release 0.1.0 still exists, with the same types.
 //!
 //! There is one file per library crate and one function per module. None of the functions is called. They name every
 //! public path, read every public field, construct every enum variant, and call every function and method with the

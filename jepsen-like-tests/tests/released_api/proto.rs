@@ -1,4 +1,4 @@
-//! The public API of `kelson-proto` in release 6d19d9b.
+//! The public API of `kelson-proto` in release 0.1.0.
 
 use std::iter::{Cloned, FilterMap};
 use std::slice::Iter;

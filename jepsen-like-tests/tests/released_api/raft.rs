@@ -1,4 +1,4 @@
-//! The public API of `kelson-raft` in release 6d19d9b.
+//! The public API of `kelson-raft` in release 0.1.0.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

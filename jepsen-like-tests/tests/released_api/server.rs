@@ -1,4 +1,4 @@
-//! The public API of `kelson-server` in release 6d19d9b.
+//! The public API of `kelson-server` in release 0.1.0.
 
 use std::borrow::Cow;
 use std::collections::HashSet;

@@ -1,4 +1,4 @@
-//! The public API of `kelson-storage` in release 6d19d9b.
+//! The public API of `kelson-storage` in release 0.1.0.
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};

@@ -1,6 +1,7 @@
 //! One lasting fault at a time: a connected quorum must keep serving during it.
 //!
-//! `KELSON_SIM_LASTING_SEEDS` sets the number of seeds of each test.
+//! `KELSON_SIM_LASTING_SEEDS` sets the number of seeds of each test, and `KELSON_SIM_TRACE` names one whose events are
+//! printed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,7 +30,7 @@ fn plan(seed: u64, fault: FaultKind) -> Plan {
 fn run(fault: FaultKind, adjust: fn(Plan) -> Plan) {
     let count = setting("KELSON_SIM_LASTING_SEEDS", SEEDS);
     let reports = play(FIRST_SEED..FIRST_SEED + count, |seed| {
-        sim::run(&adjust(plan(seed, fault)), false)
+        sim::run(&adjust(plan(seed, fault)), setting("KELSON_SIM_TRACE", 0) == seed)
     });
     let failed = reports.iter().filter_map(|(seed, report)| {
         let violation = report.violation.as_ref()?;

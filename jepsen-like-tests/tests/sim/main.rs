@@ -16,6 +16,7 @@ use kelson_jepsen::sim::{self, Report};
 mod availability;
 mod regressions;
 mod scenarios;
+mod walkthroughs;
 
 /// Default number of seeds: few enough for `cargo test` on two cores.
 const SEEDS: u64 = 8;

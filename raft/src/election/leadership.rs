@@ -137,11 +137,8 @@ pub(crate) async fn watch_leadership(
             let alone = server.membership_config.voter_ids().eq([server.id]);
             let leader = match current {
                 Some(id) if id == server.id => {
-                    if server.state == ServerState::Leader && (alone || support.holds(term)) {
-                        id
-                    } else {
-                        0
-                    }
+                    let leads = server.state == ServerState::Leader && (alone || support.holds(term));
+                    if leads { id } else { 0 }
                 }
                 Some(id)
                     if evidence

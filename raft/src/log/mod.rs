@@ -32,7 +32,7 @@ use self::writer::Writer;
 use crate::codec::{decode_vote, encode_vote, entry_of, payload_bytes};
 use crate::health::DiskMonitor;
 use crate::metrics::Metrics;
-use crate::runtime::executor::{Executor, Running, Signal};
+use crate::runtime::executor::{Executor, Running, Signal, WAL_THREAD};
 use crate::runtime::fault::FaultSignal;
 use crate::type_config::{Entry, LogId, TypeConfig, Vote, log_id, position};
 use crate::vote_state::VoteState;
@@ -136,7 +136,7 @@ impl LogStorage {
         let log = Self::over(id, &wal, recovered, cache_bytes, executor)?;
         let shared = log.shared.clone();
         let queue = shared.queue.clone();
-        let thread = executor.start("kelson-wal", Writer::new(wal, shared, fault, metrics))?;
+        let thread = executor.start(WAL_THREAD, Writer::new(wal, shared, fault, metrics))?;
         Ok((log, LogThread { queue, thread }))
     }
 

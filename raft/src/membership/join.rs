@@ -99,7 +99,7 @@ pub(crate) async fn connect(transport: &dyn Transport, url: &str) -> io::Result<
     let (answer, extension) = connection.reader.require().await?.hello()?;
     if feature_level_max(&extension) < FeatureLevel::Two.number() {
         return Err(invalid(
-            "it runs release 6d19d9b, which no member can join".to_owned(),
+            "it runs Kelson 0.1.0, which no member can join".to_owned(),
         ));
     }
     if !answer.refusal.is_empty() {

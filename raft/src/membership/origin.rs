@@ -168,7 +168,7 @@ impl ChangeOrigin {
         connection.stop_counting();
         if connection.feature_level_max < FeatureLevel::Two.number() {
             return Ok(Err(ChangeError::FeatureLevel(format!(
-                "the leader {leader:x} runs release 6d19d9b, which cannot change the membership; upgrade it, or, to \
+                "the leader {leader:x} runs Kelson 0.1.0, which cannot change the membership; upgrade it, or, to \
                  remove a member, first run `etcdctl move-leader {:x}`",
                 context.id
             ))));

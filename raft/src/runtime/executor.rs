@@ -15,7 +15,10 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 
-use super::sim_process::SimProcess;
+use super::sim_process::{Job, SimProcess};
+
+/// The name of the thread that writes the WAL.
+pub(crate) const WAL_THREAD: &str = "kelson-wal";
 
 /// Runs a member's tasks, workers and blocking calls. The default is the production executor.
 #[derive(Clone, Default)]
@@ -57,9 +60,18 @@ impl Executor {
         &self,
         work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, Blocked> {
+        self.blocking_as(Job::DiskCall, work).await
+    }
+
+    /// Like [`Executor::blocking`], and tells a simulation which kind of `job` it is.
+    pub(crate) async fn blocking_as<T: Send + 'static>(
+        &self,
+        job: Job,
+        work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
+    ) -> Result<T, Blocked> {
         let running = match &self.process {
             None => tokio::task::spawn_blocking(work),
-            Some(process) => process.spawn_blocking(work),
+            Some(process) => process.spawn_blocking(job, work),
         };
         match running.await {
             Ok(done) => done.map_err(Blocked::Fault),
@@ -137,7 +149,7 @@ impl Executor {
 pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     match SimProcess::current() {
         None => tokio::task::spawn_blocking(work),
-        Some(process) => process.spawn_blocking(work),
+        Some(process) => process.spawn_blocking(Job::LongCall, work),
     }
 }
 
@@ -246,7 +258,16 @@ async fn run_task(name: String, mut worker: Box<impl Worker>, process: Arc<SimPr
     loop {
         let next;
         let step = move || (worker.step(), worker);
-        (next, worker) = process.run_blocking(Some(&name), step).await;
+        (next, worker) = process
+            .run_blocking(
+                if name == WAL_THREAD {
+                    Job::WalStep
+                } else {
+                    Job::DatabaseStep
+                },
+                step,
+            )
+            .await;
         match next {
             Next::Again => {}
             Next::Wait(None) => worker.signal().notified().await,

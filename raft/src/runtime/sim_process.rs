@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinHandle};
 
-// The name of release 6d19d9b.
+// The name of release 0.1.0.
 #[doc(hidden)]
 pub use self::SimProcess as Life;
 
@@ -30,11 +30,24 @@ thread_local! {
 /// Minimum length of the task list at which finished tasks are removed.
 const TASKS_MIN: usize = 64;
 
+/// A kind of blocking work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Job {
+    /// One step of the thread that writes the WAL.
+    WalStep,
+    /// One step of another thread.
+    DatabaseStep,
+    /// A call on the blocking pool whose duration depends on the disk.
+    DiskCall,
+    /// A call on the blocking pool whose duration depends on a request, such as a long apply or read.
+    LongCall,
+}
+
 /// Decides when the blocking work of a simulated process runs, and how much simulated time it takes.
 pub trait BlockingScheduler: Send + Sync + 'static {
-    /// Runs `work`, which is one step of the thread named `thread`, or a call on the blocking pool if that is
-    /// `None`. The future completes when the work counts as done, and never before it has run.
-    fn run(&self, thread: Option<&str>, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'_, ()>;
+    /// Runs `work`. The future completes when the work counts as done, and never before it has run.
+    fn run(&self, job: Job, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'_, ()>;
 }
 
 /// The tasks, RNG and disk latency of one simulated process.
@@ -146,16 +159,17 @@ impl SimProcess {
     /// Runs `work` as a call on the blocking pool. As there, it continues if the handle is dropped.
     pub(crate) fn spawn_blocking<T: Send + 'static>(
         self: &Arc<Self>,
+        job: Job,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> JoinHandle<T> {
         let process = self.clone();
-        self.spawn(async move { process.run_blocking(None, work).await })
+        self.spawn(async move { process.run_blocking(job, work).await })
     }
 
     /// Runs `work` through the scheduler; see [`BlockingScheduler::run`].
     pub(crate) async fn run_blocking<T: Send + 'static>(
         &self,
-        thread: Option<&str>,
+        job: Job,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> T {
         let Some(scheduler) = &self.scheduler else {
@@ -164,7 +178,7 @@ impl SimProcess {
         let (done, mut result) = oneshot::channel();
         // The receiver is gone only if the process was killed meanwhile.
         scheduler
-            .run(thread, Box::new(move || drop(done.send(work()))))
+            .run(job, Box::new(move || drop(done.send(work()))))
             .await;
         result
             .try_recv()

@@ -42,6 +42,7 @@ use crate::metrics::{Metrics, Tally};
 use crate::pending::PendingProposals;
 use crate::runtime::executor::{Blocked, Executor};
 use crate::runtime::fault::FaultSignal;
+use crate::runtime::sim_process::Job;
 use crate::type_config::{LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig, log_id, position};
 
 /// Number of entries applied before yielding to other tasks. An entry holds up to 1,024 commands, which take
@@ -56,6 +57,7 @@ pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
 /// A change that apply made to the leases, for the server's lease expiry task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum LeaseChange {
     /// A lease was granted. Its TTL starts now.
     Granted {
@@ -299,7 +301,7 @@ impl StateMachine {
         let mut store = self.store.take().expect("no other method is in progress");
         let (feeds, metrics) = (self.feeds.clone(), self.metrics.clone());
         let apply = move || commands.apply(&mut store, &feeds, &metrics).map(|()| store);
-        self.store = Some(self.executor.blocking(apply).await?);
+        self.store = Some(self.executor.blocking_as(Job::LongCall, apply).await?);
         Ok(())
     }
 

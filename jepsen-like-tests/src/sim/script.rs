@@ -1,0 +1,233 @@
+//! [`Script`]: a simulated cluster that a test directs step by step, and that prints its messages and states.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use kelson_raft::error::ChangeError;
+use kelson_raft::membership::MemberChange;
+use kelson_raft::node::{Node, NodeStatus};
+use tokio::time::{sleep, timeout};
+
+use super::clients::ask;
+use super::cluster::{Cluster, Death};
+use super::invariants::Invariants;
+use super::network::{LinkQuality, SimNetwork};
+use super::operator::on_member;
+use super::plan::{FaultKind, Plan};
+use super::record::Recorder;
+use super::trace::Trace;
+use crate::history::{Outcome, Put, Range, Request, Response};
+
+/// Simulated time after which a step has failed.
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Three members on links of 5 ms, with the default timers and no fault but those that the test injects.
+pub struct Script {
+    cluster: Cluster,
+}
+
+impl Script {
+    /// Runs `steps` on a new cluster, once that has a leader.
+    ///
+    /// # Panics
+    /// If a step fails, or an invariant of the simulation is violated.
+    pub fn run(steps: impl AsyncFnOnce(&Self)) {
+        let plan = Plan {
+            members: 3,
+            faults: BTreeSet::from([FaultKind::MemberChange]),
+            links: LinkQuality {
+                delay: Duration::from_millis(5),
+                jitter: Duration::ZERO,
+                loss: 0,
+            },
+            disk_latency: Duration::from_millis(1),
+            election_timeout: Duration::from_secs(1),
+            pre_vote: true,
+            clock_rates: vec![100],
+            snapshot_count: 10_000,
+            read_delay: Duration::ZERO,
+            ..Plan::lasting(1, STEP_TIMEOUT)
+        };
+        super::runtime(plan.seed).block_on(async {
+            let trace = Trace::new(false);
+            let network = SimNetwork::new(plan.seed, plan.links, trace.clone());
+            let (invariants, recorder) = (Invariants::new(trace.clone()), Recorder::new(trace.clone()));
+            let script = Self {
+                cluster: Cluster::new(plan, network, invariants.clone(), recorder, trace.clone()),
+            };
+            (1..=3).for_each(|member| script.cluster.start(member));
+            // The members publish their names and raise the feature level, which is not worth reading.
+            sleep(Duration::from_secs(5)).await;
+            trace.narrate();
+            script.say("the cluster has started");
+            steps(&script).await;
+            script.say("the end");
+            assert_eq!(invariants.violation(), None);
+        });
+    }
+
+    /// Prints `heading`, and the state of each running member.
+    pub fn say(&self, heading: &str) {
+        let trace = &self.cluster.inner.trace;
+        trace.tell(|| format!("== {heading}"));
+        for node in self
+            .cluster
+            .members()
+            .filter_map(|member| self.cluster.node(member))
+        {
+            let NodeStatus {
+                id,
+                leader,
+                term,
+                committed,
+                applied,
+                is_learner,
+                ..
+            } = node.status();
+            let role = match leader {
+                _ if is_learner => "learner".to_owned(),
+                0 => "knows no leader".to_owned(),
+                _ if leader == id => "leader".to_owned(),
+                _ => format!("follows {leader}"),
+            };
+            trace.tell(|| {
+                format!("   member {id}: {role}, term {term}, committed {committed}, applied {applied}")
+            });
+        }
+    }
+
+    /// Returns the status of `member`, which must be running.
+    pub fn status(&self, member: u64) -> NodeStatus {
+        self.cluster.node(member).expect("the member runs").status()
+    }
+
+    /// Waits until a member other than `former` leads, and returns it.
+    pub async fn leader_other_than(&self, former: u64) -> u64 {
+        let leads = |member: &u64| {
+            self.cluster
+                .node(*member)
+                .is_some_and(|node| node.status().is_leader())
+        };
+        let leader = || {
+            self.cluster
+                .members()
+                .filter(leads)
+                .find(|member| *member != former)
+        };
+        self.until(|| leader().is_some()).await;
+        leader().expect("it was just found")
+    }
+
+    /// Waits until a member leads, and returns it.
+    pub async fn leader(&self) -> u64 {
+        self.leader_other_than(0).await
+    }
+
+    /// Lets time pass until `condition` holds.
+    pub async fn until(&self, condition: impl Fn() -> bool) {
+        let polling = async {
+            while !condition() {
+                sleep(Duration::from_millis(1)).await;
+            }
+        };
+        timeout(STEP_TIMEOUT, polling)
+            .await
+            .expect("the condition holds in time");
+    }
+
+    /// Kills the process of `member`, which resets its connections.
+    pub fn kill(&self, member: u64) {
+        self.cluster.end(member, Death::Kill);
+    }
+
+    /// Silently drops all messages to and from `member`.
+    pub fn isolate(&self, member: u64) {
+        for other in self.cluster.members().filter(|other| *other != member) {
+            self.cluster.inner.network.cut(member, other);
+            self.cluster.inner.network.cut(other, member);
+        }
+    }
+
+    /// Restores all links.
+    pub fn heal(&self) {
+        self.cluster.inner.network.mend_all();
+    }
+
+    /// Writes the one key of the script through `member`. The write must succeed.
+    pub async fn put(&self, member: u64, value: &str) {
+        let put = Put {
+            key: "key".into(),
+            value: value.into(),
+            ..Put::default()
+        };
+        let outcome = self.call(member, Request::Put(put)).await;
+        assert!(outcome.is_ok(), "{outcome:?}");
+    }
+
+    /// Reads the key through `member`, linearizably. The error is the text that a client gets.
+    pub async fn get(&self, member: u64) -> Result<String, String> {
+        self.read(member, false).await
+    }
+
+    /// Reads the key from the local state of `member`.
+    pub async fn get_serializable(&self, member: u64) -> Result<String, String> {
+        self.read(member, true).await
+    }
+
+    async fn read(&self, member: u64, serializable: bool) -> Result<String, String> {
+        let range = Range {
+            key: "key".into(),
+            serializable,
+            ..Range::default()
+        };
+        match self.call(member, Request::Range(range)).await? {
+            Response::Range(found) => Ok(found.kvs.iter().map(|pair| pair.value.text()).collect()),
+            other => panic!("not a range's response: {other:?}"),
+        }
+    }
+
+    async fn call(&self, member: u64, request: Request) -> Result<Response, String> {
+        let client = self.cluster.inner.recorder.number() as u32;
+        match ask(&self.cluster, client, member, request)
+            .await
+            .expect("the member runs")
+        {
+            Outcome::Ok(response) => Ok(response),
+            Outcome::Failed { text, .. } | Outcome::Unknown { text, .. } => Err(text),
+        }
+    }
+
+    /// Adds `learner` through `member`, and does not start it.
+    pub async fn add_learner(&self, member: u64, learner: u64) -> Result<(), ChangeError> {
+        let peer_urls = vec![super::stream::url_of(learner)];
+        self.change(
+            member,
+            MemberChange::AddLearner {
+                id: learner,
+                peer_urls,
+            },
+        )
+        .await
+    }
+
+    /// Starts a member that was added, and waits until it has applied what the leader had committed.
+    pub async fn start_joiner(&self, joiner: u64) {
+        let committed = self.status(self.leader().await).committed;
+        self.cluster.set_tenure(joiner, super::cluster::Tenure::Member);
+        self.cluster.start(joiner);
+        let applied = || self.cluster.node(joiner).map(|node| node.status().applied);
+        self.until(|| applied() > Some(committed)).await;
+    }
+
+    /// Promotes `learner` through `member`.
+    pub async fn promote(&self, member: u64, learner: u64) -> Result<(), ChangeError> {
+        self.change(member, MemberChange::Promote { id: learner }).await
+    }
+
+    async fn change(&self, member: u64, change: MemberChange) -> Result<(), ChangeError> {
+        let change = async |node: Node| node.change_members(change).await.map(drop);
+        on_member(&self.cluster, member, change)
+            .await
+            .expect("the member runs")
+    }
+}
