@@ -11,7 +11,7 @@ use kelson_jepsen::sim::plan::{FaultKind, Plan};
 
 use super::{play, setting};
 
-const SEEDS: u64 = 4;
+const SEEDS: u64 = 8;
 const FIRST_SEED: u64 = 400_000;
 
 /// Returns a plan with `fault` alone and little load besides the probes.
@@ -70,6 +70,15 @@ fn blocked_dialing_leaves_the_quorum_serving() {
 #[test]
 fn slow_applies_let_no_renewed_lease_expire() {
     run(FaultKind::SlowBlocking, |plan| plan);
+}
+
+/// In these seeds, only the leader applies slowly.
+#[test]
+fn a_slow_apply_on_the_leader_stops_no_write_through_a_follower() {
+    let run = |seed| sim::run(&Plan::of(seed, Duration::from_secs(60)), false);
+    for (seed, report) in play(15..16, run).into_iter().chain(play(131..132, run)) {
+        assert_eq!(report.violation, None, "seed {seed}");
+    }
 }
 
 /// The log is short, so a snapshot replaces the entry.

@@ -13,6 +13,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kelson_storage::command::codec::kinds;
 use kelson_storage::limits::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX};
+use openraft::async_runtime::WatchReceiver;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use parking_lot::Mutex;
@@ -27,6 +28,13 @@ use crate::vote_state::VoteState;
 /// time under 64 clients, which all waited for fsyncs. More than 8 makes batches smaller without raising
 /// throughput.
 const ENTRIES_IN_FLIGHT_MAX: usize = 8;
+
+/// Time for which committed entries may fill the window before it grows. Followers apply on their own, so a slow apply
+/// here must not stop the writes that they forward.
+const APPLY_WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// Number of entries to which the window can grow, which takes 32 s.
+const ENTRIES_UNAPPLIED_MAX: usize = 512;
 
 /// Delay before proposing an entry again that openraft refused although this node leads, as it does during a
 /// leadership transfer.
@@ -108,20 +116,21 @@ impl Batcher {
     /// Proposes the queued commands in batches until the node stops.
     pub(crate) async fn run(&self, raft: &Raft) {
         let mut in_flight = FuturesUnordered::new();
+        let mut window = ENTRIES_IN_FLIGHT_MAX;
         loop {
             // Let everything that is ready to propose do so, so that it shares the entry.
             tokio::task::yield_now().await;
-            if in_flight.len() < ENTRIES_IN_FLIGHT_MAX
+            if in_flight.len() < window
                 && let Some(batch) = self.take_batch()
             {
                 in_flight.push(propose(raft, batch));
                 // Poll it once now: the entry must be in openraft's hands before this task sleeps.
             }
-            let may_take = in_flight.len() < ENTRIES_IN_FLIGHT_MAX;
+            let may_take = in_flight.len() < window;
             tokio::select! {
                 biased;
                 Some(fate) = in_flight.next() => match fate {
-                    Fate::Applied => {}
+                    Fate::Applied => window = ENTRIES_IN_FLIGHT_MAX.max(window - 1),
                     Fate::Refused(batch) if raft.is_leader() => {
                         tokio::time::sleep(REFUSED_PAUSE).await;
                         in_flight.push(propose(raft, batch));
@@ -129,9 +138,20 @@ impl Batcher {
                     Fate::Refused(_) | Fate::Lost => self.clear(),
                 },
                 () = self.arrived.notified(), if may_take => {}
+                () = tokio::time::sleep(APPLY_WAIT_MAX), if !may_take => {
+                    if has_committed_all(raft) {
+                        window = ENTRIES_UNAPPLIED_MAX.min(window + ENTRIES_IN_FLIGHT_MAX);
+                    }
+                }
             }
         }
     }
+}
+
+fn has_committed_all(raft: &Raft) -> bool {
+    let data = raft.data_metrics();
+    let data = data.borrow_watched();
+    data.local_committed == data.last_log
 }
 
 async fn propose(raft: &Raft, batch: Batch) -> Fate {
