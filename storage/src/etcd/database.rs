@@ -38,6 +38,8 @@ pub struct Header {
     pub term: Option<u64>,
     /// The storage version; `None` before etcd 3.6.
     pub storage_version: Option<String>,
+    /// The major and minor version that the members agreed on; `None` until they have.
+    pub cluster_version: Option<(u32, u32)>,
     /// The compact revision.
     pub compacted: Option<u64>,
     /// The newest compaction that has deleted its rows; at most `compacted`.
@@ -252,6 +254,12 @@ impl Database {
                 "storage version {version} is newer than {STORAGE_VERSION}, the newest that this release reads"
             )));
         }
+        self.for_each(schema::CLUSTER, |key, value| {
+            if key == schema::CLUSTER_VERSION {
+                header.cluster_version = schema::decode_version(value);
+            }
+            Some(())
+        })?;
         self.for_each(schema::MEMBERS, |_, value| {
             header.members.push(value.to_vec());
             Some(())

@@ -25,6 +25,9 @@ pub(super) const META: &[u8] = b"meta";
 pub(super) const AUTH_ENABLED: &[u8] = b"authEnabled";
 pub(super) const AUTH_REVISION: &[u8] = b"authRevision";
 
+// A key of `cluster`.
+pub(super) const CLUSTER_VERSION: &[u8] = b"clusterVersion";
+
 // The keys of `meta`, in order.
 pub(super) const CONF_STATE: &[u8] = b"confState";
 pub(super) const CONSISTENT_INDEX: &[u8] = b"consistent_index";

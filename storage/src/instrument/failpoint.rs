@@ -13,6 +13,10 @@
 /// Every point and where it is.
 pub const POINTS: &[(&str, &str)] = &[
     (
+        "adoptAfterTakeCopy",
+        "a shadow's copy has been moved into the staged member directory",
+    ),
+    (
         "applyBeforeOpenSnapshot",
         "a received database is about to replace this one",
     ),

@@ -81,6 +81,7 @@ pub use crate::{member::MemberRecord, tables::DatabaseSize};
 use apply::Effect;
 use apply::guard::Applying;
 use event_ring::EventRing;
+pub use hash::content::ContentDigest;
 use outcome::{EventBatch, Outcome};
 use pins::Pins;
 use projected_size::ProjectedSize;
@@ -395,6 +396,37 @@ impl Store {
         state.set_members(members);
         state.applied = Some(at);
         Ok(())
+    }
+
+    /// Computes the [`ContentDigest`] at the current revision. It reads only the rows that `earlier`, a digest of this
+    /// store, lacks, unless a compaction has happened since.
+    ///
+    /// # Errors
+    /// [`Fault::Damaged`] if a row is corrupt, and [`Fault::Io`].
+    pub fn content_digest(&self, earlier: Option<ContentDigest>) -> Result<ContentDigest, Fault> {
+        hash::content::digest(&self.shared, earlier)
+    }
+
+    /// Makes a store that has replayed etcd's log the first state of a Kelson cluster, with the position and members of
+    /// `start`. It discards all that depends on where the replay began, so stores with the same data and `content` get
+    /// the same rolling hash. Only a new [`Checkpointer`] writes the result.
+    ///
+    /// # Panics
+    /// If the store has members, or is not at the index of `start`.
+    pub fn start_cluster(&mut self, start: crate::etcd::Import, content: ContentDigest) {
+        let mut state = self.shared.state.lock();
+        assert!(state.members.is_empty() && state.removed_members.is_empty());
+        assert_eq!(state.applied.map(|at| at.index), Some(start.position.index));
+        state.applied = Some(start.position);
+        state.membership = Some((Some(start.position), start.membership));
+        state.set_members(start.members);
+        for id in start.removed_members {
+            if state.removed_members.insert(id) {
+                state.hash.add_removed_member(id);
+            }
+        }
+        state.sessions = sessions::Sessions::default();
+        state.hash.restart_log(content.value());
     }
 
     /// Returns a read handle.

@@ -2,8 +2,10 @@
 //!
 //! etcd commits its database every 100 ms and saves its commit index without an fsync. After a crash,
 //! acknowledged writes can therefore exist only in the WAL, beyond the saved commit index. [`Wal::open`]
-//! verifies all segments and finds that *tail*; [`Wal::for_each_in_tail`] reads it again, one entry at a time.
+//! verifies the segments from the database's position on and finds that *tail*; [`Wal::for_each_in_tail`] reads it
+//! again, one entry at a time. [`Follower`] reads the WAL of a running etcd.
 
+mod follow;
 mod record;
 #[cfg(test)]
 mod tests;
@@ -14,6 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 
+pub use self::follow::Follower;
 use self::record::{Record, Records};
 use super::schema::COUNTER_MAX;
 use crate::disk::Disk;
@@ -26,6 +29,27 @@ const CONF_CHANGE: i32 = 1;
 
 /// Most members of a bootstrap configuration.
 const FOUNDERS_MAX: usize = 1024;
+
+/// Most changes of the membership that are collected.
+const CHANGES_MAX: usize = 65_536;
+
+const NO_WAL: &str = "no etcd WAL found; if etcd ran with --wal-dir, pass the same flag";
+
+/// Returns the segments in `directory` from the one that has entry `index` on. A segment's name has the index that
+/// followed when it was created.
+fn segments_from(disk: &dyn Disk, directory: &Path, index: u64) -> Result<Vec<PathBuf>, Fault> {
+    let mut names = match disk.list(directory) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+        names => names.map_err(|error| Fault::io("list", directory, error))?,
+    };
+    names.retain(|name| is_segment(name));
+    names.sort_unstable();
+    let starts_in_time = |name: &String| {
+        u64::from_str_radix(&name[17..33], 16).is_ok_and(|first| (1..=index).contains(&first))
+    };
+    let first = names.iter().rposition(starts_in_time).unwrap_or(0);
+    Ok(names[first..].iter().map(|name| directory.join(name)).collect())
+}
 
 /// Whether `name` is that of an etcd WAL segment: `<sequence>-<first index>.wal`, with 16 hex digits each.
 pub fn is_segment(name: &str) -> bool {
@@ -68,6 +92,14 @@ pub struct Summary {
     pub founders: Vec<Vec<u8>>,
     /// Whether `etcdutl snapshot restore` wrote this WAL and no leader has appended to it.
     pub is_restored: bool,
+    /// The index up to which the log is known to be committed: at least that of `applied`, and at most that of `end`.
+    pub committed: u64,
+    /// The index after which the segments that were read have every entry.
+    pub complete_after: u64,
+    /// The changes of the membership in those segments, with their indexes.
+    pub changes: Vec<(u64, Payload)>,
+    /// The index of the newest entry in those segments that writes a key of the v2 API; 0 if there is none.
+    pub newest_v2_write: u64,
 }
 
 /// A verified WAL.
@@ -91,17 +123,28 @@ impl Wal {
         consistent_index: u64,
         term: Option<u64>,
     ) -> Result<Self, Fault> {
-        let names = match disk.list(directory) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
-            names => names.map_err(|error| Fault::io("list", directory, error))?,
-        };
-        let segments = names.iter().filter(|name| is_segment(name));
-        let segments: Vec<_> = segments.map(|name| directory.join(name)).collect();
+        Self::open_from(disk, directory, consistent_index, term, 0, false)
+    }
+
+    /// Like [`Wal::open`], but skips the segments that end before both entry `first` and the consistent index. If
+    /// `is_live`, etcd may be writing, and the log ends at its first incomplete record.
+    ///
+    /// # Errors
+    /// As for [`Wal::open`].
+    pub fn open_from(
+        disk: Arc<dyn Disk>,
+        directory: &Path,
+        consistent_index: u64,
+        term: Option<u64>,
+        first: u64,
+        is_live: bool,
+    ) -> Result<Self, Fault> {
+        let segments = segments_from(&*disk, directory, first.min(consistent_index))?;
         let mut scan = Scan {
             consistent_index,
             ..Scan::default()
         };
-        for_each_record(&*disk, &segments, |record, records| {
+        for_each_record(&*disk, &segments, is_live, |record, records| {
             scan.add(record)
                 .ok_or_else(|| records.damaged("a record is invalid"))
         })?;
@@ -135,7 +178,7 @@ impl Wal {
         };
         let mut wanted = self.tail.iter().peekable();
         let mut entries = 0;
-        for_each_record(&*self.disk, &self.segments, |record, records| {
+        for_each_record(&*self.disk, &self.segments, false, |record, records| {
             entries += u64::from(record.kind == record::ENTRY);
             if record.kind != record::ENTRY || wanted.next_if_eq(&&entries).is_none() {
                 return Ok(());
@@ -159,6 +202,7 @@ impl Wal {
 fn for_each_record(
     disk: &dyn Disk,
     segments: &[PathBuf],
+    is_live: bool,
     mut visit: impl FnMut(Record, &Records) -> Result<(), Fault>,
 ) -> Result<(), Fault> {
     let mut crc = None;
@@ -167,7 +211,11 @@ fn for_each_record(
             .open(path, false)
             .map_err(|error| Fault::io("open", path, error))?;
         let mut records = Records::new(file, path, crc, Some(path) == segments.last())?;
-        while let Some(record) = records.next()? {
+        let next = match is_live && Some(path) == segments.last() {
+            true => Records::next_written,
+            false => Records::next,
+        };
+        while let Some(record) = next(&mut records)? {
             visit(record, &records)?;
         }
         crc = records.crc();
@@ -192,6 +240,10 @@ struct Scan {
     unapplied_snapshot: Option<u64>,
     snapshot_index: u64,
     founders: Vec<Vec<u8>>,
+    changes: Vec<(u64, Payload)>,
+    newest_v2_write: u64,
+    /// The index after which no entry is missing; `None` before the first entry or snapshot.
+    complete_after: Option<u64>,
 }
 
 impl Scan {
@@ -232,6 +284,18 @@ impl Scan {
         if self.terms.last().is_none_or(|run| run.term != position.term) {
             self.terms.push(position);
         }
+        let complete_after = self
+            .complete_after
+            .filter(|_| position.index <= self.last_index + 1);
+        self.complete_after = Some(complete_after.unwrap_or(u64::MAX).min(position.index - 1));
+        self.changes
+            .truncate(self.changes.partition_point(|(index, _)| *index < position.index));
+        if entry.kind == CONF_CHANGE {
+            (self.changes.len() < CHANGES_MAX).then_some(())?;
+            self.changes.push((position.index, entry.clone().payload()?));
+        } else if entry.writes_v2_key() {
+            self.newest_v2_write = position.index;
+        }
         self.last_index = position.index;
         let place = position.index.checked_sub(self.consistent_index + 1);
         self.tail
@@ -251,13 +315,17 @@ impl Scan {
 
     fn add_snapshot(&mut self, Snapshot { index, term }: Snapshot) {
         self.snapshot_index = index;
-        if index > self.consistent_index {
+        if self.term_at(index) == Some(term) {
+            // The member has taken a snapshot of its own log.
+        } else if index > self.consistent_index {
             self.unapplied_snapshot = Some(self.unapplied_snapshot.map_or(index, |lowest| lowest.min(index)));
         } else if index > self.last_index || self.term_at(index).is_some_and(|own| own != term) {
             // The leader sent this snapshot, and Raft has discarded the log that it contradicts.
             self.terms = vec![LogPosition { term, index }];
             self.last_index = index;
             self.tail.clear();
+            self.changes.clear();
+            self.complete_after = Some(index);
         }
     }
 
@@ -269,7 +337,7 @@ impl Scan {
     /// `database_term` is the term that the database records.
     fn summary(&self, database_term: Option<u64>) -> Result<Summary, String> {
         let ids = self.ids.filter(|ids| ids.member != 0 && ids.cluster != 0);
-        let ids = ids.ok_or("no etcd WAL found; if etcd ran with --wal-dir, pass the same flag")?;
+        let ids = ids.ok_or(NO_WAL)?;
         let index = self.consistent_index;
         if self
             .unapplied_snapshot
@@ -318,6 +386,10 @@ impl Scan {
             end,
             is_restored: founders > 0 && [self.snapshot_index, self.last_index, index] == [founders; 3],
             founders: self.founders.clone(),
+            committed: self.state.commit.clamp(index, end_index),
+            complete_after: self.complete_after.unwrap_or(index),
+            changes: self.changes.clone(),
+            newest_v2_write: self.newest_v2_write,
         })
     }
 }
@@ -375,7 +447,24 @@ struct ConfChange {
     context: Bytes,
 }
 
+/// The start of etcd's v2 `Request`.
+#[derive(Clone, PartialEq, Message)]
+struct V2Request {
+    #[prost(bytes = "bytes", tag = "2")]
+    method: Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    path: Bytes,
+}
+
 impl Entry {
+    /// Whether it writes below `/1`, where the v2 API keeps its keys. A v2 request starts with its id, field 1.
+    fn writes_v2_key(&self) -> bool {
+        self.data.starts_with(&[1 << 3])
+            && V2Request::decode(self.data.clone()).is_ok_and(|request| {
+                matches!(&request.method[..], b"PUT" | b"POST") && request.path.starts_with(b"/1/")
+            })
+    }
+
     fn position(&self) -> LogPosition {
         LogPosition {
             term: self.term,

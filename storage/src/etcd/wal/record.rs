@@ -60,6 +60,8 @@ pub(super) struct Records {
     crc: Option<u32>,
     /// Whether this is the newest segment, the only one that can end with a torn write.
     is_last: bool,
+    /// Whether etcd may be writing, so that data can appear after the end.
+    is_live: bool,
 }
 
 impl Records {
@@ -80,7 +82,29 @@ impl Records {
             window_offset: 0,
             crc,
             is_last,
+            is_live: false,
         })
+    }
+
+    /// Continues at `offset`, where an earlier reader's [`Records::next_offset`] was.
+    pub(crate) fn starting_at(self, offset: u64) -> Self {
+        Self { next: offset, ..self }
+    }
+
+    /// The offset of the next record.
+    pub(crate) fn next_offset(&self) -> u64 {
+        self.next
+    }
+
+    /// Returns the next record of a segment that is being written; `None` unless it is complete.
+    pub(crate) fn next_written(&mut self) -> Result<Option<Record>, Fault> {
+        self.is_live = true;
+        match self.next() {
+            Err(Fault::Damaged { .. }) => Ok(None),
+            // etcd truncates a segment when it starts the next.
+            Err(Fault::Io { source, .. }) if source.kind() == std::io::ErrorKind::UnexpectedEof => Ok(None),
+            read => read,
+        }
     }
 
     /// The running CRC after the records so far.
@@ -139,6 +163,9 @@ impl Records {
 
     /// Ends the segment, after checking that only zeros follow from `offset` on.
     fn end_at(&mut self, offset: u64) -> Result<Option<Record>, Fault> {
+        if self.is_live {
+            return Ok(None);
+        }
         for at in (offset..self.length).step_by(READ_BYTES as usize) {
             if self.read(at, READ_BYTES)?.iter().fold(0, |all, byte| all | byte) != 0 {
                 return Err(self.damaged(

@@ -224,3 +224,92 @@ fn only_an_unused_restore_counts_as_restored() {
     assert_eq!(summary.founders[1], br#"{"id":2,"peerURLs":["http://h:2"]}"#);
     assert!(!segments.entry(2, 3, b"").read(2).unwrap().0.is_restored);
 }
+
+impl Segments {
+    /// Writes the first `bytes` of the newest segment, and all of the others, into `directory`.
+    fn write(&self, directory: &Path, bytes: usize) {
+        for (number, content) in self.files.iter().enumerate() {
+            let is_newest = number + 1 == self.files.len();
+            let mut content = content[..if is_newest {
+                bytes.min(content.len())
+            } else {
+                content.len()
+            }]
+                .to_vec();
+            content.resize(content.len() + 1024, 0);
+            std::fs::write(directory.join(format!("{number:016x}-{:016x}.wal", 0)), content).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_follower_returns_each_committed_entry_once_however_the_writes_are_cut() {
+    for seed in 0..40 {
+        let (mut random, directory) = (Random::new(seed), tempfile::tempdir().unwrap());
+        let (mut segments, mut log, mut term, mut committed) = (Segments::new(), Vec::new(), 2, 0);
+        segments.write(directory.path(), usize::MAX);
+        assert_eq!(Follower::ids(directory.path()).unwrap(), (9, 7));
+        let (mut follower, mut returned) = (Follower::open(directory.path(), 1).unwrap(), Vec::new());
+        for _ in 0..40 {
+            if random.chance(1, 6) {
+                term += 1;
+                log.truncate(committed + random.place(log.len() - committed + 1));
+            }
+            if random.chance(1, 10) {
+                segments.cut();
+            }
+            let before = segments.files.last().unwrap().len();
+            let data = vec![1 + random.below(255) as u8; random.place(700)];
+            let position = at(term, log.len() as u64 + 1);
+            segments.entry(term, position.index, &data);
+            log.push((position, Payload::Request(data.into())));
+            committed += random.place(log.len() - committed + 1);
+            segments.state(term, committed as u64);
+            if random.chance(1, 10) && committed > 0 {
+                segments.snapshot(log[committed - 1].0.term, committed as u64);
+            }
+            for bytes in [before + random.place(600), usize::MAX] {
+                segments.write(directory.path(), bytes);
+                returned.extend(std::iter::from_fn(|| follower.next_entry().unwrap()));
+            }
+            assert_eq!(returned, log[..committed], "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn a_follower_stops_at_a_gap_and_trusts_only_the_current_term() {
+    let directory = tempfile::tempdir().unwrap();
+    let follow = |segments: &Segments, from| {
+        segments.write(directory.path(), usize::MAX);
+        Follower::open(directory.path(), from).unwrap()
+    };
+    let mut segments = Segments::new();
+    segments.entry(2, 5, b"a").state(2, 4);
+    assert!(matches!(
+        follow(&segments, 4).next_entry(),
+        Err(Fault::Unusable { .. })
+    ));
+    let mut follower = follow(&segments, 5);
+    for (term, is_committed) in [(1, false), (3, false), (2, true)] {
+        follower.was_applied(5, term);
+        assert_eq!(follower.next_entry().unwrap().is_some(), is_committed);
+    }
+    segments.snapshot(3, 5).state(3, 5);
+    assert!(matches!(
+        follow(&segments, 5).next_entry(),
+        Err(Fault::Unusable { .. })
+    ));
+}
+
+#[test]
+fn a_snapshot_of_the_own_log_above_the_database_is_routine() {
+    let mut segments = Segments::new();
+    segments
+        .entry(2, 1, b"a")
+        .entry(2, 2, b"b")
+        .state(2, 2)
+        .snapshot(2, 2);
+    let (summary, tail) = segments.read(1).unwrap();
+    assert_eq!((summary.committed, summary.complete_after, tail.len()), (2, 0, 1));
+}

@@ -167,8 +167,21 @@ fn hash_revision(crc: &mut Crc32c, revision: Revision) {
 }
 
 /// Visits all stored rows up to main revision `at`, in order.
-fn for_each_row(shared: &Shared, at: u64, mut visit: impl FnMut(Revision, &Row)) -> Result<(), Fault> {
-    let mut from = Revision::default();
+fn for_each_row(shared: &Shared, at: u64, visit: impl FnMut(Revision, &Row)) -> Result<(), Fault> {
+    for_each_row_between(shared, 0, at, visit)
+}
+
+/// Visits the stored rows of the main revisions from `first` up to `at`, in order.
+pub(super) fn for_each_row_between(
+    shared: &Shared,
+    first: u64,
+    at: u64,
+    mut visit: impl FnMut(Revision, &Row),
+) -> Result<(), Fault> {
+    if first > at {
+        return Ok(());
+    }
+    let mut from = Revision::new(first, 0);
     loop {
         let rows = shared.rows_from(from, BATCH_BYTES)?;
         let Some((last, _)) = rows.last() else {

@@ -32,6 +32,11 @@ impl RollingHash {
         Self { live: 0, log }
     }
 
+    /// Replaces the `log` part.
+    pub(crate) fn restart_log(&mut self, log: u64) {
+        self.log = log;
+    }
+
     /// Returns both parts combined into one number.
     pub(crate) fn value(&self) -> u64 {
         mix(self.live ^ self.log.rotate_left(32))
