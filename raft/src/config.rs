@@ -77,6 +77,8 @@ pub struct MembershipOptions {
     /// The end of the etcd log that this cluster was converted from, if it was. It is reported to members that
     /// still have etcd's data.
     pub adopted: Option<LogPosition>,
+    /// The rolling hash of the state that was adopted. A member whose own copy has it needs no snapshot.
+    pub adopted_state: Option<u64>,
     /// Member names by peer URL, with which logs name the members that have not published their own yet.
     pub names_by_url: std::collections::BTreeMap<String, String>,
 }
@@ -91,6 +93,7 @@ impl Default for MembershipOptions {
             max_learners: 1,
             advertised_urls: Vec::new(),
             adopted: None,
+            adopted_state: None,
             names_by_url: Default::default(),
         }
     }

@@ -6,10 +6,11 @@
 use std::io;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kelson_proto::peer;
 
 use crate::membership::join::{Standby, connect};
-use crate::network::frame::Kind;
+use crate::network::frame::{Frame, Kind};
 use crate::network::transport::{Listener, Transport};
 
 /// Asks the member at `url` about its etcd data. It has no timeout, and may be cancelled.
@@ -34,4 +35,73 @@ pub async fn respond(mut listener: Box<dyn Listener>, reply: &peer::AdoptionRepl
         timeout,
     };
     standby.respond(listener.as_mut()).await;
+}
+
+/// How far a member is with the comparison of the cluster's data. It extends [`peer::AdoptionReply`].
+#[derive(Clone, PartialEq, prost::Message)]
+#[non_exhaustive]
+pub struct Comparison {
+    /// Whether the member compares at all. Release 0.2.0 does not.
+    #[prost(bool, tag = "16")]
+    pub is_supported: bool,
+    /// The log position to which it has tried to bring its data.
+    #[prost(message, optional, tag = "17")]
+    pub at: Option<peer::LogId>,
+    /// The digest of its keys and values there; `None` if it has failed.
+    #[prost(fixed64, optional, tag = "18")]
+    pub content: Option<u64>,
+    /// The rolling hash of its whole state there. A running member reports the one that its cluster adopted.
+    #[prost(fixed64, optional, tag = "19")]
+    pub state: Option<u64>,
+    /// Whether it is about to install that state.
+    #[prost(bool, tag = "20")]
+    pub is_installing: bool,
+    /// The entries that were requested, in the caller's encoding; none if it lacks them.
+    #[prost(bytes = "bytes", repeated, tag = "21")]
+    pub entries: Vec<Bytes>,
+}
+
+/// The extension of [`peer::AdoptionRequest`].
+#[derive(Clone, PartialEq, prost::Message)]
+struct EntriesRequest {
+    /// The index after which the entries of etcd's log are wanted.
+    #[prost(uint64, optional, tag = "16")]
+    after: Option<u64>,
+}
+
+/// Like [`ask`], with the member's [`Comparison`]. That has a batch of its log entries if `entries_after` is set.
+///
+/// # Errors
+/// As for [`ask`].
+pub async fn compare(
+    transport: &dyn Transport,
+    url: &str,
+    entries_after: Option<u64>,
+) -> io::Result<(peer::AdoptionReply, Comparison)> {
+    let mut connection = connect(transport, url).await?;
+    let request = EntriesRequest { after: entries_after };
+    connection.writer.put(Kind::Adoption, &request);
+    connection.writer.flush().await?;
+    connection.reader.require().await?.extended(Kind::AdoptionReply)
+}
+
+/// Like [`respond`], and serves [`compare`] through `comparison`, which receives its `entries_after`.
+pub async fn respond_comparing<F: Future<Output = Comparison>>(
+    mut listener: Box<dyn Listener>,
+    reply: &peer::AdoptionReply,
+    timeout: Duration,
+    comparison: impl Fn(Option<u64>) -> F,
+) {
+    let standby = Standby {
+        cluster_id: reply.cluster_id,
+        member_id: reply.member_id,
+        kinds: (Kind::Adoption, Kind::AdoptionReply),
+        reply,
+        timeout,
+    };
+    let extension = |request: Frame| {
+        let request = request.message::<EntriesRequest>().unwrap_or_default();
+        comparison(request.after)
+    };
+    standby.respond_extended(listener.as_mut(), extension).await;
 }

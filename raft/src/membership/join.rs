@@ -16,7 +16,7 @@ use super::{MemberChange, Request};
 use crate::codec::invalid;
 use crate::network::connection::Connection;
 use crate::network::directory::feature_level_max;
-use crate::network::frame::{FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
+use crate::network::frame::{Frame, FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
 use crate::network::transport::{Listener, Reader, Transport, Writer};
 
 /// Most connections that [`Standby::respond`] serves concurrently. The others wait in the listen backlog.
@@ -122,20 +122,34 @@ pub(crate) struct Standby<'r, M> {
 impl<M: prost::Message> Standby<'_, M> {
     /// Responds until the future is dropped. Every other connection is closed.
     pub(crate) async fn respond(&self, listener: &mut dyn Listener) {
+        self.respond_extended(listener, |_| std::future::ready(())).await;
+    }
+
+    /// Like [`Standby::respond`], and appends what `extension` makes of each request to its response.
+    pub(crate) async fn respond_extended<F: Future<Output: prost::Message>>(
+        &self,
+        listener: &mut dyn Listener,
+        extension: impl Fn(Frame) -> F,
+    ) {
         let mut connections = FuturesUnordered::new();
         loop {
             tokio::select! {
                 biased;
                 Some(_) = connections.next() => {}
                 accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
-                    Ok((reader, writer)) => connections.push(tokio::time::timeout(self.timeout, self.serve(reader, writer))),
+                    Ok((reader, writer)) => connections.push(tokio::time::timeout(self.timeout, self.serve(reader, writer, &extension))),
                     Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
                 },
             }
         }
     }
 
-    async fn serve(&self, reader: Reader, writer: Writer) -> io::Result<()> {
+    async fn serve<F: Future<Output: prost::Message>>(
+        &self,
+        reader: Reader,
+        writer: Writer,
+        extend: &impl Fn(Frame) -> F,
+    ) -> io::Result<()> {
         let (mut reader, mut writer) = (FrameReader::new(reader), FrameWriter::new(writer));
         let not_running = || Err(invalid("this member is not running yet".to_owned()));
         let (hello, _) = reader.require().await?.hello()?;
@@ -155,10 +169,11 @@ impl<M: prost::Message> Standby<'_, M> {
         };
         writer.put_extended(Kind::Hello, &response, &extension);
         writer.flush().await?;
-        if reader.require().await?.kind != self.kinds.0 {
+        let request = reader.require().await?;
+        if request.kind != self.kinds.0 {
             return not_running();
         }
-        writer.put(self.kinds.1, self.reply);
+        writer.put_extended(self.kinds.1, self.reply, &extend(request).await);
         writer.flush().await
     }
 }

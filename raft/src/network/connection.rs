@@ -42,6 +42,9 @@ pub(crate) struct PeerContext {
     pub(crate) reply_timeout: Duration,
 }
 
+/// The error of a connection to a member of another cluster. Start scripts search the log for etcd's exact text.
+pub(crate) const CLUSTER_ID_MISMATCH: &str = "cluster ID mismatch";
+
 /// An outbound connection whose handshake has completed.
 pub(crate) struct Connection {
     pub(crate) reader: FrameReader,
@@ -129,6 +132,9 @@ impl Connection {
                 .meet(target, report.as_ref())
                 .await
                 .map_err(invalid)?;
+        }
+        if answer.cluster_id != context.cluster_id {
+            return Err(invalid(CLUSTER_ID_MISMATCH.to_owned()));
         }
         if !answer.refusal.is_empty() {
             return Err(invalid(format!("{url} refused: {}", answer.refusal)));

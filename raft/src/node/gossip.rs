@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::codec::invalid;
 use crate::health::{EXCHANGE_EVERY, ReportExtension};
-use crate::network::connection::{Connection, PeerContext};
+use crate::network::connection::{CLUSTER_ID_MISMATCH, Connection, PeerContext};
 use crate::network::frame::{Kind, Purpose};
 use crate::state_machine::Raft;
 
@@ -106,10 +106,13 @@ impl Gossip {
 
     async fn exchange(&self, peer: u64) {
         let guard = &self.context.amnesia;
-        let mut is_logged = false;
+        let (mut is_logged, mut logged_contact) = (false, None);
         loop {
             let began = Instant::now();
-            if let Err(error) = self.exchange_on_one_connection(peer).await {
+            let connected = Connection::connect(&self.context, peer, Purpose::Incarnations).await;
+            self.log_contact(peer, &connected, &mut logged_contact);
+            let exchanged = async { self.exchange_on(connected?, peer).await };
+            if let Err(error) = exchanged.await {
                 guard.unreachable(peer);
                 let (id, peer) = (peer, format!("{peer:x}"));
                 let label = || self.context.directory.label(id);
@@ -143,11 +146,37 @@ impl Gossip {
         }
     }
 
+    /// Logs in etcd's words whether `peer` accepts this member, unless `logged` already says so. Bitnami's start script
+    /// waits for one of these lines, also on a follower, which makes no other connection to most peers.
+    fn log_contact(&self, peer: u64, connected: &io::Result<Connection>, logged: &mut Option<bool>) {
+        let is_accepted = match connected {
+            Ok(_) => Some(true),
+            Err(error) => (error.to_string() == CLUSTER_ID_MISMATCH).then_some(false),
+        };
+        if std::mem::replace(logged, is_accepted) == is_accepted {
+            return;
+        }
+        let (remote_peer_id, remote_peer) = (format!("{peer:x}"), self.context.directory.label(peer));
+        match is_accepted {
+            Some(true) => tracing::info!(
+                remote_peer_id,
+                remote_peer,
+                "established TCP streaming connection with remote peer"
+            ),
+            Some(false) => tracing::warn!(
+                remote_peer_id,
+                remote_peer,
+                error = CLUSTER_ID_MISMATCH,
+                "request sent was ignored by remote peer due to cluster ID mismatch"
+            ),
+            None => {}
+        }
+    }
+
     /// Exchanges reports until the connection fails. With a peer of release 0.1.0 there is only the hello.
-    async fn exchange_on_one_connection(&self, peer: u64) -> io::Result<()> {
+    async fn exchange_on(&self, mut connection: Connection, peer: u64) -> io::Result<()> {
         let (guard, statuses) = (&self.context.amnesia, &self.context.directory.statuses);
         let health = &self.context.health;
-        let mut connection = Connection::connect(&self.context, peer, Purpose::Incarnations).await?;
         if connection.feature_level_max == FeatureLevel::One.number() {
             statuses.discard(peer);
             // That release does not dial for reports, so its direction is assumed to work.

@@ -56,7 +56,11 @@ impl PeerService {
                     .map(|end| log_id_message(&log_id(end))),
                 ..peer::AdoptionReply::default()
             };
-            writer.put(Kind::AdoptionReply, &reply);
+            let comparison = crate::import::exchange::Comparison {
+                state: self.changes.options.adopted_state,
+                ..Default::default()
+            };
+            writer.put_extended(Kind::AdoptionReply, &reply, &comparison);
         } else {
             let message: peer::ChangeRequest = frame.expect(Kind::Change)?;
             let is_ours = message.cluster_id == self.context.cluster_id;

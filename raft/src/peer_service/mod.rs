@@ -32,7 +32,7 @@ use crate::leader::read_index::LeaderReads;
 use crate::leader::service::LeaderServiceSlot;
 use crate::membership::origin::ChangeOrigin;
 use crate::metrics::PeerMetrics;
-use crate::network::connection::PeerContext;
+use crate::network::connection::{CLUSTER_ID_MISMATCH, PeerContext};
 use crate::network::frame::{FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
 use crate::network::transport::{Listener, Reader, Writer};
 use crate::replication::waiting_peers::WaitingPeers;
@@ -164,7 +164,7 @@ impl PeerService {
         let is_joining = Purpose::of(hello.purpose) == Some(Purpose::Join);
         if !is_joining {
             if hello.cluster_id != context.cluster_id {
-                return Err("cluster ID mismatch".to_owned());
+                return Err(CLUSTER_ID_MISMATCH.to_owned());
             }
             // Both come before the check of the member id. A removed member may know only addresses that new members
             // have taken over, and a joiner that was replaced before its first contact hears only from its successor's
@@ -180,6 +180,11 @@ impl PeerService {
                 .hear(extension)
                 .map_err(|error| error.to_string())?;
             if hello.to != context.id {
+                // etcd's line, by which Bitnami's start script tells that this member has been replaced.
+                tracing::warn!(
+                    remote_peer_id = format!("{:x}", hello.from),
+                    "ignored streaming request; ID mismatch"
+                );
                 return Err("member ID mismatch".to_owned());
             }
         }
