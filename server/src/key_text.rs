@@ -27,6 +27,15 @@ pub(crate) fn bounded(bytes: impl AsRef<[u8]>) -> String {
     }
 }
 
+/// Escapes all that is not printable ASCII, so that a server's text cannot control the terminal.
+pub(crate) fn printable(text: &str) -> String {
+    let escape = |character: char| match character {
+        ' '..='~' => character.to_string(),
+        _ => character.escape_default().to_string(),
+    };
+    text.chars().map(escape).collect()
+}
+
 /// Reverses [`escape`]. Other characters stand for their UTF-8. Returns `None` for an unknown escape sequence.
 pub(crate) fn unescape(text: &str) -> Option<Vec<u8>> {
     let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.bytes());

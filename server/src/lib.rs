@@ -11,7 +11,7 @@
 //! | modules | role |
 //! |---|---|
 //! | [`dev`] | `kelson dev`, a throwaway cluster |
-//! | [`embed`] | a cluster inside another program, for its tests |
+//! | [`embed`], [`shadow`], [`check_adoption`] | a cluster inside another program, for its tests; the two commands that run beside etcd |
 //! | [`server`], [`offline`] | the process: startup, wiring and shutdown; the offline tools, such as `snapshot` |
 //! | [`net`], [`status_command`] | listeners and connections; `kelson status` |
 //! | [`gateway`], `status_page` | the JSON gateway under `/v3/`; the page and the data under `/status` |
@@ -19,14 +19,14 @@
 //! | [`mod@http`] | `/health`, `/livez`, `/readyz`, `/version` and `/metrics` |
 //! | [`metrics`] | the Prometheus exposition |
 //! | [`services`], [`tls`] | the RPC handlers; TLS for clients and peers |
-//! | `activity` | request latencies and slow requests, for the status page and the log |
+//! | `activity`, `connection_flags` | request latencies and slow requests, for the status page and the log; etcdctl's flags for the subcommands |
 //! | `auth`, `backup`, `import` | tokens, passwords and the audit log; snapshots and scheduled backups; restores and the adoption of etcd's directory |
 //! | [`data_dir`], [`logging`] | validation and locking of the data directory; the log format and outputs |
 //! | [`config`], [`grpc`] | flags, environment and YAML file; gRPC framing |
 //! | [`convert`], [`response_budget`] | wire messages to commands and back; the bound on response memory |
 //! | [`status`] | every error that a client can receive |
 //! | [`watch`], [`lease`], [`descriptors`], [`version`] | the watch hub; lease expiry; the descriptor budget |
-//! | `socket`, `workers`, `key_text` | binding, dialing and reverse name lookups; the threads that serve connections; keys as printable text |
+//! | `socket`, `workers`, `key_text`, `progress` | binding, dialing and reverse name lookups; the threads that serve connections; keys as printable text; progress bars |
 //!
 //! # A put
 //!
@@ -61,7 +61,9 @@
 mod activity;
 mod auth;
 mod backup;
+pub mod check_adoption;
 pub mod config;
+mod connection_flags;
 pub mod convert;
 pub mod data_dir;
 pub mod descriptors;
@@ -77,10 +79,12 @@ pub mod logging;
 pub mod metrics;
 pub mod net;
 pub mod offline;
+mod progress;
 pub mod response_budget;
 pub mod router;
 pub mod server;
 pub mod services;
+pub mod shadow;
 mod socket;
 pub mod status;
 pub mod status_command;

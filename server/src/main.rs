@@ -11,7 +11,7 @@ use kelson_server::config::{self, Ending, LogSettings, Settings};
 use kelson_server::logging::{self, FATAL};
 use kelson_server::offline;
 use kelson_server::server;
-use kelson_server::{descriptors, dev, status_command};
+use kelson_server::{check_adoption, descriptors, dev, shadow, status_command};
 
 /// What a put leaves is allocated by the thread that applies it and freed by the one that writes the database: the C
 /// library's allocator has them wait for each other.
@@ -27,10 +27,14 @@ type Subcommand = fn(&[String]) -> ExitCode;
 
 /// The subcommands. `config/flags/usage.rs` describes them.
 const SUBCOMMANDS: &[(&str, Subcommand)] = &[
+    ("check-adoption", |arguments| {
+        check_adoption::run(&arguments[1..], &environment())
+    }),
     ("db-hash", offline_tool),
     ("dev", |arguments| dev::run(&arguments[1..])),
     ("help", help),
     ("reset-root-password", offline_tool),
+    ("shadow", |arguments| shadow::run(&arguments[1..])),
     ("snapshot", offline_tool),
     ("status", |arguments| status_command::run(&arguments[1..])),
     ("version", version),
@@ -56,6 +60,12 @@ fn text(word: std::ffi::OsString) -> String {
     word.to_string_lossy().into_owned()
 }
 
+fn environment() -> Vec<(String, String)> {
+    std::env::vars_os()
+        .map(|(name, value)| (text(name), text(value)))
+        .collect()
+}
+
 /// Runs the subcommand that the first argument names, or else the server.
 fn dispatch(arguments: &[String]) -> ExitCode {
     if let Some(name) = arguments.first().filter(|first| !first.starts_with('-')) {
@@ -66,10 +76,7 @@ fn dispatch(arguments: &[String]) -> ExitCode {
             return unknown_subcommand(name);
         }
     }
-    let environment: Vec<(String, String)> = std::env::vars_os()
-        .map(|(name, value)| (text(name), text(value)))
-        .collect();
-    match Settings::load(arguments, &environment, config::default_route_address) {
+    match Settings::load(arguments, &environment(), config::default_route_address) {
         Ok((settings, notes)) => run(settings, &notes, arguments),
         Err(ending) => end(ending),
     }
@@ -179,7 +186,8 @@ fn end(ending: Ending) -> ExitCode {
         }
         Ending::Invalid(message) => {
             log_to_stderr();
-            tracing::error!(target: FATAL, error = message, "failed to verify flags");
+            // A warning, as in etcd: Bitnami's start script deletes the data directory after a fatal line.
+            tracing::warn!(error = message, "failed to verify flags");
             return ExitCode::FAILURE;
         }
     }

@@ -99,7 +99,10 @@ pub(super) fn rotation(
 pub(super) fn settings(values: &Values, notes: &mut Vec<Note>) -> Result<LogSettings, String> {
     match values.text("logger").as_str() {
         "zap" => {}
-        "capnslog" => return Err("--logger=capnslog is removed in v3.5".into()),
+        "capnslog" => notes.push(Note::WithoutEffect {
+            setting: "--logger=capnslog".to_owned(),
+            reason: "lines are in zap's format, as in etcd since 3.5",
+        }),
         other => return Err(format!("unknown logger option {other:?}")),
     }
     let level = match values.text("log-level").to_ascii_lowercase().as_str() {

@@ -1,6 +1,7 @@
 //! [`Settings`]: all settings of a member, in a type that can gain more.
 
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use super::diagnostics::Note;
@@ -19,6 +20,8 @@ pub struct Settings {
     /// The settings that release 0.2.0 has.
     pub config: Config,
     pub(crate) leases: LeaseSettings,
+    /// `--shadow-dir`: the copy from which an adoption starts.
+    pub(crate) shadow_dir: Option<PathBuf>,
 }
 
 /// The settings of leases.
@@ -58,14 +61,28 @@ impl Settings {
         let mut notes = values.take_notes();
         let config = validate::config(&values, &mut notes, default_host).map_err(Ending::Invalid)?;
         let leases = validate::leases(&values).map_err(Ending::Invalid)?;
-        Ok((Self { config, leases }, notes))
+        let shadow_dir = Some(values.text("shadow-dir"))
+            .filter(|path| !path.is_empty())
+            .map(PathBuf::from);
+        Ok((
+            Self {
+                config,
+                leases,
+                shadow_dir,
+            },
+            notes,
+        ))
     }
 
     /// Returns the [`Config`], unless that would drop a setting which differs from its default.
     pub(super) fn into_config(self) -> Result<Config, Ending> {
-        let Self { config, leases } = self;
-        if leases != LeaseSettings::default() {
-            let why = "a Config cannot hold --lease-checkpoint-interval; use Settings::load";
+        let Self {
+            config,
+            leases,
+            shadow_dir,
+        } = self;
+        if leases != LeaseSettings::default() || shadow_dir.is_some() {
+            let why = "a Config cannot hold --lease-checkpoint-interval or --shadow-dir; use Settings::load";
             return Err(Ending::Invalid(why.to_owned()));
         }
         Ok(config)
@@ -84,6 +101,7 @@ impl From<Config> for Settings {
         Self {
             config,
             leases: LeaseSettings::default(),
+            shadow_dir: None,
         }
     }
 }

@@ -209,7 +209,6 @@ fn contradictions_are_refused_in_etcds_words() {
         ),
         ("--auto-compaction-mode x", "unknown auto-compaction-mode \"x\""),
         ("--logger x", "unknown logger option \"x\""),
-        ("--logger capnslog", "--logger=capnslog is removed in v3.5"),
         (
             "--listen-client-urls http://127.0.0.1:1 --advertise-client-urls http://127.0.0.1:1 \
              --listen-client-http-urls http://127.0.0.1:1",
@@ -517,7 +516,7 @@ fn file(text: &str) -> (tempfile::TempDir, String) {
 fn flags_go_before_variables_and_variables_before_the_file() {
     let (_directory, line) = file(
         "name: of-the-file\nmax-txn-ops: 7\nheartbeat-interval: 50\nexperimental-warning-apply-duration: 5000000\n\
-         proxy: 'off'\npeer-transport-security:\n  peer: none\n",
+         colour: 'off'\npeer-transport-security:\n  peer: none\n",
     );
     let line = format!("{line} --heartbeat-interval 20");
     let Loaded { config, notes } = read(&line, &[("ETCD_MAX_TXN_OPS", "8")]).unwrap();
@@ -526,7 +525,7 @@ fn flags_go_before_variables_and_variables_before_the_file() {
     assert_eq!(config.cluster.heartbeat, Duration::from_millis(20));
     assert_eq!(config.warning_apply_duration, Duration::from_millis(5));
     let named = |key: &str| Note::FileKeyUnknown { key: key.to_owned() };
-    assert!(notes.contains(&named("proxy")) && notes.contains(&named("peer-transport-security.peer")));
+    assert!(notes.contains(&named("colour")) && notes.contains(&named("peer-transport-security.peer")));
     let used = notes.iter().filter_map(|note| match note {
         Note::FileSettingUsed { key, .. } => Some(key.as_str()),
         _ => None,

@@ -3,9 +3,15 @@
 //!
 //! Both build the member under a temporary name (`staging.rs`) and then rename it, so that a failure changes
 //! nothing and a crash is safe to repeat.
+//!
+//! `replay.rs` applies etcd's log entries, which `request.rs` decodes. `kelson shadow` uses it too, and leaves its
+//! store in a directory (`shadow_dir.rs`) from which an adoption can start.
 
 pub(crate) mod adoption;
+pub(crate) mod replay;
+mod request;
 pub(crate) mod restore;
+pub(crate) mod shadow_dir;
 mod staging;
 
 use std::path::Path;

@@ -120,7 +120,7 @@ impl Staging {
 
 /// Makes `path` absolute and resolves the symbolic links in the part of it that exists, so that paths can be
 /// compared.
-fn resolve(path: &Path) -> Result<PathBuf, Fault> {
+pub(super) fn resolve(path: &Path) -> Result<PathBuf, Fault> {
     let absolute = std::path::absolute(path).map_err(|error| Fault::io("look up", path, error))?;
     let resolved = absolute.ancestors().find_map(|ancestor| {
         let mut resolved = ancestor.canonicalize().ok()?;

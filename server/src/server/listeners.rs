@@ -29,18 +29,7 @@ impl Listeners {
         rejections: &Arc<Rejections>,
     ) -> Result<Self, String> {
         let listen = &config.listen;
-        let secured = listen
-            .client
-            .iter()
-            .chain(&listen.client_http)
-            .chain(&listen.metrics);
-        let acceptor = if secured.clone().any(Url::is_tls) {
-            let hosts = hosts(secured);
-            let settings = with_key_pair(&config.security.client, "client", config, &hosts)?;
-            Some(Acceptor::for_clients(&settings, policy)?)
-        } else {
-            None
-        };
+        let acceptor = client_acceptor(config, policy)?;
         let site = |checks_address| {
             acceptor.clone().map(|acceptor| {
                 Arc::new(TlsSite {
@@ -70,8 +59,23 @@ impl Listeners {
     }
 }
 
+/// Reads the certificates of the client and metrics listeners, if any of them has TLS.
+pub(crate) fn client_acceptor(config: &Config, policy: &Policy) -> Result<Option<Acceptor>, String> {
+    let listen = &config.listen;
+    let urls = listen
+        .client
+        .iter()
+        .chain(&listen.client_http)
+        .chain(&listen.metrics);
+    if !urls.clone().any(Url::is_tls) {
+        return Ok(None);
+    }
+    let settings = with_key_pair(&config.security.client, "client", config, &hosts(urls))?;
+    Acceptor::for_clients(&settings, policy).map(Some)
+}
+
 /// The way to the other members.
-pub(super) fn peers(
+pub(crate) fn peers(
     config: &Config,
     policy: &Policy,
     rejections: Arc<Rejections>,

@@ -16,7 +16,7 @@ mod auto_compaction;
 pub mod fail_points;
 mod host;
 mod join;
-mod listeners;
+pub(crate) mod listeners;
 mod plan;
 mod publish;
 pub mod signals;
@@ -174,7 +174,7 @@ impl Server {
     async fn start(settings: &Settings, host: &mut Host, is_refused: bool) -> Result<Startup, ServerError> {
         let config = Arc::new(settings.config.clone());
         let (bound, transport) = Bound::bind(&config).map_err(ServerError::Start)?;
-        let Some((node, data_dir)) = start_node(&config, &transport, host).await? else {
+        let Some((node, data_dir)) = start_node(settings, &transport, host).await? else {
             return Ok(Startup::Ended(Ok(())));
         };
         let (mut server, context, clients) = Self::assemble(settings, bound, &transport, node, data_dir);

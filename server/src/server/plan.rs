@@ -15,7 +15,7 @@ use super::join::{self, Entry, Known, NEVER_FOUNDS, RESOLVE_TIMEOUT};
 use crate::config::Config;
 use crate::config::bootstrap::{Bootstrap, BootstrapError};
 use crate::data_dir::{DataDir, Identity};
-use crate::import::adoption::adopted_position;
+use crate::import::adoption::adopted;
 
 /// Pause between two attempts to resolve a name. Source: `retryInterval` in etcd's `netutil`.
 const RESOLVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -100,7 +100,9 @@ pub(super) async fn plan(
     );
     let mut options = MembershipOptions::default();
     options.joined = data_dir.has_joined();
-    options.adopted = adopted_position(&config.data_dir).map_err(|fault| fault.to_string())?;
+    let adopted = adopted(&config.data_dir).map_err(|fault| fault.to_string())?;
+    options.adopted = adopted.map(|(end, _)| end);
+    options.adopted_state = adopted.and_then(|(_, state)| state);
     options.force_new_cluster = config.membership.force_new_cluster;
     options.strict_reconfig_check = config.membership.strict_reconfig_check;
     options.max_learners = config.membership.max_learners;

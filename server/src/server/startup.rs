@@ -12,8 +12,8 @@ use tracing::info;
 use super::listeners::{self, Listeners};
 use super::{Host, ServerError, log_removal, plan};
 use crate::auth::Authenticator;
-use crate::config::Config;
 use crate::config::tls_policy::Policy;
+use crate::config::{Config, Settings};
 use crate::data_dir::DataDir;
 use crate::http::{Endpoints, Surface};
 use crate::import::{adoption, restore};
@@ -77,11 +77,12 @@ impl Bound {
 /// Adopts etcd's data if there is any, claims the data directory and starts the node. Returns `None` if a signal came
 /// first or the member was removed.
 pub(super) async fn start_node(
-    config: &Arc<Config>,
+    settings: &Settings,
     transport: &Arc<PeerTransport>,
     host: &mut Host,
 ) -> Result<Option<(Node, DataDir)>, ServerError> {
-    let Some(adopted) = unless_stopped(host, adoption::adopt(config, &**transport)).await else {
+    let config = &settings.config;
+    let Some(adopted) = unless_stopped(host, adoption::adopt(settings, &**transport)).await else {
         return Ok(None);
     };
     adopted.map_err(|fault| ServerError::Start(fault.to_string()))?;

@@ -12,9 +12,8 @@ use hyper_util::rt::TokioIo;
 use kelson_raft::network::transport::Transport;
 
 use super::options::Options;
-use crate::config::tls::{PolicySettings, TlsVersion};
-use crate::config::tls_policy::Policy;
 use crate::config::urls::Url;
+use crate::connection_flags::tls_policy;
 use crate::status_page::report::{Failure, Login, Session};
 use crate::status_page::{LOGIN_PATH, REPORT_PATH};
 use crate::tls::peers::PeerTransport;
@@ -26,22 +25,18 @@ type AnyError = Box<dyn Error + Send + Sync>;
 
 /// Returns the report of the first endpoint that serves one. The error has the cause for each endpoint.
 pub(super) async fn fetch(options: &Options, login: Option<&Login>) -> Result<Bytes, String> {
-    let (policy, _) = Policy::new(&PolicySettings {
-        min: TlsVersion::Tls12,
-        max: None,
-        cipher_suites: Vec::new(),
-    })?;
-    let transport = PeerTransport::new(&options.tls, &policy, Arc::default(), HashSet::new())?;
+    let flags = &options.connection;
+    let transport = PeerTransport::new(&flags.tls, &tls_policy()?, Arc::default(), HashSet::new())?;
     let mut failures = Vec::new();
-    for url in &options.endpoints {
+    for url in &flags.endpoints {
         let fetching = fetch_from(&transport, url, &options.prefix, login);
-        let cause = match tokio::time::timeout(options.timeout, fetching).await {
+        let cause = match tokio::time::timeout(flags.timeout, fetching).await {
             Ok(Ok(report)) => return Ok(report),
             Ok(Err(error)) => {
                 let causes = std::iter::successors(Some(&*error as &dyn Error), |error| (*error).source());
                 causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
             }
-            Err(_) => format!("no response within {:?}", options.timeout),
+            Err(_) => format!("no response within {:?}", flags.timeout),
         };
         failures.push(format!("{url}: {cause}"));
     }

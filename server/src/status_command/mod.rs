@@ -1,11 +1,9 @@
 //! `kelson status`: prints the data of a running member's status page.
 //!
-//! `options.rs` reads etcdctl's connection flags, `password.rs` prompts, `client.rs` fetches the report, and `text.rs`
-//! formats it.
+//! `options.rs` reads the flags, `client.rs` fetches the report, and `text.rs` formats it.
 
 mod client;
 mod options;
-mod password;
 mod text;
 
 use std::io::{self, Write};
@@ -13,7 +11,8 @@ use std::process::ExitCode;
 
 use self::options::{Options, USAGE};
 use crate::config::flags::parse::GrammarError;
-use crate::status_page::report::Report;
+use crate::key_text::printable;
+use crate::status_page::report::{Login, Report};
 
 /// Exit code of a command line that cannot be read, as the server's.
 const EXIT_SYNTAX: u8 = 2;
@@ -38,16 +37,15 @@ pub fn run(arguments: &[String]) -> ExitCode {
         return ExitCode::SUCCESS;
     };
     // There is no other place to report a failure of stderr.
-    let _ = writeln!(io::stderr(), "kelson status: {}", text::printable(&cause));
+    let _ = writeln!(io::stderr(), "kelson status: {}", printable(&cause));
     failure
 }
 
 fn output(options: &Options) -> Result<String, String> {
     let login = options
-        .user
-        .as_deref()
-        .map(|user| password::login(user, options.password.as_deref()));
-    let login = login.transpose()?;
+        .connection
+        .credentials()?
+        .map(|(name, password)| Login { name, password });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| format!("cannot start the runtime: {error}"))?;
     let fetched = runtime.block_on(client::fetch(options, login.as_ref()));

@@ -1,5 +1,6 @@
 //! Formats a report for a terminal.
 
+use crate::key_text::printable;
 use crate::status_page::report::{Breakdown, Election, Member, Point, Report};
 use crate::status_page::units::{bytes, micros, percent, seconds};
 
@@ -22,15 +23,6 @@ pub(super) fn render(report: &Report) -> String {
     }
     sections.extend([watchers(report), slow_requests(report)]);
     sections.iter().map(table).collect::<Vec<_>>().join("\n")
-}
-
-/// Escapes all that is not printable ASCII, so that a server's text cannot control the terminal.
-pub(super) fn printable(text: &str) -> String {
-    let escape = |character: char| match character {
-        ' '..='~' => character.to_string(),
-        _ => character.escape_default().to_string(),
-    };
-    text.chars().map(escape).collect()
 }
 
 type Rows = Vec<Vec<String>>;

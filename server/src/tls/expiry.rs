@@ -138,6 +138,21 @@ impl Certificates {
     }
 }
 
+/// Returns the expiry of each file in use, as [`Certificates::expiries`] does. It blocks.
+pub(crate) fn check(
+    security: &Security,
+    clients: Option<Acceptor>,
+    peers: Arc<PeerTransport>,
+) -> Vec<Expiry> {
+    let security = security.clone();
+    Sources {
+        security,
+        clients,
+        peers,
+    }
+    .check()
+}
+
 /// All that holds a certificate.
 struct Sources {
     security: Security,

@@ -11,7 +11,7 @@
 mod bundle;
 mod certificate;
 mod constraints;
-mod expiry;
+pub(crate) mod expiry;
 mod issuer;
 mod key_pair;
 mod name;

@@ -55,6 +55,21 @@ impl PeerTransport {
         rejections: Arc<Rejections>,
         secure: HashSet<String>,
     ) -> Result<Self, String> {
+        Self::offering(None, settings, policy, rejections, secure)
+    }
+
+    /// Returns a transport that only dials, and offers HTTP/2 in its handshakes, as etcd's client port requires of gRPC.
+    pub(crate) fn for_grpc(settings: &TlsSettings, policy: &Policy) -> Result<Self, String> {
+        Self::offering(Some(b"h2"), settings, policy, Arc::default(), HashSet::new())
+    }
+
+    fn offering(
+        protocol: Option<&'static [u8]>,
+        settings: &TlsSettings,
+        policy: &Policy,
+        rejections: Arc<Rejections>,
+        secure: HashSet<String>,
+    ) -> Result<Self, String> {
         let site = if secure.is_empty() {
             None
         } else {
@@ -69,7 +84,7 @@ impl PeerTransport {
         let (pair, settings, policy) = (pair.transpose()?, settings.clone(), policy.clone());
         let bundle = settings.trusted_ca_file.iter().cloned().collect();
         let dialing_pair = pair.clone();
-        let load = move || client_config(&settings, &policy, pair.clone());
+        let load = move || client_config(&settings, &policy, pair.clone(), protocol);
         Ok(Self {
             dialing: Reloaded::open("CA bundle", bundle, load)?,
             dialing_pair,
@@ -104,6 +119,7 @@ fn client_config(
     settings: &TlsSettings,
     policy: &Policy,
     pair: Option<Arc<ReloadedPair>>,
+    protocol: Option<&[u8]>,
 ) -> Result<Trusting<ClientConfig>, String> {
     let builder = ClientConfig::builder_with_provider(policy.provider())
         .with_protocol_versions(policy.versions())
@@ -119,6 +135,7 @@ fn client_config(
     };
     // A resumed session skips verification, so it would outlive the expiry or revocation of the peer's chain.
     config.resumption = Resumption::disabled();
+    config.alpn_protocols.extend(protocol.map(Vec::from));
     let config = Arc::new(config);
     Ok(Trusting { config, bundle })
 }

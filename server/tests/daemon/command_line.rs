@@ -106,7 +106,7 @@ async fn the_entrypoint_runs_etcdctl_if_the_image_has_it() {
 }
 
 #[tokio::test]
-async fn refused_settings_are_a_fatal_line_of_json() {
+async fn refused_settings_are_a_warning_as_in_etcd() {
     for (arguments, environment, words) in [
         (&["stray"][..], &[][..], "\"stray\" is not a valid flag"),
         (&["--discovery-token=t"], &[], "--discovery-token"),
@@ -129,7 +129,7 @@ async fn refused_settings_are_a_fatal_line_of_json() {
         let ended = run(arguments, environment).await;
         assert_eq!(ended.code, Some(1), "{arguments:?}");
         let line: serde_json::Value = serde_json::from_str(ended.stderr.trim()).expect("one line of JSON");
-        assert_eq!(line["level"], "fatal");
+        assert_eq!(line["level"], "warn");
         assert!(line["error"].as_str().expect("a text").contains(words), "{line}");
     }
 }

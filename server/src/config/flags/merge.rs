@@ -212,7 +212,8 @@ impl Values {
             let Some(value) = self.given.get(flag.name) else {
                 continue;
             };
-            if *value == flag.default_value() {
+            // A flag that etcd 3.7 no longer has is logged even then, so that its user learns of that.
+            if *value == flag.default_value() && flag.name != "enable-v2" {
                 continue;
             }
             match flag.standing {

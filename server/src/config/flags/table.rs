@@ -30,6 +30,9 @@ const NO_COMPACT_PACE: Support = WithoutEffect("compaction chooses its own batch
 const NO_GATEWAY_DIAL: Support = WithoutEffect("the JSON gateway opens no connection to its member");
 const NO_DISCOVERY: Support = WithoutEffect("it matters only to discovery, which is not in use");
 const NO_TRACING: Support = WithoutEffect("distributed tracing is not implemented");
+const NO_V2: Support = WithoutEffect("there is no v2 API; its clients must move to v3");
+const NO_PROXY: Support = WithoutEffect("it matters only to the v2 proxy, which is not in use");
+const OLD_LOG: Support = WithoutEffect("use --log-level and --log-outputs");
 const LEGACY: Support = WithoutEffect("the flag has been ignored since etcd 2");
 
 /// The groups of `--help`, and their flags.
@@ -57,6 +60,13 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 "",
                 Served,
                 "Separate directory for the write-ahead log; empty: inside --data-dir.",
+            ),
+            flag(
+                "shadow-dir",
+                Text,
+                "",
+                Served,
+                "Directory of a stopped 'kelson shadow', from whose copy etcd's data is adopted. Kelson only.",
             ),
             flag(
                 "snapshot-count",
@@ -657,7 +667,7 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 Text,
                 "zap",
                 Served,
-                "Logger whose line format is used; only 'zap' is accepted.",
+                "Logger whose line format is used; 'capnslog' is accepted, and has no effect.",
             ),
             flag(
                 "log-outputs",
@@ -783,6 +793,33 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 "YAML configuration file; flags and environment variables override it.",
             ),
             flag("version", Bool, "false", Served, "Print the version and exit."),
+            flag("enable-v2", Bool, "false", NO_V2, ""),
+            flag("experimental-enable-v2v3", Text, "", NO_V2, ""),
+            flag("proxy", OneOf(&["off", "readonly", "on"]), "off", NotServed, ""),
+            flag("proxy-failure-wait", Uint, "5000", NO_PROXY, ""),
+            flag("proxy-refresh-interval", Uint, "30000", NO_PROXY, ""),
+            flag("proxy-dial-timeout", Uint, "1000", NO_PROXY, ""),
+            flag("proxy-write-timeout", Uint, "5000", NO_PROXY, ""),
+            flag("proxy-read-timeout", Uint, "0", NO_PROXY, ""),
+            flag("discovery", Text, "", NotServed, ""),
+            flag("discovery-proxy", Text, "", NO_DISCOVERY, ""),
+            flag("debug", Bool, "false", OLD_LOG, ""),
+            flag("log-output", Text, "default", OLD_LOG, ""),
+            flag("log-package-levels", Text, "", OLD_LOG, ""),
+            flag(
+                "experimental-backend-bbolt-freelist-type",
+                Text,
+                "",
+                WithoutEffect("the database is not bbolt"),
+                "",
+            ),
+            flag(
+                "next-cluster-version-compatible",
+                Bool,
+                "false",
+                WithoutEffect("Kelson reads the data of etcd 3.4 to 3.7"),
+                "",
+            ),
             flag("cluster-active-size", Discarded, "", LEGACY, ""),
             flag("cluster-remove-delay", Discarded, "", LEGACY, ""),
             flag("cluster-sync-interval", Discarded, "", LEGACY, ""),

@@ -17,6 +17,12 @@ const COMMANDS: &str = "Usage:
   kelson status [--endpoints URL]
     Show the status of a running member.
 
+  kelson check-adoption [flags]
+    Report what would stop the move of a running etcd member.
+
+  kelson shadow --etcd-data-dir DIR --data-dir DIR [--endpoints URL]
+    Follow a running etcd member, and compare Kelson's results with its.
+
   kelson snapshot status | restore | history | export
     Inspect, restore or write a snapshot file.
 

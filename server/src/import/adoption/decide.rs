@@ -1,133 +1,216 @@
-//! Decides which member of a stopped etcd cluster converts its data. No I/O.
+//! Decides which data a stopped etcd cluster adopts, and what each member does next. No I/O.
 //!
 //! The voter with the greatest last term and index has every committed entry (Raft thesis 3.6.1). A quorum of
 //! responses would find such a member too, but two quorums could find different ones, whose uncommitted entries
-//! differ. So a member becomes the source only when *all* other voters wait with an older log, and the others
-//! give up their data only once the source has converted.
+//! differ. So nothing is converted until *all* voters wait.
+//!
+//! Each member then brings its data to the end of that log. The keys that most voters have win. The voters with exactly
+//! the most common state among those install it; the others give up their data only once one of them runs.
 
 use std::cmp::Reverse;
 
-use kelson_proto::peer::AdoptionReply;
+use kelson_proto::peer::{AdoptionReply, LogId};
+use kelson_raft::import::exchange::Comparison;
 use kelson_storage::revision::LogPosition;
 
-/// What a member makes of etcd's data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
-    /// It converts a fresh restore, as every other member does.
-    Restored,
-    /// It converts its data for the whole cluster.
-    Source,
-    /// It starts empty, because the source has converted a log that ended at this position.
-    Receiver(LogPosition),
+use super::convert::Start;
+
+/// What a member says about its etcd data.
+#[derive(Clone, Debug)]
+pub(super) struct Report {
+    pub reply: AdoptionReply,
+    pub comparison: Comparison,
 }
 
 /// The result of one round of requests.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Decision {
-    Proceed(Role),
+    /// Convert the data, and bring it to `end` of the log of member `owner`.
+    Prepare {
+        end: LogPosition,
+        owner: u64,
+    },
+    /// Announce the installation, and ask again. Of two members that decide differently, one then sees the other.
+    Claim,
+    Proceed(Start),
     /// The members that this one waits for, and why.
     Wait(Vec<(u64, String)>),
     /// Going on would lose writes.
     Refuse(String),
 }
 
-/// Decides for the waiting member `own`. `peers` has the reply of each other voter in this round, or why there is
-/// none. Replies of earlier rounds must not be reused, because etcd may have run on those members since.
-pub(super) fn decide(own: &AdoptionReply, peers: &[(u64, Result<AdoptionReply, String>)]) -> Decision {
-    let is_voter = own.voters.contains(&own.member_id);
-    let mut reasons = Vec::new();
-    let mut best = is_voter.then(|| rank(own));
-    for (id, reply) in peers {
-        let reason = match reply {
+/// Decides for the waiting member `own`. `peers` has the report of each other voter in this round, or why there is
+/// none. Reports of earlier rounds must not be reused, because etcd may have run on those members since.
+pub(super) fn decide(own: &Report, peers: &[(u64, Result<Report, String>)]) -> Decision {
+    let is_voter = own.reply.voters.contains(&own.reply.member_id);
+    let (mut voters, mut reasons) = (Vec::from_iter(is_voter.then_some(own)), Vec::new());
+    for (id, report) in peers {
+        let reason = match report.as_ref().map(|report| (report, &report.reply)) {
             Err(error) => format!("it is down or still runs etcd ({error})"),
-            Ok(reply) if (reply.cluster_id, reply.member_id) != (own.cluster_id, *id) => {
+            Ok((_, reply)) if (reply.cluster_id, reply.member_id) != (own.reply.cluster_id, *id) => {
                 format!("member {:x} of cluster {:x} responds at its URL", reply.member_id, reply.cluster_id)
             }
-            Ok(reply) if reply.is_waiting && reply.voters != own.voters => {
+            Ok((_, reply)) if reply.is_waiting && reply.voters != own.reply.voters => {
                 "it lists other voters; run etcd on all members until they agree".to_owned()
             }
-            Ok(reply) if reply.is_waiting => {
-                best = best.max(Some(rank(reply)));
+            Ok((report, reply)) if reply.is_waiting => {
+                voters.push(report);
                 continue;
             }
-            Ok(reply) => match log_end(reply) {
+            Ok((report, reply)) => match position(reply.log_end) {
                 None => "it runs Kelson on data that is not from this etcd cluster's log; go back to etcd on it, and \
                          let it catch up"
                     .to_owned(),
                 // What only a learner has was never committed.
-                Some(end) if is_voter && log_end(own) > Some(end) => {
+                Some(end) if is_voter && position(own.reply.log_end) > Some(end) => {
                     return Decision::Refuse(format!(
                         "this member's etcd log is more recent than the one that member {id:x} has adopted, so etcd \
                          has run since; go back to etcd on all members, and move them again"
                     ));
                 }
-                Some(end) => return Decision::Proceed(Role::Receiver(end)),
+                Some(end) => {
+                    let state = report.comparison.state;
+                    return Decision::Proceed(match state.filter(|_| state_at(own, end) == state) {
+                        Some(state) => Start::Own { end, state },
+                        None => Start::Empty { end, state },
+                    });
+                }
             },
         };
         reasons.push((*id, reason));
     }
-    match best {
-        Some((_, Reverse(id))) if reasons.is_empty() && id == own.member_id => {
-            Decision::Proceed(Role::Source)
-        }
-        Some((_, Reverse(id))) if reasons.is_empty() => Decision::Wait(vec![(
-            id,
-            "it has the most recent log, and converts its data".to_owned(),
-        )]),
+    // The most recent log comes first, and the lowest id among equal logs.
+    voters.sort_by_key(|voter| (Reverse(position(voter.reply.log_end)), voter.reply.member_id));
+    match voters.first().and_then(|best| position(best.reply.log_end)) {
+        Some(end) if reasons.is_empty() => choose(own, &voters, end),
         _ => Decision::Wait(reasons),
     }
 }
 
-/// Orders members by their logs, and those with equal logs by their lowest id.
-fn rank(member: &AdoptionReply) -> (Option<LogPosition>, Reverse<u64>) {
-    (log_end(member), Reverse(member.member_id))
+/// Decides once all `voters` wait. The first has the most recent log, which ends at `end`.
+fn choose(own: &Report, voters: &[&Report], end: LogPosition) -> Decision {
+    let wait_for = |voters: &[&Report], why: &str| {
+        let others = voters.iter().map(|voter| voter.reply.member_id);
+        let others = others.filter(|id| *id != own.reply.member_id);
+        Decision::Wait(others.map(|id| (id, why.to_owned())).collect())
+    };
+    // A member of 0.2.0 converts as soon as its log is the most recent, so no other rule is safe beside one.
+    let voters = match voters.iter().all(|voter| voter.comparison.is_supported) {
+        true => voters,
+        false if voters[0].reply.member_id == own.reply.member_id => &voters[..1],
+        false => return wait_for(&voters[..1], "it has the most recent log, and converts its data"),
+    };
+    let is_prepared = |report: &Report| position(report.comparison.at) == Some(end);
+    if !is_prepared(own) {
+        let owner = voters[0].reply.member_id;
+        return Decision::Prepare { end, owner };
+    }
+    let busy: Vec<_> = voters
+        .iter()
+        .copied()
+        .filter(|voter| !is_prepared(voter))
+        .collect();
+    if !busy.is_empty() {
+        return wait_for(&busy, "it converts its data");
+    }
+    let votes = |report: &Report| {
+        let content = report.comparison.content;
+        voters
+            .iter()
+            .filter(|voter| content.is_some() && voter.comparison.content == content)
+            .count()
+    };
+    let most = voters.iter().map(|voter| votes(voter)).max().unwrap_or(0);
+    let holders: Vec<_> = voters
+        .iter()
+        .copied()
+        .filter(|voter| votes(voter) == most)
+        .collect();
+    if most == 0 {
+        return Decision::Refuse("no member could convert its data; the logs above say why".to_owned());
+    }
+    if holders.len() > most {
+        return wait_for(
+            voters,
+            "the members' keys differ, and no version has a majority; run etcd again, compare `etcdctl endpoint hashkv`, \
+             and replace the damaged member",
+        );
+    }
+    let states = holders.iter().map(|holder| holder.comparison.state);
+    let rarity = |state: &Option<u64>| Reverse(states.clone().filter(|other| other == state).count());
+    let chosen = states.clone().min_by_key(rarity).flatten();
+    let is_rival = |voter: &&Report| voter.comparison.is_installing && voter.comparison.state != chosen;
+    let is_holder = holders
+        .iter()
+        .any(|holder| holder.reply.member_id == own.reply.member_id);
+    match chosen.filter(|_| is_holder && own.comparison.state == chosen && !voters.iter().any(is_rival)) {
+        Some(state) if own.comparison.is_installing => Decision::Proceed(Start::Own { end, state }),
+        Some(_) => Decision::Claim,
+        None => wait_for(
+            &holders,
+            "it has the data that most members have, and starts first",
+        ),
+    }
 }
 
-fn log_end(member: &AdoptionReply) -> Option<LogPosition> {
-    member.log_end.map(|end| LogPosition {
-        term: end.term,
-        index: end.index,
-    })
+/// Returns the rolling hash of the member's converted data, if that is at `end`.
+fn state_at(report: &Report, end: LogPosition) -> Option<u64> {
+    report
+        .comparison
+        .state
+        .filter(|_| position(report.comparison.at) == Some(end))
+}
+
+fn position(id: Option<LogId>) -> Option<LogPosition> {
+    id.map(|LogId { term, index }| LogPosition { term, index })
 }
 
 #[cfg(test)]
 mod tests {
-    use kelson_proto::peer::LogId;
-
     use super::*;
 
-    fn waiting(member_id: u64, term: u64, index: u64) -> AdoptionReply {
-        let log_end = Some(LogId { term, index });
-        AdoptionReply {
+    const END: LogPosition = LogPosition { term: 3, index: 5 };
+
+    fn waiting(member_id: u64, term: u64, index: u64) -> Report {
+        let mut comparison = Comparison::default();
+        comparison.is_supported = true;
+        let reply = AdoptionReply {
             cluster_id: 9,
             member_id,
             is_waiting: true,
-            log_end,
+            log_end: Some(LogId { term, index }),
             voters: vec![1, 2, 3],
-        }
+        };
+        Report { reply, comparison }
     }
 
-    fn running(reply: AdoptionReply) -> AdoptionReply {
-        AdoptionReply {
-            is_waiting: false,
-            voters: Vec::new(),
-            ..reply
-        }
+    /// A member at [`END`] with the digests `(content, state)`.
+    fn prepared(member_id: u64, digests: Option<(u64, u64)>) -> Report {
+        let mut report = waiting(member_id, END.term, END.index);
+        report.comparison.at = report.reply.log_end;
+        (report.comparison.content, report.comparison.state) = digests.unzip();
+        report
     }
 
-    fn with(own: &AdoptionReply, others: &[AdoptionReply]) -> Decision {
-        let reply = |id| {
+    fn changed(mut report: Report, change: impl FnOnce(&mut Report)) -> Report {
+        change(&mut report);
+        report
+    }
+
+    fn running(report: Report) -> Report {
+        changed(report, |report| report.reply.is_waiting = false)
+    }
+
+    fn with(own: &Report, others: &[Report]) -> Decision {
+        let report = |id| {
             others
                 .iter()
-                .find(|other| other.member_id == id)
+                .find(|other| other.reply.member_id == id)
                 .cloned()
                 .ok_or_else(String::new)
         };
-        let peers: Vec<_> = (1..=3)
-            .filter(|id| *id != own.member_id)
-            .map(|id| (id, reply(id)))
-            .collect();
-        decide(own, &peers)
+        let peers = (1..=3).filter(|id| *id != own.reply.member_id);
+        decide(own, &peers.map(|id| (id, report(id))).collect::<Vec<_>>())
     }
 
     fn waits_for(decision: Decision) -> Vec<u64> {
@@ -138,24 +221,19 @@ mod tests {
     }
 
     #[test]
-    fn exactly_the_most_recent_log_is_converted() {
-        for (logs, source) in [
+    fn every_member_prepares_the_most_recent_log() {
+        for (logs, owner) in [
             ([(2, 9), (3, 5), (3, 4)], 2),
             ([(3, 4), (3, 5), (3, 5)], 2),
-            ([(2, 1); 3], 1),
+            ([(3, 5); 3], 1),
         ] {
             let all: Vec<_> = (1..)
                 .zip(logs)
                 .map(|(id, (term, index))| waiting(id, term, index))
                 .collect();
-            for own in &all {
-                if own.member_id == source {
-                    assert_eq!(with(own, &all), Decision::Proceed(Role::Source));
-                } else {
-                    assert_eq!(waits_for(with(own, &all)), [source]);
-                }
+            for own in all.iter().chain([&waiting(4, 9, 9)]) {
+                assert_eq!(with(own, &all), Decision::Prepare { end: END, owner });
             }
-            assert_eq!(waits_for(with(&waiting(4, 9, 9), &all)), [source], "a learner");
         }
     }
 
@@ -164,29 +242,90 @@ mod tests {
         let (own, second, third) = (waiting(1, 5, 5), waiting(2, 1, 1), waiting(3, 1, 1));
         assert_eq!(waits_for(with(&own, std::slice::from_ref(&second))), [3]);
         for third in [
-            AdoptionReply {
-                cluster_id: 8,
-                ..third.clone()
-            },
-            AdoptionReply {
-                voters: vec![1, 2, 3, 4],
-                ..third.clone()
-            },
-            AdoptionReply {
-                log_end: None,
-                ..running(third)
-            },
+            changed(third.clone(), |third| third.reply.cluster_id = 8),
+            changed(third.clone(), |third| third.reply.voters.push(4)),
+            changed(running(third), |third| third.reply.log_end = None),
         ] {
             assert_eq!(waits_for(with(&own, &[second.clone(), third])), [3]);
         }
     }
 
     #[test]
-    fn one_converted_peer_suffices_unless_etcd_has_run_since() {
-        let (converted, end) = ([running(waiting(2, 3, 5))], LogPosition { term: 3, index: 5 });
-        for own in [waiting(1, 3, 5), waiting(1, 2, 9), waiting(4, 3, 6)] {
-            assert_eq!(with(&own, &converted), Decision::Proceed(Role::Receiver(end)));
+    fn only_the_members_with_the_most_common_keys_install_theirs() {
+        let (good, bad, other) = (Some((7, 70)), Some((8, 80)), Some((9, 90)));
+        for (digests, expected) in [
+            ([good, good, good], vec![1, 2, 3]),
+            ([bad, good, good], vec![2, 3]),
+            ([None, None, good], vec![3]),
+            ([good, Some((7, 71)), good], vec![1, 3]),
+            ([Some((7, 71)), good, good], vec![2, 3]),
+            ([bad, good, None], vec![]),
+            ([bad, good, other], vec![]),
+        ] {
+            let all: Vec<_> = (1..)
+                .zip(digests)
+                .map(|(id, digests)| prepared(id, digests))
+                .collect();
+            let claims = all.iter().filter(|own| with(own, &all) == Decision::Claim);
+            let claims: Vec<_> = claims.map(|own| own.reply.member_id).collect();
+            assert_eq!(claims, expected, "{digests:?}");
+            assert!(
+                matches!(with(&prepared(4, good), &all), Decision::Wait(_)),
+                "a learner"
+            );
         }
-        assert!(matches!(with(&waiting(1, 4, 5), &converted), Decision::Refuse(_)));
+        let none: Vec<_> = (1..=3).map(|id| prepared(id, None)).collect();
+        assert!(matches!(with(&none[0], &none), Decision::Refuse(_)));
+        assert_eq!(
+            waits_for(with(&prepared(1, good), &[prepared(2, good), waiting(3, 1, 1)])),
+            [3]
+        );
+    }
+
+    #[test]
+    fn a_claim_yields_to_another_state_that_is_being_installed() {
+        let claiming = |id, state| {
+            changed(prepared(id, Some((7, state))), |it| {
+                it.comparison.is_installing = true
+            })
+        };
+        let (own, third) = (claiming(1, 70), prepared(3, Some((7, 70))));
+        let start = Start::Own { end: END, state: 70 };
+        assert_eq!(
+            with(&own, &[claiming(2, 70), third.clone()]),
+            Decision::Proceed(start)
+        );
+        assert!(matches!(with(&own, &[claiming(2, 71), third]), Decision::Wait(_)));
+    }
+
+    #[test]
+    fn beside_an_older_release_the_most_recent_log_wins_alone() {
+        let old = changed(waiting(3, 1, 1), |old| old.comparison.is_supported = false);
+        let all = [waiting(1, 2, 2), prepared(2, Some((7, 70))), old];
+        assert_eq!(waits_for(with(&all[0], &all)), [2]);
+        assert_eq!(with(&all[1], &all), Decision::Claim);
+    }
+
+    #[test]
+    fn one_running_peer_suffices_unless_etcd_has_run_since() {
+        let adopted = [running(prepared(2, Some((7, 70))))];
+        let empty = Start::Empty {
+            end: END,
+            state: Some(70),
+        };
+        for own in [
+            waiting(1, 3, 5),
+            waiting(1, 2, 9),
+            waiting(4, 3, 6),
+            prepared(1, Some((8, 80))),
+        ] {
+            assert_eq!(with(&own, &adopted), Decision::Proceed(empty));
+        }
+        let own = Start::Own { end: END, state: 70 };
+        assert_eq!(
+            with(&prepared(4, Some((7, 70))), &adopted),
+            Decision::Proceed(own)
+        );
+        assert!(matches!(with(&waiting(1, 4, 5), &adopted), Decision::Refuse(_)));
     }
 }

@@ -1,59 +1,61 @@
 //! Adoption: a member that starts on etcd's data directory converts it in place.
 //!
-//! 1. `source.rs` locks and verifies etcd's files. `tail.rs` decodes the log entries that its database lacks.
-//! 2. The logs of a cluster's members end at different entries, so they cannot each convert their own. They wait
-//!    for each other (`wait.rs`), and `decide.rs` picks the one with the most recent log. It converts its data,
-//!    and the others then start empty and receive its snapshot. A single member does not wait, and neither do the
-//!    members of a fresh restore, whose data is equal.
-//! 3. `convert.rs` builds the new member directory, renames etcd's to `member.etcd`, and installs the new one.
+//! 1. `source.rs` locks and verifies etcd's files, and `members.rs` finds the members in them.
+//! 2. The logs of a cluster's members end at different entries, and one member's data may be damaged. So they wait for
+//!    each other (`wait.rs`). A single member does not wait, and neither do the members of a fresh restore.
+//! 3. Each stages its data (`convert.rs`), from etcd's database or from a shadow's copy (`from_shadow.rs`), and brings
+//!    it to the end of the most recent log (`entries.rs`). `decide.rs` compares the results. A member whose result is not
+//!    the chosen one starts empty, and receives a snapshot.
+//! 4. `swap.rs` renames etcd's directory to `member.etcd`, and installs the new one.
 //!
 //! Nothing is written before step 3. The rename of etcd's directory is the commit point: after a crash, the next
 //! startup begins again if it has not happened, and finishes the installation if it has.
 
 mod convert;
 mod decide;
+mod entries;
 mod force;
+mod from_shadow;
+mod members;
 mod source;
-mod tail;
+mod swap;
 mod wait;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kelson_raft::network::transport::Transport;
 use kelson_storage::error::Fault;
-use tracing::info;
+use tracing::{info, warn};
 
-use self::convert::Conversion;
-pub(crate) use self::convert::adopted_position;
-use self::decide::Role;
-use self::source::Source;
+pub(crate) use self::convert::adopted;
+use self::convert::{Conversion, Start};
+pub(crate) use self::force::responds_at;
+pub(crate) use self::source::Source;
+use self::swap::Swap;
 use super::unusable;
-use crate::config::Config;
+use crate::config::{Config, Settings};
 use crate::data_dir::{self, is_bbolt};
 use crate::lease::minimum_ttl;
 
+/// What an operator is told if etcd has keys that an adoption leaves behind.
+pub(crate) const V2_KEYS: &str =
+    "etcd's v2 store has keys, which are not converted; move them to the v3 API first";
+
 /// Converts the data directory if it is etcd's, which can take until all other members run Kelson too. It may be
 /// cancelled at any time if the process then exits.
-pub(crate) async fn adopt(config: &Config, transport: &dyn Transport) -> Result<(), Fault> {
-    let member = config.data_dir.join("member");
-    let database = member.join("snap").join("db");
+pub(crate) async fn adopt(settings: &Settings, transport: &dyn Transport) -> Result<(), Fault> {
+    let config = &settings.config;
+    let (database, wal) = etcd_paths(config);
     // The claim of the data directory reports a failed lookup.
     if !is_bbolt(&database).unwrap_or(false) {
-        return Conversion::resume(&config.data_dir, config.wal_dir.as_deref());
+        let joins = config.cluster.joins_existing || config.membership.self_heal;
+        return Swap::resume(&config.data_dir, config.wal_dir.as_deref(), joins);
     }
-    let conversion = Conversion::new(&config.data_dir, config.wal_dir.as_deref())?;
-    conversion.check_paths()?;
-    let wal = config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
-    let open = move || {
-        check_wal_dir(&database, &member.join("wal"), &wal)?;
-        Source::open(&database, &wal)
-    };
-    let source = Arc::new(blocking(config, open).await?);
+    let copy = config.clone();
+    let open = move || check_paths(&copy).and_then(|()| Source::open(&database, &wal));
+    let source = blocking(config, open).await?;
     let summary = source.summary();
-    if !summary.is_restored {
-        conversion.check_first()?;
-    }
     info!(
         "local-member-id" = format_args!("{:x}", summary.member_id),
         "cluster-id" = format_args!("{:x}", summary.cluster_id),
@@ -63,19 +65,43 @@ pub(crate) async fn adopt(config: &Config, transport: &dyn Transport) -> Result<
         restored = summary.is_restored,
         "found etcd's data in the data directory"
     );
-    let lease_ttl_min = minimum_ttl(config.cluster.election_timeout);
-    let convert = |role| {
-        let source = source.clone();
-        blocking(config, move || conversion.run(&source, role, lease_ttl_min))
-    };
-    if summary.is_restored {
-        convert(Role::Restored).await
-    } else if source.members.len() == 1 || config.membership.force_new_cluster {
-        force::refuse_live_cluster(config, transport, &source).await?;
-        convert(Role::Source).await
-    } else {
-        wait::for_peers(config, transport, &source, convert).await
+    if source.has_v2_keys {
+        warn!("{V2_KEYS}");
     }
+    let is_restored = summary.is_restored;
+    let is_alone = source.members.list().len() == 1 || config.membership.force_new_cluster;
+    let swap = Swap::new(&config.data_dir, config.wal_dir.as_deref())?;
+    let conversion = Arc::new(Conversion {
+        _lock: swap.staging.lock()?,
+        source,
+        swap,
+        shadow_dir: settings.shadow_dir.clone(),
+        lease_ttl_min: minimum_ttl(config.cluster.election_timeout),
+    });
+    let own = conversion.clone();
+    let converted = if is_restored {
+        blocking(config, move || own.install(Start::Restored)).await
+    } else if is_alone {
+        force::refuse_live_cluster(config, transport, &own.source).await?;
+        blocking(config, move || own.run_alone()).await
+    } else {
+        wait::with_peers(config, transport, &own).await
+    };
+    converted.inspect_err(|_| conversion.swap.abandon())
+}
+
+/// Returns the paths of etcd's database and WAL.
+pub(crate) fn etcd_paths(config: &Config) -> (PathBuf, PathBuf) {
+    let member = config.data_dir.join("member");
+    let wal = config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
+    (member.join("snap").join("db"), wal)
+}
+
+/// Refuses a layout of etcd's directories that cannot be adopted. It blocks.
+pub(crate) fn check_paths(config: &Config) -> Result<(), Fault> {
+    Swap::new(&config.data_dir, config.wal_dir.as_deref())?.check_paths()?;
+    let (database, wal) = etcd_paths(config);
+    check_wal_dir(&database, &config.data_dir.join("member").join("wal"), &wal)
 }
 
 /// Refuses a `--wal-dir` with a log from before the database was restored. `inside` is the default WAL directory.

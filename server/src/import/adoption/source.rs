@@ -1,19 +1,20 @@
-//! [`Source`]: the locked and verified files of a stopped etcd member.
+//! [`Source`]: the verified files of an etcd member.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kelson_raft::import::encode_membership;
 use kelson_storage::disk::Disk;
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::error::Fault;
-use kelson_storage::etcd::Database;
 use kelson_storage::etcd::wal::{Payload, Summary, Wal};
-use kelson_storage::member::MemberRecord;
+use kelson_storage::etcd::{Database, Import, Snap};
 use kelson_storage::revision::LogPosition;
-use serde_json::Value;
 
-use super::tail::{self, Logged};
+use super::members::Members;
+use crate::import::replay::is_before_3_6;
+use crate::import::request::request_of;
 use crate::import::unusable;
 
 /// The remedy for a change that only etcd can apply. etcd 3.4 saves its position only with a write.
@@ -23,20 +24,23 @@ const RUN_ETCD_ONCE: &str = "start etcd on all members, put one key, and stop it
 const USE_A_SNAPSHOT: &str =
     "move the data with `etcdctl snapshot save` and `kelson snapshot restore` instead";
 
-/// An etcd member that can be adopted. etcd cannot open its files while this value exists.
-pub(super) struct Source {
+/// An etcd member that can be adopted.
+pub(crate) struct Source {
     pub database: Database,
-    /// The members, ordered by id. They include this one and a voter.
-    pub members: Vec<MemberRecord>,
-    /// The sorted ids of removed members.
-    pub removed_members: Vec<u64>,
+    /// They include this member and a voter.
+    pub members: Members,
+    /// Whether clients have written keys through the v2 API, which are not converted.
+    pub has_v2_keys: bool,
+    /// Holds the lock.
+    disk: Arc<ReadOnlyDisk>,
     wal: Wal,
     wal_path: PathBuf,
 }
 
 impl Source {
-    /// Opens the files read-only, and refuses what a conversion would refuse, apart from corrupt rows. It blocks.
-    pub(crate) fn open(database_path: &Path, wal_path: &Path) -> Result<Self, Fault> {
+    /// Opens the files read-only, and refuses what a conversion would refuse, apart from corrupt rows. etcd cannot open
+    /// them while the result exists. It blocks.
+    pub(super) fn open(database_path: &Path, wal_path: &Path) -> Result<Self, Fault> {
         let disk = Arc::new(ReadOnlyDisk::new());
         // bbolt takes the same lock, and etcd opens its database before its WAL. The disk keeps the file open.
         let locked = disk.open(database_path, false).and_then(|file| file.try_lock());
@@ -46,50 +50,123 @@ impl Source {
             }
             _ => Fault::io("lock", database_path, error),
         })?;
+        let source = Self::read(disk, database_path, wal_path, false)?;
+        source.wal.for_each_in_tail(|position, payload| match payload {
+            Payload::Request(request) => request_of(request)
+                .map(drop)
+                .map_err(|what| source.refusal(position.index, &what)),
+            _ => Ok(()),
+        })?;
+        Ok(source)
+    }
+
+    /// Reads the members and the positions while etcd may be running. A write of etcd's can make it fail. It blocks.
+    pub(crate) fn inspect(database_path: &Path, wal_path: &Path) -> Result<Self, Fault> {
+        Self::read(Arc::default(), database_path, wal_path, true)
+    }
+
+    fn read(
+        disk: Arc<ReadOnlyDisk>,
+        database_path: &Path,
+        wal_path: &Path,
+        is_live: bool,
+    ) -> Result<Self, Fault> {
         let database = Database::open(&*disk, database_path)?;
         let header = database.header();
-        let wal = Wal::open(disk, wal_path, header.consistent_index, header.term)?;
-        let summary = wal.summary();
-        let refusal = |what: String| unusable(database_path, what);
-        let invalid = || refusal(format!("the list of members is invalid; {USE_A_SNAPSHOT}"));
-        let founders = members_of(&summary.founders).ok_or_else(invalid)?;
-        // A restore leaves the old cluster's `confState` in the database, and that of etcd 3.4 its members too.
-        let (members, removed_members) = if summary.is_restored {
-            (founders, Vec::new())
-        } else {
-            let members = members_of(&header.members).ok_or_else(invalid)?;
-            let is_known =
-                |id| members.iter().any(|member| member.id == id) || header.removed_members.contains(&id);
-            let is_current = match &header.conf_state {
-                Some(conf_state) => voters_in(conf_state) == Some(voters_of(&members)),
-                None => founders.iter().all(|founder| is_known(founder.id)),
-            };
-            if !is_current {
-                return Err(refusal(format!(
-                    "the members in etcd's database differ from those of its Raft state; {RUN_ETCD_ONCE}, or \
-                     {USE_A_SNAPSHOT}"
-                )));
+        let (mut snap, mut committed) = (None, u64::MAX);
+        let wal = loop {
+            if let Some(directory) = database_path.parent().filter(|_| is_before_3_6(header)) {
+                snap = Snap::newest(&*disk, directory, committed)?;
             }
-            (members, header.removed_members.clone())
+            let snap_index = snap.as_ref().map_or(0, |snap| snap.index);
+            let first = if is_before_3_6(header) {
+                snap_index
+            } else {
+                u64::MAX
+            };
+            let wal = Wal::open_from(
+                disk.clone(),
+                wal_path,
+                header.consistent_index,
+                header.term,
+                first,
+                is_live,
+            )?;
+            committed = wal.summary().committed;
+            if snap_index <= committed {
+                break wal;
+            }
         };
-        let id = summary.member_id;
-        if removed_members.contains(&id) {
-            return Err(Fault::Removed);
-        }
-        if members.iter().all(|member| member.id != id) || voters_of(&members).is_empty() {
-            return Err(refusal(format!(
-                "etcd's database does not list this member ({id:x}); {RUN_ETCD_ONCE}, or {USE_A_SNAPSHOT}"
-            )));
-        }
-        let source = Self {
+        let mut source = Self {
             database,
-            members,
-            removed_members,
+            members: Members::default(),
+            has_v2_keys: false,
+            disk,
             wal,
             wal_path: wal_path.to_owned(),
         };
-        source.for_each_in_tail(|_, _| Ok(()))?;
+        (source.members, source.has_v2_keys) = source.find_members(snap, database_path)?;
+        let id = source.summary().member_id;
+        if source.members.removed().contains(&id) {
+            return Err(Fault::Removed);
+        }
+        if source.members.list().iter().all(|member| member.id != id) || source.members.voters().is_empty() {
+            let what = format!(
+                "etcd's data does not list this member ({id:x}); {RUN_ETCD_ONCE}, or {USE_A_SNAPSHOT}"
+            );
+            return Err(unusable(database_path, what));
+        }
         Ok(source)
+    }
+
+    /// Returns the members at the end of the log, and whether there are v2 keys.
+    fn find_members(&self, snap: Option<Snap>, database_path: &Path) -> Result<(Members, bool), Fault> {
+        let (header, summary) = (self.database.header(), self.summary());
+        let invalid = || {
+            unusable(
+                database_path,
+                format!("the list of members is invalid; {USE_A_SNAPSHOT}"),
+            )
+        };
+        if summary.is_restored {
+            return Ok((Members::of(&summary.founders, &[]).ok_or_else(invalid)?, false));
+        }
+        let stored = Members::of(&header.members, &header.removed_members);
+        let is_stored = |change| stored.as_ref().is_some_and(|stored| stored.reflect(change));
+        let unsaved = |index| Err(self.refusal(index, "changes the membership"));
+        if !self.is_before_3_6() {
+            let mut tail = summary
+                .changes
+                .iter()
+                .filter(|(index, _)| *index > summary.applied.index);
+            if let Some((index, _)) = tail.find(|(_, change)| !is_stored(change)) {
+                return unsaved(*index);
+            }
+            return Ok((stored.ok_or_else(invalid)?, false));
+        }
+        let start = snap.as_ref().map_or(0, |snap| snap.index);
+        if summary.complete_after > start {
+            let what =
+                format!("no intact .snap file reaches the WAL, so the members are unknown; {USE_A_SNAPSHOT}");
+            return Err(unusable(database_path, what));
+        }
+        let (mut members, has_v2_keys) = match snap {
+            Some(snap) => {
+                let (mut members, has_v2_keys) = Members::of_v2_store(&snap.store).ok_or_else(invalid)?;
+                // After MemberUpdate, the v2 store calls a learner a voter.
+                members.set_voters(&snap.voters);
+                (members, has_v2_keys)
+            }
+            None => Default::default(),
+        };
+        for (index, change) in summary.changes.iter().filter(|(index, _)| *index > start) {
+            let before = members.clone();
+            members.apply(change).ok_or_else(invalid)?;
+            if *index > summary.committed && members != before && !is_stored(change) {
+                return unsaved(*index);
+            }
+        }
+        Ok((members, has_v2_keys || summary.newest_v2_write > start))
     }
 
     /// The ids and log positions.
@@ -97,48 +174,40 @@ impl Source {
         self.wal.summary()
     }
 
-    /// The sorted ids of the voters.
-    pub(crate) fn voters(&self) -> Vec<u64> {
-        voters_of(&self.members)
+    /// Whether the cluster runs etcd 3.4 or 3.5.
+    pub(super) fn is_before_3_6(&self) -> bool {
+        is_before_3_6(self.database.header())
     }
 
-    /// Passes each log entry that the database lacks to `visit`, as the request that it amounts to, if any.
-    pub(crate) fn for_each_in_tail(
+    /// Returns the Raft state of a cluster of these members that starts at `position`.
+    pub(super) fn start_at(&self, position: LogPosition) -> Import {
+        let members = self.members.list();
+        Import {
+            position,
+            membership: encode_membership(&members).expect("a source has a voter"),
+            members,
+            removed_members: self.members.removed(),
+            rewrite: None,
+        }
+    }
+
+    /// Passes each entry after `index` to `visit`. It fails if the WAL lacks one of them.
+    pub(super) fn for_each_after(
         &self,
-        mut visit: impl FnMut(LogPosition, Option<Logged>) -> Result<(), Fault>,
+        index: u64,
+        visit: impl FnMut(LogPosition, Payload) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
-        self.wal.for_each_in_tail(|position, payload| {
-            let command = match payload {
-                Payload::Request(request) => tail::request_of(request),
-                change if self.has_applied(&change) => Ok(None),
-                _ => Err("changes the membership".to_owned()),
-            };
-            visit(position, command.map_err(|what| self.refusal(position, &what))?)
-        })
+        if index == self.summary().applied.index {
+            return self.wal.for_each_in_tail(visit);
+        }
+        Wal::open_from(self.disk.clone(), &self.wal_path, index, None, u64::MAX, false)?
+            .for_each_in_tail(visit)
     }
 
-    /// Returns the fault for an entry of the tail that cannot be applied. `what` completes "the entry ...".
-    pub(crate) fn refusal(&self, position: LogPosition, what: &str) -> Fault {
-        let index = position.index;
+    /// Returns the fault for the entry at `index`, which cannot be applied. `what` completes "the entry ...".
+    pub(super) fn refusal(&self, index: u64, what: &str) -> Fault {
         let why = format!("entry {index} {what}, and etcd has not saved it; {RUN_ETCD_ONCE}");
         unusable(&self.wal_path, why)
-    }
-
-    /// Whether the member list already reflects `change`.
-    fn has_applied(&self, change: &Payload) -> bool {
-        let (json, is_update) = match change {
-            Payload::AddMember(json) => (json, false),
-            Payload::UpdateMember(json) => (json, true),
-            Payload::RemoveMember(id) => return self.members.iter().all(|member| member.id != *id),
-            Payload::Request(_) => return false,
-        };
-        member_of(json).is_some_and(
-            |new| match self.members.iter().find(|member| member.id == new.id) {
-                Some(member) if is_update => member.peer_urls == new.peer_urls,
-                Some(member) => new.is_learner || !member.is_learner,
-                None => self.removed_members.contains(&new.id),
-            },
-        )
     }
 }
 
@@ -150,49 +219,4 @@ pub(super) fn is_restored(database_path: &Path, wal_path: &Path) -> bool {
         Wal::open(disk, wal_path, header.consistent_index, header.term)
     });
     wal.is_ok_and(|wal| wal.summary().is_restored)
-}
-
-/// Decodes a member without its name and client URLs. Each member publishes those when it starts, and one that is
-/// known by name may not start with an empty log.
-fn member_of(json: &[u8]) -> Option<MemberRecord> {
-    let member: Value = serde_json::from_slice(json).ok()?;
-    // The entry that promotes a learner has no URLs.
-    let urls = member["peerURLs"].as_array().into_iter().flatten();
-    Some(MemberRecord {
-        id: member["id"].as_u64().filter(|id| *id != 0)?,
-        peer_urls: urls
-            .map(|url| url.as_str().map(str::to_owned))
-            .collect::<Option<_>>()?,
-        is_learner: member["isLearner"] == true,
-        ..MemberRecord::default()
-    })
-}
-
-/// Decodes members and orders them by id; `None` if one is invalid or repeated.
-fn members_of(json: &[Vec<u8>]) -> Option<Vec<MemberRecord>> {
-    let mut members: Vec<_> = json.iter().map(|json| member_of(json)).collect::<Option<_>>()?;
-    members.sort_by_key(|member| member.id);
-    members
-        .is_sorted_by(|one, next| one.id < next.id)
-        .then_some(members)
-}
-
-fn voters_of(members: &[MemberRecord]) -> Vec<u64> {
-    members
-        .iter()
-        .filter(|member| !member.is_learner)
-        .map(|member| member.id)
-        .collect()
-}
-
-/// Decodes the sorted ids of the voters from the JSON of Raft's `ConfState`.
-fn voters_in(conf_state: &[u8]) -> Option<Vec<u64>> {
-    let state: Value = serde_json::from_slice(conf_state).ok()?;
-    let mut voters: Vec<u64> = state["voters"]
-        .as_array()?
-        .iter()
-        .map(Value::as_u64)
-        .collect::<Option<_>>()?;
-    voters.sort_unstable();
-    Some(voters)
 }

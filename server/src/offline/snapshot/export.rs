@@ -5,9 +5,10 @@ use std::io::Write;
 use kelson_storage::etcd::ExportError;
 
 use super::rescue::Rescue;
-use super::{Arguments, Command, progress};
+use super::{Arguments, Command};
 use crate::backup::file::SnapshotFile;
 use crate::offline::ToolError;
+use crate::progress;
 
 pub(super) const COMMAND: Command = Command {
     name: "export",

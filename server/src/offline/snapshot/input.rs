@@ -9,10 +9,11 @@ use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::error::Fault;
 use kelson_storage::etcd::{Database, ExportError};
 
+use super::Arguments;
 use super::rescue::{Rescue, refuse_wal_dir};
 use super::unpack::{Format, Unpacker};
-use super::{Arguments, progress};
 use crate::offline::{ToolError, say};
+use crate::progress;
 
 /// An open snapshot.
 pub(super) struct Input {

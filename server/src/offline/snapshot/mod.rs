@@ -5,7 +5,6 @@ mod arguments;
 mod export;
 mod history;
 mod input;
-mod progress;
 mod rescue;
 mod restore;
 mod revision;

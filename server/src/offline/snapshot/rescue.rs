@@ -11,9 +11,9 @@ use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::etcd::{DIGEST_BYTES, Export, ExportError};
 use kelson_storage::revision::LogPosition;
 
-use super::progress;
 use crate::data_dir;
 use crate::offline::{ToolError, say};
+use crate::progress;
 
 /// Size of the writes of a snapshot, in bytes.
 const BUFFER_BYTES: usize = 512 * 1024;

@@ -6,11 +6,12 @@ use kelson_storage::etcd::{Imported, ROLLED_BACK_LEASE_TTL_SECONDS, Rewrite};
 
 use super::input::Input;
 use super::revision::Raise;
-use super::{Arguments, Command, progress};
+use super::{Arguments, Command};
 use crate::config::bootstrap::Bootstrap;
 use crate::config::{self, Config, Ending};
 use crate::import::restore::Restore;
 use crate::offline::ToolError;
+use crate::progress;
 
 pub(super) const COMMAND: Command = Command {
     name: "restore",

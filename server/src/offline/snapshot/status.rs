@@ -5,8 +5,9 @@ use std::io::{self, Write};
 use kelson_storage::etcd::Status;
 
 use super::input::Input;
-use super::{Arguments, Command, progress};
+use super::{Arguments, Command};
 use crate::offline::ToolError;
+use crate::progress;
 
 pub(super) const COMMAND: Command = Command {
     name: "status",

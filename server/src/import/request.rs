@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kelson_proto::etcdserverpb as pb;
 use kelson_storage::auth::{Actor, AuthChange, ROOT};
-use kelson_storage::command::Command;
+use kelson_storage::command::{AlarmKind, Command, Put, Txn, TxnOp};
 use kelson_storage::store::StoreReader;
 use prost::Message;
 
@@ -113,10 +113,38 @@ pub(super) struct Logged {
     sender: Option<Actor>,
 }
 
+/// Why the log does not tell what etcd has done with an entry. The text completes the sentence "the entry ...".
+#[derive(Debug)]
+pub(crate) enum Doubt {
+    /// If it had any effect, it changed keys, so a comparison of the events shows that.
+    Keys(&'static str),
+    /// Likewise, for a transaction that only older releases permit. It has the command for those.
+    Txn(Box<Command>),
+    /// It may have changed something else.
+    Other(String),
+}
+
+impl Doubt {
+    pub(crate) fn text(&self) -> &str {
+        match self {
+            Self::Keys(text) => text,
+            Self::Txn(_) => "is a transaction that only some releases of etcd permit",
+            Self::Other(text) => text,
+        }
+    }
+}
+
+/// etcd 3.4 and 3.5 check no permission from the raising of a NOSPACE alarm until their next restart, which the log does
+/// not show. Source: `applierV3backend.Alarm` in their `etcdserver/apply.go`.
+const UNCHECKED: &str = "lacks a permission, which etcd 3.4 and 3.5 may not check during a NOSPACE alarm";
+
 impl Logged {
-    /// Returns the command to apply to `store`; `None` if etcd has denied it. The error completes the sentence "the
-    /// entry ...".
-    pub(crate) fn if_permitted(self, store: &StoreReader) -> Result<Option<Command>, &'static str> {
+    /// Returns the command to apply to `store`; `None` if etcd has denied it.
+    pub(crate) fn if_permitted(
+        self,
+        store: &StoreReader,
+        is_before_3_6: bool,
+    ) -> Result<Option<Command>, Doubt> {
         let auth = store.auth();
         if !auth.is_enabled() {
             return Ok(Some(self.command));
@@ -129,8 +157,12 @@ impl Logged {
         let sender = self.sender.map(|sender| Actor::named(sender.name));
         let is_allowed = store.authorize(sender.as_ref(), &self.command).is_ok();
         let is_permitted = match &self.command {
-            Command::Txn(_) if is_current && !is_allowed => {
-                return Err("is a transaction that only some releases of etcd permit");
+            Command::Txn(txn)
+                if is_current
+                    && !is_allowed
+                    && store.authorize(sender.as_ref(), &always_checked(txn)).is_ok() =>
+            {
+                return Err(Doubt::Txn(Box::new(as_root(self.command))));
             }
             Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) => is_current && is_allowed,
             Command::LeaseGrant { .. } => true,
@@ -138,16 +170,56 @@ impl Logged {
                 true
             }
             Command::LeaseRevoke { .. } if !is_current && auth.check_root(sender.as_ref()).is_ok() => {
-                return Err("is a revocation that only some releases of etcd permit");
+                return Err(Doubt::Keys(
+                    "is a revocation that only some releases of etcd permit",
+                ));
             }
             Command::LeaseRevoke { .. } => is_current && is_allowed,
             _ => is_allowed,
         };
-        Ok(is_permitted.then(|| Command::AsUser {
-            actor: Actor::named(ROOT),
-            command: Box::new(self.command),
-        }))
+        if !is_permitted
+            && is_before_3_6
+            && store.alarms().iter().any(|(_, kind)| *kind == AlarmKind::NoSpace)
+        {
+            return match self.command {
+                // The alarm refuses it in any case.
+                Command::Put(_) => Ok(None),
+                Command::DeleteRange(_) | Command::Txn(_) | Command::LeaseRevoke { .. } => {
+                    Err(Doubt::Keys(UNCHECKED))
+                }
+                _ => Err(Doubt::Other(UNCHECKED.to_owned())),
+            };
+        }
+        Ok(is_permitted.then(|| as_root(self.command)))
     }
+}
+
+fn as_root(command: Command) -> Command {
+    Command::AsUser {
+        actor: Actor::named(ROOT),
+        command: Box::new(command),
+    }
+}
+
+/// Returns the part of `txn` whose permissions every release of etcd checks. Older ones skip nested transactions, and the
+/// leases and previous values of puts. Source: `checkTxnReqsPermission` in etcd 3.5.21.
+fn always_checked(txn: &Txn) -> Command {
+    let part = |operations: &[TxnOp]| {
+        let checked = operations.iter().filter_map(|operation| match operation {
+            TxnOp::Txn(_) => None,
+            TxnOp::Put(put) => Some(TxnOp::Put(Put {
+                key: put.key.clone(),
+                ..Put::default()
+            })),
+            other => Some(other.clone()),
+        });
+        checked.collect()
+    };
+    Command::Txn(Txn {
+        compares: txn.compares.clone(),
+        success: part(&txn.success),
+        failure: part(&txn.failure),
+    })
 }
 
 /// Decodes an entry; `None` if it has no effect on keys, leases, alarms, users and roles. The error completes the

@@ -7,7 +7,7 @@ const STEP_BYTES: u64 = 1024 * 1024;
 
 /// Returns a function that moves a bar to the given number of `total_bytes`. The bar disappears when the function
 /// is dropped.
-pub(super) fn bar(label: &'static str, total_bytes: u64) -> impl FnMut(u64) {
+pub(crate) fn bar(label: &'static str, total_bytes: u64) -> impl FnMut(u64) {
     let style = ProgressStyle::with_template("{msg:10} {wide_bar} {percent:>3}%  {eta:>3} left");
     let bar = ProgressBar::new(total_bytes)
         .with_style(style.expect("the template is valid"))

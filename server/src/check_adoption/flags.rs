@@ -1,0 +1,122 @@
+//! Finds all mistakes in a member's settings, where a start ends at the first.
+
+use crate::config::{self, Ending, Settings};
+
+/// Most mistakes that are reported.
+const MISTAKES_MAX: usize = 32;
+
+/// The settings without which the other checks would examine another member.
+const ESSENTIAL: [&str; 4] = ["config-file", "data-dir", "name", "wal-dir"];
+
+/// A flag with its value, or a variable.
+#[derive(Clone)]
+enum Item {
+    Flag(Vec<String>),
+    Variable(String, String),
+}
+
+impl Item {
+    /// Returns the name of the flag that it stands for.
+    fn name(&self) -> String {
+        match self {
+            Self::Flag(words) => words[0]
+                .trim_start_matches('-')
+                .split('=')
+                .next()
+                .unwrap_or_default()
+                .to_owned(),
+            Self::Variable(name, _) => as_flag(name.trim_start_matches("ETCD_")),
+        }
+    }
+}
+
+fn as_flag(text: &str) -> String {
+    text.to_lowercase().replace('_', "-")
+}
+
+/// Returns the settings without the mistaken ones, unless that leaves none to go on with, and the mistakes.
+pub(super) fn check(
+    arguments: &[String],
+    environment: &[(String, String)],
+) -> (Option<Settings>, Vec<String>) {
+    let words = arguments
+        .chunk_by(|flag, next| flag.starts_with('-') && !flag.contains('=') && !next.starts_with('-'));
+    let variables = environment
+        .iter()
+        .filter(|(name, _)| name.starts_with("ETCD_") || name.starts_with("KELSON_"));
+    let variables = variables.map(|(name, value)| Item::Variable(name.clone(), value.clone()));
+    let mut items: Vec<Item> = variables
+        .chain(words.map(|words| Item::Flag(words.to_vec())))
+        .collect();
+    let mut mistakes = Vec::new();
+    while mistakes.len() < MISTAKES_MAX {
+        let mistake = match load(&items) {
+            Ok(settings) => return (Some(settings), mistakes),
+            Err(mistake) => mistake,
+        };
+        let without = |place: usize| [&items[..place], &items[place + 1..]].concat();
+        let removable = || (0..items.len()).filter(|place| !ESSENTIAL.contains(&&*items[*place].name()));
+        let is_named = |place: &usize| {
+            as_flag(&mistake).contains(&items[*place].name())
+                && load(&without(*place)).err().as_ref() != Some(&mistake)
+        };
+        let culprit = removable()
+            .find(is_named)
+            .or_else(|| removable().find(|place| load(&without(*place)).is_ok()));
+        // One message names all flags that are not served, so those after the first repeat it.
+        let list = |text: &str| text.split_once("not safe to ignore").is_some();
+        if !(list(&mistake) && mistakes.iter().any(|earlier| list(earlier))) {
+            mistakes.push(mistake.clone());
+        }
+        match culprit {
+            Some(place) => items = without(place),
+            None => break,
+        }
+    }
+    (None, mistakes)
+}
+
+fn load(items: &[Item]) -> Result<Settings, String> {
+    let (mut arguments, mut environment) = (Vec::new(), Vec::new());
+    for item in items.iter().cloned() {
+        match item {
+            Item::Flag(words) => arguments.extend(words),
+            Item::Variable(name, value) => environment.push((name, value)),
+        }
+    }
+    match Settings::load(&arguments, &environment, config::default_route_address) {
+        Ok((settings, _)) => Ok(settings),
+        Err(Ending::Syntax(cause) | Ending::Invalid(cause)) => Err(cause),
+        Err(Ending::Shadowed { variable }) => Err(format!("{variable} and its flag are both set")),
+        Err(Ending::Version | Ending::Help) => Err("--version starts no member".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_mistake_is_reported_and_the_rest_is_kept() {
+        let line = "--no-such x --data-dir /d --heartbeat-interval=soon --proxy on --name=a";
+        let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        let environment = [("ETCD_SNAPSHOT_COUNT".to_owned(), "many".to_owned())];
+        let (settings, mistakes) = check(&arguments, &environment);
+        let expected = ["no-such", "heartbeat-interval", "ETCD_SNAPSHOT_COUNT", "--proxy"];
+        assert_eq!(mistakes.len(), expected.len(), "{mistakes:?}");
+        assert!(
+            mistakes
+                .iter()
+                .zip(expected)
+                .all(|(mistake, name)| mistake.contains(name)),
+            "{mistakes:?}"
+        );
+        assert_eq!(settings.unwrap().config.data_dir, std::path::Path::new("/d"));
+    }
+
+    #[test]
+    fn an_unreadable_file_leaves_no_settings() {
+        let (settings, mistakes) = check(&["--config-file=/no/such/file".to_owned()], &[]);
+        assert!(settings.is_none() && mistakes.len() == 1, "{mistakes:?}");
+    }
+}

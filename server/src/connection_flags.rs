@@ -1,0 +1,121 @@
+//! [`ConnectionFlags`]: how a subcommand reaches a cluster. The flags are named after etcdctl's and read its variables.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::auth::prompt::read_password;
+use crate::config::flags::go_value;
+use crate::config::flags::parse::{self, Arity, Given, GrammarError};
+use crate::config::tls::{KeyPairFiles, PolicySettings, TlsSettings, TlsVersion};
+use crate::config::tls_policy::Policy;
+use crate::config::urls::Url;
+
+const VALUED: [&str; 7] = [
+    "endpoints",
+    "cacert",
+    "cert",
+    "key",
+    "user",
+    "password",
+    "command-timeout",
+];
+const SKIP_VERIFY: &str = "insecure-skip-tls-verify";
+
+/// Parses a command line of the connection flags and the `own` flags, which all take a value.
+pub(crate) fn parse(arguments: &[String], own: &[&str]) -> Result<Vec<Given>, GrammarError> {
+    let arity = |name: &str| match name {
+        SKIP_VERIFY => Some(Arity::Boolean),
+        name => (VALUED.contains(&name) || own.contains(&name)).then_some(Arity::Valued),
+    };
+    let line = parse::parse(arguments, arity, |_, _| Ok(())).map_err(|error| match error {
+        GrammarError::Help => error,
+        _ => GrammarError::Value(error.explain(&[&VALUED[..], own, &[SKIP_VERIFY]].concat())),
+    })?;
+    match line.stray {
+        Some(_) => Err(GrammarError::Value("it takes only flags".to_owned())),
+        None => Ok(line.flags),
+    }
+}
+
+/// Returns the name of etcdctl's environment variable for the flag `name`.
+pub(crate) fn variable_of(name: &str) -> String {
+    format!("ETCDCTL_{}", name.to_uppercase().replace('-', "_"))
+}
+
+/// Returns a function that names the flag `name` in the cause of an error.
+pub(crate) fn invalid(name: &'static str) -> impl Fn(String) -> String {
+    move |cause| format!("invalid value for --{name}: {cause}")
+}
+
+/// Returns Go's default TLS versions and cipher suites, which etcdctl uses.
+pub(crate) fn tls_policy() -> Result<Policy, String> {
+    let settings = PolicySettings {
+        min: TlsVersion::Tls12,
+        max: None,
+        cipher_suites: Vec::new(),
+    };
+    Ok(Policy::new(&settings)?.0)
+}
+
+/// The parsed flags. It has no `Debug`, because it can hold a password.
+pub(crate) struct ConnectionFlags {
+    pub endpoints: Vec<Url>,
+    pub tls: TlsSettings,
+    pub timeout: Duration,
+    user: Option<String>,
+    password: Option<String>,
+}
+
+impl ConnectionFlags {
+    /// Reads the flags from `text`, which returns the value of a flag or of its variable.
+    pub(crate) fn new(text: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
+        let or = |name, default: &str| text(name).unwrap_or_else(|| default.to_owned());
+        let tls = TlsSettings {
+            key_pair: match (text("cert"), text("key")) {
+                (Some(certificate), Some(key)) => Some(KeyPairFiles {
+                    certificate: certificate.into(),
+                    key: key.into(),
+                }),
+                (None, None) => None,
+                _ => return Err("--cert and --key must be given together".to_owned()),
+            },
+            trusted_ca_file: text("cacert").map(PathBuf::from),
+            self_signed: go_value::parse_bool(&or(SKIP_VERIFY, "false")).map_err(invalid(SKIP_VERIFY))?,
+            ..TlsSettings::default()
+        };
+        let is_secure = tls.key_pair.is_some() || tls.trusted_ca_file.is_some() || tls.self_signed;
+        let url = |endpoint: &str| match endpoint.trim() {
+            url if url.contains("://") || url.starts_with("unix:") || url.starts_with("unixs:") => {
+                Url::parse(url)
+            }
+            address => Url::parse(&format!(
+                "{}://{address}",
+                if is_secure { "https" } else { "http" }
+            )),
+        };
+        let endpoints: Result<_, _> = or("endpoints", "127.0.0.1:2379").split(',').map(url).collect();
+        let timeout = go_value::parse_duration(&or("command-timeout", "10s"));
+        Ok(Self {
+            endpoints: endpoints.map_err(invalid("endpoints"))?,
+            tls,
+            timeout: timeout.map_err(invalid("command-timeout"))?.length(),
+            user: text("user"),
+            password: text("password"),
+        })
+    }
+
+    /// Returns the user's name and password, if there is a user. Without a password, reads one from standard input.
+    pub(crate) fn credentials(&self) -> Result<Option<(String, String)>, String> {
+        let Some(user) = self.user.as_deref() else {
+            return Ok(None);
+        };
+        let read =
+            || read_password("Password: ").map_err(|error| format!("cannot read the password: {error}"));
+        let (name, password) = match (&self.password, user.split_once(':')) {
+            (Some(password), _) => (user, password.clone()),
+            (None, Some((name, password))) => (name, password.to_owned()),
+            (None, None) => (user, read()?),
+        };
+        Ok(Some((name.to_owned(), password)))
+    }
+}
