@@ -36,6 +36,8 @@ enum Action {
     },
     /// The `sim` test, on seeds that depend on the commit.
     Simulation,
+    /// The tests of adoptions and shadows, with each older release of etcd.
+    OldEtcd,
     /// `cargo xtask mutants`.
     Mutants,
     /// `cargo xtask power-cut` at its default size, with the control.
@@ -99,6 +101,11 @@ const STEPS: &[Step] = &[
             targets: &["--test", "procedures"],
             settings: &[("KELSON_PROCEDURE_SEEDS", "5")],
         },
+    },
+    Step {
+        name: "old-etcd",
+        help: "adoptions and shadows of etcd 3.4 to 3.6 (needs Go and micromamba)",
+        action: Action::OldEtcd,
     },
     Step {
         name: "process",
@@ -226,6 +233,7 @@ impl Runner {
         let mut commands = match action {
             Action::Test { targets, settings } => vec![cargo_test(targets, settings)],
             Action::Simulation => vec![self.simulation()],
+            Action::OldEtcd => self.old_etcd(),
             Action::Mutants => vec![self.xtask(&["mutants"])],
             Action::PowerCut => self.power_cut(),
             Action::Semver => vec![self.semver()],
@@ -238,6 +246,17 @@ impl Runner {
             command.current_dir(&self.root);
         }
         commands
+    }
+
+    fn old_etcd(&self) -> Vec<Command> {
+        let mut fetch = Command::new("bash");
+        fetch.args([".ci/fetch-etcd", "old"]);
+        let tests = ["3.4", "3.5", "3.6"].map(|version| {
+            let mut test = cargo_test(&["--test", "backup", "any_version", "--", "--ignored"], &[]);
+            test.env("KELSON_ETCD_DIR", self.root.join("target/peers").join(version));
+            test
+        });
+        std::iter::once(fetch).chain(tests).collect()
     }
 
     fn semver(&self) -> Command {

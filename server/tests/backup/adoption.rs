@@ -195,15 +195,13 @@ async fn a_cluster_of_any_version_waits_for_all_and_keeps_the_most_recent_log() 
         assert_eq!(client.state().await, expected);
         assert_eq!(client.ids_and_alarms().await, ids);
     }
-    let converted = members
-        .each_ref()
-        .map(|member| member.log().contains("converting etcd's database"));
+    assert!(members[0].log().contains("took the missing entries"));
     assert!(
-        matches!(converted, [false, true, false] | [false, false, true]),
-        "{converted:?}"
+        members
+            .iter()
+            .all(|member| !member.log().contains("starts empty"))
     );
-    // The others hold the data without the member that converted it.
-    members[if converted[1] { 1 } else { 2 }].kill();
+    members[1].kill();
     assert!(Client::of(&members[0]).await.put("after", b"adoption", 0).await > expected.revision);
 }
 
@@ -266,6 +264,19 @@ async fn a_survivor_is_adopted_alone_with_force_new_cluster() {
     members.iter_mut().for_each(Member::kill);
     start_all(&mut members[..1], &kelson(), &["--force-new-cluster"]).await;
     assert_eq!(state(&members[0]).await, expected);
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn force_new_cluster_is_refused_while_etcd_of_any_version_has_a_quorum() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut members = cluster::<3>(scratch.path(), "m");
+    start_all(&mut members, &etcd("etcd"), &[]).await;
+    Client::of(&members[0]).await.put("a", b"1", 0).await;
+    members[0].stop().await;
+    members[0].start(&kelson(), &["--force-new-cluster"]);
+    assert_eq!(members[0].ended().await.code(), Some(1));
+    assert!(members[0].log().contains("3 of 3 voters are running"));
 }
 
 #[tokio::test]
@@ -336,8 +347,6 @@ async fn a_running_etcd_and_corruption_are_refused_without_a_change() {
     fs::write(&segment, corrupt).unwrap();
     refuses("fails its checksum").await;
     fs::write(&segment, sound).unwrap();
-    fs::create_dir(member.data_dir.join("member.etcd")).unwrap();
-    refuses("left by an earlier adoption").await;
     let (own, kept) = (
         member.data_dir.join("member"),
         member.data_dir.join("member.etcd"),

@@ -11,7 +11,7 @@ use tonic::transport::Channel;
 use crate::member::{Member, cluster, eventually, start_all};
 use crate::tools::{command, etcd, etcdutl, kelson, outcome, run};
 
-fn etcdctl(member: &Member, line: &str) -> Result<String, String> {
+pub fn etcdctl(member: &Member, line: &str) -> Result<String, String> {
     let flags = format!(
         "--endpoints {} --dial-timeout 30s --command-timeout 30s",
         member.client_url
@@ -20,7 +20,7 @@ fn etcdctl(member: &Member, line: &str) -> Result<String, String> {
 }
 
 /// Enables auth with the users root and app, which may use the keys below `app/`.
-fn enable(member: &Member) {
+pub fn enable(member: &Member) {
     for line in [
         "user add root:r00t",
         "user add app:s3cret",
@@ -68,7 +68,6 @@ async fn users_of_an_adopted_cluster_log_in_with_their_passwords() {
         member.stop().await;
     }
     start_all(&mut members, &kelson(), &[]).await;
-    // Two of them have received the users in a snapshot.
     for member in &members {
         assert_eq!(check(member), expected);
     }

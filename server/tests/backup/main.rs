@@ -2,12 +2,14 @@
 //!
 //! The ignored tests need etcd: set `KELSON_ETCD_DIR` to a directory with `etcd`, `etcdctl` and `etcdutl`, and pass
 //! `--ignored`. `.ci/fetch-etcd reference` builds those of etcd 3.7 in `target/peers`. The tests named `*any_version*`
-//! also run with 3.4 to 3.6; with 3.6 the directory must also have `etcdutl-3.7`.
+//! also run with 3.4 to 3.6, which `.ci/fetch-etcd old` puts in `target/peers/3.4` and so on.
 
 mod adoption;
 mod auth;
+mod check;
 mod data;
 mod freshness;
+mod histories;
 mod input;
 mod leases;
 mod manual;
@@ -17,5 +19,9 @@ mod restore;
 mod revisions;
 mod round_trips;
 mod schedule;
+mod shadow;
+mod shadow_process;
+mod short_move;
 mod tools;
+mod traffic;
 mod wal_dir;

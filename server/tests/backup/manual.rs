@@ -2,11 +2,15 @@
 //! member has a separate WAL directory.
 
 use std::collections::VecDeque;
+use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use crate::data::{Client, state};
 use crate::member::{Member, cluster, eventually, start_all};
-use crate::tools::{command, etcd, kelson, number_after, outcome};
+use crate::shadow_process::{EQUAL, Shadow};
+use crate::short_move::TAKEN;
+use crate::tools::{command, etcd, kelson, number_after, outcome, shell};
 
 /// The shell blocks of a page that have yet to run.
 struct Page {
@@ -47,32 +51,90 @@ impl Page {
     }
 
     fn run_block(&self, block: &str, members: &[Member]) -> String {
-        let directories =
-            [kelson(), etcd("etcd")].map(|path| path.parent().expect("a file").display().to_string());
+        let run =
+            |member| outcome(&mut self.shell(block, member)).unwrap_or_else(|error| panic!("{block}{error}"));
+        members.iter().map(run).collect()
+    }
+
+    /// Returns the command that runs `block` on the machine of `member`.
+    fn shell(&self, block: &str, member: &Member) -> Command {
+        let directories = [member.scratch.join("bin/systemctl"), kelson(), etcd("etcd")]
+            .map(|path| path.parent().expect("a file").display().to_string());
         let path = format!(
             "{}:{}",
             directories.join(":"),
             std::env::var("PATH").expect("PATH")
         );
-        let run = |member: &Member| {
-            let mut shell = command(Path::new("sh"), &member.scratch);
-            shell
-                .args(["-euc", block])
-                .env("DATA_DIR", &member.data_dir)
-                .env("WAL_DIR", member.wal_dir.clone().unwrap_or_default())
-                .envs([
-                    ("NEW_REVISION", &self.new_revision.to_string()),
-                    ("PATH", &path),
-                    ("ETCDCTL_ENDPOINTS", &member.client_url),
-                    ("NAME", &member.name),
-                    ("PEER_URL", &member.peer_url),
-                    ("CLUSTER", &member.initial_cluster),
-                    ("REVISION", &self.revision.to_string()),
-                ]);
-            outcome(&mut shell).unwrap_or_else(|error| panic!("{block}{error}"))
-        };
-        members.iter().map(run).collect()
+        let own = |extension| member.scratch.join(&member.name).with_extension(extension);
+        let mut shell = command(Path::new("sh"), &member.scratch);
+        shell
+            .args(["-euc", block])
+            .envs([
+                ("DATA_DIR", member.data_dir.clone()),
+                ("WAL_DIR", member.wal_dir.clone().unwrap_or_default()),
+                ("SHADOW_DIR", own("shadow")),
+                ("UNIT", own("service")),
+                ("ETCD_BINARY", own("binary")),
+                ("MANIFEST", own("yaml")),
+            ])
+            .envs([
+                ("NEW_REVISION", &self.new_revision.to_string()),
+                ("PATH", &path),
+                ("ETCDCTL_ENDPOINTS", &member.client_url),
+                ("NAME", &member.name),
+                ("PEER_URL", &member.peer_url),
+                ("CLUSTER", &member.initial_cluster),
+                ("REVISION", &self.revision.to_string()),
+                (
+                    "PID",
+                    &member.pid().map(|pid| pid.to_string()).unwrap_or_default(),
+                ),
+                ("IMAGE", &"kelson:new".to_owned()),
+            ]);
+        shell
     }
+}
+
+/// Runs the block for systemd, with a `systemctl` that only signals, and starts `member` as its unit then says.
+async fn move_under_systemd(page: &Page, block: &str, member: &mut Member) {
+    let own = member.scratch.join(&member.name);
+    let systemctl = r#"case $1 in stop) kill -TERM "$PID" ;; kill) kill -KILL "$PID" ;; esac; echo "$1""#;
+    let script = format!("mkdir -p bin; echo '{systemctl}' > bin/systemctl; chmod +x bin/systemctl");
+    shell(&member.scratch, &script);
+    fs::write(own.with_extension("binary"), "etcd").expect("writable");
+    assert_eq!(
+        page.run_block(block, std::slice::from_ref(member)),
+        "daemon-reload\nstop\nkill\nstart\n"
+    );
+    member.ended().await;
+    let drop_in = fs::read_to_string(own.with_extension("service.d").join("kelson.conf")).expect("a drop-in");
+    let variables = drop_in
+        .lines()
+        .filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
+    member.start_with(command(&own.with_extension("binary"), &member.scratch).envs(variables));
+}
+
+/// Runs the block for kubeadm on its manifest, and starts `member` with the flag that it has gained.
+fn move_under_kubelet(page: &Page, block: &str, member: &mut Member) {
+    let path = member.scratch.join(&member.name).with_extension("yaml");
+    let data_dir = format!("--data-dir={}", member.data_dir.display());
+    let before = include_str!("../../../deploy/kubernetes/static-pod.yaml")
+        .replace("--data-dir=/var/lib/etcd", &data_dir);
+    fs::write(&path, &before).expect("writable");
+    page.run_block(block, std::slice::from_ref(member));
+    let after = fs::read_to_string(path).expect("a manifest");
+    let changed: Vec<&str> = after
+        .lines()
+        .filter(|line| !before.lines().any(|old| old == *line))
+        .collect();
+    assert_eq!((changed.len(), changed[0]), (2, "      image: kelson:new"));
+    member.kill();
+    member.start(
+        &kelson(),
+        &[changed[1]
+            .strip_prefix("        - ")
+            .expect("an item of the command")],
+    );
 }
 
 async fn stop_all(members: &mut [Member]) {
@@ -147,9 +209,30 @@ async fn move_from_etcd_and_back() {
     let original = state(&members[0]).await;
     page.revision = original.revision;
     let hash = original.hash_kv.to_string();
+    assert_eq!(
+        page.run("check-adoption", &members)
+            .matches("free space: ok")
+            .count(),
+        3
+    );
+    let block = format!("exec {}", page.blocks.pop_front().unwrap());
+    let shadows = members
+        .each_ref()
+        .map(|member| Shadow::spawn(member, &mut page.shell(&block, member)));
     assert!(page.run("snapshot save", &members[..1]).contains(&hash));
-    stop_all(&mut members).await;
-    start_all(&mut members, &kelson(), &[]).await;
+    for mut shadow in shadows {
+        shadow.prints(EQUAL).await;
+        shadow.stop().await;
+    }
+    page.run("$SHADOW_DIR", &members);
+    let [systemd, kubeadm] = [(); 2].map(|()| page.blocks.pop_front().unwrap());
+    move_under_systemd(&page, systemd, &mut members[0]).await;
+    move_under_systemd(&page, systemd, &mut members[1]).await;
+    move_under_kubelet(&page, kubeadm, &mut members[2]);
+    for member in &members {
+        member.ready().await;
+        assert!(member.log().contains(TAKEN));
+    }
     Client::of(&members[1])
         .await
         .put("written", b"to Kelson", 0)

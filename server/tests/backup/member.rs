@@ -98,6 +98,24 @@ impl Member {
         flags
     }
 
+    /// The flags with which this member is started.
+    pub fn server_flags(&self) -> Vec<String> {
+        let mut flags = self.flags();
+        flags.extend([
+            format!("--listen-client-urls={}", self.client_url),
+            format!("--advertise-client-urls={}", self.client_url),
+            format!("--listen-peer-urls={}", self.peer_url),
+            "--heartbeat-interval=50".to_owned(),
+            "--election-timeout=500".to_owned(),
+        ]);
+        flags
+    }
+
+    /// The process id, if it runs.
+    pub fn pid(&self) -> Option<i32> {
+        self.child.as_ref().map(Process::pid)
+    }
+
     /// The command with which `tool` restores this member. `line` has the file and further flags.
     pub fn restoring(&self, tool: &Path, line: &str) -> Command {
         let mut command = command(tool, &self.scratch);
@@ -119,12 +137,7 @@ impl Member {
     /// Adds the member's flags to `command` and starts it, with a new log.
     pub fn start_with(&mut self, command: &mut Command) {
         assert!(self.child.is_none(), "{} is running", self.name);
-        command.args(self.flags()).args([
-            format!("--listen-client-urls={}", self.client_url),
-            format!("--advertise-client-urls={}", self.client_url),
-            format!("--listen-peer-urls={}", self.peer_url),
-        ]);
-        command.args(["--heartbeat-interval=50", "--election-timeout=500"]);
+        command.args(self.server_flags());
         fs::write(self.log_path(), "").expect("a log file");
         self.child = Some(Process::spawn(command, &self.log_path()));
     }
@@ -195,19 +208,24 @@ impl Member {
 
     /// The value of a metric without labels.
     pub async fn metric(&self, name: &str) -> u64 {
-        let address = self.client_url.trim_start_matches("http://");
-        let mut stream = TcpStream::connect(address).await.expect("the member listens");
-        stream
-            .write_all(b"GET /metrics HTTP/1.0\r\n\r\n")
-            .await
-            .expect("writable");
-        let mut text = String::new();
-        stream.read_to_string(&mut text).await.expect("text");
-        let value = text
-            .lines()
-            .find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
-        value.expect(name)
+        metric(&self.client_url, name).await
     }
+}
+
+/// The value of the series `name` at `url`.
+pub async fn metric(url: &str, name: &str) -> u64 {
+    let address = url.trim_start_matches("http://");
+    let mut stream = TcpStream::connect(address).await.expect("the member listens");
+    stream
+        .write_all(b"GET /metrics HTTP/1.0\r\n\r\n")
+        .await
+        .expect("writable");
+    let mut text = String::new();
+    stream.read_to_string(&mut text).await.expect("text");
+    let value = text
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+    value.expect(name)
 }
 
 impl Drop for Member {

@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# Moves three etcd members to Kelson under a running kube-apiserver, over mutual TLS and while a client creates
-# objects. No acknowledged object may be lost, and a watch that was opened on etcd must get each one once, in order.
+# Shadows three etcd members, moves them to Kelson and back, all under a running kube-apiserver, over mutual TLS and
+# while a client creates objects.
+# No acknowledged object may be lost, and a watch that was opened on etcd must get each one once, in order.
 #
-#   KUBE_APISERVER=<binary> ETCD=<binary> KELSON=<binary> from-etcd.sh
+#   KUBE_APISERVER=<binary> ETCD=<binary> ETCDUTL=<binary> KELSON=<binary> from-etcd.sh
 #
 #   KUBE_APISERVER   build-kube-apiserver.sh beside this file makes one
-#   ETCD             etcd 3.6 or newer
+#   ETCD, ETCDUTL    etcd 3.7 and its tool
+#   SHADOW=no        move without shadows
 #   STOP=kill        end etcd with SIGKILL instead of SIGTERM
 #   ARTIFACTS        optional directory that keeps the logs
 #
@@ -20,7 +22,7 @@ HERE=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd) || exit 2
 # shellcheck source=steps.sh
 . "$HERE/steps.sh"
 need_tools curl jq openssl
-need_binaries KUBE_APISERVER ETCD KELSON
+need_binaries KUBE_APISERVER ETCD ETCDUTL KELSON
 make_scratch
 # shellcheck source=certificates.sh
 . "$HERE/certificates.sh"
@@ -54,7 +56,39 @@ has_namespace() { call GET /api/v1/namespaces/default && [ "$CODE" = 200 ]; }
 watched() { jq -r '"\(.type) \(.object.metadata.name)"' "$SCRATCH/watch"; }
 watch_is_complete() { cmp -s <(watched) <(sed 's/^/ADDED /' "$SCRATCH/listed"); }
 nothing_is_lost() { [ -z "$(comm -23 "$SCRATCH/acknowledged" "$SCRATCH/listed")" ]; }
-all_adopted() { [ "$(grep -l "adopted etcd's data" "$ARTIFACTS"/member-?.log | wc -l)" = 3 ]; }
+all_print() { [ "$(grep -l "$2" "$ARTIFACTS"/"$1"-?.log | wc -l)" = 3 ]; }
+initializations() { api_curl "$(api_url /metrics)" | awk '/^apiserver_watch_cache_initializations_total/ { n += $2 } END { print n }'; }
+
+start_shadow() {
+  "$KELSON" shadow --etcd-data-dir="$SCRATCH/member-$1" --data-dir="$SCRATCH/shadow-$1" \
+    --endpoints="127.0.0.1:${CLIENT_PORT[$1]}" --cacert="$SCRATCH/pki/ca.crt" \
+    --cert="$SCRATCH/pki/apiserver.crt" --key="$SCRATCH/pki/apiserver.key" > "$ARTIFACTS/shadow-$1.log" 2>&1 &
+  SHADOWS+=($!)
+  STARTED+=($!)
+}
+
+stop_shadows() {
+  local pid
+  for pid in "${SHADOWS[@]}"; do kill "$pid" && wait "$pid" || return 1; done
+}
+
+# The member with the highest revision has every acknowledged write.
+restore_etcd() {
+  local name newest cluster=""
+  for name in "${MEMBERS[@]}"; do
+    cluster+="${cluster:+,}$name=https://127.0.0.1:${PEER_PORT[$name]}"
+    "$KELSON" snapshot export "$SCRATCH/$name.db" --data-dir="$SCRATCH/member-$name" > /dev/null || return 1
+    echo "$("$ETCDUTL" snapshot status -w json "$SCRATCH/$name.db" | jq .revision) $name" >> "$SCRATCH/revisions"
+  done
+  newest=$(sort -n "$SCRATCH/revisions" | tail -n 1)
+  for name in "${MEMBERS[@]}"; do
+    rm -r "$SCRATCH/member-$name"
+    "$ETCDUTL" snapshot restore "$SCRATCH/${newest#* }.db" --data-dir="$SCRATCH/member-$name" --name="$name" \
+      --initial-advertise-peer-urls="https://127.0.0.1:${PEER_PORT[$name]}" --initial-cluster="$cluster" \
+      >> "$ARTIFACTS/restore.log" 2>&1 || return 1
+  done
+}
+
 never_relisted() { ! grep -E 'Terminating all watchers|unexpected ListAndWatch error' "$ARTIFACTS/kube-apiserver.log"; }
 
 read -r -a ports <<< "$(free_ports 10)"
@@ -62,7 +96,7 @@ choose_member_ports "${ports[@]:0:9}"
 if ! { make_authority && make_certificates && make_apiserver_secrets; }; then cannot_run "openssl makes no certificates"; fi
 for name in "${MEMBERS[@]}"; do KELSON=$ETCD start_member "$name"; done
 check_soon 60 "three etcd members are healthy" all_healthy
-start_apiserver "${ports[9]}" --advertise-address=127.0.0.1 --endpoint-reconciler-type=none
+start_apiserver "${ports[9]}" --advertise-address=127.0.0.1 --endpoint-reconciler-type=none --etcd-compaction-interval=10s
 check_soon 180 "the apiserver is ready" apiserver_is_ready
 check_soon 60 "the default namespace exists" has_namespace
 [ "$FAILURES" = 0 ] || finish
@@ -76,24 +110,40 @@ write &
 writer=$!
 STARTED+=("$watcher" "$writer")
 check_soon 120 "200 objects are created on etcd" has_acknowledged 200
+initialized=$(initializations)
+
+SHADOWS=()
+if [ "${SHADOW:-}" != no ]; then
+  for name in "${MEMBERS[@]}"; do start_shadow "$name"; done
+  check_soon 120 "three shadows are equal to etcd after a compaction" all_print shadow "equal to etcd; "
+  check "they stop without a difference" stop_shadows
+fi
 
 for name in "${MEMBERS[@]}"; do
   if [ "${STOP:-}" = kill ]; then kill_member "$name"; else stop_member "$name"; fi
 done
 on_etcd=$(acknowledged)
-for name in "${MEMBERS[@]}"; do start_member "$name"; done
+for name in "${MEMBERS[@]}"; do ETCD_SHADOW_DIR=${SHADOWS[0]:+$SCRATCH/shadow-$name} start_member "$name"; done
 check_soon 60 "three Kelson members are healthy" all_healthy
-check "each has adopted etcd's directory" all_adopted
+check "each has adopted etcd's directory" all_print member "adopted etcd's data"
+[ "${SHADOW:-}" = no ] || check "each has taken its shadow's copy" all_print member "took over the shadow's copy"
 check_soon 180 "200 more objects are created on Kelson" has_acknowledged $((on_etcd + 200))
+
+for name in "${MEMBERS[@]}"; do stop_member "$name"; done
+on_kelson=$(acknowledged)
+check "etcdutl restores Kelson's data" restore_etcd
+for name in "${MEMBERS[@]}"; do KELSON=$ETCD start_member "$name"; done
+check_soon 180 "200 more objects are created on etcd" has_acknowledged $((on_kelson + 200))
 touch "$SCRATCH/stop"
 wait "$writer"
 
 call GET "$MAPS"
 json '.items[].metadata.name' > "$SCRATCH/listed"
-check "all $(acknowledged) acknowledged objects are listed, $on_etcd of them from etcd" nothing_is_lost
+check "all $(acknowledged) acknowledged objects are listed, $((on_kelson - on_etcd)) of them from Kelson" nothing_is_lost
 check "the watch is still open" kill -0 "$watcher"
 check_soon 30 "it has delivered each of the $(wc -l < "$SCRATCH/listed") objects once, in order" watch_is_complete
 check_soon 60 "the same apiserver process is ready" apiserver_is_ready
 check "its caches have not listed again" never_relisted
+check "they were initialized $initialized times, all before the move" [ "$(initializations)" = "${initialized:-none}" ]
 check "its log shows no inconsistency" log_is_clean
 finish

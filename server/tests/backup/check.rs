@@ -1,0 +1,108 @@
+//! `kelson check-adoption` beside a real etcd.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use crate::data::Client;
+use crate::member::{Member, cluster, start_all};
+use crate::tools::{command, etcd, kelson, run, shell, tree};
+
+/// Returns the exit code and the report for `member` with the further `flags`.
+fn check(member: &Member, flags: &str) -> (Option<i32>, String) {
+    let mut check = command(&kelson(), &member.scratch);
+    check
+        .arg("check-adoption")
+        .args(member.server_flags())
+        .args(flags.split_whitespace());
+    let output = check.output().expect("it starts");
+    (
+        output.status.code(),
+        String::from_utf8_lossy(&output.stdout).into_owned(),
+    )
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn everything_that_stops_the_move_of_any_version_is_reported_at_once() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut members = cluster::<3>(scratch.path(), "m");
+    start_all(&mut members, &etcd("etcd"), &[]).await;
+    Client::of(&members[0]).await.fill(1).await;
+    let ok = "flags, certificates, data, members, free space: ok\n";
+    assert_eq!(
+        check(&members[0], "--enable-v2=false --logger=capnslog"),
+        (Some(0), ok.to_owned())
+    );
+
+    members[2].kill();
+    members[0].kill();
+    let before = tree(&members[0].data_dir);
+    let (code, report) = check(
+        &members[0],
+        "--no-such-flag --proxy=on --peer-auto-tls --listen-metrics-urls=https://127.0.0.1:1 --cert-file=no.crt \
+         --key-file=no.key --shadow-dir=nowhere",
+    );
+    let lines: Vec<&str> = report.lines().collect();
+    let expected = [
+        "no-such-flag",
+        "--proxy",
+        "no.crt",
+        &members[2].peer_url,
+        "holds no copy",
+        "data, free space: ok",
+    ];
+    assert_eq!((code, lines.len()), (Some(1), expected.len()), "{report}");
+    assert!(
+        lines.iter().zip(expected).all(|(line, text)| line.contains(text)),
+        "{report}"
+    );
+    assert_eq!(tree(&members[0].data_dir), before);
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn a_full_disk_is_reported() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut member = crate::shadow::lone_etcd(scratch.path(), "m", &[]).await;
+    member.stop().await;
+    if run("unshare".as_ref(), scratch.path(), "--mount true").is_err() {
+        return kelson_launcher::skip("a small file system needs a mount namespace");
+    }
+    let inside = format!(
+        "mount -t tmpfs -o size=200m none small; cp -a m0/member small; {} check-adoption --data-dir small",
+        kelson().display()
+    );
+    shell(
+        scratch.path(),
+        &format!("mkdir small; ! unshare --mount sh -ec '{inside}' > report"),
+    );
+    let report = std::fs::read_to_string(scratch.path().join("report")).unwrap();
+    assert!(
+        report.contains("free space: small has") && report.contains("needs 257 MiB"),
+        "{report}"
+    );
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn v2_keys_are_reported_for_any_version_that_has_them() {
+    let scratch = tempfile::tempdir().unwrap();
+    let version = run(&etcd("etcd"), scratch.path(), "--version").unwrap();
+    let has_v2 = ["Version: 3.4", "Version: 3.5"]
+        .iter()
+        .any(|old| version.contains(old));
+    let flags = Vec::from_iter(has_v2.then_some("--enable-v2"));
+    let mut member = crate::shadow::lone_etcd(scratch.path(), "m", &flags).await;
+    assert_eq!(check(&member, "").0, Some(0));
+    let mut stream = TcpStream::connect(member.client_url.trim_start_matches("http://")).unwrap();
+    stream
+        .write_all(b"PUT /v2/keys/old?value=1 HTTP/1.0\r\n\r\n")
+        .unwrap();
+    stream.read_to_end(&mut Vec::new()).unwrap();
+    Client::of(&member).await.put("new", b"1", 0).await;
+    assert_eq!(check(&member, "").1.contains("v2 store has keys"), has_v2);
+    member.stop().await;
+    member.start(&kelson(), &flags);
+    member.ready().await;
+    assert_eq!(member.log().contains("v2 store has keys"), has_v2);
+}
