@@ -98,7 +98,9 @@ fn never_back_on_one_member(evidence: &Evidence<'_>, places: &Places) -> Vec<Str
     let mut moments: Vec<(u64, Moment)> = Vec::new();
     for record in &evidence.history.records {
         if let Record::Process(process) = record {
-            moments.push((process.at, Moment::Restart { member: process.id }));
+            // In a simulation, a call at the same instant can be before the restart or after it.
+            moments
+                .extend([process.at, process.at + 1].map(|at| (at, Moment::Restart { member: process.id })));
         }
     }
     for (index, operation) in evidence.operations.iter().enumerate() {
