@@ -143,6 +143,10 @@ fn data(config: &Config) -> (Option<Source>, Vec<String>) {
     let mut source = Source::inspect(&database, &wal);
     for _ in 1..READ_ATTEMPTS {
         if source.is_err() && database.exists() {
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "a command that runs outside a member, without a runtime"
+            )]
             std::thread::sleep(Duration::from_millis(200));
             source = Source::inspect(&database, &wal);
         }

@@ -136,7 +136,6 @@ fn syntax_errors_name_the_flag() {
             "--datadir x",
             "flag provided but not defined: -datadir (did you mean --data-dir?)",
         ),
-        ("--discovery x", "flag provided but not defined: -discovery"),
         (
             "--snapshot-count=abc",
             "invalid value \"abc\" for flag -snapshot-count: parse error",

@@ -3,12 +3,13 @@
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::error::Fault;
 use kelson_storage::etcd::Database;
 use kelson_storage::revision::LogPosition;
+use tokio::time::Instant;
 
 use super::client::Etcd;
 use super::outcome::{Interruption, warn};

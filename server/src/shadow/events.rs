@@ -1,7 +1,7 @@
 //! [`Events`]: compares each revision of the copy with the events of a watch on etcd, which names the key of a difference.
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kelson_proto::{etcdserverpb as pb, mvccpb};
@@ -9,6 +9,7 @@ use kelson_storage::key_value::KeyValue;
 use kelson_storage::revision::Revision;
 use kelson_storage::store::StoreReader;
 use prost::Message;
+use tokio::time::Instant;
 use tonic::Streaming;
 
 use super::client::{ALL, Etcd, revision_of};

@@ -1,12 +1,13 @@
 //! [`Shadow`]: a copy of etcd's data that replays etcd's WAL, and is compared as it goes.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kelson_proto::etcdserverpb as pb;
 use kelson_storage::command::Command;
 use kelson_storage::error::Fault;
 use kelson_storage::etcd::wal::Payload;
 use kelson_storage::revision::LogPosition;
+use tokio::time::Instant;
 
 use super::client::{Etcd, ids_of, revision_of};
 use super::events::Events;

@@ -4,7 +4,6 @@
 //! needed only for a new copy, without compactions, and to confirm a difference.
 
 use std::collections::VecDeque;
-use std::time::Instant;
 
 use bytes::Bytes;
 use kelson_proto::etcdserverpb as pb;
@@ -13,6 +12,7 @@ use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::etcd::Database;
 use kelson_storage::key_value::KeyValue;
 use kelson_storage::store::{HashKv, StoreReader};
+use tokio::time::Instant;
 
 use super::client::{ALL, Etcd, revision_of};
 use super::events::describe;

@@ -19,6 +19,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use self::client::Etcd;
@@ -61,8 +62,9 @@ fn shadow(options: Options) -> Result<(), String> {
     let etcd = Etcd::new(&options.connection, runtime.handle().clone(), stop.clone())?;
     let result = runtime.block_on(async {
         let mut signals = Signals::listen().map_err(|error| format!("cannot handle signals: {error}"))?;
+        let mut listeners = JoinSet::new();
         for url in &options.metrics_urls {
-            tokio::spawn(metrics::serve(metrics::bind(url).await?, metrics.clone()));
+            listeners.spawn(metrics::serve(metrics::bind(url).await?, metrics.clone()));
         }
         let shown = metrics.clone();
         let mut work = tokio::task::spawn_blocking(move || supervise::run(&options, etcd, &shown));

@@ -40,7 +40,7 @@ mod tests {
             ("DATA_DIR", Some("data-dir")),
             ("listen-client-url", Some("listen-client-urls")),
             ("quota", Some("quota-backend-bytes")),
-            ("discovery", None),
+            ("experimental", None),
             ("bogus", None),
             ("x", None),
             ("", None),
