@@ -26,6 +26,7 @@ mod file;
 pub(crate) mod restore;
 #[cfg(test)]
 mod tests;
+mod turn;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -89,7 +90,7 @@ pub(crate) struct AmnesiaGuard {
     /// The version of the records that is durable.
     saved: Arc<AtomicU64>,
     /// Held by a write until it completes, even if its caller is cancelled.
-    writing: Arc<tokio::sync::Mutex<()>>,
+    writing: turn::Turns,
     /// Wakes [`Self::run`] when a peer has contradicted this member.
     refused: Notify,
     admitted: watch::Sender<bool>,
@@ -164,7 +165,7 @@ impl AmnesiaGuard {
             history: content.own,
             records: Mutex::new(records),
             saved: Arc::default(),
-            writing: Arc::default(),
+            writing: turn::Turns::default(),
             refused: Notify::new(),
             admitted: watch::Sender::new(is_admitted || mutant!("M48")),
             contacts: watch::Sender::default(),
@@ -435,7 +436,7 @@ impl AmnesiaGuard {
         if is_saved() {
             return Ok(());
         }
-        let writing = self.writing.clone().lock_owned().await;
+        let writing = self.writing.take().await;
         if is_saved() {
             return Ok(());
         }
