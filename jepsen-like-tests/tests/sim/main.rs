@@ -67,12 +67,12 @@ fn seeds_hold_every_promise() {
     assert!(operations > 50 * count, "clients got hardly anything done");
 }
 
-/// So short that many worlds can be drawn: what goes wrong at a start, or in a rare mix, does so at once.
 #[test]
 fn a_read_in_the_instant_of_a_restart_can_be_of_either_process() {
     assert_no_violation(756, 1, 60);
 }
 
+/// So short that many worlds can be drawn: what goes wrong at a start, or in a rare mix, does so at once.
 #[test]
 fn micro_seeds_hold_every_promise() {
     let count = setting("KELSON_SIM_MICRO_SEEDS", MICRO_SEEDS);

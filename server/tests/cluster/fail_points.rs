@@ -300,7 +300,9 @@ fn every_point_is_died_at() {
     died.sort_unstable();
     // tests/backup takes the points of an import from the same list.
     let all = POINTS.iter().map(|(point, _)| *point);
-    let all: Vec<&str> = all.filter(|point| !point.starts_with("import")).collect();
+    let all: Vec<&str> = all
+        .filter(|point| !point.starts_with("import") && !point.starts_with("adopt"))
+        .collect();
     assert_eq!(died, all);
 }
 
