@@ -263,6 +263,11 @@ impl Runner {
         let mut command = cargo::command();
         // Without the release type, a new 0.x version would excuse every break.
         command.args(["semver-checks", "--release-type", "minor", "--all-features"]);
+        // Each of the eight builds would otherwise compile the dependencies again.
+        command.env(
+            "CARGO_BUILD_BUILD_DIR",
+            self.root.join("target/semver-checks/build"),
+        );
         command.args(["--baseline-rev", &self.release]);
         for package in ["kelson-proto", "kelson-storage", "kelson-raft", "kelson-server"] {
             command.args(["--package", package]);

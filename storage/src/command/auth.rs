@@ -112,8 +112,6 @@ pub enum AuthChange {
         /// The key, drawn by the proposer.
         token_key: Secret,
     },
-    /// Discard the key of simple tokens, which voids them all. It needs feature level 3, and no permission.
-    DiscardTokenKey,
     /// Add a user.
     UserAdd {
         /// The user's name.
@@ -128,13 +126,6 @@ pub enum AuthChange {
     },
     /// Replace a user's password, unless it is a user without one.
     UserChangePassword {
-        /// The user's name.
-        user: String,
-        /// The bcrypt hash.
-        hash: Secret,
-    },
-    /// Set a user's password, also that of a user without one. It needs feature level 3.
-    UserSetPassword {
         /// The user's name.
         user: String,
         /// The bcrypt hash.
@@ -179,6 +170,15 @@ pub enum AuthChange {
         key: Vec<u8>,
         /// The permission's range end.
         range_end: Vec<u8>,
+    },
+    /// Discard the key of simple tokens, which voids them all. It needs feature level 3, and no permission.
+    DiscardTokenKey,
+    /// Set a user's password, also that of a user without one. It needs feature level 3.
+    UserSetPassword {
+        /// The user's name.
+        user: String,
+        /// The bcrypt hash.
+        hash: Secret,
     },
 }
 
