@@ -217,21 +217,57 @@ async fn a_wrong_endpoint_directory_or_password_ends_the_shadow() {
     }
 }
 
-/// With M26, a deletion of nothing takes a revision.
+/// With M25, a nested comparison sees the put before it. With M26, a deletion of nothing takes a revision.
 #[cfg(feature = "mutants")]
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn a_bug_in_apply_ends_the_shadow() {
-    let scratch = tempfile::tempdir().unwrap();
-    let member = lone_etcd(scratch.path(), "m", &[]).await;
-    let mut shadow = Shadow::spawn(&member, shadow_command(&member).env("KELSON_MUTANT", "M26"));
-    shadow.prints(EQUAL).await;
-    Traffic::new(&member, 1, false).await.send(100).await;
-    let log = shadow.ends_with(1).await;
-    assert!(
-        log.contains("differs from etcd at revision") && log.contains("key:"),
-        "{log}"
-    );
+    use pb::request_op::Request;
+
+    let operation = |request| pb::RequestOp {
+        request: Some(request),
+    };
+    let put = |key, value: &str| {
+        operation(Request::RequestPut(crate::data::put_request(
+            key,
+            value.into(),
+            0,
+        )))
+    };
+    let is_absent = pb::Compare {
+        key: "a".into(),
+        target_union: Some(pb::compare::TargetUnion::Version(0)),
+        ..Default::default()
+    };
+    let nested = pb::TxnRequest {
+        compare: vec![is_absent],
+        success: vec![put("b", "right")],
+        failure: vec![put("b", "wrong")],
+    };
+    let txn = pb::TxnRequest {
+        success: vec![put("a", ""), operation(Request::RequestTxn(nested))],
+        ..Default::default()
+    };
+    for (mutant, difference) in [
+        ("M25", r#"2: both have key:"b""#),
+        ("M26", "3: etcd is at revision 2"),
+    ] {
+        let scratch = tempfile::tempdir().unwrap();
+        let member = lone_etcd(scratch.path(), "m", &[]).await;
+        let mut shadow = Shadow::spawn(&member, shadow_command(&member).env("KELSON_MUTANT", mutant));
+        shadow.prints(EQUAL).await;
+        let client = Client::of(&member).await;
+        pb::kv_client::KvClient::new(client.0.clone())
+            .txn(txn.clone())
+            .await
+            .unwrap();
+        client.delete_prefix("nothing").await;
+        let log = shadow.ends_with(1).await;
+        assert!(
+            log.contains(&format!("differs from etcd at revision {difference}")),
+            "{log}"
+        );
+    }
 }
 
 #[tokio::test]
