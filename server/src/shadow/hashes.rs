@@ -100,7 +100,9 @@ impl<'a> Hashes<'a> {
         };
         // etcd keeps some repeated grants of a permission, where Kelson replaces them.
         let (theirs, own) = (&database.header().auth, store.auth());
-        if theirs.revision() == own.revision() && *theirs != *own {
+        // Enabling auth does not raise its revision.
+        let is_level = (theirs.revision(), theirs.is_enabled()) == (own.revision(), own.is_enabled());
+        if is_level && *theirs != *own {
             return Err(Interruption::Stale(
                 "etcd has stored a user or role in another way".to_owned(),
             ));
