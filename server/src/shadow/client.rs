@@ -66,7 +66,7 @@ impl Etcd {
         })
     }
 
-    /// Connects anew to the endpoint of the member with these cluster and member `ids`, logs in, and returns its status.
+    /// Reconnects to the endpoint of the member with these cluster and member `ids`, logs in, and returns its status.
     pub(super) fn connect(&mut self, ids: (u64, u64)) -> Result<pb::StatusResponse, Interruption> {
         let mut failure = None;
         for url in self.endpoints.clone() {

@@ -166,6 +166,6 @@ impl Supervisor<'_> {
     fn differs(&self, difference: &str) -> Interruption {
         say(&format!("differs from etcd at {difference}"));
         let path = self.options.data_dir.display();
-        Interruption::Fatal(format!("do not move this member; delete {path} to start anew"))
+        Interruption::Fatal(format!("do not move this member; delete {path} to start again"))
     }
 }

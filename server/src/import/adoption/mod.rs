@@ -38,7 +38,7 @@ use crate::config::{Config, Settings};
 use crate::data_dir::{self, is_bbolt};
 use crate::lease::minimum_ttl;
 
-/// What an operator is told if etcd has keys that an adoption leaves behind.
+/// The warning for an etcd that has keys that an adoption leaves behind.
 pub(crate) const V2_KEYS: &str =
     "etcd's v2 store has keys, which are not converted; move them to the v3 API first";
 
