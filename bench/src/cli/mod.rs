@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::cluster::binary;
 use crate::suite::growth::{self, Growing};
-use crate::suite::{compare, kubernetes, soak, sweep};
+use crate::suite::{compare, history, kubernetes, soak, sweep};
 use crate::workload::kv::{Length, Load, Work};
 
 /// A subcommand with its settings.
@@ -41,6 +41,7 @@ pub enum Subcommand {
         directory: PathBuf,
     },
     Kubernetes(kubernetes::Plan),
+    History(history::Plan),
     Soak(soak::Plan),
     NullServer {
         port: u16,
@@ -75,6 +76,11 @@ pub fn parse(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> an
             directory: flags.value("dir")?,
         },
         "k8s" => Subcommand::Kubernetes(kubernetes_plan(flags)?),
+        "history" => Subcommand::History(history::Plan {
+            servers: flags.servers(),
+            history: flags.value("file")?,
+            directory: flags.value("dir")?,
+        }),
         "soak" => Subcommand::Soak(soak_plan(flags)?),
         "nothing" => Subcommand::NullServer {
             port: flags.value("port")?,
@@ -110,6 +116,7 @@ fn command() -> Command {
             growth_command(),
             sweep_command(),
             kubernetes_command(),
+            history_command(),
             soak_command(),
             null_server,
         ])
@@ -393,6 +400,16 @@ fn kubernetes_plan(flags: Flags<'_>) -> anyhow::Result<kubernetes::Plan> {
         "--members, --nodes and --pods-per-second must be greater than 0"
     );
     Ok(plan)
+}
+
+fn history_command() -> Command {
+    Command::new("history")
+        .about("Replay a recorded history, and report disk space, bytes written, peer traffic and CPU")
+        .args([
+            server_flag(),
+            flag("file", "PATH", "The history, as JSON lines; - for standard input").required(true),
+            directory_flag(),
+        ])
 }
 
 fn soak_command() -> Command {

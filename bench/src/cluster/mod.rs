@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use procfs::process::ClearRefs;
 use rustix::process::Signal;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 
 use self::server::{START_TIMEOUT, Server, start};
@@ -176,6 +177,33 @@ impl Cluster {
             most = f64::max(most, file as f64 / in_use.max(1) as f64);
         }
         Ok(most)
+    }
+
+    /// Returns the bytes that the largest database file takes on the disk.
+    pub async fn largest_database_bytes(&self) -> anyhow::Result<u64> {
+        let mut most = 0;
+        for member in &self.members {
+            most = most.max(member.database_bytes().await?.0);
+        }
+        Ok(most)
+    }
+
+    /// Returns the bytes that the members have sent to each other, by their metrics. The cluster must not use TLS.
+    pub async fn peer_bytes(&self) -> anyhow::Result<u64> {
+        let mut sum = 0.0;
+        for endpoint in self.endpoints() {
+            let mut stream = tokio::net::TcpStream::connect(endpoint).await?;
+            stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
+            let mut text = String::new();
+            stream.read_to_string(&mut text).await?;
+            for line in text
+                .lines()
+                .filter(|line| line.starts_with("etcd_network_peer_sent_bytes_total"))
+            {
+                sum += line.rsplit(' ').next().unwrap_or_default().parse::<f64>()?;
+            }
+        }
+        Ok(sum as u64)
     }
 
     /// What all members have used together; of memory, what the one with the most had.

@@ -4,6 +4,7 @@
 pub mod compare;
 pub mod everything;
 pub mod growth;
+pub mod history;
 pub mod kubernetes;
 pub mod pgo;
 pub mod soak;

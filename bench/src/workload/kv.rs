@@ -28,7 +28,7 @@ use tonic::{Status, Streaming};
 use crate::client::connection::{Channel, connect};
 use crate::client::timer::Timer;
 use crate::stats::latency::Summary;
-use crate::workload::txn;
+use crate::workload::{txn, values};
 
 /// Puts of one transaction while filling; etcd allows 128 operations.
 const TXN_PUTS_MAX: u64 = 100;
@@ -186,7 +186,7 @@ pub type Nodes = Arc<Vec<AtomicI64>>;
 /// Makes the leases of all nodes of `load`, many in a transaction, and says what is known of them then.
 pub async fn make_nodes(channels: &[Channel], load: &Load) -> anyhow::Result<Nodes> {
     let nodes = unknown_nodes(load);
-    let (next, value) = (Arc::new(AtomicU64::new(0)), bytes_of(load.value_bytes));
+    let next = Arc::new(AtomicU64::new(0));
     let mut clients = JoinSet::new();
     for number in 0..FILL_CLIENTS {
         let channel = channels[number % channels.len()].clone();
@@ -194,7 +194,7 @@ pub async fn make_nodes(channels: &[Channel], load: &Load) -> anyhow::Result<Nod
             channel,
             nodes.clone(),
             next.clone(),
-            value.clone(),
+            load.value_bytes,
         ));
     }
     while let Some(made) = clients.join_next().await {
@@ -208,7 +208,7 @@ async fn make_some_nodes(
     channel: Channel,
     nodes: Nodes,
     next: Arc<AtomicU64>,
-    value: Bytes,
+    value_bytes: usize,
 ) -> anyhow::Result<()> {
     let mut client = KvClient::new(channel);
     loop {
@@ -220,7 +220,7 @@ async fn make_some_nodes(
         let puts = made.clone().map(|node| {
             put_op(PutRequest {
                 key: node_key(node).into(),
-                value: value.clone(),
+                value: values::random(value_bytes).into(),
                 ..PutRequest::default()
             })
         });
@@ -257,7 +257,6 @@ fn unknown_nodes(load: &Load) -> Nodes {
 /// What all clients of a run share.
 struct Shared {
     load: Load,
-    value: Bytes,
     /// Number of the next request.
     next: AtomicU64,
     /// Requests of earlier runs that this one goes on from.
@@ -320,7 +319,6 @@ async fn run_after(channels: &[Channel], load: &Load, nodes: Nodes, earlier: u64
     let timers = timers.collect::<anyhow::Result<Vec<_>>>()?;
     let shared = Arc::new(Shared {
         load: load.clone(),
-        value: bytes_of(load.value_bytes),
         next: AtomicU64::new(0),
         earlier,
         nodes,
@@ -457,7 +455,7 @@ impl Shared {
         let found = client.range(read).await?.into_inner();
         let mut revision = txn::revision_of(&found.kvs)?;
         loop {
-            let request = txn::put_if_unchanged(&key, revision, self.value.clone());
+            let request = txn::put_if_unchanged(&key, revision, values::random(self.load.value_bytes).into());
             let reply = client.txn(request).await?.into_inner();
             match txn::outcome(&reply)? {
                 (true, _) => return Ok(()),
@@ -472,7 +470,7 @@ impl Shared {
         let cached = &self.nodes[node as usize];
         loop {
             let expected = cached.load(Ordering::Relaxed);
-            let request = txn::put_if_unchanged(&key, expected, self.value.clone());
+            let request = txn::put_if_unchanged(&key, expected, values::random(self.load.value_bytes).into());
             let reply = client.txn(request).await?.into_inner();
             let (held, revision) = txn::outcome(&reply)?;
             cached.store(revision, Ordering::Relaxed);
@@ -485,7 +483,7 @@ impl Shared {
     fn put(&self, number: u64) -> PutRequest {
         PutRequest {
             key: key(self.scattered(number)).into(),
-            value: self.value.clone(),
+            value: values::random(self.load.value_bytes).into(),
             ..PutRequest::default()
         }
     }
@@ -548,18 +546,6 @@ impl Lease {
             None => Err(Status::unavailable("the stream has ended")),
         }
     }
-}
-
-/// Bytes that do not compress to nothing.
-fn bytes_of(length: usize) -> Bytes {
-    let mut state = 0x9e37_79b9_7f4a_7c15_u64;
-    (0..length)
-        .map(|_| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            state.to_be_bytes()[0]
-        })
-        .collect::<Vec<u8>>()
-        .into()
 }
 
 #[cfg(test)]
@@ -642,7 +628,6 @@ mod tests {
                     rate: None,
                     length: Length::Requests(0),
                 },
-                value: Bytes::new(),
                 next: AtomicU64::new(0),
                 earlier: 0,
                 nodes: Nodes::default(),

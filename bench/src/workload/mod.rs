@@ -7,4 +7,5 @@ pub mod kv;
 pub mod lease_expiry;
 pub mod list;
 pub mod txn;
+pub mod values;
 pub mod watch;

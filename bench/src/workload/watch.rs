@@ -208,7 +208,7 @@ async fn write(
     while begun.elapsed() < settings.time {
         let number = shared.next.fetch_add(1, Ordering::Relaxed);
         let sent = Instant::now();
-        let mut value = vec![b'v'; settings.value_bytes.max(8)];
+        let mut value = super::values::random(settings.value_bytes.max(8));
         value[..8].copy_from_slice(&micros_since(shared.started).to_be_bytes());
         let request = PutRequest {
             key: kv::key(number % settings.keys).into(),

@@ -66,7 +66,6 @@ pub struct Api {
     channels: Vec<Channel>,
     turn: AtomicUsize,
     start: Mutex<Instant>,
-    filler: Bytes,
     /// The revisions that the cache has of leases, nodes and pods that come and go.
     leases: Vec<AtomicI64>,
     nodes: Vec<AtomicI64>,
@@ -92,7 +91,6 @@ impl Api {
             channels,
             turn: AtomicUsize::new(0),
             start: Mutex::new(Instant::now()),
-            filler: vec![b'k'; NODE_BYTES].into(),
             leases: unknown(plan.nodes),
             nodes: unknown(plan.nodes),
             lives: unknown(lives + 1),
@@ -268,7 +266,7 @@ impl Api {
         let micros = due.saturating_duration_since(*self.start.lock()).as_micros();
         let mut value = BytesMut::with_capacity(bytes);
         value.put_u64(u64::try_from(micros).unwrap_or(u64::MAX));
-        value.extend_from_slice(&self.filler[8..bytes]);
+        value.extend_from_slice(&crate::workload::values::random(bytes - 8));
         value.freeze()
     }
 

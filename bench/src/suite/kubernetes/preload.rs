@@ -4,12 +4,12 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::Bytes;
 use kelson_proto::etcdserverpb::PutRequest;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use tokio::task::JoinSet;
 
 use crate::client::connection::Channel;
+use crate::workload::values;
 
 /// Sizes of the values, in bytes.
 const VALUE_BYTES: RangeInclusive<u64> = 4096..=16_384;
@@ -20,13 +20,10 @@ const CLIENTS: usize = 256;
 pub async fn preload(channels: &[Channel], bytes: u64) -> anyhow::Result<u64> {
     let (least, most) = VALUE_BYTES.into_inner();
     let keys = bytes / least.midpoint(most);
-    let (next, filler) = (
-        Arc::new(AtomicU64::new(0)),
-        Bytes::from(vec![b'p'; most as usize]),
-    );
+    let next = Arc::new(AtomicU64::new(0));
     let mut clients = JoinSet::<anyhow::Result<()>>::new();
     for channel in channels.iter().cycle().take(CLIENTS) {
-        let (mut client, next, filler) = (KvClient::new(channel.clone()), next.clone(), filler.clone());
+        let (mut client, next) = (KvClient::new(channel.clone()), next.clone());
         clients.spawn(async move {
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
@@ -38,7 +35,7 @@ pub async fn preload(channels: &[Channel], bytes: u64) -> anyhow::Result<u64> {
                 let length = least + (hash >> 32) % (most - least + 1);
                 let request = PutRequest {
                     key: format!("/registry/configmaps/{hash:016x}").into(),
-                    value: filler.slice(..length as usize),
+                    value: values::random(length as usize).into(),
                     ..PutRequest::default()
                 };
                 client.put(request).await?;
