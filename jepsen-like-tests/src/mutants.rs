@@ -354,6 +354,18 @@ pub const MUTANTS: &[Mutant] = &[
         tests("sim", "availability::a_lost_member_change"),
         240,
     ),
+    by(
+        "M58",
+        "a rewrite keeps the rows that a compaction deletes meanwhile",
+        tests("kelson_storage", "tables::codec"),
+        60,
+    ),
+    by(
+        "M59",
+        "segments of an earlier key count as gone",
+        tests("kelson_storage", "wal::encryption"),
+        60,
+    ),
 ];
 
 #[cfg(test)]

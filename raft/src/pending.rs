@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kelson_storage::command::CommandId;
+use kelson_storage::command::codec::{is_compressed, plain_bytes};
 use kelson_storage::store::ResponseReads;
 use kelson_storage::store::outcome::Outcome;
 use tokio::sync::oneshot;
@@ -18,7 +19,7 @@ use crate::error::ProposeError;
 /// Maximum number of pending commands per member. Beyond it, clients get "too many requests".
 pub(crate) const OUTSTANDING_COMMANDS_MAX: usize = 64 * 1024;
 
-/// Maximum total size of a member's pending commands, in bytes.
+/// Maximum total size of a member's pending commands, in bytes before compression.
 pub(crate) const OUTSTANDING_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 type Answer = oneshot::Sender<Result<Outcome, ProposeError>>;
@@ -96,7 +97,7 @@ impl PendingProposals {
         now: Instant,
     ) -> oneshot::Receiver<Result<Outcome, ProposeError>> {
         let (answer, wait) = oneshot::channel();
-        self.bytes += bytes.len();
+        self.bytes += plain_bytes(&bytes);
         self.slots.push_back(Slot {
             answer: Some(answer),
             reads,
@@ -109,6 +110,11 @@ impl PendingProposals {
     /// Returns the number of commands from the oldest one without an outcome onward.
     pub(crate) fn len(&self) -> usize {
         self.slots.len()
+    }
+
+    /// Whether a command without an outcome is compressed.
+    pub(crate) fn has_compressed(&self) -> bool {
+        self.slots.iter().any(|slot| is_compressed(&slot.bytes))
     }
 
     /// Returns how apply reads the response to `id`: not at all, unless a caller on this member still waits
@@ -134,7 +140,7 @@ impl PendingProposals {
         if let Some(slot) = self.slots.get_mut(index)
             && let Some(answer) = slot.answer.take()
         {
-            self.bytes -= slot.bytes.len();
+            self.bytes -= plain_bytes(&slot.bytes);
             slot.bytes = Bytes::new();
             self.progressed = true;
             // The client may have gone; the command stands.
@@ -205,7 +211,7 @@ impl PendingProposals {
             }
             if let Some(answer) = slot.answer.take() {
                 kelson_storage::cover!("outcome_unknown");
-                self.bytes -= slot.bytes.len();
+                self.bytes -= plain_bytes(&slot.bytes);
                 slot.bytes = Bytes::new();
                 let _ = answer.send(Err(why(slot.since)));
                 expired += 1;

@@ -26,6 +26,7 @@
 //! | [`convert`], [`response_budget`] | wire messages to commands and back; the bound on response memory |
 //! | [`status`] | every error that a client can receive |
 //! | [`watch`], [`lease`], [`descriptors`], [`version`] | the watch hub; lease expiry; the descriptor budget |
+//! | `encryption` | the keys of encryption at rest |
 //! | `socket`, `workers`, `key_text`, `progress` | binding, dialing and reverse name lookups; the threads that serve connections; keys as printable text; progress bars |
 //!
 //! # A put
@@ -69,6 +70,7 @@ pub mod data_dir;
 pub mod descriptors;
 pub mod dev;
 pub mod embed;
+mod encryption;
 pub mod gateway;
 pub mod grpc;
 pub mod http;

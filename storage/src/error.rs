@@ -146,6 +146,17 @@ pub enum Fault {
     /// This member was removed from its cluster, and its id can never return.
     #[error("the member has been permanently removed from the cluster")]
     Removed,
+    /// A file is encrypted with a key that was not given. The file is intact.
+    #[error(
+        "{path}: {what}; add that key to --encryption-key-file or --encryption-key-command",
+        path = path.display()
+    )]
+    MissingKey {
+        /// The encrypted file.
+        path: PathBuf,
+        /// The id of its key, and those of the given keys.
+        what: String,
+    },
 }
 
 impl Fault {

@@ -18,7 +18,7 @@
 //! | [`mvcc`], [`auth`] | In-memory key index, version history and range reads; users, roles and permissions |
 //! | [`tables`], [`wal`], [`bbolt`] | The checkpoint database, on redb; the Raft log; the file format of etcd's database |
 //! | [`command`], [`disk`] | Replicated commands and their encoding; the file system interface |
-//! | [`error`], [`feature_level`], [`key_value`], [`limits`], [`member`], [`revision`] | Shared types and constants |
+//! | [`encoding`], [`error`], [`feature_level`], [`key_value`], [`limits`], [`member`], [`revision`] | Shared types and constants; the keys of encryption at rest |
 //! | [`instrument`], [`sys`] | Fail points, coverage points and mutants; CPU and scheduler facilities |
 //!
 //! The `testing` feature adds the `testing` module, an in-memory disk with fault injection.
@@ -56,6 +56,7 @@ pub mod auth;
 pub mod bbolt;
 pub mod command;
 pub mod disk;
+pub mod encoding;
 pub mod error;
 pub mod etcd;
 pub mod feature_level;

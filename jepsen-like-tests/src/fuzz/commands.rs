@@ -1,7 +1,7 @@
 //! The bytes of log entries.
 
 use bytes::Bytes;
-use kelson_storage::codec::{decode_batch, encode_batch};
+use kelson_storage::codec::{Compressor, decode_batch, encode_batch};
 use kelson_storage::command::Proposal;
 
 /// Decodes, encodes what came out, and decodes again.
@@ -14,4 +14,9 @@ pub(super) fn round_trip(bytes: &[u8]) {
     assert_eq!(again.as_ref(), Ok(&decoded), "encoded and decoded again");
     let twice = encode_batch(&decoded);
     assert_eq!(encoded, twice, "one batch has two encodings");
+    for proposal in decoded {
+        if let Some(compressed) = Compressor::default().compress(&encode_batch([&proposal])) {
+            assert_eq!(Vec::from_iter(decode_batch(&compressed.freeze())), [Ok(proposal)]);
+        }
+    }
 }

@@ -100,6 +100,11 @@ pub const TARGETS: &[Target] = &[
         promise: "changing a signed byte of a certificate chain never leaves it accepted",
         run: certificates::chain,
     },
+    Target {
+        name: "stored_row",
+        promise: "a frame, dictionary or state record of any bytes decodes within its stated length, and no forgery decrypts",
+        run: kelson_storage::testing::decode_stored,
+    },
 ];
 
 /// The target of this name.

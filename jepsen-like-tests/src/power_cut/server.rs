@@ -29,6 +29,7 @@ pub(super) struct Server {
     client_port: u16,
     log: PathBuf,
     child: Option<Child>,
+    starts: usize,
 }
 
 /// Members of one cluster, not started: one per data directory, with their logs in `logs`.
@@ -59,9 +60,22 @@ pub(super) fn cluster(binary: &Path, data: &[&Path], logs: &Path) -> anyhow::Res
             client_port: client_ports[index],
             log: logs.join(format!("m{index}.log")),
             child: None,
+            starts: index,
         }
     };
     Ok(data.iter().enumerate().map(server).collect())
+}
+
+/// Returns the key command of a member's start. Every second start turns encryption on, rotates the key or turns it off, so
+/// that cuts meet conversions. etcd ignores the variable.
+fn key_command(start: usize) -> String {
+    let [one, two] = ["A", "B"].map(|digit| format!("{}A=", digit.repeat(42)));
+    let lines = [
+        format!("plaintext {one} {two}"),
+        format!("{one} {two}"),
+        format!("{two} {one}"),
+    ];
+    format!("printf '%s\\n' {}", lines[start / 2 % lines.len()])
 }
 
 impl Server {
@@ -76,6 +90,7 @@ impl Server {
         let mut command = Command::new(&self.binary);
         command
             .args(&self.flags)
+            .env("ETCD_ENCRYPTION_KEY_COMMAND", key_command(self.starts))
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);
@@ -90,6 +105,7 @@ impl Server {
             .spawn()
             .with_context(|| format!("cannot start {}", self.binary.display()))?;
         self.child = Some(child);
+        self.starts += 1;
         Ok(())
     }
 

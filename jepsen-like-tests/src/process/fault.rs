@@ -125,8 +125,8 @@ pub enum Change {
     LoseEntry,
     /// An addition must be refused with an error that names this member, the only one that runs the old release.
     RefuseAddition(usize),
-    /// A downgrade is enabled, and every member becomes ready for it.
-    Downgrade,
+    /// A downgrade to this feature level is enabled, and every member becomes ready for it.
+    Downgrade(u32),
 }
 
 /// What happens concurrently with a membership change.
@@ -196,7 +196,7 @@ impl Fault {
             Fault::Change(Change::Remove(_) | Change::RemoveLeader | Change::RemoveFollower(_)) => "remove",
             Fault::Change(Change::LoseEntry) => "lose-entry",
             Fault::Change(Change::RefuseAddition(_)) => "refuse-addition",
-            Fault::Change(Change::Downgrade) => "downgrade",
+            Fault::Change(Change::Downgrade(_)) => "downgrade",
         }
     }
 
@@ -321,7 +321,7 @@ impl fmt::Display for Change {
             Change::RemoveFollower(upset) => write!(f, "a follower removed{}", with(upset)),
             Change::LoseEntry => write!(f, "the leader deposed with an unreplicated membership entry"),
             Change::RefuseAddition(old) => write!(f, "an addition refused because of member {old}"),
-            Change::Downgrade => write!(f, "a downgrade enabled"),
+            Change::Downgrade(level) => write!(f, "a downgrade to level {level} enabled"),
         }
     }
 }

@@ -7,15 +7,16 @@ const MEMBERS: usize = 3;
 
 /// Returns a plan that upgrades three members and takes them back in both supported ways.
 ///
-/// 1. Two members are upgraded. An addition is refused because of the third, and both are rolled back.
+/// 1. Two members are upgraded. If the old release has feature level 1, an addition is refused because of the third.
+///    Both are rolled back.
 /// 2. All three are upgraded, which raises the feature level. A fourth member is added, and removed again.
-/// 3. A downgrade is enabled, and all three are rolled back.
+/// 3. A downgrade to `old_level` is enabled, and all three are rolled back.
 ///
 /// After each replacement, leadership is transferred and the leader is killed, so that every mix of releases holds
 /// elections. A member stays down long enough for the log to be purged past it, so that snapshots cross releases too.
 /// The seed decides the order of the members and which of them are stopped gracefully.
 #[must_use]
-pub fn plan(seed: u64) -> Plan {
+pub fn plan(seed: u64, old_level: u32) -> Plan {
     let step = |fault, lasts_ms| Step {
         rest_ms: 1_500,
         fault,
@@ -35,12 +36,16 @@ pub fn plan(seed: u64) -> Plan {
     };
     let change = |change| [step(Fault::Change(change), 0)];
     let steps: Vec<Step> = swaps(0..2)
-        .chain(change(Change::RefuseAddition((first + 2) % MEMBERS)))
+        .chain(
+            change(Change::RefuseAddition((first + 2) % MEMBERS))
+                .into_iter()
+                .filter(|_| old_level == 1),
+        )
         .chain(swaps(3..5))
         .chain(swaps(6..9))
         .chain(change(Change::Join(MEMBERS, Upset::None)))
         .chain(change(Change::Remove(MEMBERS)))
-        .chain(change(Change::Downgrade))
+        .chain(change(Change::Downgrade(old_level)))
         .chain(swaps(9..12))
         .collect();
     Plan {
@@ -69,7 +74,7 @@ mod tests {
         for seed in 0..12 {
             let mut is_upgraded = [false; MEMBERS];
             let mut counts = Vec::new();
-            for step in &plan(seed).tracks[0].steps {
+            for step in &plan(seed, 1).tracks[0].steps {
                 match step.fault {
                     Fault::Swap {
                         target: Target::One(member),

@@ -297,7 +297,10 @@ impl Cluster {
         inner.trace.event("start", &[member, slot.lives]);
         inner.recorder.process(member, true);
         let life = self.life(&slot);
-        let disk = MemberDisk::new(slot.disk.clone(), member, inner.trace.clone());
+        let mut disk = MemberDisk::new(slot.disk.clone(), member, inner.trace.clone());
+        if inner.plan.changes_encoding() {
+            disk = disk.with_encoding(member.wrapping_add(slot.lives));
+        }
         let (alive, gone) = watch::channel(());
         let gone = Gone { alive: gone };
         slot.present = Some(Present {

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kelson_storage::disk::{Disk, DiskFile};
+use kelson_storage::encoding::{Encoding, KEY_BYTES, Keyring};
 use kelson_storage::testing::FaultyDisk;
 use parking_lot::Mutex;
 
@@ -20,6 +21,7 @@ use super::trace::Trace;
 #[derive(Clone)]
 pub struct MemberDisk {
     inner: Arc<Inner>,
+    encoding: Encoding,
 }
 
 struct Inner {
@@ -42,9 +44,20 @@ struct Power {
 }
 
 impl MemberDisk {
+    /// Gives the disk one of five encodings. Each has the keys to read the others.
+    #[must_use]
+    pub fn with_encoding(mut self, turn: u64) -> Self {
+        let mut secrets = [[1; KEY_BYTES], [2; KEY_BYTES]];
+        let turn = turn % 5;
+        secrets.rotate_left(usize::from(turn == 2));
+        self.encoding = Encoding::new(turn < 3, Keyring::new(&secrets, (1..4).contains(&turn)));
+        self
+    }
+
     /// `disk` during one life of `member`.
     pub fn new(disk: FaultyDisk, member: u64, trace: Trace) -> Self {
         Self {
+            encoding: Encoding::default(),
             inner: Arc::new(Inner {
                 disk,
                 member,
@@ -139,6 +152,10 @@ impl Inner {
 }
 
 impl Disk for MemberDisk {
+    fn encoding(&self) -> Encoding {
+        self.encoding.clone()
+    }
+
     fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn DiskFile>> {
         let inner = &self.inner;
         if create && !inner.disk.exists(path) {

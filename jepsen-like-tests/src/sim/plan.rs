@@ -212,6 +212,11 @@ pub fn chance(seed: u64, use_: &str) -> Random {
 }
 
 impl Plan {
+    /// Whether each start of a member changes its compression or its encryption key, so that faults meet conversions.
+    pub fn changes_encoding(&self) -> bool {
+        self.seed % 4 == 3
+    }
+
     /// What `seed` draws for a run of `duration`.
     pub fn of(seed: u64, duration: Duration) -> Self {
         match chance(seed, "slow-hardware").below(16) {

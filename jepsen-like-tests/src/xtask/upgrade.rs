@@ -47,7 +47,15 @@ pub fn run(arguments: Vec<String>) -> Result<()> {
     );
     println!("again: cargo xtask upgrade --from {from} --seed {seed}");
     let mut campaign = Campaign::new(old, &directory, false, keep)?.with_other_binary(new.binary);
-    let reasons = campaign.run(&upgrade::plan(seed))?;
+    let mut descends = Command::new("git");
+    descends
+        .current_dir(&root)
+        .args(["merge-base", "--is-ancestor", "--end-of-options"]);
+    let has_level_2 = descends
+        .args([&crate::release::commit_of(&root, "0.2.0")?, &commit])
+        .status()?
+        .success();
+    let reasons = campaign.run(&upgrade::plan(seed, if has_level_2 { 2 } else { 1 }))?;
     ensure!(reasons.is_empty(), "{}", reasons.join("\n"));
     Ok(())
 }

@@ -21,11 +21,11 @@ use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kelson_proto::peer;
-use kelson_storage::command::{Command, Proposal, codec};
+use kelson_storage::command::{Command, CommandId, Proposal, codec};
 use kelson_storage::limits::BATCH_BYTES_MAX;
 use kelson_storage::revision::LogPosition;
-use kelson_storage::store::ResponseReads;
 use kelson_storage::store::outcome::Outcome;
+use kelson_storage::store::{ResponseReads, StoreReader};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -79,6 +79,9 @@ pub(crate) struct Forwarder {
     request_timeout: Duration,
     election_timeout: Duration,
     max_request_bytes: usize,
+    store: StoreReader,
+    /// `None` if this member does not compress.
+    compressor: Option<codec::Compressor>,
     stopping: AtomicBool,
     /// Whether proposals may proceed: the session has begun, or the node is stopping.
     is_open: watch::Sender<bool>,
@@ -95,6 +98,8 @@ pub(crate) struct ForwarderParts {
     pub(crate) request_timeout: Duration,
     pub(crate) election_timeout: Duration,
     pub(crate) max_request_bytes: usize,
+    pub(crate) store: StoreReader,
+    pub(crate) compresses: bool,
 }
 
 /// The node state that [`Forwarder::run`] follows.
@@ -122,6 +127,8 @@ impl Forwarder {
             request_timeout: parts.request_timeout,
             election_timeout: parts.election_timeout,
             max_request_bytes: parts.max_request_bytes,
+            store: parts.store,
+            compressor: parts.compresses.then(codec::Compressor::default),
             stopping: AtomicBool::new(false),
             is_open: watch::Sender::new(false),
         }
@@ -148,20 +155,32 @@ impl Forwarder {
                 return Err(ProposeError::NoLeader);
             }
         }
+        // Encoded before the lock is taken, which the consensus thread needs for every outcome.
+        let mut bytes = BytesMut::new();
+        let (id, low) = (CommandId::NONE, 0);
+        let plain_bytes = codec::append_proposal(&mut bytes, &Proposal { id, low, command });
+        if plain_bytes > self.max_request_bytes + PROPOSAL_OVERHEAD_BYTES {
+            return Err(ProposeError::TooLarge);
+        }
+        let compressor = self
+            .compressor
+            .as_ref()
+            .filter(|_| self.store.allows_compression());
+        let compressed = compressor.and_then(|compressor| compressor.compress(&bytes));
         let wait = {
             let mut pending = self.pending.lock();
             if self.is_stopping() {
                 return Err(ProposeError::Stopped);
             }
-            let (id, low) = pending.next_id();
-            let mut bytes = BytesMut::new();
-            codec::append_proposal(&mut bytes, &Proposal { id, low, command });
-            if bytes.len() > self.max_request_bytes + PROPOSAL_OVERHEAD_BYTES {
-                return Err(ProposeError::TooLarge);
-            }
-            if !pending.has_room(bytes.len()) {
+            if !pending.has_room(plain_bytes) {
                 return Err(ProposeError::TooManyRequests);
             }
+            // Checked again under the lock, with which a downgrade looks for compressed commands.
+            if let Some(compressed) = compressed.filter(|_| self.store.allows_compression()) {
+                bytes = compressed;
+            }
+            let (id, low) = pending.next_id();
+            codec::set_id(&mut bytes, id, low);
             pending.push(bytes.freeze(), reads, since)
         };
         self.wake.notify_one();

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use kelson_storage::command::codec::kinds;
+use kelson_storage::command::codec::{kinds, plain_bytes};
 use kelson_storage::limits::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::ClientWriteError;
@@ -99,11 +99,13 @@ impl Batcher {
         let mut count = 0;
         let mut bytes = 0;
         for proposal in queue.iter() {
-            if count == BATCH_COMMANDS_MAX || (bytes + proposal.len() > BATCH_BYTES_MAX && count > 0) {
+            // Apply holds a whole entry decompressed.
+            let plain = plain_bytes(proposal);
+            if count == BATCH_COMMANDS_MAX || (bytes + plain > BATCH_BYTES_MAX && count > 0) {
                 break;
             }
             count += 1;
-            bytes += proposal.len();
+            bytes += plain;
         }
         if count == 0 {
             return None;

@@ -176,6 +176,12 @@ impl LogStorage {
         self.shared.reader.newest_beyond_bytes(bytes)
     }
 
+    /// Returns the index up to which the log must be purged so that all its files have the active key, or `None` once they
+    /// have.
+    pub(crate) fn stale_until(&self) -> Option<u64> {
+        self.shared.reader.stale_until()
+    }
+
     /// Frees the memory of the entries up to `index`. They remain readable, from the WAL.
     pub(crate) fn evict_up_to(&self, index: u64) {
         self.shared.cache.lock().evict_up_to(index);

@@ -6,8 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kelson_storage::store::StoreReader;
-use openraft::async_runtime::WatchReceiver;
+use parking_lot::Mutex;
 
+use super::purge::purge_through;
+use crate::log::LogStorage;
+use crate::pending::PendingProposals;
 use crate::state_machine::Raft;
 use crate::state_machine::storage_thread::StorageThread;
 
@@ -19,6 +22,10 @@ pub(crate) struct LevelWatch {
     pub(crate) raft: Raft,
     pub(crate) store: StoreReader,
     pub(crate) storage: StorageThread,
+    pub(crate) log: LogStorage,
+    pub(crate) pending: Arc<Mutex<PendingProposals>>,
+    /// Whether new data is encrypted, which no older release can read.
+    pub(crate) is_encrypted: bool,
     /// Set while a downgrade is enabled and this member's files hold only what its target level allows.
     pub(crate) is_ready: Arc<AtomicBool>,
 }
@@ -47,12 +54,20 @@ impl LevelWatch {
             if !is_held {
                 continue;
             }
+            if target.is_none() && self.is_encrypted {
+                tracing::warn!("this member cannot be downgraded until its encryption at rest is turned off");
+            }
             // A command of a higher level that was in flight is rejected, but is still in the log.
             let first = target.or_else(|| self.store.applied().map(|at| at.index));
             target = first.max(self.store.newest_entry_above(level));
-            let Some(is_ready) = self.purge(target.unwrap_or(0)).await else {
+            let Some(is_purged) = purge_through(&self.raft, &self.storage, target.unwrap_or(0)).await else {
                 return;
             };
+            let mut is_ready = is_purged && self.is_plain();
+            if is_ready && !self.is_ready.load(Ordering::Relaxed) {
+                // The write that removed the last compressed row may not be durable.
+                is_ready = self.storage.checkpoint().await.is_some();
+            }
             if !self.is_ready.swap(is_ready, Ordering::Relaxed) && is_ready {
                 tracing::info!(
                     "target-version" = level.target_version(),
@@ -62,23 +77,12 @@ impl LevelWatch {
         }
     }
 
-    /// Takes the next step towards a durable checkpoint at `index` and a log without the entries up to it. Returns
-    /// whether both are done, or `None` if the core has stopped.
-    async fn purge(&self, index: u64) -> Option<bool> {
-        let (snapshot, purged) = {
-            let data = self.raft.data_metrics();
-            let data = data.borrow_watched();
-            (
-                data.snapshot.map(|id| id.index()),
-                data.purged.map(|id| id.index()),
-            )
-        };
-        if snapshot < Some(index) {
-            self.storage.checkpoint().await;
-            self.raft.trigger().snapshot().await.ok()?;
-        } else if purged < Some(index) {
-            self.raft.trigger().purge_log(index).await.ok()?;
-        }
-        Some(purged >= Some(index))
+    /// Whether nothing is compressed or encrypted: the database, the log's segments, and the commands that this member may
+    /// still send. The conversion task gets it there.
+    fn is_plain(&self) -> bool {
+        !self.is_encrypted
+            && self.store.tables().encoding_state().is_plain
+            && self.log.stale_until().is_none()
+            && !self.pending.lock().has_compressed()
     }
 }

@@ -8,6 +8,7 @@
 
 mod catch_up;
 mod consistency;
+mod conversion;
 mod core;
 mod downgrade;
 mod gossip;
@@ -27,6 +28,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kelson_storage::command::Command;
+use kelson_storage::encoding::KeyId;
 use kelson_storage::error::Fault;
 use kelson_storage::member::MemberRecord;
 use kelson_storage::revision::LogPosition;
@@ -55,6 +57,7 @@ use crate::runtime::fault::FaultSignal;
 use crate::state_machine::Raft;
 use crate::state_machine::storage_thread::StorageThread;
 
+pub use self::conversion::StorageStatus;
 pub use crate::leader::service::LeaderService;
 pub use crate::network::peer_status::PeerStatus;
 pub use crate::state_machine::LeaseChange;
@@ -123,6 +126,8 @@ pub(crate) struct Inner {
     pub(crate) threads: Mutex<Option<Threads>>,
     pub(crate) changes: Arc<ChangeOrigin>,
     pub(crate) is_ready_to_downgrade: Arc<AtomicBool>,
+    /// The key that encrypts new data.
+    pub(crate) key: Option<KeyId>,
 }
 
 /// The log thread and the storage thread, which shutdown joins.
@@ -219,12 +224,12 @@ impl Node {
         self.inner.storage.checkpoint().await.is_some()
     }
 
-    /// Completes, without pacing, the compactions that this member has applied, and waits until their space
-    /// is free. Returns `false` if the member stops first. Dropping the future restores the pacing.
+    /// Completes, without pacing, the compactions that this member has applied, and then rewrites the database
+    /// without its free space. Returns `false` if the member stops first. Dropping the future restores the pacing.
     pub async fn reclaim_space(&self) -> bool {
         self.inner
             .storage
-            .reclaim(self.reader().compacted())
+            .defragment(self.reader().compacted())
             .await
             .is_some()
     }

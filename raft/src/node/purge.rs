@@ -15,6 +15,7 @@ use super::space::SpaceProbe;
 use crate::log::LogStorage;
 use crate::replication::receivers::SnapshotReceivers;
 use crate::state_machine::Raft;
+use crate::state_machine::storage_thread::StorageThread;
 
 /// Factor by which `--max-wals` grows while a follower still needs the entries. Without it, under many large
 /// writes a follower that has just installed a snapshot would immediately need the next.
@@ -33,6 +34,10 @@ const RESERVE_PERMILLE: u64 = 150;
 
 /// Time after which a purge that waits for its checkpoint is left to the next one.
 const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Time without a checkpoint after which a member is idle. It then purges without waiting for `--snapshot-count`, and
+/// keeps no more log than its database file takes.
+const IDLE_AFTER: Duration = Duration::from_secs(10);
 
 /// The limits on how much of the log is kept.
 #[derive(Clone, Copy, Debug)]
@@ -77,10 +82,17 @@ impl Retention {
             && space.free_permille() > RESERVE_PERMILLE
     }
 
-    /// Returns the newest entry that the byte limits purge. `needed_after` is what the slowest follower has.
-    fn beyond_bytes(&self, log: &LogStorage, database_bytes: u64, needed_after: Option<u64>) -> Option<u64> {
+    /// Returns the newest entry that the byte limits purge. `needed_after` is what the slowest follower has, and
+    /// `idle_bytes` the lower limit of an idle member.
+    fn beyond_bytes(
+        &self,
+        log: &LogStorage,
+        database_bytes: u64,
+        idle_bytes: Option<u64>,
+        needed_after: Option<u64>,
+    ) -> Option<u64> {
         let (usual, for_followers) = self.byte_limits(database_bytes)?;
-        let wanted = log.newest_beyond_bytes(usual)?;
+        let wanted = log.newest_beyond_bytes(usual.min(idle_bytes.unwrap_or(usual)))?;
         let harmless = needed_after.map_or(Some(wanted), |has| {
             Some(has).filter(|_| has > 0).map(|has| has.min(wanted))
         });
@@ -98,6 +110,26 @@ fn matched_indexes(raft: &Raft) -> BTreeMap<u64, u64> {
         .collect()
 }
 
+/// Takes the next step towards a durable checkpoint at `index` and a log without the entries up to it. Returns whether
+/// both are done, or `None` if the core has stopped.
+pub(super) async fn purge_through(raft: &Raft, storage: &StorageThread, index: u64) -> Option<bool> {
+    let (snapshot, purged) = {
+        let data = raft.data_metrics();
+        let data = data.borrow_watched();
+        (
+            data.snapshot.map(|id| id.index()),
+            data.purged.map(|id| id.index()),
+        )
+    };
+    if snapshot < Some(index) {
+        storage.checkpoint().await;
+        raft.trigger().snapshot().await.ok()?;
+    } else if purged < Some(index) {
+        raft.trigger().purge_log(index).await.ok()?;
+    }
+    Some(purged >= Some(index))
+}
+
 /// Follows the durable checkpoints until the node stops. When a purge is due, it registers a checkpoint with
 /// openraft as its snapshot and purges the log below it.
 pub(super) async fn purge_log(
@@ -111,7 +143,12 @@ pub(super) async fn purge_log(
 ) {
     let mut last = durable.borrow_and_update().map_or(0, |at| at.index);
     let mut purged = None;
-    while durable.changed().await.is_ok() {
+    loop {
+        let is_idle = match tokio::time::timeout(IDLE_AFTER, durable.changed()).await {
+            Ok(Ok(())) => false,
+            Ok(Err(_)) => return,
+            Err(_) => true,
+        };
         let Some(at) = *durable.borrow_and_update() else {
             continue;
         };
@@ -120,9 +157,12 @@ pub(super) async fn purge_log(
         log.evict_up_to(slowest.unwrap_or(at.index).min(at.index));
         let is_due = at.index >= last.saturating_add(retention.snapshot_count);
         let database_bytes = store.size().in_use;
+        let idle_bytes = is_idle.then(|| store.tables().encoding_state().disk_bytes);
+        let beyond_bytes =
+            |needed_after| retention.beyond_bytes(&log, database_bytes, idle_bytes, needed_after);
         let by_count = at.index.checked_sub(retention.catchup_entries);
-        let mut by_bytes = retention.beyond_bytes(&log, database_bytes, slowest);
-        let usual = by_count.max(retention.beyond_bytes(&log, database_bytes, None));
+        let mut by_bytes = beyond_bytes(slowest);
+        let usual = by_count.max(beyond_bytes(None));
         let spared = usual.map(|usual| receivers.limit(usual, |peer| matched.get(&peer).copied()));
         // The purge by count always yields to snapshot receivers, and the purge by size while the disk has room.
         if by_bytes > spared {
@@ -137,7 +177,7 @@ pub(super) async fn purge_log(
                 tracing::warn!("the disk has no room for the log that a follower needs after its snapshot");
             }
         }
-        let by_count = by_count.min(spared).filter(|_| is_due);
+        let by_count = by_count.min(spared).filter(|_| is_due || is_idle);
         let upto = by_count.max(by_bytes.map(|index| index.min(at.index)));
         let upto = upto.filter(|_| upto > purged);
         if !is_due && upto.is_none() {

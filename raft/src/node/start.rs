@@ -21,6 +21,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::catch_up::CatchUp;
 use super::consistency::ConsistencyCheck;
+use super::conversion::Conversion;
 use super::core::{raft_config, watch_core};
 use super::downgrade::LevelWatch;
 use super::gossip::Gossip;
@@ -175,8 +176,18 @@ pub(super) async fn start(
         (now.leader, now.term)
     });
     let applied_revisions = follow_revisions(&base.tasks, state.applied.clone(), state.reader.clone());
+    let key = base.environment.disk.encoding().keys.active_id();
+    let conversion = Conversion {
+        raft: consensus.raft.clone(),
+        store: state.reader.clone(),
+        storage: state.storage.clone(),
+        log: log.log.clone(),
+        key,
+    };
+    base.tasks.spawn(conversion.run());
 
     Ok(Inner {
+        key,
         config: base.config,
         raft: consensus.raft,
         log: log.log,
@@ -584,6 +595,9 @@ fn start_maintenance(
         raft: raft.clone(),
         store: state.reader.clone(),
         storage: state.storage.clone(),
+        log: log.log.clone(),
+        pending: state.pending.clone(),
+        is_encrypted: base.environment.disk.encoding().keys.active_id().is_some(),
         is_ready: is_ready.clone(),
     };
     tasks.spawn(level.run());
@@ -676,6 +690,8 @@ fn start_forwarder(
         request_timeout: base.config.request_timeout(),
         election_timeout: base.config.election_timeout,
         max_request_bytes: base.config.max_request_bytes,
+        store: state.reader.clone(),
+        compresses: base.environment.disk.encoding().compresses,
     }));
     let watched = Watched {
         leadership: election.leadership.clone(),

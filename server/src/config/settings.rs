@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::diagnostics::Note;
 use super::flags::merge::Values;
 use super::{Config, Ending, validate};
+use crate::encryption::KeySource;
 
 /// `--lease-checkpoint-interval` by default. Source: etcd's `defaultLeaseCheckpointInterval`.
 const LEASE_CHECKPOINT_INTERVAL_DEFAULT: Duration = Duration::from_secs(300);
@@ -22,6 +23,25 @@ pub struct Settings {
     pub(crate) leases: LeaseSettings,
     /// `--shadow-dir`: the copy from which an adoption starts.
     pub(crate) shadow_dir: Option<PathBuf>,
+    pub(crate) storage: StorageSettings,
+}
+
+/// How the member stores its data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct StorageSettings {
+    /// `--compression`.
+    pub(crate) compresses: bool,
+    /// `--encryption-key-file` or `--encryption-key-command`.
+    pub(crate) keys: KeySource,
+}
+
+impl Default for StorageSettings {
+    fn default() -> Self {
+        Self {
+            compresses: true,
+            keys: KeySource::None,
+        }
+    }
 }
 
 /// The settings of leases.
@@ -64,8 +84,13 @@ impl Settings {
         let shadow_dir = Some(values.text("shadow-dir"))
             .filter(|path| !path.is_empty())
             .map(PathBuf::from);
+        let storage = StorageSettings {
+            compresses: values.bool("compression"),
+            keys: KeySource::of(|name| values.text(name)).map_err(Ending::Invalid)?,
+        };
         Ok((
             Self {
+                storage,
                 config,
                 leases,
                 shadow_dir,
@@ -80,9 +105,12 @@ impl Settings {
             config,
             leases,
             shadow_dir,
+            storage,
         } = self;
-        if leases != LeaseSettings::default() || shadow_dir.is_some() {
-            let why = "a Config cannot hold --lease-checkpoint-interval or --shadow-dir; use Settings::load";
+        if leases != LeaseSettings::default() || shadow_dir.is_some() || storage != StorageSettings::default()
+        {
+            let why = "a Config cannot hold --lease-checkpoint-interval, --shadow-dir, --compression or the --encryption flags; \
+                       use Settings::load";
             return Err(Ending::Invalid(why.to_owned()));
         }
         Ok(config)
@@ -102,6 +130,7 @@ impl From<Config> for Settings {
             config,
             leases: LeaseSettings::default(),
             shadow_dir: None,
+            storage: StorageSettings::default(),
         }
     }
 }

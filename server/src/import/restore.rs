@@ -2,10 +2,9 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use kelson_raft::import::{LogStart, encode_membership};
-use kelson_storage::disk::os::RealDisk;
+use kelson_storage::encoding::Encoding;
 use kelson_storage::error::Fault;
 use kelson_storage::etcd::{self, Database, Import, Imported, Rewrite};
 use kelson_storage::member::MemberRecord;
@@ -32,8 +31,9 @@ pub(crate) struct Restore {
 impl Restore {
     /// Creates and locks the target directories. They must be empty, apart from the files of an interrupted
     /// restore, which are removed.
-    pub(crate) fn claim(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, Fault> {
-        let staging = Staging::new(data_dir, wal_dir, SUFFIX)?;
+    pub(crate) fn claim(data_dir: &Path, wal_dir: Option<&Path>, encoding: Encoding) -> Result<Self, Fault> {
+        let mut staging = Staging::new(data_dir, wal_dir, SUFFIX)?;
+        staging.encoding = encoding;
         let targets = staging.separate_wal.iter().chain([&staging.data_dir]);
         let missing = targets.flat_map(|target| target.ancestors().take_while(|path| !path.exists()));
         let mut restore = Self {
@@ -86,8 +86,7 @@ impl Restore {
         let database = self.staging.database();
         let imported = std::thread::scope(|scope| {
             let digest = verifies.then(|| scope.spawn(|| source.verify_digest(&mut |_| ())));
-            let imported =
-                etcd::import_snapshot(source, Arc::new(RealDisk::new()), &database, import, progress);
+            let imported = etcd::import_snapshot(source, self.staging.disk(), &database, import, progress);
             // A wrong digest explains any error of the import.
             digest.map_or(Ok(()), |digest| digest.join().expect("the check does not panic"))?;
             imported
@@ -114,6 +113,7 @@ impl Restore {
             separate_wal,
             member,
             wal,
+            ..
         } = &self.staging;
         let moved = self.moved_wal_files()?;
         for directory in [data_dir].into_iter().chain(separate_wal) {

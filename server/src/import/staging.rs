@@ -10,8 +10,9 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use kelson_raft::import::{LogStart, create_log};
-use kelson_storage::disk::Disk;
 use kelson_storage::disk::os::RealDisk;
+use kelson_storage::disk::{Disk, EncodedDisk};
+use kelson_storage::encoding::Encoding;
 use kelson_storage::error::Fault;
 use kelson_storage::fail_point;
 
@@ -28,6 +29,8 @@ pub(super) struct Staging {
     pub member: PathBuf,
     /// The directory in which the WAL is built.
     pub wal: PathBuf,
+    /// The encoding of the files that are built.
+    pub encoding: Encoding,
 }
 
 impl Staging {
@@ -48,7 +51,13 @@ impl Staging {
             separate_wal,
             member,
             wal,
+            encoding: Encoding::default(),
         })
+    }
+
+    /// Returns the disk on which the files are built.
+    pub(crate) fn disk(&self) -> Arc<dyn Disk> {
+        EncodedDisk::over(RealDisk::new(), self.encoding.clone())
     }
 
     /// The path of the staged database.
@@ -92,7 +101,7 @@ impl Staging {
         sync_directory(&self.member.join("snap"))?;
         fail_point!("importAfterDatabase");
         create_log(
-            Arc::new(RealDisk::new()),
+            self.disk(),
             &self.wal,
             identity.cluster_id,
             identity.member_id,

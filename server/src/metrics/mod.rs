@@ -13,6 +13,7 @@ pub(crate) mod health;
 mod node;
 pub(crate) mod process;
 mod requests;
+mod storage;
 mod text;
 
 use std::sync::Arc;
@@ -64,6 +65,7 @@ pub(crate) fn member(text: &mut Text, node: &Node, watching: &WatchHub, facts: &
     leases(text, &facts.leases);
     alarms(text, reader);
     store(text, status, reader, facts);
+    storage::write(text, node.storage_status());
     self::watching(text, watching);
 }
 
@@ -88,12 +90,12 @@ fn store(text: &mut Text, status: &NodeStatus, reader: &StoreReader, facts: &Fac
     let size = reader.size();
     text.gauge(
         "etcd_mvcc_db_total_size_in_bytes",
-        "Bytes of the database's pages.",
+        "Bytes in use, or those that the file takes on the disk if that is more.",
         size.allocated,
     );
     text.gauge(
         "etcd_mvcc_db_total_size_in_use_in_bytes",
-        "Bytes in use inside the database's pages.",
+        "Bytes of the data before compression, which the quota limits.",
         size.in_use,
     );
     operations(text, reader);

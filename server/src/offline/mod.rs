@@ -23,6 +23,7 @@ use kelson_storage::error::Fault;
 
 use crate::config::flags::parse::{self, Arity, GrammarError};
 use crate::data_dir::{self, Identity};
+use crate::encryption::{self, KEY_FLAGS, KeySource};
 
 /// Exit code of a command line that cannot be read, as the server's.
 const EXIT_SYNTAX: u8 = 2;
@@ -35,6 +36,8 @@ const WAL_DUMP_USAGE: &str = "Usage: kelson wal-dump --data-dir D [flags]
   --from-index '0'  First index to print.
   --to-index ''     Last index to print.
   --all 'false'     Also print entries after the last one that the member knew to be committed.
+  --encryption-key-file '', --encryption-key-command ''
+                    Keys of an encrypted member, as for the server.
 ";
 
 const DB_HASH_USAGE: &str = "Usage: kelson db-hash --data-dir D [flags]
@@ -45,6 +48,8 @@ const DB_HASH_USAGE: &str = "Usage: kelson db-hash --data-dir D [flags]
   --wal-dir ''      WAL directory, if it is outside the data directory.
   --to-index ''     Last log index to apply.
   --rev '0'         Revision at which \"hash\" is computed, as in HashKV; 0: the newest.
+  --encryption-key-file '', --encryption-key-command ''
+                    Keys of an encrypted member, as for the server.
 ";
 
 /// Why a tool printed nothing more.
@@ -74,6 +79,7 @@ struct Flags {
     revision: i64,
     all: bool,
     bcrypt_cost: Option<u32>,
+    keys: KeySource,
 }
 
 /// The data of one member, opened for looking.
@@ -141,6 +147,7 @@ enum Ran {
 }
 
 fn run_tool(arguments: &[String], names: &[&str], tool: Tool) -> Result<Ran, ToolError> {
+    let names = &[names, &KEY_FLAGS].concat();
     let flags = match read_flags(arguments, names) {
         Err(GrammarError::Help) => return Ok(Ran::HelpWanted),
         Err(error) => return Err(ToolError::Syntax(error.explain(names))),
@@ -175,7 +182,19 @@ fn read_flags(arguments: &[String], names: &[&str]) -> Result<Result<Flags, Tool
     if let Some(stray) = line.stray {
         return Ok(Err(ToolError::Syntax(format!("'{stray}' is not a valid flag"))));
     }
-    let mut flags = Flags::default();
+    let text = |name: &str| {
+        line.flags
+            .iter()
+            .rfind(|given| given.name == name)
+            .map_or("", |given| &given.value)
+    };
+    let mut flags = match KeySource::of(text) {
+        Ok(keys) => Flags {
+            keys,
+            ..Flags::default()
+        },
+        Err(why) => return Ok(Err(ToolError::Syntax(why))),
+    };
     for given in line.flags {
         let value = given.value;
         match given.name.as_str() {
@@ -185,7 +204,8 @@ fn read_flags(arguments: &[String], names: &[&str]) -> Result<Result<Flags, Tool
             "to-index" => flags.to_index = value.parse().ok(),
             "rev" => flags.revision = value.parse().unwrap_or_default(),
             "bcrypt-cost" => flags.bcrypt_cost = value.parse().ok(),
-            _ => flags.all = value == "true",
+            "all" => flags.all = value == "true",
+            _ => {}
         }
     }
     if flags.data_dir.as_os_str().is_empty() {
@@ -204,7 +224,7 @@ impl Member {
                 flags.data_dir.display()
             ))
         })?;
-        let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk::new());
+        let disk = encryption::read_only(ReadOnlyDisk::new(), &flags.keys.load().map_err(ToolError::Data)?);
         let wal = flags.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
         data_dir::check_wal_id(&member, &wal).map_err(ToolError::Data)?;
         let log = Log::open(disk.clone(), &wal, identity.cluster_id, identity.member_id)?;

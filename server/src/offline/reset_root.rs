@@ -23,6 +23,8 @@ pub(super) const USAGE: &str = "Usage: kelson reset-root-password --data-dir D [
   --data-dir ''       Data directory of the member.
   --wal-dir ''        WAL directory, if it is outside the data directory.
   --bcrypt-cost '10'  Cost of the password hash, from 4 to 31.
+  --encryption-key-file '', --encryption-key-command ''
+                      Keys of an encrypted member, as for the server.
 ";
 
 /// Reads the new password and writes the request.

@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use kelson_raft::environment::Environment;
 use kelson_raft::node::Node;
+use kelson_storage::disk::EncodedDisk;
+use kelson_storage::encoding::Encoding;
 use kelson_storage::error::Fault;
 use tokio::task::JoinSet;
 use tokio_util::task::TaskTracker;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::listeners::{self, Listeners};
 use super::{Host, ServerError, log_removal, plan};
@@ -15,6 +17,7 @@ use crate::auth::Authenticator;
 use crate::config::tls_policy::Policy;
 use crate::config::{Config, Settings};
 use crate::data_dir::DataDir;
+use crate::encryption;
 use crate::http::{Endpoints, Surface};
 use crate::import::{adoption, restore};
 use crate::net::connection::{Http2Settings, Site, Stop};
@@ -82,17 +85,26 @@ pub(super) async fn start_node(
     host: &mut Host,
 ) -> Result<Option<(Node, DataDir)>, ServerError> {
     let config = &settings.config;
+    let Some(encoding) = unless_stopped(host, load_encoding(settings)).await else {
+        return Ok(None);
+    };
+    let encoding = encoding.map_err(ServerError::Start)?;
     let Some(adopted) = unless_stopped(host, adoption::adopt(settings, &**transport)).await else {
         return Ok(None);
     };
     adopted.map_err(|fault| ServerError::Start(fault.to_string()))?;
+    if encoding.keys.active_id().is_some() {
+        for path in encryption::unconverted_copies(&config.data_dir) {
+            warn!(path = %path.display(), "this copy of the data is not converted to the encryption key; delete it once you do not need it");
+        }
+    }
     let mut data_dir = DataDir::claim(config).map_err(ServerError::Start)?;
     let Some(plan) = unless_stopped(host, plan::plan(config, &mut data_dir, &**transport)).await else {
         return Ok(None);
     };
     let plan = plan.map_err(ServerError::Start)?;
     let environment = Environment {
-        disk: Arc::new(config.disk()),
+        disk: EncodedDisk::over(config.disk(), encoding),
         transport: transport.clone(),
         wal_segment_bytes: host.wal_segment_bytes(),
         ..Environment::real(&plan.node)
@@ -111,6 +123,29 @@ pub(super) async fn start_node(
         data_dir.record(plan.identity, true).map_err(ServerError::Start)?;
     }
     Ok(Some((node, data_dir)))
+}
+
+/// Reads the encryption keys off the runtime, and checks them before anything in the data directory changes.
+async fn load_encoding(settings: &Settings) -> Result<Encoding, String> {
+    let (storage, member) = (settings.storage.clone(), settings.config.data_dir.join("member"));
+    let wal = settings
+        .config
+        .wal_dir
+        .clone()
+        .unwrap_or_else(|| member.join("wal"));
+    let loading = tokio::task::spawn_blocking(move || {
+        let keys = storage.keys.load()?;
+        encryption::check_keys(&keys, &member.join("snap").join("db"), &wal)
+            .map_err(|fault| fault.to_string())?;
+        Ok::<_, String>(Encoding::new(storage.compresses, keys))
+    });
+    let encoding = loading.await.map_err(|error| error.to_string())??;
+    let ids: Vec<_> = encoding.keys.ids().map(|id| id.to_string()).collect();
+    if !ids.is_empty() {
+        let encrypts = encoding.keys.active_id().is_some();
+        info!(keys = ids.join(","), encrypts, "loaded the encryption keys");
+    }
+    Ok(encoding)
 }
 
 /// Runs `start`, unless a signal comes first.

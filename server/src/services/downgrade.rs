@@ -41,6 +41,7 @@ pub async fn downgrade(
         if is_enabled {
             return Err(ClientError::DowngradeInProcess);
         }
+        check_storage(context)?;
         marker = Some(if is_to_level_2 {
             DOWNGRADE_VERSION_OF_LEVEL_2
         } else {
@@ -78,14 +79,31 @@ pub(super) fn reached_version(context: &ServiceContext) -> Option<&'static str> 
     is_ready.then(|| target.target_version())
 }
 
+fn refusal(why: String) -> ClientError {
+    ClientError::other(
+        Code::FailedPrecondition,
+        format!("etcdserver: cannot downgrade: {why}"),
+    )
+}
+
+/// Refuses a downgrade if this member cannot convert its files. The others log that when they try.
+fn check_storage(context: &ServiceContext) -> Result<(), ClientError> {
+    if context.node.storage_status().key.is_some() {
+        return Err(refusal(
+            "older releases have no encryption at rest; turn it off on every member first".to_owned(),
+        ));
+    }
+    let tables = context.reader().tables();
+    if tables.encoding_state().is_plain {
+        return Ok(());
+    }
+    tables
+        .check_room_to_decompress()
+        .map_err(|fault| refusal(fault.to_string()))
+}
+
 /// Refuses a downgrade to level 1 while the state needs level 2.
 fn check_state(context: &ServiceContext) -> Result<(), ClientError> {
-    let refusal = |why: String| {
-        ClientError::other(
-            Code::FailedPrecondition,
-            format!("etcdserver: cannot downgrade: {why}"),
-        )
-    };
     if context.reader().has_bump_row() {
         return Err(refusal(
             "the data was restored with a revision bump, which Kelson 0.1.0 cannot read".to_owned(),

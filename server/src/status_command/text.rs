@@ -77,11 +77,34 @@ fn summary(report: &Report) -> Rows {
             bytes(quota)
         )
     });
-    let (in_use, allocated) = (bytes(database.in_use_bytes), bytes(database.allocated_bytes));
+    let file = match database.disk_bytes {
+        Some(disk) => {
+            let tenths = (database.in_use_bytes.saturating_mul(10).saturating_add(disk / 2)) / disk.max(1);
+            format!("{} on disk, ratio {}.{}", bytes(disk), tenths / 10, tenths % 10)
+        }
+        None => format!("{} allocated", bytes(database.allocated_bytes)),
+    };
     rows.push(row![
         "Database",
-        format!("{in_use} in use, {quota}, {allocated} allocated")
+        format!("{} in use, {quota}, {file}", bytes(database.in_use_bytes))
     ]);
+    if database.encryption_key.is_some() || database.is_converting {
+        let key = database
+            .encryption_key
+            .as_ref()
+            .map_or("not encrypted".to_owned(), |key| format!("encryption key {key}"));
+        rows.push(row![
+            "Storage",
+            format!(
+                "{key}{}",
+                if database.is_converting {
+                    ", converting"
+                } else {
+                    ""
+                }
+            )
+        ]);
+    }
     let scheduled = backup
         .interval_seconds
         .map_or("not scheduled".to_owned(), |interval| {

@@ -40,6 +40,7 @@ pub(super) async fn report(
     let watchers = context.watch_hub.counts();
     let (reader, status) = (context.reader(), context.node.status());
     let (view, size) = (reader.view(), reader.size());
+    let storage = context.node.storage_status();
     let (window, sample) = history.writes();
     let slow = context.shared.activity.slow_requests();
     let (members, member_id) = (members(&context.node, &status), format!("{:x}", status.id));
@@ -67,6 +68,9 @@ pub(super) async fn report(
             in_use_bytes: size.in_use,
             allocated_bytes: size.allocated,
             quota_bytes: context.quota_bytes(),
+            disk_bytes: Some(storage.disk_bytes),
+            encryption_key: storage.key.map(|key| key.to_string()),
+            is_converting: storage.is_converting,
         },
         backup: backup(context),
         requests: history.points(),

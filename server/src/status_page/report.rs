@@ -155,6 +155,12 @@ pub(crate) struct Database {
     pub in_use_bytes: u64,
     pub allocated_bytes: u64,
     pub quota_bytes: Option<u64>,
+    /// Missing in the report of release 0.2.0.
+    pub disk_bytes: Option<u64>,
+    /// The id of the key that encrypts new data.
+    pub encryption_key: Option<String>,
+    #[serde(default)]
+    pub is_converting: bool,
 }
 
 /// The reporting member's backups.

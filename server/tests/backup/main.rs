@@ -22,6 +22,7 @@ mod schedule;
 mod shadow;
 mod shadow_process;
 mod short_move;
+mod storage;
 mod tools;
 mod traffic;
 mod wal_dir;

@@ -298,10 +298,14 @@ fn every_point_is_died_at() {
     died.extend(DURING_A_SNAPSHOT);
     died.extend(AT_THE_FOUNDING);
     died.sort_unstable();
-    // tests/backup takes the points of an import from the same list.
+    // tests/backup takes the points of an import from the same list, and dies at those of a rewrite.
     let all = POINTS.iter().map(|(point, _)| *point);
     let all: Vec<&str> = all
-        .filter(|point| !point.starts_with("import") && !point.starts_with("adopt"))
+        .filter(|point| {
+            !["import", "adopt", "defrag"]
+                .iter()
+                .any(|kind| point.starts_with(kind))
+        })
         .collect();
     assert_eq!(died, all);
 }

@@ -63,7 +63,7 @@ impl Member {
         member
     }
 
-    fn log(&self) -> String {
+    pub fn log(&self) -> String {
         self.child.log()
     }
 

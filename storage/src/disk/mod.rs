@@ -12,6 +12,7 @@
 //! * A failed fsync may have dropped the data that it should have written.
 
 mod direct_io;
+mod encoded;
 pub mod os;
 pub mod read_only;
 mod small_file;
@@ -24,8 +25,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use self::encoded::EncodedDisk;
 pub use self::small_file::SmallFile;
 pub use self::space::DiskSpace;
+use crate::encoding::Encoding;
 
 /// Files and directories below some root. Paths are whole paths.
 pub trait Disk: Send + Sync + 'static {
@@ -51,6 +54,10 @@ pub trait Disk: Send + Sync + 'static {
     fn space(&self, _path: &Path) -> io::Result<DiskSpace> {
         Err(io::ErrorKind::Unsupported.into())
     }
+    /// Returns the encoding in which the crate writes files on this disk; see [`EncodedDisk`].
+    fn encoding(&self) -> Encoding {
+        Encoding::default()
+    }
 }
 
 /// One open file. Methods take `&self`: the owner decides who writes.
@@ -66,6 +73,10 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug + 'static {
     }
     /// Length in bytes.
     fn length(&self) -> io::Result<u64>;
+    /// Returns the bytes that the file takes on the disk, without its holes; `None` if the disk cannot report that.
+    fn disk_bytes(&self) -> Option<u64> {
+        None
+    }
     /// Cuts or grows (with zeros) to `length`.
     fn set_length(&self, length: u64) -> io::Result<()>;
     /// Grows to `length` and reserves the space, so that no write within it finds the disk full. File systems that cannot

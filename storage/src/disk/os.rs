@@ -196,6 +196,11 @@ impl DiskFile for RealFile {
         Ok(self.file.metadata()?.len())
     }
 
+    fn disk_bytes(&self) -> Option<u64> {
+        let blocks = std::os::unix::fs::MetadataExt::blocks(&self.file.metadata().ok()?);
+        Some(blocks * 512)
+    }
+
     fn set_length(&self, length: u64) -> io::Result<()> {
         self.changing().set_len(length)
     }

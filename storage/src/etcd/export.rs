@@ -13,7 +13,7 @@ use crate::error::Fault;
 use crate::key_value::KeyValue;
 use crate::revision::Revision;
 use crate::store::Extras;
-use crate::tables::{Meta, ReadTxn, Tables};
+use crate::tables::{Meta, ReadTxn, Rows, Tables};
 
 /// Bytes of the SHA-256 digest that ends a snapshot.
 pub const DIGEST_BYTES: u64 = 32;
@@ -68,26 +68,28 @@ impl Export {
         self.meta.revision
     }
 
-    /// Runs the first pass, which verifies every row and computes the snapshot's size. `progress` regularly
+    /// Runs the first pass, which verifies every row's checksum and computes the snapshot's size. `progress` regularly
     /// receives the bytes of rows read so far, and cancels the pass by returning an error.
     pub fn measure(
         self,
         progress: &mut dyn FnMut(u64) -> io::Result<()>,
     ) -> Result<MeasuredExport, ExportError> {
-        let layout = self.write_buckets(Writer::measure(), progress)?;
+        let rows = self.txn.rows(Revision::default())?.lengths_only();
+        let layout = self.write_buckets(Writer::measure(), rows, progress)?;
         Ok(MeasuredExport { export: self, layout })
     }
 
     fn write_buckets(
         &self,
         mut writer: Writer<impl Write>,
+        rows: Rows,
         progress: &mut dyn FnMut(u64) -> io::Result<()>,
     ) -> Result<Layout, ExportError> {
         self.write_alarms(&mut writer)?;
         self.write_auth(&mut writer)?;
         // `cluster` has no version, because an older etcd panics on a newer one.
         writer.end_bucket(schema::CLUSTER)?;
-        self.write_rows(&mut writer, progress)?;
+        self.write_rows(&mut writer, rows, progress)?;
         self.write_leases(&mut writer)?;
         // Every restore sets new members, and that of etcd 3.4 would leave the old ones behind.
         for empty in [schema::MEMBERS, schema::MEMBERS_REMOVED] {
@@ -137,10 +139,10 @@ impl Export {
     fn write_rows(
         &self,
         writer: &mut Writer<impl Write>,
+        mut rows: Rows,
         progress: &mut dyn FnMut(u64) -> io::Result<()>,
     ) -> Result<(), ExportError> {
         let mut bump_row = self.extras.bump_row;
-        let mut rows = self.txn.rows(Revision::default())?;
         let mut key = Vec::new();
         let (mut bytes, mut reported) = (0, 0);
         loop {
@@ -228,7 +230,8 @@ impl MeasuredExport {
             context: digest::Context::new(&digest::SHA256),
         };
         let writer = Writer::new(&mut hashing, self.layout)?;
-        self.export.write_buckets(writer, &mut |_| Ok(()))?;
+        let rows = self.export.txn.rows(Revision::default())?;
+        self.export.write_buckets(writer, rows, &mut |_| Ok(()))?;
         hashing.output.write_all(hashing.context.finish().as_ref())?;
         Ok(hashing.output.flush()?)
     }

@@ -79,10 +79,11 @@ pub fn import(
     import: Import,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Imported, Fault> {
-    build(source, disk, path, import, &BTreeMap::new(), progress)
+    build(source, disk, path, import, false, progress)
 }
 
-/// As [`import()`], and keeps the checkpoints of the leases. If there are any, the result is at feature level 3.
+/// As [`import()`], but compresses the rows if the encoding of `disk` allows it, and keeps the checkpoints of the leases.
+/// If there are any, the result is at feature level 3.
 ///
 /// All members must import the same file: etcd's members can differ in the checkpoints that they have stored.
 pub fn import_snapshot(
@@ -92,7 +93,7 @@ pub fn import_snapshot(
     import: Import,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Imported, Fault> {
-    build(source, disk, path, import, &source.lease_checkpoints()?, progress)
+    build(source, disk, path, import, true, progress)
 }
 
 fn build(
@@ -100,7 +101,7 @@ fn build(
     disk: Arc<dyn Disk>,
     path: &Path,
     import: Import,
-    checkpoints: &BTreeMap<i64, i64>,
+    is_snapshot: bool,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Imported, Fault> {
     let header = source.header();
@@ -114,6 +115,11 @@ fn build(
     let mut leases = source.leases()?;
     let granted = leases.len();
     let mut builder = Builder::create(disk, path, header.compacted, header.compact_finished)?;
+    let mut checkpoints = BTreeMap::new();
+    if is_snapshot {
+        checkpoints = source.lease_checkpoints()?;
+        builder.compress();
+    }
     let mut changes = source.changes();
     while let Some(change) = changes.next_change()? {
         let (revision, kv) = (change.revision, change.kv());
@@ -162,7 +168,7 @@ fn build(
         alarms: header.alarms.clone(),
         ..Meta::default()
     };
-    builder.finish(meta, &leases, checkpoints, bump_row, &header.auth)?;
+    builder.finish(meta, &leases, &checkpoints, bump_row, &header.auth)?;
     Ok(imported)
 }
 

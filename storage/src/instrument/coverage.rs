@@ -51,6 +51,10 @@ pub const MARKS: &[(&str, &str)] = &[
     ),
     ("damage_refused", "bytes on disk were not as written"),
     (
+        "database_rewritten",
+        "a copy in the member's encoding replaced the database",
+    ),
+    (
         "free_space_given_back",
         "blocks that the engine had no use for became holes in its file",
     ),

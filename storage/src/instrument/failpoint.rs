@@ -65,6 +65,18 @@ pub const POINTS: &[(&str, &str)] = &[
         "a checkpoint that says a compaction is finished is about to be committed",
     ),
     (
+        "defragAfterCopyStep",
+        "a rewrite has copied some rows into its temporary file",
+    ),
+    (
+        "defragAfterRename",
+        "a rewritten database has replaced the old one, and is not open yet",
+    ),
+    (
+        "defragBeforeRename",
+        "a rewritten database is durable under its temporary name",
+    ),
+    (
         "importAfterBuild",
         "an imported member directory is durable under its temporary name",
     ),

@@ -10,7 +10,7 @@
 //! Record: kind u8 | length u32 | body
 //!   1 state  the record of the `meta` table; the first one
 //!   2 lease  id i64 | TTL i64 | [remaining TTL i64]; all leases, ascending
-//!   3 row    main u64 | sub u32 | value as in the `rev` table; all rows, ascending
+//!   3 row    main u64 | sub u32 | value as in the `rev` table, but always plain; all rows, ascending
 //!   4 end    leases u64 | rows u64 | stream bytes before this record u64; the last one
 //! ```
 //!

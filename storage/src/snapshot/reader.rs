@@ -51,7 +51,6 @@ pub struct ImageReader {
 
 /// What the state record announces.
 struct State {
-    meta: Meta,
     leases: u64,
     rows: u64,
 }
@@ -77,7 +76,7 @@ impl ImageReader {
             newest_row: None,
             ended: false,
         };
-        reader.tables = Some(Tables::create(&*reader.disk, temporary)?);
+        reader.tables = Some(Tables::create(Arc::clone(&reader.disk), temporary)?);
         Ok(reader)
     }
 
@@ -111,8 +110,6 @@ impl ImageReader {
         if !self.ended || !self.pending.is_empty() {
             return Err(self.refused("the end record is missing"));
         }
-        let state = self.state.take().expect("an end is refused without it");
-        self.batch.meta = state.meta;
         let tables = self.tables.take().expect("taken only here");
         crate::fail_point!("raftBeforeSaveSnap");
         tables.write_with(&self.batch, &self.remaining, true)?;
@@ -182,8 +179,9 @@ impl ImageReader {
         }
         match meta::decode(body) {
             Ok((meta, counts)) => {
+                // Its feature level decides whether the rows are compressed.
+                self.batch.meta = meta;
                 self.state = Some(State {
-                    meta,
                     leases: counts.leases,
                     rows: counts.rows,
                 });

@@ -62,7 +62,7 @@ impl Builder {
         compact_finished: Option<u64>,
     ) -> Result<Self, Fault> {
         Ok(Self {
-            tables: Tables::create(&*disk, path)?,
+            tables: Tables::create(Arc::clone(&disk), path)?,
             disk,
             batch: WriteBatch::default(),
             batch_bytes: 0,
@@ -75,6 +75,11 @@ impl Builder {
             compact_finished,
             newest: None,
         })
+    }
+
+    /// Compresses the rows although the state starts below feature level 3, unless the disk's encoding forbids it.
+    pub(crate) fn compress(&self) {
+        self.tables.compress_at_any_level();
     }
 
     /// Adds the next row in revision order. `encoded` is the encoding of `kv`, and a version of 0 makes it a

@@ -8,7 +8,7 @@
 //! | `reader`, `query`, `response`, `pins` | Immediate and deferred reads |
 //! | `lease_forecast` | The effect of unapplied entries on a lease |
 //! | [`event_ring`] | Recent events, for watchers |
-//! | `checkpoint`, `index_file` | Background writes, compaction and verification |
+//! | `checkpoint`, `index_file` | Background writes, compaction, verification and rewrites |
 //! | `recovery`, `newest_records` | Rebuilding the state from a checkpoint |
 //! | `projected_size` | The size that the quota limits |
 //! | `builder` | Building a checkpoint from imported rows |
@@ -59,6 +59,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use crate::command::CommandId;
 use crate::disk::Disk;
 use crate::error::{Fault, Rejected};
+use crate::feature_level::FeatureLevel;
 use crate::limits::CacheBudget;
 use crate::mutant;
 use crate::revision::LogPosition;
@@ -67,7 +68,7 @@ use crate::tables::Tables;
 pub use apply::batch::DecodedBatch;
 pub use apply::compare;
 pub(crate) use builder::Builder;
-pub use checkpoint::{CheckpointStep, Checkpointer, IndexFileAge};
+pub use checkpoint::{CheckpointStep, Checkpointer, IndexFileAge, RewriteStep};
 pub use lease_forecast::{LeaseForecast, UnappliedLeases};
 pub use query::{RangeCursor, RangeQuery};
 pub use reader::{ReadView, StoreReader};
@@ -203,6 +204,7 @@ struct Shared {
     state: StateLock,
     /// Copies of what every write request checks, so that its thread does not wait for apply.
     is_auth_enabled: AtomicBool,
+    allows_compression: AtomicBool,
     projected_size: ProjectedSize,
     tables: RwLock<Arc<Tables>>,
     /// Revisions that long reads still need.
@@ -214,6 +216,15 @@ struct Shared {
     database: PathBuf,
 }
 
+impl Shared {
+    fn copy_switches(&self, state: &state::State) {
+        self.is_auth_enabled
+            .store(state.auth.is_enabled(), Ordering::Release);
+        self.allows_compression
+            .store(state.allows_compression(), Ordering::Release);
+    }
+}
+
 impl Store {
     /// Opens the database, or creates an empty one, and rebuilds the in-memory state.
     ///
@@ -223,11 +234,24 @@ impl Store {
         let tables = Tables::open(disk.clone(), &options.database, options.cache.tables)?;
         let log_end = tables.meta()?.log_end;
         let index_file = index_file::Reader::open(&*disk, &options.database);
-        let (state, opening) = recovery::recover(Arc::new(tables), index_file, options.cache.overlay, 0)?;
+        let keys = disk.encoding().keys;
+        let is_stale = match &index_file {
+            Ok(reader) => reader
+                .as_ref()
+                .is_some_and(|reader| reader.key() != keys.active_id()),
+            Err(_) => keys.active_id().is_some(),
+        };
+        let (mut state, opening) = recovery::recover(Arc::new(tables), index_file, options.cache.overlay, 0)?;
+        if is_stale {
+            // It has the names of the keys, and the next one may not be written for a long time.
+            index_file::remove_durably(&*disk, &options.database)?;
+            state.index_file = None;
+        }
         Ok(Self {
             shared: Arc::new(Shared {
                 entry: Mutex::new(()),
                 is_auth_enabled: state.auth.is_enabled().into(),
+                allows_compression: state.allows_compression().into(),
                 projected_size: ProjectedSize::of(&state),
                 tables: RwLock::new(Arc::clone(&state.tables)),
                 state: StateLock::new(state),
@@ -262,9 +286,7 @@ impl Store {
                 "the snapshot is older than the applied state"
             );
             self.shared.event_ring.clear();
-            self.shared
-                .is_auth_enabled
-                .store(state.auth.is_enabled(), Ordering::Release);
+            self.shared.copy_switches(&state);
             self.shared.projected_size.checkpointed(&state);
             *self.shared.tables.write() = Arc::clone(&state.tables);
             let old = std::mem::replace(&mut *current, state);
@@ -340,6 +362,9 @@ impl Store {
             }
             let mut state = Applying::lock(&self.shared, is_long);
             state.check_follows(at);
+            if batch.is_compressed {
+                state.newest_entries.insert(FeatureLevel::Three, at.index);
+            }
             if !is_long {
                 state.locate(next.iter().flatten().map(|proposal| &proposal.command));
             }
@@ -352,9 +377,7 @@ impl Store {
             if finished && (!mutant!("M05") || state.alarms.is_empty()) {
                 state.applied = Some(at);
             }
-            self.shared
-                .is_auth_enabled
-                .store(state.auth.is_enabled(), Ordering::Release);
+            self.shared.copy_switches(&state);
             self.shared.projected_size.applied(&state);
             // The ring follows the state without a gap even for a reader that sees the one before the other: both
             // are only ever asked "what is there from revision r on".

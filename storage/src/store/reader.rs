@@ -241,6 +241,11 @@ impl StoreReader {
         self.shared.state.lock().cluster_version.clone()
     }
 
+    /// Whether the cluster accepts compressed commands. It takes no lock.
+    pub fn allows_compression(&self) -> bool {
+        self.shared.allows_compression.load(Ordering::Acquire)
+    }
+
     /// The allocated and used size of the database.
     pub fn size(&self) -> DatabaseSize {
         self.shared.tables.read().size()

@@ -87,6 +87,11 @@ pub(super) struct State {
 }
 
 impl State {
+    /// Whether every member can decode compressed commands, and no downgrade is enabled.
+    pub(crate) fn allows_compression(&self) -> bool {
+        self.feature_level >= FeatureLevel::Three && self.downgrade_target().is_none()
+    }
+
     /// Asserts that `at` directly follows the last applied entry.
     ///
     /// # Panics

@@ -1,6 +1,7 @@
-//! CPU and scheduler facilities: hardware-accelerated [CRC-32C](self::crc32c), memory prefetching, and
-//! [throttling](throttle) of background threads. None of them changes a result.
+//! CPU and scheduler facilities: hardware-accelerated [CRC-32C](self::crc32c), memory prefetching, dictionary
+//! training, and [throttling](throttle) of background threads. None of them changes a result.
 
 pub mod crc32c;
 pub(crate) mod prefetch;
 pub mod throttle;
+pub(crate) mod zdict;

@@ -41,6 +41,11 @@ pub fn disable() {
     SLICE_BEGAN.set(None);
 }
 
+/// Whether the calling thread is throttled.
+pub(crate) fn is_enabled() -> bool {
+    SLICE_BEGAN.get().is_some()
+}
+
 /// Sleeps if the calling thread is throttled and has used up its time slice. The caller must hold no lock
 /// that another thread needs.
 #[expect(clippy::disallowed_methods, reason = "as for `enable`")]

@@ -10,48 +10,48 @@
 //!
 //! | Module | Role |
 //! |---|---|
-//! | this one, `read_txn` | Write and read transactions |
+//! | this one, `write`, `read_txn` | Write and read transactions |
+//! | `rewrite` | Replacement of the file by a fresh copy, while it is in use |
+//! | `codec` | Compression and encryption of rows |
 //! | `install` | Atomic installation of a complete file |
 //! | `schema` | The key and value encoding of each table |
 //! | `engine` | Opening redb, and all code that parses its internal format |
 //! | `block` | The checksummed file below redb |
 
-use std::ops::Bound;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
-use redb::{Durability, ReadableTable, Table, WriteTransaction};
 
 use crate::disk::Disk;
 use crate::error::Fault;
-use crate::mutant;
 use crate::revision::Revision;
 
 mod block;
+pub(crate) mod codec;
 mod engine;
 mod install;
 mod read_txn;
+mod rewrite;
 pub(crate) mod schema;
 #[cfg(test)]
 mod tests;
+mod write;
 
 use block::layout::BLOCK_BYTES;
+use codec::{Decoder, Encoder};
+use engine::Engine;
 use engine::bulk_read::BulkReader;
 use engine::reclaim::FreeSpace;
-use engine::{Engine, LEASES, META, PIECES, PieceKey, REVISIONS, RevisionKey, STATE};
 pub use install::{install, remove_leftovers, temporary_beside};
 pub(crate) use read_txn::{Leases, ReadTxn, Rows};
+pub(crate) use rewrite::{Replaced, Rewrite, RewriteError};
 use schema::counts::Counts;
 pub(crate) use schema::lease::LeaseCheckpoints;
 pub use schema::lease::LeaseRow;
 pub use schema::meta::Meta;
 pub use schema::row::Row;
-use schema::{lease, meta, overflow, row};
-
-/// Largest gap in main revisions between two rows to delete that is scanned instead of searched. It amounts
-/// to a few pages.
-const SCANNED_GAP_MAINS_MAX: u64 = 32;
+use write::{Ledger, write_batch};
 
 /// Number of requested rows below which a list always uses point lookups.
 const BULK_ROWS_MIN: u64 = 64;
@@ -66,6 +66,8 @@ const BULK_ROWS_ALWAYS: u64 = 2048;
 
 /// Number of durable commits after a long list during which the bulk reader is kept for the next one.
 const BULK_KEPT_COMMITS: u8 = 2;
+
+type NewRow = (Revision, Arc<Row>);
 
 /// The changes of one atomic write.
 #[derive(Clone, Debug, Default)]
@@ -87,9 +89,9 @@ pub struct WriteBatch {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct DatabaseSize {
-    /// Bytes of allocated pages (etcd's `dbSize`); never 0.
+    /// The larger of `in_use` and the space that the file takes (etcd's `dbSize`); never 0.
     pub allocated: u64,
-    /// Bytes in use within the allocated pages (etcd's `dbSizeInUse`); at most `allocated`.
+    /// Bytes of the data before compression and encryption (etcd's `dbSizeInUse`); at most `allocated`.
     pub in_use: u64,
 }
 
@@ -99,10 +101,34 @@ pub struct DatabaseSize {
 pub struct Contents {
     /// Rows of `rev`.
     pub rows: u64,
-    /// Bytes of the keys and values of `rev` and `piece`.
+    /// Bytes of the keys and values of `rev` and `piece`, before compression and encryption.
     pub row_bytes: u64,
     /// Rows of `lease`.
     pub leases: u64,
+}
+
+/// How the database is stored, as of its newest write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EncodingState {
+    /// Bytes that the file takes on the disk.
+    pub disk_bytes: u64,
+    /// Whether new rows are compressed.
+    pub compresses: bool,
+    /// Whether the file is neither compressed nor encrypted, so that every release of its feature level can open it.
+    pub is_plain: bool,
+    /// Whether the file may hold data that is not encrypted as the keyring asks.
+    pub has_stale_keys: bool,
+    /// Whether a rewrite would change how rows are compressed or encrypted.
+    pub needs_rewrite: bool,
+}
+
+/// The figures of the newest write.
+#[derive(Clone, Copy, Default)]
+struct Summary {
+    size: DatabaseSize,
+    stored_bytes: u64,
+    encoding: EncodingState,
 }
 
 /// The bulk reader of the newest durable commit. It keeps that commit's pages from being reused, so it
@@ -117,18 +143,42 @@ struct Bulk {
 }
 
 /// The state that the write lock protects.
-#[derive(Debug)]
 struct WriteState {
-    /// The counts of the newest commit.
-    counts: Counts,
+    /// The counts and the encoding of the newest commit.
+    ledger: Ledger,
     /// Whether the newest commit is durable.
     is_durable: bool,
     free_space: FreeSpace,
+    engine: Arc<Engine>,
+}
+
+impl WriteState {
+    fn summary(&self) -> Summary {
+        let Ledger { counts, encoder } = &self.ledger;
+        let disk_bytes = self.engine.file.disk_bytes().unwrap_or(counts.stored_bytes());
+        Summary {
+            size: counts.size(disk_bytes),
+            stored_bytes: counts.stored_bytes(),
+            encoding: EncodingState {
+                disk_bytes,
+                compresses: encoder.compresses(),
+                is_plain: encoder.is_plain(),
+                has_stale_keys: encoder.has_stale_keys(),
+                needs_rewrite: encoder.needs_rewrite(),
+            },
+        }
+    }
+
+    fn read_newest(&self) -> Result<Arc<ReadTxn>, Fault> {
+        ReadTxn::newest(&self.engine, self.ledger.encoder.decoder()).map(Arc::new)
+    }
 }
 
 /// The database of one member. It is shared between threads, and writes are serialized.
 pub struct Tables {
-    engine: Engine,
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    cache_bytes: usize,
     /// The newest commit, opened once so that a point read need not open a transaction. It is replaced after
     /// every write, because it keeps its pages from being reused.
     newest: RwLock<Arc<ReadTxn>>,
@@ -136,28 +186,53 @@ pub struct Tables {
     bulk: Mutex<Bulk>,
     /// The write lock.
     writer: Mutex<WriteState>,
-    /// The size as of the newest write. It has its own lock, so that reading it never waits for a write.
-    size: Mutex<DatabaseSize>,
+    /// It has its own lock, so that reading it never waits for a write.
+    summary: Mutex<Summary>,
 }
 
 impl Tables {
     /// Opens the database at `path`, or creates one with a fresh [`Meta`] in an existing directory. Up to
-    /// `cache_bytes` of its pages are cached.
+    /// `cache_bytes` of its pages are cached. New rows are stored in the encoding of `disk`.
     ///
     /// # Errors
-    /// [`Fault::Unusable`] if another process has it open or a later version wrote it; [`Fault::Damaged`] if
-    /// it is corrupt; [`Fault::Io`] for failed system calls.
+    /// [`Fault::Unusable`] if another process has it open or a later version wrote it; [`Fault::MissingKey`];
+    /// [`Fault::Damaged`] if it is corrupt; [`Fault::Io`] for failed system calls.
     pub fn open(disk: Arc<dyn Disk>, path: &Path, cache_bytes: usize) -> Result<Self, Fault> {
         if !Self::try_exists(&*disk, path)? {
             let temporary = temporary_beside(&*disk, path);
-            let fresh = Self::create(&*disk, &temporary)?;
+            let fresh = Self::create(Arc::clone(&disk), &temporary)?;
             fresh.write(&WriteBatch::default(), true)?;
             fresh.close()?;
             install(&*disk, &temporary, path)?;
         }
-        let opened = Self::over(Engine::open(&*disk, path, cache_bytes)?)?;
+        Self::open_existing(disk, path, cache_bytes)
+    }
+
+    fn open_existing(disk: Arc<dyn Disk>, path: &Path, cache_bytes: usize) -> Result<Self, Fault> {
+        let (engine, encoding) = (
+            Arc::new(Engine::open(&*disk, path, cache_bytes)?),
+            disk.encoding(),
+        );
+        let stored = ReadTxn::newest(&engine, Arc::new(Decoder::of_state(encoding.keys.clone())))?;
+        let ledger = Ledger {
+            counts: stored.state()?.1,
+            encoder: Encoder::load(&encoding, &stored)?,
+        };
+        let opened = Self::over(disk, engine, ledger, cache_bytes)?;
         opened.renew_bulk(&opened.writer.lock(), opened.newest(), true)?;
         Ok(opened)
+    }
+
+    /// Switches to the file that has replaced this one under its name, and that holds the same state. Returns the old
+    /// file, on which reads in progress continue.
+    fn reopen(&self) -> Result<Arc<Engine>, Fault> {
+        let mut writer = self.writer.lock();
+        let new = Self::open_existing(Arc::clone(&self.disk), &self.path, self.cache_bytes)?;
+        let old = std::mem::replace(&mut *writer, new.writer.into_inner());
+        *self.newest.write() = new.newest.into_inner();
+        *self.bulk.lock() = new.bulk.into_inner();
+        *self.summary.lock() = new.summary.into_inner();
+        Ok(old.engine)
     }
 
     /// Whether there is a database at `path`; `false` also if the lookup fails. Prefer [`Tables::try_exists`].
@@ -175,39 +250,56 @@ impl Tables {
     }
 
     /// Creates an empty database in a new file. The file is not valid until the first durable write.
-    pub(crate) fn create(disk: &dyn Disk, path: &Path) -> Result<Self, Fault> {
-        let engine = Engine::create(disk, path)?;
+    pub(crate) fn create(disk: Arc<dyn Disk>, path: &Path) -> Result<Self, Fault> {
+        let engine = Engine::create(&*disk, path)?;
+        let mut ledger = Ledger {
+            counts: Counts::default(),
+            encoder: Encoder::new(&disk.encoding()),
+        };
         write_batch(
             &engine,
             &WriteBatch::default(),
             &LeaseCheckpoints::new(),
-            Counts::default(),
+            &mut ledger,
             false,
         )
         .map_err(|error| engine::fault(&engine.file, error))?;
-        Self::over(engine)
+        Self::over(disk, Arc::new(engine), ledger, 0)
     }
 
-    fn over(engine: Engine) -> Result<Self, Fault> {
-        let newest = ReadTxn::newest(&engine.database, &engine.file)?;
-        let (_, counts) = newest.state()?;
-        Ok(Self {
-            bulk: Mutex::default(),
-            newest: RwLock::new(Arc::new(newest)),
-            writer: Mutex::new(WriteState {
-                counts,
-                is_durable: false,
-                free_space: FreeSpace::default(),
-            }),
-            size: Mutex::new(counts.size(engine.file.length())),
+    fn over(
+        disk: Arc<dyn Disk>,
+        engine: Arc<Engine>,
+        ledger: Ledger,
+        cache_bytes: usize,
+    ) -> Result<Self, Fault> {
+        let writer = WriteState {
+            ledger,
+            is_durable: false,
+            free_space: FreeSpace::default(),
             engine,
+        };
+        Ok(Self {
+            disk,
+            path: writer.engine.file.path().to_owned(),
+            cache_bytes,
+            bulk: Mutex::default(),
+            newest: RwLock::new(writer.read_newest()?),
+            summary: Mutex::new(writer.summary()),
+            writer: Mutex::new(writer),
         })
+    }
+
+    /// Compresses new rows whatever the feature level is, unless the disk's encoding forbids it.
+    pub(crate) fn compress_at_any_level(&self) {
+        self.writer.lock().ledger.encoder.ignore_level();
     }
 
     /// Makes all writes durable and closes the file. Dropping does the same but ignores errors.
     pub(crate) fn close(self) -> Result<(), Fault> {
-        drop((self.newest, self.bulk));
-        self.engine.close()
+        let file = Arc::clone(&self.newest().engine.file);
+        drop(self);
+        file.failure().map_or(Ok(()), Err)
     }
 
     /// Returns the stored state. A fresh database is at revision 1 and holds nothing else.
@@ -332,22 +424,23 @@ impl Tables {
             // Before the write: the plan is stale from the commit's first sync on, even if the commit then fails.
             writer.free_space.plan_anew();
         }
-        let counts = &mut writer.counts;
-        *counts = write_batch(&self.engine, batch, checkpoints, *counts, durable)
-            .map_err(|error| engine::fault(&self.engine.file, error))?;
-        if let Some(fault) = self.engine.file.failure() {
+        let WriteState { engine, ledger, .. } = &mut *writer;
+        write_batch(engine, batch, checkpoints, ledger, durable)
+            .map_err(|error| engine::fault(&engine.file, error))?;
+        if let Some(fault) = engine.file.failure() {
             return Err(fault);
         }
-        *self.size.lock() = counts.size(self.engine.file.length());
+        let summary = writer.summary();
+        *self.summary.lock() = summary;
         writer.is_durable = durable;
-        let newest = Arc::new(ReadTxn::newest(&self.engine.database, &self.engine.file)?);
+        let newest = writer.read_newest()?;
         *self.newest.write() = Arc::clone(&newest);
         self.renew_bulk(&writer, newest, durable)
     }
 
     /// Returns the bytes of earlier writes that the next durable write must flush. It is never `None`.
     pub fn unsynced_bytes(&self) -> Option<u64> {
-        Some(self.engine.file.unsynced_bytes())
+        Some(self.newest().engine.file.unsynced_bytes())
     }
 
     /// Returns to the file system a part of the space that the newest durable write left free in redb.
@@ -357,24 +450,27 @@ impl Tables {
     /// As [`Tables::write`]. It is not an error if the file system cannot punch holes.
     pub fn give_back_space(&self) -> Result<bool, Fault> {
         let writer = &mut *self.writer.lock();
+        let file = &writer.engine.file;
         if writer.is_durable
             && !writer.free_space.is_planned()
-            && let Some(blocks) = writer.free_space.plan(&self.engine.file)?
+            && let Some(blocks) = writer.free_space.plan(file)?
         {
-            writer.counts.fit_into(blocks * BLOCK_BYTES as u64);
-            *self.size.lock() = writer.counts.size(self.engine.file.length());
+            writer.ledger.counts.fit_into(blocks * BLOCK_BYTES as u64);
         }
-        writer.free_space.give_back(&self.engine.file)
+        let has_more = writer.free_space.give_back(file)?;
+        let summary = writer.summary();
+        *self.summary.lock() = summary;
+        Ok(has_more)
     }
 
     /// Updates the bulk reader for the commit `newest`. The caller holds the write lock.
     fn renew_bulk(&self, writer: &WriteState, newest: Arc<ReadTxn>, durable: bool) -> Result<(), Fault> {
         let reader = match durable {
-            true => BulkReader::of(newest, &self.engine.file)?.map(Arc::new),
+            true => BulkReader::of(newest, &writer.engine.file)?.map(Arc::new),
             false => None,
         };
         let mut bulk = self.bulk.lock();
-        bulk.leaf_bytes = writer.counts.leaf_bytes();
+        bulk.leaf_bytes = writer.ledger.counts.leaf_bytes();
         if durable {
             bulk.kept_commits = bulk.kept_commits.saturating_sub(1);
             bulk.reader = reader;
@@ -384,15 +480,19 @@ impl Tables {
         Ok(())
     }
 
-    /// Returns the sizes as of the newest write. `allocated` is an estimate; see
-    /// `storage/src/tables/schema/counts.rs`.
+    /// Returns the sizes as of the newest write.
     pub fn size(&self) -> DatabaseSize {
-        *self.size.lock()
+        self.summary.lock().size
+    }
+
+    /// Returns how the database is stored. It never waits for a write.
+    pub fn encoding_state(&self) -> EncodingState {
+        self.summary.lock().encoding
     }
 
     /// Returns the number of rows, their bytes and the number of leases, as of the newest write.
     pub fn contents(&self) -> Contents {
-        let counts = self.writer.lock().counts;
+        let counts = self.writer.lock().ledger.counts;
         Contents {
             rows: counts.rows,
             row_bytes: counts.row_bytes,
@@ -402,218 +502,11 @@ impl Tables {
 
     /// The database file.
     pub fn path(&self) -> &Path {
-        self.engine.file.path()
+        &self.path
     }
 
     /// Returns a read transaction on the newest commit, which stays readable while it is held.
     pub(crate) fn newest(&self) -> Arc<ReadTxn> {
         self.newest.read().clone()
     }
-}
-
-/// Writes `batch` on top of a commit with `counts`, and returns the counts of the new commit.
-///
-/// Rows that exceed redb's memory budget for one transaction are split over several. Only the last one
-/// carries the new state and can be durable, and readers never see the earlier ones, so the write stays
-/// atomic.
-fn write_batch(
-    engine: &Engine,
-    batch: &WriteBatch,
-    checkpoints: &LeaseCheckpoints,
-    mut counts: Counts,
-    durable: bool,
-) -> Result<Counts, redb::Error> {
-    let mut rows = batch.rows.as_slice();
-    while let Some((first, rest)) = split_off(rows, engine.transaction_bytes) {
-        // M04: a batch's first rows become durable before the applied position that covers them.
-        counts = write_transaction(engine, first, None, counts, durable && mutant!("M04"))?;
-        rows = rest;
-    }
-    write_transaction(engine, rows, Some((batch, checkpoints)), counts, durable)
-}
-
-/// Splits `rows` after the longest prefix that fits in `bytes`, but after at least one row. Returns `None` if
-/// nothing would remain.
-fn split_off(rows: &[NewRow], bytes: usize) -> Option<(&[NewRow], &[NewRow])> {
-    let mut left = bytes;
-    let fitting = rows.iter().take_while(|(_, row)| {
-        let fits = row.kv.len() <= left;
-        left = left.saturating_sub(row.kv.len());
-        fits
-    });
-    let first = fitting.count().max(1);
-    (first < rows.len()).then(|| rows.split_at(first))
-}
-
-/// Commits one transaction of [`write_batch`]: `rows` and, in the last one, the other changes of `batch`.
-fn write_transaction(
-    engine: &Engine,
-    rows: &[NewRow],
-    batch: Option<(&WriteBatch, &LeaseCheckpoints)>,
-    mut counts: Counts,
-    durable: bool,
-) -> Result<Counts, redb::Error> {
-    let mut transaction = engine.database.begin_write()?;
-    if durable {
-        // Two-phase, and with the allocator's state, so that opening after a crash takes milliseconds.
-        transaction.set_quick_repair(true);
-    } else {
-        transaction.set_durability(Durability::None)?;
-    }
-    let deletes = batch.map_or(&[][..], |(batch, _)| &batch.deletes);
-    write_rows(&transaction, rows, deletes, &mut counts)?;
-    if let Some((batch, checkpoints)) = batch {
-        write_leases(&transaction, batch, checkpoints, &mut counts)?;
-        let record = meta::encode(&batch.meta, counts);
-        transaction.open_table(META)?.insert(STATE, record.as_slice())?;
-    }
-    transaction.commit()?;
-    Ok(counts)
-}
-
-fn write_rows(
-    transaction: &WriteTransaction,
-    rows: &[NewRow],
-    deletes: &[Revision],
-    counts: &mut Counts,
-) -> Result<(), redb::Error> {
-    let mut table = transaction.open_table(REVISIONS)?;
-    let mut pieces = transaction.open_table(PIECES)?;
-    if appends(&table, rows)? {
-        append_rows(&mut table, &mut pieces, rows, counts)?;
-    } else {
-        insert_rows(&mut table, &mut pieces, rows, counts)?;
-    }
-    delete_rows(&mut table, &mut pieces, deletes, counts)
-}
-
-/// Deletes rows. Nearby rows, which are the usual case in a compaction, are deleted in one range scan that
-/// writes each page once. Deleting them one by one would rewrite the page for each row.
-fn delete_rows(
-    table: &mut RevisionTable<'_>,
-    pieces: &mut PieceTable<'_>,
-    deletes: &[Revision],
-    counts: &mut Counts,
-) -> Result<(), redb::Error> {
-    let mut deletes = deletes.to_vec();
-    deletes.sort_unstable();
-    deletes.dedup();
-    let mut with_overflow = Vec::new();
-    let mut deleted = |key: &RowKey, value: &[u8]| {
-        counts.row_removed(value);
-        if row::bytes_in_pieces(value) > 0 {
-            with_overflow.push(*key);
-        }
-    };
-    for run in deletes.chunk_by(|one, next| next.main - one.main <= SCANNED_GAP_MAINS_MAX) {
-        if let [single] = run {
-            let key = single.to_bytes();
-            if let Some(old) = table.remove(&key)? {
-                deleted(&key, old.value());
-            }
-            continue;
-        }
-        let keys: Vec<_> = run.iter().map(|revision| revision.to_bytes()).collect();
-        let mut wanted = keys.iter().peekable();
-        table.retain_in::<&RowKey, _>(&keys[0]..=&keys[keys.len() - 1], |key, value| {
-            while wanted.next_if(|wanted| *wanted < key).is_some() {}
-            let is_kept = wanted.next_if_eq(&key).is_none();
-            if !is_kept {
-                deleted(key, value);
-            }
-            is_kept
-        })?;
-    }
-    for key in with_overflow {
-        // M47: the overflow pages of a deleted row are left behind.
-        if mutant!("M47") {
-            break;
-        }
-        let all = overflow::key(&key, 0)..=overflow::key(&key, u32::MAX);
-        pieces.retain_in::<&[u8; overflow::KEY_BYTES], _>(all.start()..=all.end(), |_, _| false)?;
-    }
-    Ok(())
-}
-
-type NewRow = (Revision, Arc<Row>);
-type RowKey = [u8; Revision::ENCODED_BYTES];
-type PieceTable<'txn> = Table<'txn, PieceKey, &'static [u8]>;
-type RevisionTable<'txn> = Table<'txn, RevisionKey, &'static [u8]>;
-
-/// Whether `rows` are ascending and all follow the table's last row, which holds except in a repeated write.
-fn appends(table: &RevisionTable<'_>, rows: &[NewRow]) -> Result<bool, redb::Error> {
-    let Some((first, _)) = rows.first() else {
-        return Ok(true);
-    };
-    let after_last = match table.last()? {
-        Some((last, _)) => Revision::from_bytes(*last.value()) < *first,
-        None => true,
-    };
-    Ok(after_last && rows.is_sorted_by(|(a, _), (b, _)| a < b))
-}
-
-/// Appends through a cursor at the end, at about 33% of the cost of inserting by key.
-fn append_rows(
-    table: &mut RevisionTable<'_>,
-    pieces: &mut PieceTable<'_>,
-    rows: &[NewRow],
-    counts: &mut Counts,
-) -> Result<(), redb::Error> {
-    let mut end = table.upper_bound_mut(Bound::<RevisionKey>::Unbounded)?;
-    let mut pieces_end = pieces.upper_bound_mut(Bound::<PieceKey>::Unbounded)?;
-    let mut value = Vec::new();
-    for (revision, row) in rows {
-        let key = revision.to_bytes();
-        let in_pieces = row::encode_entry(*revision, row, &mut value);
-        end.insert_before(&key, value.as_slice())?;
-        for (number, piece) in (0..).zip(in_pieces) {
-            pieces_end.insert_before(&overflow::key(&key, number), piece)?;
-        }
-        counts.row_added(&value);
-    }
-    end.close()?;
-    pieces_end.close()?;
-    Ok(())
-}
-
-fn insert_rows(
-    table: &mut RevisionTable<'_>,
-    pieces: &mut PieceTable<'_>,
-    rows: &[NewRow],
-    counts: &mut Counts,
-) -> Result<(), redb::Error> {
-    let mut value = Vec::new();
-    for (revision, row) in rows {
-        let key = revision.to_bytes();
-        let in_pieces = row::encode_entry(*revision, row, &mut value);
-        counts.row_added(&value);
-        if let Some(old) = table.insert(&key, value.as_slice())? {
-            counts.row_removed(old.value());
-        }
-        for (number, piece) in (0..).zip(in_pieces) {
-            pieces.insert(&overflow::key(&key, number), piece)?;
-        }
-    }
-    Ok(())
-}
-
-fn write_leases(
-    transaction: &WriteTransaction,
-    batch: &WriteBatch,
-    checkpoints: &LeaseCheckpoints,
-    counts: &mut Counts,
-) -> Result<(), redb::Error> {
-    let mut table = transaction.open_table(LEASES)?;
-    for lease in &batch.leases_put {
-        let value = lease::encode(*lease, checkpoints.get(&lease.id).copied());
-        if table.insert(lease.id, value.as_slice())?.is_none() {
-            counts.leases += 1;
-        }
-    }
-    for id in &batch.leases_removed {
-        if table.remove(id)?.is_some() {
-            counts.leases = counts.leases.saturating_sub(1);
-        }
-    }
-    Ok(())
 }

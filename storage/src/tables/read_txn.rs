@@ -1,23 +1,31 @@
 //! [`ReadTxn`]: a read transaction, which sees the tables as of one commit and verifies the records that it
 //! returns.
 
+use std::path::Path;
 use std::sync::Arc;
 
-use redb::{Database, OwnedRange, ReadOnlyTable, ReadableDatabase, TableError};
+use bytes::Bytes;
+use redb::{OwnedRange, ReadOnlyTable, ReadableDatabase, TableError};
 
 use super::block::file::BlockFile;
-use super::engine::{LEASES, META, PIECES, PieceKey, REVISIONS, RevisionKey, STATE, fault};
+use super::codec::Decoder;
+use super::engine::{
+    DICTIONARIES, Engine, LEASES, META, PIECES, PieceKey, REVISIONS, RevisionKey, STATE, fault,
+};
 use super::schema::counts::Counts;
+use super::schema::envelope::{self, FileEncoding};
 use super::schema::lease::{self, LeaseRow};
-use super::schema::meta::{self, BadMeta, Meta};
+use super::schema::meta::Meta;
 use super::schema::overflow;
-use super::schema::row::{self, Entry, Row};
+use super::schema::row::{self, Entry, Row, Stored};
+use crate::encoding::COMPRESSED_BYTES_MAX;
 use crate::error::Fault;
 use crate::revision::Revision;
 
 type RevisionTable = ReadOnlyTable<RevisionKey, &'static [u8]>;
 type PieceTable = ReadOnlyTable<PieceKey, &'static [u8]>;
 type LeaseTable = ReadOnlyTable<i64, &'static [u8]>;
+type DictionaryTable = ReadOnlyTable<u8, &'static [u8]>;
 type MetaTable = ReadOnlyTable<&'static str, &'static [u8]>;
 
 /// The tables as one commit left them. While it is held, the pages of that commit are not reused.
@@ -28,51 +36,69 @@ pub(crate) struct ReadTxn {
     pieces: Option<PieceTable>,
     leases: LeaseTable,
     meta: MetaTable,
+    /// Missing until the first dictionary is written.
+    dictionaries: Option<DictionaryTable>,
+    pub(super) decoder: Arc<Decoder>,
+    /// Keeps redb open after a rewrite has replaced its file. It is last, so that it outlives the tables.
+    pub(super) engine: Arc<Engine>,
 }
 
 impl ReadTxn {
-    /// The newest commit.
-    pub(super) fn newest(database: &Database, file: &Arc<BlockFile>) -> Result<Self, Fault> {
+    /// The newest commit, whose keys and dictionaries `decoder` has.
+    pub(super) fn newest(engine: &Arc<Engine>, decoder: Arc<Decoder>) -> Result<Self, Fault> {
+        let (database, file) = (&engine.database, &engine.file);
         let open = || -> Result<_, redb::Error> {
             let transaction = database.begin_read()?;
             let pieces = match transaction.open_table(PIECES) {
                 Err(TableError::TableDoesNotExist(_)) => None,
                 opened => Some(opened?),
             };
-            Ok((
-                transaction.open_table(REVISIONS)?,
+            let dictionaries = match transaction.open_table(DICTIONARIES) {
+                Err(TableError::TableDoesNotExist(_)) => None,
+                opened => Some(opened?),
+            };
+            Ok(Self {
+                file: file.clone(),
+                revisions: transaction.open_table(REVISIONS)?,
                 pieces,
-                transaction.open_table(LEASES)?,
-                transaction.open_table(META)?,
-            ))
+                leases: transaction.open_table(LEASES)?,
+                meta: transaction.open_table(META)?,
+                dictionaries,
+                decoder,
+                engine: Arc::clone(engine),
+            })
         };
-        let (revisions, pieces, leases, meta) = open().map_err(|error| fault(file, error))?;
-        Ok(Self {
-            file: file.clone(),
-            revisions,
-            pieces,
-            leases,
-            meta,
-        })
+        open().map_err(|error| fault(file, error))
+    }
+
+    /// The database file.
+    pub(super) fn path(&self) -> &Path {
+        self.file.path()
+    }
+
+    /// Returns the table value of dictionary `number`, unverified.
+    pub(super) fn dictionary(&self, number: u8) -> Result<Option<Vec<u8>>, Fault> {
+        let found = self
+            .dictionaries
+            .as_ref()
+            .map_or(Ok(None), |table| table.get(number));
+        let found = found.map_err(|error| fault(&self.file, error))?;
+        Ok(found.map(|value| value.value().to_vec()))
     }
 
     /// The state that the tables hold, and how much of it there is.
     pub(crate) fn state(&self) -> Result<(Meta, Counts), Fault> {
+        self.state_and_encoding().map(|(meta, counts, _)| (meta, counts))
+    }
+
+    /// As [`ReadTxn::state`], with the way in which the rows are stored.
+    pub(super) fn state_and_encoding(&self) -> Result<(Meta, Counts, FileEncoding), Fault> {
         let record = self
             .meta
             .get(STATE)
             .map_err(|error| fault(&self.file, error))?
             .ok_or_else(|| self.damaged("the state record is missing"))?;
-        meta::decode(record.value()).map_err(|bad| match bad {
-            BadMeta::Damaged => self.damaged("the state record is corrupt"),
-            BadMeta::Newer(version) => Fault::Unusable {
-                path: self.file.path().to_owned(),
-                what: format!(
-                    "data format {version} is newer than the format {} of this version; start the version that wrote it",
-                    meta::FORMAT_VERSION
-                ),
-            },
-        })
+        envelope::decode(record.value(), &self.decoder.keyring, self.path())
     }
 
     /// The row of one revision.
@@ -80,13 +106,19 @@ impl ReadTxn {
         let key = revision.to_bytes();
         match self.revisions.get(&key) {
             Ok(None) => Ok(None),
-            Ok(Some(value)) => self.row_of(&key, value.value()).map(Some),
+            Ok(Some(value)) => self.decode(revision, self.stored(&key, value.value())?).map(Some),
             Err(error) => Err(fault(&self.file, error)),
         }
     }
 
-    /// The row with this key and value.
-    fn row_of(&self, key: &[u8; Revision::ENCODED_BYTES], value: &[u8]) -> Result<Row, Fault> {
+    /// Decrypts and decompresses a row.
+    fn decode(&self, revision: Revision, stored: Stored<'_>) -> Result<Row, Fault> {
+        let row = self.decoder.row(revision, stored, None);
+        row.ok_or_else(|| self.damaged(&format!("row {revision} cannot be decrypted or decompressed")))
+    }
+
+    /// The row with this key and value, as it is stored.
+    fn stored<'a>(&self, key: &[u8; Revision::ENCODED_BYTES], value: &'a [u8]) -> Result<Stored<'a>, Fault> {
         let row = match row::decode_entry(key, value) {
             Some(Entry::Whole(row)) => Some(row),
             Some(Entry::InPieces(mut row)) => {
@@ -124,6 +156,7 @@ impl ReadTxn {
             range,
             found: 0,
             expected,
+            zeros: None,
         })
     }
 
@@ -161,14 +194,23 @@ impl ReadTxn {
 
 /// Rows in history order. After an error it must not be asked again.
 pub(crate) struct Rows {
-    tables: Arc<ReadTxn>,
     range: OwnedRange<RevisionKey, &'static [u8]>,
+    tables: Arc<ReadTxn>,
     found: u64,
     /// How many there must be in the end, if the range is the whole table.
     expected: Option<u64>,
+    /// What stands in for the records after [`Rows::lengths_only`].
+    zeros: Option<Bytes>,
 }
 
 impl Rows {
+    /// Yields zeros of the right length in place of each record other than a tombstone's, which saves decoding it.
+    /// Checksums are still verified.
+    pub(crate) fn lengths_only(mut self) -> Self {
+        self.zeros = Some(Bytes::new());
+        self
+    }
+
     /// The next row; none behind the last one.
     pub(crate) fn next(&mut self) -> Result<Option<(Revision, Row)>, Fault> {
         let Some(entry) = self.range.next() else {
@@ -179,15 +221,25 @@ impl Rows {
         let (key, value) = entry.map_err(|error| fault(&self.tables.file, error))?;
         let revision = Revision::from_bytes(*key.value());
         self.found += 1;
-        let row = self.tables.row_of(key.value(), value.value())?;
+        let stored = self.tables.stored(key.value(), value.value())?;
+        let length = stored.head.plain_bytes(stored.payload.len());
+        let row = match &mut self.zeros {
+            Some(zeros) if !stored.head.tombstone && length <= COMPRESSED_BYTES_MAX => {
+                if zeros.len() < length {
+                    *zeros = vec![0; length].into();
+                }
+                stored.head.with_kv(zeros.slice(..length))
+            }
+            _ => self.tables.decode(revision, stored)?,
+        };
         Ok(Some((revision, row)))
     }
 }
 
 /// Leases by id. After an error it must not be asked again.
 pub(crate) struct Leases {
-    tables: Arc<ReadTxn>,
     range: OwnedRange<i64, &'static [u8]>,
+    tables: Arc<ReadTxn>,
     found: u64,
     expected: u64,
 }

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proptest::prelude::*;
 
+use super::engine::PIECES;
+use super::schema::{meta, overflow};
 use super::*;
 use crate::disk::os::RealDisk;
 use crate::testing::FaultyDisk;
@@ -152,14 +154,14 @@ fn a_write_larger_than_the_cache_writes_its_pages_once() {
 
 /// What redb counts, by reading every page.
 fn counted(tables: &Tables) -> u64 {
-    let transaction = tables.engine.database.begin_write().unwrap();
+    let transaction = tables.newest().engine.database.begin_write().unwrap();
     let pages = transaction.stats().unwrap().allocated_pages();
     transaction.abort().unwrap();
     pages * 4096
 }
 
 #[test]
-fn the_reckoned_size_stays_close_to_the_pages_that_redb_counts() {
+fn the_size_is_that_of_the_file_and_the_estimates_stay_within_the_pages_that_redb_counts() {
     for value in [10, 290, 1500, 2100, 5000, 16_500, 30_000] {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("db");
@@ -168,12 +170,12 @@ fn the_reckoned_size_stays_close_to_the_pages_that_redb_counts() {
         let check = |what: &str| {
             tables.write(&WriteBatch::default(), true).unwrap();
             let (size, counted) = (tables.size(), counted(&tables));
-            assert!(0 < size.allocated && size.in_use <= size.allocated);
-            // What it may be off by is bounded: a quarter, and the few MiB of the engine's own pages.
-            let slack = 3 << 20;
+            let blocks = std::os::unix::fs::MetadataExt::blocks(&std::fs::metadata(&path).unwrap());
+            assert_eq!(size.allocated, size.in_use.max(blocks * 512));
+            let counts = tables.writer.lock().ledger.counts;
             assert!(
-                size.allocated + slack >= counted / 4 * 3 && size.allocated <= counted / 2 * 3 + slack,
-                "{what} values of {value}: reckoned {size:?}, counted {counted}"
+                counts.stored_bytes() <= counted && counts.leaf_bytes() <= counted / 2 * 3 + (3 << 20),
+                "{what} values of {value}: estimated {counts:?}, counted {counted}"
             );
         };
         check("no");
@@ -201,7 +203,7 @@ fn the_reckoned_size_stays_close_to_the_pages_that_redb_counts() {
 
 /// How many pieces the tables hold.
 fn pieces(tables: &Tables) -> u64 {
-    let transaction = tables.engine.database.begin_write().unwrap();
+    let transaction = tables.newest().engine.database.begin_write().unwrap();
     let pieces = redb::ReadableTableMetadata::len(&transaction.open_table(PIECES).unwrap()).unwrap();
     transaction.abort().unwrap();
     pieces
@@ -238,7 +240,7 @@ fn a_database_from_before_there_were_pieces_is_read_and_written() {
     let path = directory.path().join("db");
     let tables = Tables::open(Arc::new(RealDisk::new()), &path, 1 << 20).unwrap();
     tables.write(&batch(2, 50), true).unwrap();
-    let transaction = tables.engine.database.begin_write().unwrap();
+    let transaction = tables.newest().engine.database.begin_write().unwrap();
     transaction.delete_table(PIECES).unwrap();
     transaction.commit().unwrap();
     tables.close().unwrap();
@@ -304,10 +306,11 @@ fn a_database_in_use_is_refused() {
 #[test]
 fn a_newer_state_record_is_refused_as_newer() {
     let mut record = meta::encode(&Meta::default(), Counts::default());
-    record[7] = 5;
+    record[7] = 6;
     let crc = crc32fast::hash(&record[4..]);
     record[..4].copy_from_slice(&crc.to_be_bytes());
-    assert_eq!(meta::decode(&record), Err(meta::BadMeta::Newer(5)));
+    let decoded = schema::envelope::decode(&record, &Default::default(), Path::new("db"));
+    assert!(matches!(decoded, Err(Fault::Unusable { what, .. }) if what.contains("format 6 is newer")));
 }
 
 proptest! {

@@ -11,3 +11,5 @@ mod tests;
 pub use disk_state::{DiskError, DiskOperation, Recording};
 pub use faulty_disk::FaultyDisk;
 pub use random::Random;
+
+pub use crate::tables::codec::fuzz::decode_stored;

@@ -86,6 +86,7 @@ impl Active {
             bytes: header.sectors * SECTOR_BYTES as u64,
             path,
             file: spare.file,
+            key: disk.encoding().keys.active().cloned(),
         };
         Ok(Self::resume(Resume {
             segment: Arc::new(segment),

@@ -15,6 +15,7 @@
 //! | `sector` | Stamps that distinguish unwritten sectors from corrupt ones |
 //! | `record`, `segment` | The encoding of a record; the name and header of a file |
 //! | `active`, `spares` | The segment being written; preallocated segments |
+//! | `encryption` | Encrypted entries, and the segments of an earlier key |
 //! | `growth` | The size of new segments |
 //! | `reader` | Entry lookup and reads |
 //! | `open`, `recovery` | Startup |
@@ -23,6 +24,7 @@
 //! `docs/internals/file-format.md` specifies the format.
 
 mod active;
+mod encryption;
 mod growth;
 mod open;
 mod reader;
@@ -44,6 +46,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::disk::{Disk, DiskFile};
+use crate::encoding::Key;
 use crate::error::Fault;
 use crate::revision::LogPosition;
 use active::Active;
@@ -147,6 +150,8 @@ pub struct Wal {
     pending: Vec<Operation>,
     pending_bytes: usize,
     failed: bool,
+    /// The key of the active segment and of all later ones.
+    key: Option<Arc<Key>>,
 }
 
 impl Wal {
@@ -174,7 +179,7 @@ impl Wal {
             "entries are appended without gaps"
         );
         self.last = Some(entry.position);
-        self.buffer(Operation::Entry(entry.clone()));
+        self.buffer(Operation::Entry(encryption::seal(self.key.as_deref(), entry)));
         Ok(())
     }
 
@@ -280,11 +285,12 @@ impl Wal {
             if !wal.spares.shrink_step()? && wal.has_surplus() && wal.front_is_free() {
                 wal.retire_front()?;
             }
+            wal.check_stale();
             wal.spares.reserve()
         })
     }
 
-    /// Does one step of idle-time maintenance: zero-fills a spare or removes surplus files. A step writes at
+    /// Does one step of idle-time maintenance: syncs a purge, zero-fills a spare or removes surplus files. A step writes at
     /// most about 1 MiB of zeros and does one fsync. Returns whether work remains. For a log that is never
     /// idle, [`Self::keep_up`] is enough.
     ///
@@ -293,6 +299,10 @@ impl Wal {
     /// [`Fault::Io`] when the disk fails or has failed before.
     pub fn tidy(&mut self) -> Result<bool, Fault> {
         self.guarded(|wal| {
+            if wal.purged_durably != wal.purged {
+                // A purge waits for the next fsync, which an idle log would never make.
+                wal.write_pending(true, &mut |_| ())?;
+            }
             wal.release_one()?;
             if !wal.spares.shrink_step()? {
                 if wal.spares.is_short() {
@@ -301,6 +311,7 @@ impl Wal {
                     wal.retire_front()?;
                 }
             }
+            wal.check_stale();
             Ok(wal.spares.has_work() || wal.front_is_free())
         })
     }
@@ -434,6 +445,7 @@ impl Wal {
             previous_end,
             previous_crc,
             base: self.last_written,
+            key: self.key.as_ref().map(|key| key.id()),
         };
         let next = Active::create(&*self.disk, &self.options, spare, &header, &self.state)?;
         crate::fail_point!("walAfterRoll");
@@ -482,6 +494,14 @@ impl Wal {
     /// order and durably, so that the remaining ones never have a gap.
     fn release_one(&mut self) -> Result<(), Fault> {
         self.spares.set_log_bytes(self.free_and_live_bytes().1);
+        if self
+            .closed
+            .front()
+            .is_some_and(|front| self.is_stale(&front.segment))
+            && self.front_is_free()
+        {
+            return self.retire_front();
+        }
         if !self.spares.is_short() || !self.front_is_free() {
             return Ok(());
         }

@@ -93,6 +93,14 @@ impl Wal {
         }
     }
 
+    /// Checks that `disk` has the key of every segment in `directory`. It takes no lock and modifies nothing.
+    ///
+    /// # Errors
+    /// [`Fault::MissingKey`], or another fault that [`Wal::open`] would report too.
+    pub fn check_keys(disk: &dyn Disk, directory: &Path) -> Result<(), Fault> {
+        super::salvage::open_all(disk, directory, &mut None).map(drop)
+    }
+
     fn create(
         disk: Arc<dyn Disk>,
         options: WalOptions,
@@ -111,12 +119,14 @@ impl Wal {
             previous_end: 0,
             previous_crc: 0,
             base: None,
+            key: disk.encoding().keys.active_id(),
         };
         let state = State::default();
         let active = Active::create(&*disk, &options, spare, &header, &state)?;
         let mut table = Table::default();
         table.segments.insert(1, Arc::clone(&active.segment));
         let wal = Self {
+            key: disk.encoding().keys.active().cloned(),
             disk,
             options,
             _lock: lock,
@@ -157,6 +167,7 @@ impl Wal {
             tail_cut: replay.tail_cut,
         };
         let mut wal = Self {
+            key: disk.encoding().keys.active().cloned(),
             disk,
             options,
             _lock: lock,
@@ -178,7 +189,10 @@ impl Wal {
             // The next segment's header records where this one ends, which cuts the tail without modifying
             // it.
             wal.roll(0)?;
+        } else if wal.is_stale(&wal.active.segment) {
+            wal.roll(0)?;
         }
+        wal.table.lock().stale_until = wal.stale_until();
         Ok((wal, recovered))
     }
 }

@@ -41,6 +41,8 @@ pub(super) struct Table {
     before: Option<LogPosition>,
     entries: VecDeque<Location>,
     pub(super) segments: BTreeMap<u64, Arc<Segment>>,
+    /// See [`WalReader::stale_until`].
+    pub(super) stale_until: Option<u64>,
 }
 
 impl Table {
@@ -179,6 +181,12 @@ impl WalReader {
         self.table.lock().newest_beyond_files(files)
     }
 
+    /// Returns the index up to which the log must be purged so that all its files have the active key, or `None` once they
+    /// have. Without an active key, that means plaintext.
+    pub fn stale_until(&self) -> Option<u64> {
+        self.table.lock().stale_until
+    }
+
     /// Returns the position of the entry at `index`, or `None` if it is purged or not flushed.
     pub fn position_of(&self, index: u64) -> Option<LogPosition> {
         self.table.lock().position_of(index)
@@ -227,7 +235,11 @@ impl Run {
             return Ok(());
         };
         let Segment {
-            file, path, identity, ..
+            file,
+            path,
+            identity,
+            key,
+            ..
         } = &*self.segment;
         let sector = sector_of(first.offset);
         let sectors = Sectors::load(&**file, sector, next_sector(last.end()) - sector)
@@ -259,13 +271,16 @@ impl Run {
         for (index, location) in &self.entries {
             let place = |offset: u64| usize::try_from(offset - start).expect("was read into memory");
             let from = place(location.offset) + HEADER_BYTES + ENTRY_HEAD_BYTES;
-            entries.push(WalEntry {
+            let stored = WalEntry {
                 position: LogPosition {
                     term: location.term,
                     index: *index,
                 },
                 payload: data.slice(from..place(location.end())),
-            });
+            };
+            let offset = super::sector::file_offset(location.offset);
+            let entry = super::encryption::open(key.as_deref(), stored);
+            entries.push(entry.ok_or_else(|| Fault::damaged(path, offset, "an entry fails authentication"))?);
         }
         Ok(())
     }

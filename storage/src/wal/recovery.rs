@@ -111,7 +111,13 @@ fn open_all(
         let file = disk
             .open(&path, false)
             .map_err(|error| Fault::io("open", &path, error))?;
-        segments.push(segment::open(file, path, *number, options)?);
+        segments.push(segment::open(
+            file,
+            path,
+            *number,
+            options,
+            &disk.encoding().keys,
+        )?);
     }
     Ok(segments)
 }

@@ -42,7 +42,7 @@ struct Run {
     torn_tail: Option<(PathBuf, u64, u64)>,
 }
 
-type Opened = Result<(Arc<Segment>, Header), Fault>;
+pub(super) type Opened = Result<(Arc<Segment>, Header), Fault>;
 
 impl Salvaged {
     /// Reads the log in `directory` for a database at `applied`, which was written when the log was durable up to
@@ -78,7 +78,11 @@ impl Salvaged {
 }
 
 /// Opens the segments in order, with a fault in place of each corrupt header and of each gap in the numbers.
-fn open_all(disk: &dyn Disk, directory: &Path, owner: &mut Option<(u64, u64)>) -> Result<Vec<Opened>, Fault> {
+pub(super) fn open_all(
+    disk: &dyn Disk,
+    directory: &Path,
+    owner: &mut Option<(u64, u64)>,
+) -> Result<Vec<Opened>, Fault> {
     let names = disk.list(directory);
     let numbers = segment_numbers(&names.map_err(|error| Fault::io("list", directory, error))?);
     let (mut segments, mut expected) = (Vec::new(), None);
@@ -96,8 +100,8 @@ fn open_all(disk: &dyn Disk, directory: &Path, owner: &mut Option<(u64, u64)>) -
         let file = disk
             .open(&path, false)
             .map_err(|error| Fault::io("open", &path, error))?;
-        match segment::open_header(file, path, number, *owner) {
-            Err(fault @ Fault::Unusable { .. }) => return Err(fault),
+        match segment::open_header(file, path, number, *owner, &disk.encoding().keys) {
+            Err(fault @ (Fault::Unusable { .. } | Fault::MissingKey { .. })) => return Err(fault),
             Ok((segment, header)) => {
                 *owner = Some((header.cluster_id, header.member_id));
                 segments.push(Ok((segment, header)));

@@ -7,6 +7,7 @@ use super::WalOptions;
 use super::record::Identity;
 use super::sector::{Generation, SECTOR_BYTES, SECTOR_DATA_BYTES, SectorWriter, Sectors};
 use crate::disk::DiskFile;
+use crate::encoding::{Key, KeyId, Keyring};
 use crate::error::Fault;
 use crate::revision::LogPosition;
 
@@ -14,6 +15,8 @@ const MAGIC: [u8; 8] = *b"KELSNWAL";
 /// Format version of the log's directory. The magic, version and checksum have the same offsets in all
 /// versions.
 const FORMAT_VERSION: u32 = 1;
+/// The version of a segment whose entries are encrypted.
+const ENCRYPTED_VERSION: u32 = 2;
 /// The header fills the data of sector 0; its last four bytes are the checksum of the rest.
 const CRC_AT: usize = SECTOR_DATA_BYTES - 4;
 
@@ -70,9 +73,15 @@ pub(super) struct Segment {
     pub(super) bytes: u64,
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn DiskFile>,
+    /// The key of the entries' payloads; `None` if they are plaintext.
+    pub(super) key: Option<Arc<Key>>,
 }
 
 impl Segment {
+    pub(super) fn key_id(&self) -> Option<KeyId> {
+        self.key.as_ref().map(|key| key.id())
+    }
+
     /// Fails if a file of `length` bytes is shorter than the header specifies.
     pub(super) fn check_length(&self, length: u64) -> Result<(), Fault> {
         if length >= self.bytes {
@@ -99,6 +108,8 @@ pub(super) struct Header {
     pub(super) previous_crc: u32,
     /// The newest position of the log when this segment was created.
     pub(super) base: Option<LogPosition>,
+    /// The key of the entries' payloads. Earlier generations of the file had the same one.
+    pub(super) key: Option<KeyId>,
 }
 
 impl Header {
@@ -106,7 +117,12 @@ impl Header {
     pub(super) fn push(&self, writer: &mut SectorWriter) -> Identity {
         let mut data = Vec::with_capacity(SECTOR_DATA_BYTES);
         data.extend_from_slice(&MAGIC);
-        data.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
+        data.extend_from_slice(
+            &self
+                .key
+                .map_or(FORMAT_VERSION, |_| ENCRYPTED_VERSION)
+                .to_le_bytes(),
+        );
         data.extend_from_slice(&self.generation.number().to_le_bytes());
         for field in [
             self.cluster_id,
@@ -122,6 +138,7 @@ impl Header {
         let base = self.base.unwrap_or_default();
         data.extend_from_slice(&base.term.to_le_bytes());
         data.extend_from_slice(&base.index.to_le_bytes());
+        data.extend_from_slice(&self.key.map_or(0, |id| id.0).to_be_bytes());
         data.resize(CRC_AT, 0);
         let header_crc = crc32fast::hash(&data);
         data.extend_from_slice(&header_crc.to_le_bytes());
@@ -147,7 +164,7 @@ impl Header {
                 "the checksum of the segment's header does not match",
             )));
         }
-        if word(8) != FORMAT_VERSION {
+        if !matches!(word(8), FORMAT_VERSION | ENCRYPTED_VERSION) {
             return Ok(Err(HeaderError::Version(word(8))));
         }
         let Some(generation) = Generation::new(word(12)) else {
@@ -172,6 +189,7 @@ impl Header {
                 term: long(64),
                 index: long(72),
             }),
+            key: (word(8) == ENCRYPTED_VERSION).then(|| KeyId(long(80).swap_bytes())),
         };
         Ok(Ok((
             header,
@@ -196,8 +214,15 @@ pub(super) fn open(
     path: PathBuf,
     number: u64,
     options: &WalOptions,
+    keys: &Keyring,
 ) -> Result<(Arc<Segment>, Header), Fault> {
-    let (segment, header) = open_header(file, path, number, Some((options.cluster_id, options.member_id)))?;
+    let (segment, header) = open_header(
+        file,
+        path,
+        number,
+        Some((options.cluster_id, options.member_id)),
+        keys,
+    )?;
     let length = segment.file.length();
     segment.check_length(length.map_err(|error| Fault::io("measure", &segment.path, error))?)?;
     Ok((segment, header))
@@ -209,6 +234,7 @@ pub(super) fn open_header(
     path: PathBuf,
     number: u64,
     owner: Option<(u64, u64)>,
+    keys: &Keyring,
 ) -> Result<(Arc<Segment>, Header), Fault> {
     let unusable = |what: String| Fault::Unusable {
         path: path.clone(),
@@ -232,7 +258,7 @@ pub(super) fn open_header(
         Err(HeaderError::Corrupt(what)) => return Err(Fault::damaged(&path, 0, what)),
         Err(HeaderError::Version(version)) => {
             return Err(unusable(format!(
-                "the log has format {version}, this version of kelson supports {FORMAT_VERSION}"
+                "the log has format {version}, this version of kelson supports up to {ENCRYPTED_VERSION}"
             )));
         }
     };
@@ -257,6 +283,7 @@ pub(super) fn open_header(
     let segment = Segment {
         number,
         identity,
+        key: header.key.map(|id| keys.find(id, &path)).transpose()?,
         bytes: header.sectors.saturating_mul(SECTOR_BYTES as u64),
         path,
         file,
@@ -264,15 +291,29 @@ pub(super) fn open_header(
     Ok((Arc::new(segment), header))
 }
 
-/// Returns the last generation of a spare: 0 if it was never a segment, and `None` if its header is invalid,
-/// which makes the file unusable.
-pub(super) fn spare_generation(file: &dyn DiskFile) -> std::io::Result<Option<u32>> {
+/// What a spare's header shows of its last use.
+pub(super) enum LastUse {
+    /// It was never a segment.
+    None,
+    Segment {
+        generation: u32,
+        key: Option<KeyId>,
+    },
+    /// The header is invalid, which makes the file unusable.
+    Unknown,
+}
+
+/// Reads the header of a spare.
+pub(super) fn last_use(file: &dyn DiskFile) -> std::io::Result<LastUse> {
     if file.length()? < SECTOR_BYTES as u64 {
-        return Ok(None);
+        return Ok(LastUse::Unknown);
     }
     Ok(match Header::load(file)? {
-        Ok((header, _)) => Some(header.generation.number()),
-        Err(HeaderError::Empty) => Some(0),
-        Err(HeaderError::Corrupt(_) | HeaderError::Version(_)) => None,
+        Ok((header, _)) => LastUse::Segment {
+            generation: header.generation.number(),
+            key: header.key,
+        },
+        Err(HeaderError::Empty) => LastUse::None,
+        Err(HeaderError::Corrupt(_) | HeaderError::Version(_)) => LastUse::Unknown,
     })
 }

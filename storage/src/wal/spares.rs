@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::WalOptions;
 use super::growth::Growth;
 use super::sector::{Generation, SECTOR_BYTES};
-use super::segment::{self, Name};
+use super::segment::{self, LastUse, Name};
 use crate::disk::{Disk, DiskFile};
 use crate::error::Fault;
 
@@ -114,25 +114,25 @@ impl Spares {
             .disk
             .open(&path, false)
             .map_err(|error| Fault::io("open", &path, error))?;
-        let last_generation =
-            segment::spare_generation(&*file).map_err(|error| Fault::io("read", &path, error))?;
+        let last_use = segment::last_use(&*file).map_err(|error| Fault::io("read", &path, error))?;
         let bytes = file
             .length()
             .map_err(|error| Fault::io("measure", &path, error))?;
-        // A file of unknown generation may hold records of any generation, and one of the wrong size is
-        // useless.
-        match last_generation {
-            Some(generation) if self.can_use(bytes) => {
+        // A file of unknown generation may hold records of any generation, one with another key would keep its old
+        // entries, and one of the wrong size is useless.
+        let is_clean = match last_use {
+            LastUse::None => true,
+            LastUse::Segment { generation, key } => {
                 self.generation = self.generation.max(generation);
-                self.ready.push(Spare { file, path, bytes });
-                Ok(())
+                key == self.disk.encoding().keys.active_id()
             }
-            Some(generation) => {
-                self.generation = self.generation.max(generation);
-                self.remove(&path)
-            }
-            None => self.remove(&path),
+            LastUse::Unknown => false,
+        };
+        if !is_clean || !self.can_use(bytes) {
+            return self.remove(&path);
         }
+        self.ready.push(Spare { file, path, bytes });
+        Ok(())
     }
 
     fn remove(&self, path: &std::path::Path) -> Result<(), Fault> {
@@ -227,6 +227,11 @@ impl Spares {
     pub(super) fn deletion_path(&mut self) -> PathBuf {
         self.next_name += 1;
         Name::unfinished(&self.directory, self.next_name - 1)
+    }
+
+    /// Whether a file is being deleted.
+    pub(super) fn is_deleting(&self) -> bool {
+        !self.unneeded.is_empty()
     }
 
     /// Whether a spare needs filling or a file needs deleting.

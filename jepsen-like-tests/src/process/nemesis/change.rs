@@ -50,7 +50,7 @@ impl Nemesis {
             }
             Change::LoseEntry => self.lose_entry(id).await?,
             Change::RefuseAddition(old) => self.refuse_addition(old).await?,
-            Change::Downgrade => self.downgrade(follower).await?,
+            Change::Downgrade(level) => self.downgrade(follower, level).await?,
         };
         let (leader, members) = (self.settled_leader().await?, self.cluster.present());
         Ok(Effect {
@@ -293,20 +293,20 @@ impl Nemesis {
         Ok(format!("{texts:?}"))
     }
 
-    async fn downgrade(&self, via: usize) -> Result<String> {
-        self.cluster.admin(via).enable_downgrade("3.6").await?;
+    async fn downgrade(&self, via: usize, level: u32) -> Result<String> {
+        let target = kelson_storage::feature_level::FeatureLevel::of(level)
+            .ok_or_else(|| anyhow!("no level {level}"))?
+            .target_version();
+        self.cluster.admin(via).enable_downgrade(target).await?;
         for member in self.cluster.present() {
             until("readiness for the downgrade", || async {
                 let version = self.cluster.admin(member).status().await?.storage_version;
-                ensure!(
-                    version == "3.6.0",
-                    "member {member} has storage version {version}"
-                );
+                ensure!(version == target, "member {member} has storage version {version}");
                 Ok(())
             })
             .await?;
         }
-        Ok("all members report storage version 3.6.0".to_owned())
+        Ok(format!("all members report storage version {target}"))
     }
 
     fn log_of(&self, member: usize) -> String {

@@ -5,10 +5,12 @@
 //!
 //! The thread also deletes compacted rows, writes index files, verifies rows and punches holes, in small
 //! batches. [`schedule`] decides what each step does and when, with the rules and constants of [`pacing`], which
-//! protect request latency. [`reclaim`] suspends the pacing on request.
+//! protect request latency. [`reclaim`] suspends the pacing on request. [`rewrite`] copies the database
+//! into a new file between these steps.
 
 mod pacing;
 mod reclaim;
+mod rewrite;
 mod schedule;
 
 use std::sync::Arc;
@@ -24,6 +26,7 @@ use tokio::time::Instant;
 
 use self::pacing::Pacer;
 use self::reclaim::Progress;
+use self::rewrite::Rewrites;
 use self::schedule::{Demand, Plan, Schedule};
 use crate::environment::IndexFilePolicy;
 use crate::health::{Activity, DiskMonitor};
@@ -64,6 +67,8 @@ struct Inbox {
     checkpoints: Vec<oneshot::Sender<Option<LogPosition>>>,
     /// Number of [`StorageThread::reclaim`] calls in progress. While there is one, background work is not paced.
     reclaims: usize,
+    /// The callers that are waiting for a rewrite to start.
+    rewrites: Vec<rewrite::Done>,
     stop: bool,
 }
 
@@ -106,6 +111,7 @@ impl StorageThread {
             log,
             metrics,
             pacer: Pacer::default(),
+            rewrites: Rewrites::default(),
             schedule: Schedule::new(index_files, Instant::now()),
             progress: watch::Sender::new(Progress::default()),
         };
@@ -176,6 +182,7 @@ struct Writer {
     log: LogStorage,
     metrics: Arc<Metrics>,
     pacer: Pacer,
+    rewrites: Rewrites,
     schedule: Schedule,
     progress: watch::Sender<Progress>,
 }
@@ -197,6 +204,7 @@ impl Writer {
         let row_bytes = checkpointer.mean_row_bytes();
         if demand.stop {
             checkpointer.finish_index_file();
+            checkpointer.cancel_rewrite();
         }
         if let Some(failure) = checkpointer.take_index_file_failure() {
             tracing::warn!(%failure, "could not write the index file; the next startup reads all rows");
@@ -247,6 +255,24 @@ impl Writer {
     }
 
     fn next(&mut self) -> Next {
+        let next = self.write_if_due();
+        if next == Next::End {
+            return next;
+        }
+        if let Err(error) = self.rewrites.advance(&self.shared) {
+            self.fault.raise(error);
+            return Next::End;
+        }
+        match (next, self.rewrites.pause()) {
+            (_, Some(Duration::ZERO)) => Next::Again,
+            (Next::Wait(limit), Some(pause)) => {
+                Next::Wait(Some(limit.map_or(pause, |limit| limit.min(pause))))
+            }
+            (next, _) => next,
+        }
+    }
+
+    fn write_if_due(&mut self) -> Next {
         let (demand, checkpoints) = {
             let mut inbox = self.shared.inbox.lock();
             let demand = inbox.demand();
@@ -281,9 +307,11 @@ impl Worker for Writer {
     fn wait(&self, limit: Option<Duration>) {
         let mut inbox = self.shared.inbox.lock();
         // Work that arrived since the last step has sent its notification already.
-        if self
-            .pacer
-            .is_pausing_for(self.schedule.next_pause(inbox.demand()))
+        let starts_rewrite = !inbox.rewrites.is_empty() && !self.rewrites.is_running();
+        if !starts_rewrite
+            && self
+                .pacer
+                .is_pausing_for(self.schedule.next_pause(inbox.demand()))
         {
             self.signal().wait(&mut inbox, limit);
         }

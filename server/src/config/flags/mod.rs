@@ -155,7 +155,12 @@ pub fn renamed(former: &str) -> Option<&'static Flag> {
 }
 
 /// Flags whose values are credentials.
-const SECRETS: [&str; 3] = ["discovery-password", "discovery-token", "discovery-user"];
+const SECRETS: [&str; 4] = [
+    "discovery-password",
+    "discovery-token",
+    "discovery-user",
+    "encryption-key-command",
+];
 
 /// The value of the flag `name` as it may be logged.
 fn loggable<'a>(name: &str, value: &'a str) -> &'a str {

@@ -188,6 +188,27 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 "Return free database pages to the file system by punching holes. Kelson only.",
             ),
             flag(
+                "compression",
+                Bool,
+                "true",
+                Served,
+                "Compress database rows and the commands of this member's clients. Kelson only.",
+            ),
+            flag(
+                "encryption-key-file",
+                Text,
+                "",
+                Served,
+                "File with the keys of encryption at rest: 32 bytes in base64 per line, newest first. Kelson only.",
+            ),
+            flag(
+                "encryption-key-command",
+                Text,
+                "",
+                Served,
+                "Shell command that prints the keys, in place of --encryption-key-file. Kelson only.",
+            ),
+            flag(
                 "lease-checkpoint-interval",
                 Duration,
                 "5m",

@@ -2,9 +2,12 @@
 
 use std::path::PathBuf;
 
+use kelson_storage::encoding::Keyring;
+
 use super::Command;
 use crate::config::flags::go_value;
 use crate::config::flags::parse::{self, Arity, Given, GrammarError};
+use crate::encryption::{KEY_FLAGS, KeySource};
 use crate::offline::ToolError;
 
 /// A parsed command line.
@@ -12,13 +15,15 @@ pub(super) struct Arguments {
     /// The snapshot file.
     pub file: PathBuf,
     flags: Vec<Given>,
+    /// The keys that the flags supply.
+    pub keys: Keyring,
 }
 
 impl Arguments {
     /// Parses the arguments after the subcommand's name. Returns `None` if they ask for help.
     pub(crate) fn parse(command: &Command, arguments: &[String]) -> Result<Option<Self>, ToolError> {
         let arity = |name: &str| match long_name(name) {
-            name if command.valued.contains(&name) => Some(Arity::Valued),
+            name if command.valued.contains(&name) || KEY_FLAGS.contains(&name) => Some(Arity::Valued),
             name if command.boolean.contains(&name) => Some(Arity::Boolean),
             _ => None,
         };
@@ -42,7 +47,7 @@ impl Arguments {
             Err(GrammarError::Help) => return Ok(None),
             Err(error) => {
                 return Err(ToolError::Syntax(
-                    error.explain(&[command.valued, command.boolean].concat()),
+                    error.explain(&[command.valued, command.boolean, &KEY_FLAGS].concat()),
                 ));
             }
         };
@@ -52,10 +57,15 @@ impl Arguments {
                 command.name
             )));
         };
-        Ok(Some(Self {
+        let mut arguments = Self {
             file: file.into(),
             flags,
-        }))
+            keys: Keyring::default(),
+        };
+        let source =
+            KeySource::of(|name| arguments.text(name).unwrap_or_default()).map_err(ToolError::Syntax)?;
+        arguments.keys = source.load().map_err(ToolError::Data)?;
+        Ok(Some(arguments))
     }
 
     /// Returns the last value of the flag `name`.
@@ -77,6 +87,11 @@ impl Arguments {
     /// Returns the value of a boolean flag, which is `false` by default.
     pub(crate) fn is_set(&self, name: &str) -> Result<bool, ToolError> {
         Ok(self.typed(name, go_value::parse_bool)? == Some(true))
+    }
+
+    /// Returns the value of a boolean flag that is `true` by default.
+    pub(crate) fn is_on(&self, name: &str) -> Result<bool, ToolError> {
+        Ok(self.typed(name, go_value::parse_bool)? != Some(false))
     }
 
     /// Returns the value of `--write-out`, which must be one of `formats`. The first is the default.

@@ -20,6 +20,8 @@ pub(super) const COMMAND: Command = Command {
 
   --data-dir ''     Data directory of the member, or a copy of its member/snap/db.
   --wal-dir ''      WAL directory, if it is outside the data directory.
+  --encryption-key-file '', --encryption-key-command ''
+                    Keys of an encrypted member, as for the server. FILE is not encrypted.
 ",
     valued: &["data-dir", "wal-dir"],
     boolean: &[],
@@ -35,7 +37,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
             arguments.file.display()
         )));
     }
-    let rescue = Rescue::open(&data_dir, arguments.path("wal-dir").as_deref())?;
+    let rescue = Rescue::open(&data_dir, arguments.path("wal-dir").as_deref(), &arguments.keys)?;
     let mut file = SnapshotFile::create(&arguments.file)?;
     let bytes = rescue.write(&mut file).map_err(|error| match error {
         ExportError::Read(fault) => fault,

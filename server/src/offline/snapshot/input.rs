@@ -39,7 +39,10 @@ impl Input {
             bytes_max: arguments.number("max-unpacked-bytes")?,
         };
         if !is_stdin && path.is_dir() {
-            return Self::export(&Rescue::open(path, wal_dir.as_deref())?, &unpacker);
+            return Self::export(
+                &Rescue::open(path, wal_dir.as_deref(), &arguments.keys)?,
+                &unpacker,
+            );
         }
         refuse_wal_dir(name, wal_dir.as_deref())?;
         let file = if is_stdin {
@@ -54,7 +57,10 @@ impl Input {
         let (file, format) = unpacker.unpack(file)?;
         let disk = disk_with(name, file)?;
         if format == Format::Checkpoint {
-            return Self::export(&Rescue::of_database(disk, name, None)?, &unpacker);
+            return Self::export(
+                &Rescue::of_database(disk, name, None, &arguments.keys)?,
+                &unpacker,
+            );
         }
         Ok(Self {
             database: Database::open(&disk, name)?,

@@ -27,6 +27,7 @@ const USAGE: &str = "Usage: kelson snapshot COMMAND FILE [flags]
 A snapshot is in etcd's format. Take one from a running member with `etcdctl snapshot save`.
 The FILE that is read may be compressed with gzip, zstd or zip, or be - for standard input. It may also be the
 data directory of a stopped member, or a copy of its member/snap/db.
+For an encrypted member, every command takes --encryption-key-file or --encryption-key-command.
 Run `kelson snapshot COMMAND --help` for the flags.
 ";
 

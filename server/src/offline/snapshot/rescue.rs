@@ -7,11 +7,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kelson_raft::offline::{Rescued, refuse_diverged};
+use kelson_storage::disk::Disk;
 use kelson_storage::disk::read_only::ReadOnlyDisk;
+use kelson_storage::encoding::Keyring;
 use kelson_storage::etcd::{DIGEST_BYTES, Export, ExportError};
 use kelson_storage::revision::LogPosition;
 
 use crate::data_dir;
+use crate::encryption;
 use crate::offline::{ToolError, say};
 use crate::progress;
 
@@ -27,9 +30,9 @@ pub(super) struct Rescue {
 
 impl Rescue {
     /// Opens a data directory with its log, or a copy of `member/snap/db`. Nothing is modified.
-    pub(crate) fn open(path: &Path, wal_dir: Option<&Path>) -> Result<Self, ToolError> {
+    pub(crate) fn open(path: &Path, wal_dir: Option<&Path>, keys: &Keyring) -> Result<Self, ToolError> {
         if path.is_file() {
-            return Self::of_database(ReadOnlyDisk::new(), path, wal_dir);
+            return Self::of_database(ReadOnlyDisk::new(), path, wal_dir, keys);
         }
         let member = path.join("member");
         let database = member.join("snap").join("db");
@@ -49,7 +52,12 @@ impl Rescue {
             data_dir::check_wal_id(&member, &wal).map_err(ToolError::Data)?;
         }
         let owner = identity.map(|identity| (identity.cluster_id, identity.member_id));
-        Self::new(ReadOnlyDisk::new(), &database, Some(&wal), owner)
+        Self::new(
+            encryption::read_only(ReadOnlyDisk::new(), keys),
+            &database,
+            Some(&wal),
+            owner,
+        )
     }
 
     /// Opens the file `database` of `disk` without a log. A `wal_dir` is refused, because nothing would show that
@@ -58,18 +66,19 @@ impl Rescue {
         disk: ReadOnlyDisk,
         database: &Path,
         wal_dir: Option<&Path>,
+        keys: &Keyring,
     ) -> Result<Self, ToolError> {
         refuse_wal_dir(database, wal_dir)?;
-        Self::new(disk, database, None, None)
+        Self::new(encryption::read_only(disk, keys), database, None, None)
     }
 
     fn new(
-        disk: ReadOnlyDisk,
+        disk: Arc<dyn Disk>,
         database: &Path,
         wal: Option<&Path>,
         owner: Option<(u64, u64)>,
     ) -> Result<Self, ToolError> {
-        let rescued = Rescued::open(Arc::new(disk), database, wal, owner).map_err(|fault| {
+        let rescued = Rescued::open(disk, database, wal, owner).map_err(|fault| {
             if data_dir::is_bbolt(database).unwrap_or(false) {
                 let database = database.display();
                 ToolError::Data(format!(

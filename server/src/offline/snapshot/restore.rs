@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+use kelson_storage::encoding::Encoding;
 use kelson_storage::etcd::{Imported, ROLLED_BACK_LEASE_TTL_SECONDS, Rewrite};
 
 use super::input::Input;
@@ -39,6 +40,9 @@ pub(super) const COMMAND: Command = Command {
   --from-wal-dir ''            WAL directory of FILE, if that is a data directory with a separate one.
   --max-unpacked-bytes ''      Limit for compressed or piped input, which is unpacked in --data-dir. Empty: half of
                                the free space, and at most 64 GiB.
+  --compression 'true'         Compress the rows. Release 0.2.0 cannot open the result.
+  --encryption-key-file '', --encryption-key-command ''
+                               Encrypt the new directory with the first key. All keys can decrypt FILE.
   --initial-memory-map-size '' No effect; accepted as by etcdutl.
 ",
     valued: &[
@@ -55,7 +59,7 @@ pub(super) const COMMAND: Command = Command {
         "max-unpacked-bytes",
         "initial-memory-map-size",
     ],
-    boolean: &["skip-hash-check", "mark-compacted"],
+    boolean: &["skip-hash-check", "mark-compacted", "compression"],
     run,
 };
 
@@ -72,9 +76,10 @@ const MEMBER_FLAGS: [&str; 6] = [
 fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
     let raise = Raise::parse(arguments)?;
     let verifies = !arguments.is_set("skip-hash-check")?;
+    let encoding = Encoding::new(arguments.is_on("compression")?, arguments.keys.clone());
     let config = member_config(arguments)?;
     let cluster = Bootstrap::new(&config.name, &config.cluster).map_err(ToolError::Data)?;
-    let restore = Restore::claim(&config.data_dir, config.wal_dir.as_deref())?;
+    let restore = Restore::claim(&config.data_dir, config.wal_dir.as_deref(), encoding)?;
     let Input {
         database: source,
         rescued,

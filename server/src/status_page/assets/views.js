@@ -54,13 +54,14 @@ export function health({ problems, members }) {
 const tile = (title, figure, ...rest) =>
   html("section", { class: "card" }, html("h2", {}, title), html("p", { class: "figure" }, figure), rest);
 
-function databaseTile({ in_use_bytes: used, allocated_bytes: allocated, quota_bytes: quota }) {
+function databaseTile({ in_use_bytes: used, disk_bytes: disk, quota_bytes: quota, encryption_key: key, is_converting: isConverting }) {
   const tone = used >= 0.95 * quota ? "critical" : used >= 0.8 * quota ? "warning" : "accent";
   return tile(
     "Database in use",
     bytes(used),
     quota === null ? note("No quota") : [bar(tone, used, quota), note(`${percent(used, quota)} of ${bytes(quota)} quota`)],
-    note(`${bytes(allocated)} allocated`),
+    note(`${bytes(disk)} on disk, ratio ${(used / Math.max(disk, 1)).toFixed(1)}`),
+    note(`${key === null ? "Not encrypted" : `Encryption key ${key}`}${isConverting ? ", converting" : ""}`),
   );
 }
 

@@ -10,15 +10,17 @@
 //!
 //! Integers are little-endian. Byte strings and lists start with a u32 length or count, and a group of
 //! `bool`s is one byte of flags. Decoding is zero-copy: keys and values are slices of the batch. The encoding
-//! is canonical, so equal commands have equal bytes.
+//! is canonical, so equal commands have equal bytes, unless a [`Compressor`] has rewritten them.
 //!
 //! An unknown kind or flag is an error and is never skipped: a member that cannot decode a committed command
 //! must not report it as applied.
 
 mod auth;
+mod compressed;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+pub use self::compressed::{Compressor, is_compressed, plain_bytes};
 use crate::command::auth::Actor;
 use crate::command::{
     AlarmAction, AlarmKind, Command, CommandId, CommandKind, Compare, CompareOperand, CompareResult,
@@ -63,6 +65,14 @@ pub fn append_proposal(batch: &mut BytesMut, proposal: &Proposal) -> usize {
     let payload = u32::try_from(length - 4).expect("requests are limited far below 4 GiB");
     batch[start..start + 4].copy_from_slice(&payload.to_le_bytes());
     length
+}
+
+/// Replaces the id and the low mark of `proposal`, a batch of one, so that it can be encoded before it has them.
+pub fn set_id(proposal: &mut [u8], id: CommandId, low: u64) {
+    let mut fields = &mut proposal[4..FRAME_OVERHEAD_BYTES];
+    for field in [id.origin, id.session, id.seq, low] {
+        fields.put_u64_le(field);
+    }
 }
 
 /// About how long the usual commands are: a buffer that grows field by field is moved half a dozen times.
@@ -150,6 +160,8 @@ pub(crate) struct Head<'a> {
     pub operation: Operation,
     /// The whole proposal, which is a batch by itself.
     pub frame: &'a [u8],
+    /// The command without its user, which ends the proposal.
+    command: &'a [u8],
 }
 
 /// As [`kinds`], with the whole [`Head`] of each proposal.
@@ -189,6 +201,7 @@ impl<'a> Kinds<'a> {
             low,
             operation,
             frame,
+            command,
         })
     }
 }
@@ -212,10 +225,13 @@ mod kind {
     pub(crate) const AS_USER: u8 = 13;
     pub(crate) const QUOTA_EXCEEDED: u8 = 14;
     pub(crate) const CHECKPOINT_LEASES: u8 = 15;
+    pub(crate) const COMPRESSED: u8 = 16;
 
     /// Returns the operation of an encoded command, from its first bytes.
     pub(crate) fn operation_of(command: &[u8]) -> Option<Operation> {
         Some(match *command.first()? {
+            COMPRESSED if command.get(1) == Some(&PUT) => Operation::Put,
+            COMPRESSED => Operation::Txn,
             PUT => Operation::Put,
             DELETE_RANGE => Operation::DeleteRange,
             TXN => Operation::Txn,
@@ -584,6 +600,7 @@ impl Input {
             },
             kind::AUTH => Command::Auth(Box::new(self.auth_change()?)),
             kind::AS_USER => self.user_command()?,
+            kind::COMPRESSED => self.compressed()?,
             kind::CHECKPOINT_LEASES => Command::CheckpointLeases {
                 term: self.u64()?,
                 leases: self.list(Self::checkpoint)?,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::command::codec::{DecodeError, decode_batch};
+use crate::command::codec::{DecodeError, decode_batch, is_compressed};
 use crate::command::{Command, CompareOperand, Proposal, Put, Txn, TxnOp};
 
 /// Number of record lookups and range reads above which an entry counts as long. Each can wait for the disk.
@@ -15,6 +15,8 @@ const UNBOUNDED: usize = READS_MAX + 1;
 pub struct DecodedBatch {
     pub(in crate::store) proposals: Vec<Result<Proposal, DecodeError>>,
     is_long: bool,
+    /// Whether a command was compressed, which needs feature level 3.
+    pub(in crate::store) is_compressed: bool,
 }
 
 impl DecodedBatch {
@@ -30,6 +32,7 @@ impl DecodedBatch {
         Self {
             proposals,
             is_long: cost > READS_MAX,
+            is_compressed: is_compressed(batch),
         }
     }
 

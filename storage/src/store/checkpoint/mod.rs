@@ -3,10 +3,11 @@
 //! Each step captures the changes since the previous step, between two log entries, and writes them in one
 //! transaction with the log position that they belong to. A step also does a bounded amount of background
 //! work: compaction (`compaction`, `dead_rows`), writing the index file, row verification (`verify`) and hole
-//! punching. The caller decides when to step and which steps are durable.
+//! punching. The caller decides when to step and which steps are durable. It also paces the steps of a `rewrite`.
 
 mod compaction;
 mod dead_rows;
+mod rewrite;
 mod verify;
 
 use std::sync::Arc;
@@ -14,13 +15,14 @@ use std::sync::Arc;
 use parking_lot::MutexGuard;
 
 use self::compaction::{Compaction, DeleteBatch};
+pub use self::rewrite::RewriteStep;
 use super::index_file::{Moment, Writer as IndexFileWriter};
 use super::{COMMANDS_PER_LOCK, Shared};
 use crate::error::Fault;
 use crate::fail_point;
 use crate::mutant;
 use crate::revision::{LogPosition, Revision};
-use crate::tables::{LeaseCheckpoints, LeaseRow, Rows, Tables, WriteBatch};
+use crate::tables::{LeaseCheckpoints, LeaseRow, Replaced, Rewrite, Rows, Tables, WriteBatch};
 
 /// Durable commits after a compaction's last deletion until redb has freed the pages. It retains them for the
 /// previous commit and for read transactions that began earlier.
@@ -53,6 +55,9 @@ pub struct Checkpointer {
     index_file_failure: Option<Fault>,
     /// A scan of the rows that remain to be verified after startup.
     unchecked: Option<Rows>,
+    rewrite: Option<Rewrite>,
+    /// The files that rewrites have replaced, and that are still open.
+    replaced: Vec<Replaced>,
 }
 
 /// The result of [`Checkpointer::step`]: what became durable, and what work remains.
@@ -131,6 +136,8 @@ impl Checkpointer {
             index_file: None,
             index_file_failure: None,
             unchecked: None,
+            rewrite: None,
+            replaced: Vec::new(),
         }
     }
 
@@ -188,6 +195,9 @@ impl Checkpointer {
         let is_new = stands != self.written || !dead.deletes.is_empty();
         if is_new || (durable && (self.unsynced || self.space_steps > 0)) {
             self.commit(&captured, durable)?;
+            if let Some(rewrite) = &mut self.rewrite {
+                rewrite.follow(&captured.batch);
+            }
             self.written = stands;
             self.unsynced = !durable;
             if !captured.batch.deletes.is_empty() {
@@ -307,6 +317,7 @@ impl Checkpointer {
             self.space_is_free = false;
             self.index_file = None;
             self.unchecked = None;
+            self.rewrite = None;
         }
         let written = state.overlay.written();
         let rows = state.overlay.from(Revision::new(written + 1, 0));

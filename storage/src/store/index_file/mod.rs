@@ -23,6 +23,9 @@
 //! end      R u64 | entries u64 | first main revision of the history u64
 //! ```
 //!
+//! An encrypted file has version 3, and the key's id u64 at the end of its header. The payloads of its other frames are
+//! encrypted, with R and the frame number as the nonce.
+//!
 //! The frames are in this order: one header, changes, entries, links, one end frame. Integers with a width
 //! are big-endian; the others are varints (7 bits per byte, least significant first).
 
@@ -54,6 +57,9 @@ const MAGIC: [u8; 8] = *b"KELSNIDX";
 /// The version of the file format. A file with another version is ignored.
 const FORMAT_VERSION: u32 = 2;
 
+/// The version of an encrypted file.
+const ENCRYPTED_VERSION: u32 = 3;
+
 const FRAME_HEADER_BYTES: usize = 12;
 
 /// Approximate size of a frame, in bytes; a reader buffers one. In tests a frame holds only a few entries.
@@ -81,6 +87,19 @@ pub(super) fn remove(disk: &dyn Disk, database: &Path) -> Result<(), Fault> {
     }
     disk.remove(&path)
         .map_err(|source| Fault::io("remove", &path, source))
+}
+
+/// Like [`remove`], and makes the removal durable.
+pub(super) fn remove_durably(disk: &dyn Disk, database: &Path) -> Result<(), Fault> {
+    remove(disk, database)?;
+    let directory = database.parent().unwrap_or(Path::new("."));
+    disk.sync_directory(directory)
+        .map_err(|source| Fault::io("sync directory", directory, source))
+}
+
+/// The nonce of frame `number` in the file of `revision`.
+fn position(revision: u64, number: u64) -> (u64, u32) {
+    (revision, u32::try_from(number).unwrap_or(u32::MAX))
 }
 
 /// The checksum of a frame.

@@ -6,9 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{
-    CHANGES, END, ENTRIES, FORMAT_VERSION, FRAME_HEADER_BYTES, HEADER, LINKS, MAGIC, checksum, path_beside,
+    CHANGES, ENCRYPTED_VERSION, END, ENTRIES, FORMAT_VERSION, FRAME_HEADER_BYTES, HEADER, LINKS, MAGIC,
+    checksum, path_beside, position,
 };
 use crate::disk::{Disk, DiskFile};
+use crate::encoding::{Key, KeyId, Purpose};
 use crate::key_value::take_varint;
 use crate::mvcc::history::History;
 use crate::mvcc::index::KeyMeta;
@@ -40,6 +42,7 @@ pub(crate) struct Reader {
     last: Bytes,
     /// What was read and is of the next part.
     next: Option<Frame>,
+    key: Option<Arc<Key>>,
 }
 
 struct Frame {
@@ -70,6 +73,7 @@ impl Reader {
             entries: 0,
             last: Bytes::new(),
             next: None,
+            key: None,
         };
         let header = reader.frame()?;
         let mut fields = Fields(&header.payload);
@@ -77,13 +81,28 @@ impl Reader {
         if header.kind != HEADER || magic != Some(MAGIC) {
             return Err(reader.unfit("not an index file: wrong header"));
         }
-        if fields.u32() != Some(FORMAT_VERSION) {
+        let version = fields.u32();
+        if !matches!(version, Some(FORMAT_VERSION | ENCRYPTED_VERSION)) {
             return Err(reader.unfit("unsupported format version"));
         }
         reader.revision = fields
             .u64()
             .ok_or_else(|| reader.unfit("the header is too short"))?;
+        if version == Some(ENCRYPTED_VERSION) {
+            let id = KeyId(
+                fields
+                    .u64()
+                    .ok_or_else(|| reader.unfit("the header is too short"))?,
+            );
+            let key = disk.encoding().keys.find(id, &reader.path);
+            reader.key = Some(key.map_err(|_| reader.unfit(format!("its key {id} was not given")))?);
+        }
         Ok(Some(reader))
+    }
+
+    /// The key that the file is encrypted with.
+    pub(crate) fn key(&self) -> Option<KeyId> {
+        self.key.as_ref().map(|key| key.id())
     }
 
     /// The main revision of the state in the file.
@@ -184,6 +203,16 @@ impl Reader {
         let first_eight = *head.first_chunk().expect("a head has 12 bytes");
         if checksum(self.frames, first_eight, &payload) != sum {
             return Err(self.unfit(format!("the frame at byte {} fails its checksum", self.offset)));
+        }
+        if let Some(key) = &self.key {
+            let opened = key.open(
+                Purpose::IndexFrame,
+                position(self.revision, self.frames),
+                &head[..1],
+                payload,
+            );
+            let forged = || self.unfit(format!("the frame at byte {} fails authentication", self.offset));
+            payload = opened.ok_or_else(forged)?;
         }
         self.offset = payload_at + u64::from(length);
         self.frames += 1;

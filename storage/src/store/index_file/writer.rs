@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::{
-    CHANGES, END, ENTRIES, FORMAT_VERSION, FRAME_BYTES, FRAME_HEADER_BYTES, HEADER, LINKS, MAGIC, Moment,
-    checksum, path_beside,
+    CHANGES, ENCRYPTED_VERSION, END, ENTRIES, FORMAT_VERSION, FRAME_BYTES, FRAME_HEADER_BYTES, HEADER, LINKS,
+    MAGIC, Moment, checksum, path_beside, position,
 };
 use crate::disk::{Disk, DiskFile};
+use crate::encoding::{Key, Purpose};
 use crate::error::Fault;
 use crate::key_value::put_varint;
 use crate::mvcc::history::History;
@@ -49,6 +50,7 @@ pub(crate) struct Writer {
     first_main: u64,
     /// The buffer of the frame being built.
     frame: Vec<u8>,
+    key: Option<Arc<Key>>,
     installed: bool,
 }
 
@@ -91,6 +93,7 @@ impl Writer {
             .open(&temporary, true)
             .map_err(|source| Fault::io("create", &temporary, source))?;
         let mut writer = Self {
+            key: disk.encoding().keys.active().cloned(),
             disk,
             target,
             temporary,
@@ -107,8 +110,16 @@ impl Writer {
         };
         writer.begin_frame();
         writer.frame.extend_from_slice(&MAGIC);
-        writer.frame.put_u32(FORMAT_VERSION);
+        let version = if writer.key.is_some() {
+            ENCRYPTED_VERSION
+        } else {
+            FORMAT_VERSION
+        };
+        writer.frame.put_u32(version);
         writer.frame.put_u64(revision);
+        if let Some(key) = &writer.key {
+            writer.frame.put_u64(key.id().0);
+        }
         writer.end_frame(HEADER)?;
         Ok(writer)
     }
@@ -266,6 +277,16 @@ impl Writer {
 
     /// Writes the frame.
     fn end_frame(&mut self, kind: u8) -> Result<(), Fault> {
+        if let Some(key) = self.key.as_ref().filter(|_| kind != HEADER) {
+            let mut payload = self.frame.split_off(FRAME_HEADER_BYTES);
+            key.seal(
+                Purpose::IndexFrame,
+                position(self.revision, self.frames),
+                &[kind],
+                &mut payload,
+            );
+            self.frame.append(&mut payload);
+        }
         let (head, payload) = self.frame.split_at_mut(FRAME_HEADER_BYTES);
         let length = u32::try_from(payload.len()).expect("a frame ends with the entry that fills it");
         head[0] = kind;

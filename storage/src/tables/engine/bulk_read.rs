@@ -25,7 +25,7 @@ use crate::revision::Revision;
 use crate::tables::block::file::BlockFile;
 use crate::tables::read_txn::ReadTxn;
 use crate::tables::schema::overflow;
-use crate::tables::schema::row::{self, Entry, Row, Unfinished};
+use crate::tables::schema::row::{self, Entry, Row, Stored, Unfinished};
 
 /// No tree of a file that fits a disk is as high.
 const LEVELS_MAX: u32 = 16;
@@ -33,7 +33,7 @@ const LEVELS_MAX: u32 = 16;
 /// The rows as one durable commit left them.
 pub(crate) struct BulkReader {
     /// Keeps the pages of the commit from being reused.
-    _tables: Arc<ReadTxn>,
+    tables: Arc<ReadTxn>,
     rows: Tree<{ Revision::ENCODED_BYTES }>,
     /// None if no row has any.
     pieces: Option<Tree<{ overflow::KEY_BYTES }>>,
@@ -50,7 +50,7 @@ impl BulkReader {
             return Ok(None);
         };
         Ok(Some(Self {
-            _tables: tables,
+            tables,
             rows,
             pieces: Tree::of(file, commit, PIECES.name())?,
         }))
@@ -67,18 +67,27 @@ impl BulkReader {
         let keys: Vec<_> = revisions.iter().map(|revision| revision.to_bytes()).collect();
         let mut blocks = Vec::new();
         let mut chunk = BytesMut::new();
+        let mut decode = |place: usize, stored: Stored<'_>| {
+            if let Some(row) = self
+                .tables
+                .decoder
+                .row(revisions[place], stored, Some(&mut chunk))
+            {
+                found(place, row);
+            }
+        };
         let mut in_pieces = Vec::new();
         self.rows.look_up(&keys, &mut blocks, |place, value| {
-            match row::decode_into(&mut chunk, &keys[place], value) {
-                Some(Entry::Whole(row)) => found(place, row),
+            match row::decode_entry(&keys[place], value) {
+                Some(Entry::Whole(stored)) => decode(place, stored),
                 Some(Entry::InPieces(row)) => in_pieces.push((place, row)),
                 None => {}
             }
         })?;
         self.put_together(&keys, &mut in_pieces, &mut blocks)?;
         for (place, row) in in_pieces.into_iter().filter(|(_, row)| row.is_whole()) {
-            if let Some(row) = row.finish() {
-                found(place, row);
+            if let Some(stored) = row.finish() {
+                decode(place, stored);
             }
         }
         Ok(())

@@ -26,6 +26,7 @@ pub(super) type PieceKey = &'static [u8; overflow::KEY_BYTES];
 pub(super) const PIECES: TableDefinition<PieceKey, &[u8]> = TableDefinition::new("piece");
 pub(super) const LEASES: TableDefinition<i64, &[u8]> = TableDefinition::new("lease");
 pub(super) const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
+pub(super) const DICTIONARIES: TableDefinition<u8, &[u8]> = TableDefinition::new("dictionary");
 /// Key of the only record of [`META`].
 pub(super) const STATE: &str = "state";
 
@@ -68,13 +69,6 @@ impl Engine {
             _ => Fault::io("lock", path, error),
         })?;
         Self::over(Arc::new(BlockFile::open(file, path)?), cache_bytes)
-    }
-
-    /// Closes the file, and says if that failed. Dropping does the same in silence.
-    pub(super) fn close(self) -> Result<(), Fault> {
-        let Self { database, file, .. } = self;
-        drop(database);
-        file.failure().map_or(Ok(()), Err)
     }
 
     fn over(file: Arc<BlockFile>, cache_bytes: usize) -> Result<Self, Fault> {

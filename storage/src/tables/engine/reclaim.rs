@@ -409,13 +409,13 @@ mod tests {
             .unwrap();
         tables.write(&WriteBatch::default(), true).unwrap();
         assert!(tables.give_back_space().unwrap(), "more holes are planned");
-        let length = tables.engine.file.length();
+        let length = tables.newest().engine.file.length();
         let mut more = Model::new();
         for first in (2_000..).step_by(100) {
             let new = rows(first, first + 100, 10_000);
             tables.write(&batch(&new, Vec::new()), false).unwrap();
             more.extend(new);
-            if tables.engine.file.length() > length {
+            if tables.newest().engine.file.length() > length {
                 break;
             }
         }

@@ -1,7 +1,9 @@
 //! [`Counts`]: the size of the tables, updated with every change and stored with every commit.
 //!
-//! redb can count its pages only by reading all of them (1.4 s for 800 MB), and its file is up to twice the
-//! used size because it grows by doubling. The page count is therefore estimated. Each overflow chunk takes
+//! The quota counts plain bytes, so it is the same on all members whatever their encoding.
+//!
+//! The planning of bulk reads needs the number of pages, which redb can count only by reading all of them (1.4 s for
+//! 800 MB). It is therefore estimated. Each overflow chunk takes
 //! one page. Rows share leaves: appends fill one leaf after another, which is tracked exactly. Deletions
 //! leave gaps, but redb merges leaves before they are less than half full on average, so the remaining rows
 //! take at most twice their size. They usually take much less, because old rows are adjacent; the estimate is
@@ -15,17 +17,13 @@ use crate::tables::DatabaseSize;
 use crate::tables::engine::format::{self, LEAF_HEAD_BYTES, VALUE_END_BYTES};
 
 const PAGE_BYTES: u64 = format::PAGE_BYTES as u64;
-/// What an empty database has allocated: the engine's own tables, mostly the state of its allocator.
-const EMPTY_BYTES: u64 = 1024 * 1024;
-/// One byte of inner pages for so many bytes of leaves.
-const LEAF_BYTES_PER_INNER_BYTE: u64 = 100;
 
 /// How much the tables beside `meta` hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     /// Rows of `rev`.
     pub(crate) rows: u64,
-    /// Bytes of the keys and values of `rev` and `piece`.
+    /// Bytes that the keys and values of `rev` and `piece` would have with plain payloads.
     pub(crate) row_bytes: u64,
     /// Rows of `lease`.
     pub(crate) leases: u64,
@@ -44,7 +42,7 @@ impl Counts {
     pub(in crate::tables) fn row_added(&mut self, value: &[u8]) {
         let bytes = RowBytes::of(value);
         self.rows += 1;
-        self.row_bytes += bytes.entry + bytes.pieces;
+        self.row_bytes += bytes.plain;
         self.own_page_bytes += bytes.own_pages;
         if !bytes.shares_leaf {
             return;
@@ -62,7 +60,7 @@ impl Counts {
     pub(in crate::tables) fn row_removed(&mut self, value: &[u8]) {
         let bytes = RowBytes::of(value);
         self.rows = self.rows.saturating_sub(1);
-        self.row_bytes = self.row_bytes.saturating_sub(bytes.entry + bytes.pieces);
+        self.row_bytes = self.row_bytes.saturating_sub(bytes.plain);
         self.own_page_bytes = self.own_page_bytes.saturating_sub(bytes.own_pages);
         if bytes.shares_leaf {
             self.shared_bytes = self.shared_bytes.saturating_sub(bytes.entry);
@@ -76,16 +74,19 @@ impl Counts {
         self.leaf_bytes = self.leaf_bytes.min(leaves.max(self.shared_bytes));
     }
 
-    /// Sizes, in a file of `file_bytes`.
-    pub(in crate::tables) fn size(&self, file_bytes: u64) -> DatabaseSize {
-        let leaves = self.leaf_bytes + self.own_page_bytes;
-        let reckoned = EMPTY_BYTES + leaves + leaves / LEAF_BYTES_PER_INNER_BYTE;
-        let allocated = reckoned.min(file_bytes).max(PAGE_BYTES);
+    /// Returns the sizes of a database whose file takes `disk_bytes`.
+    pub(in crate::tables) fn size(&self, disk_bytes: u64) -> DatabaseSize {
+        // The state record's page is in use in every database, also before the first row is written behind apply.
+        let in_use = PAGE_BYTES + self.row_bytes;
         DatabaseSize {
-            allocated,
-            // The state record's page is in use in every database, also before the first row is written behind apply.
-            in_use: (PAGE_BYTES + self.row_bytes).min(allocated),
+            allocated: in_use.max(disk_bytes),
+            in_use,
         }
+    }
+
+    /// Returns the bytes that the rows take as stored, without the gaps in shared leaves.
+    pub(in crate::tables) fn stored_bytes(&self) -> u64 {
+        self.shared_bytes + self.own_page_bytes
     }
 
     /// Bytes of the leaves of `rev`, as reckoned.
@@ -124,8 +125,8 @@ impl Counts {
 struct RowBytes {
     /// Key and value in the table of rows.
     entry: u64,
-    /// Keys and values of its pieces.
-    pieces: u64,
+    /// Keys and values in both tables, if its payload were plain.
+    plain: u64,
     /// Pages that it has for itself.
     own_pages: u64,
     /// Whether the entry is in a page with others.
@@ -135,8 +136,9 @@ struct RowBytes {
 impl RowBytes {
     fn of(value: &[u8]) -> Self {
         let entry = (Revision::ENCODED_BYTES + value.len()) as u64;
-        let in_pieces = row::bytes_in_pieces(value);
-        let pieces = in_pieces.div_ceil(PIECE_BYTES);
+        let pieces = row::bytes_in_pieces(value).div_ceil(PIECE_BYTES);
+        let (plain_value, plain_pieces) = row::plain_layout(value);
+        let keys = Revision::ENCODED_BYTES + plain_pieces.div_ceil(PIECE_BYTES) * overflow::KEY_BYTES;
         let leaf = (LEAF_HEAD_BYTES + VALUE_END_BYTES) as u64 + entry;
         let shares_leaf = leaf <= PAGE_BYTES;
         let entry_pages = match shares_leaf {
@@ -145,7 +147,7 @@ impl RowBytes {
         };
         Self {
             entry,
-            pieces: (in_pieces + pieces * overflow::KEY_BYTES) as u64,
+            plain: (keys + plain_value + plain_pieces) as u64,
             own_pages: (pieces as u64 + entry_pages) * PAGE_BYTES,
             shares_leaf,
         }

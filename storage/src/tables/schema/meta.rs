@@ -20,8 +20,8 @@ use crate::feature_level::FeatureLevel;
 use crate::member::MemberRecord;
 use crate::revision::LogPosition;
 
-/// Newest version of the rows' and records' layout. A database with a higher one is refused. Format 1 had no pieces;
-/// what it wrote is read as it is.
+/// The version that is written at feature level 3, and the newest that is not wrapped in an `envelope`. Format 1 had no
+/// pieces; what it wrote is read as it is.
 pub(in crate::tables) const FORMAT_VERSION: u32 = 4;
 
 /// The version that is written at feature level 1, which release 0.1.0 reads.

@@ -2,37 +2,41 @@
 //!
 //! ```text
 //! Key:   main u64 | sub u32; big-endian, so that rows sort by revision
-//! Value: crc32 u32 | flags u8 | [previous main u64 | previous sub u32] | [overflow bytes u32] |
-//!        encoded mvccpb.KeyValue
-//! Flags: 1 tombstone, 2 has a previous revision, 4 continues in overflow pages
-//!        (2 and 4 each add their bracketed field)
+//! Value: crc32 u32 | flags u8 | [previous main u64 | previous sub u32] | [dictionary u8 | plain bytes u32] |
+//!        [key slot u8] | [overflow bytes u32] | payload
+//! Flags: 1 tombstone, 2 has a previous revision, 8 compressed, 16 encrypted, 4 continues in overflow pages
+//!        (all but the first add their bracketed field)
 //! ```
+//!
+//! The payload is the encoded `mvccpb.KeyValue`, compressed and then encrypted as the flags specify.
 //!
 //! The CRC covers the key and the rest of the value, including the overflow, so it also detects a row stored
 //! under the wrong revision. Data that does not fit in one page goes to overflow pages (`overflow`), because
 //! redb would round its allocation up to a power of two of pages.
 
+use std::borrow::Cow;
 use std::slice::Chunks;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use crc32fast::Hasher;
 
 use super::fields::{Fields, PutFields};
 use super::overflow::PIECE_BYTES;
+use crate::encoding::TAG_BYTES;
 use crate::revision::Revision;
 use crate::tables::engine::format::{LEAF_HEAD_BYTES, PAGE_BYTES, VALUE_END_BYTES};
 
 const TOMBSTONE: u8 = 1;
 const HAS_PREVIOUS: u8 = 2;
 const HAS_PIECES: u8 = 4;
+const COMPRESSED: u8 = 8;
+const ENCRYPTED: u8 = 16;
 const CRC_BYTES: usize = 4;
-/// The most that is in front of the KeyValue.
+/// The most that is in front of a plain payload.
 const HEAD_BYTES_MAX: usize = CRC_BYTES + 1 + Revision::ENCODED_BYTES + 4;
-/// As much of a KeyValue fits a page with all that is in front of it.
+/// As much of a plain payload fits a page with all that is in front of it.
 const IN_PAGE_MAX: usize =
     PAGE_BYTES - LEAF_HEAD_BYTES - VALUE_END_BYTES - Revision::ENCODED_BYTES - HEAD_BYTES_MAX;
-/// Rows that are decoded together share pieces of memory of so many bytes.
-const CHUNK_BYTES: usize = 64 * 1024;
 
 /// One change of one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,17 +50,114 @@ pub struct Row {
     pub kv: Bytes,
 }
 
+/// The fields of a row other than its payload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::tables) struct Head {
+    pub tombstone: bool,
+    pub previous: Option<Revision>,
+    pub compressed: Option<Compressed>,
+    /// The slot of the key that the payload is encrypted with.
+    pub key_slot: Option<u8>,
+}
+
+/// What decompression needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::tables) struct Compressed {
+    /// The number of the dictionary; 0 for none.
+    pub dictionary: u8,
+    pub plain_bytes: u32,
+}
+
+impl Head {
+    /// Returns the head of `row` with a plain payload.
+    pub(in crate::tables) fn of(row: &Row) -> Self {
+        Self {
+            tombstone: row.tombstone,
+            previous: row.previous,
+            compressed: None,
+            key_slot: None,
+        }
+    }
+
+    /// Returns the row with this head and the plain payload `kv`.
+    pub(in crate::tables) fn with_kv(self, kv: Bytes) -> Row {
+        Row {
+            tombstone: self.tombstone,
+            previous: self.previous,
+            kv,
+        }
+    }
+
+    /// Returns the encoded fields, which the tag of an encrypted payload covers.
+    pub(in crate::tables) fn context(&self) -> Vec<u8> {
+        let mut fields = Vec::with_capacity(HEAD_BYTES_MAX);
+        self.encode(false, &mut fields);
+        fields
+    }
+
+    /// Returns the plain length of a payload of `stored_bytes`.
+    pub(in crate::tables) fn plain_bytes(&self, stored_bytes: usize) -> usize {
+        match (self.compressed, self.key_slot) {
+            (Some(compressed), _) => compressed.plain_bytes as usize,
+            (None, Some(_)) => stored_bytes.saturating_sub(TAG_BYTES),
+            (None, None) => stored_bytes,
+        }
+    }
+
+    /// Returns the bytes of the fields that a plain row lacks.
+    fn extra_bytes(&self) -> usize {
+        self.compressed.map_or(0, |_| 5) + self.key_slot.map_or(0, |_| 1)
+    }
+
+    fn encode(&self, has_pieces: bool, value: &mut Vec<u8>) {
+        let mut flags = 0;
+        for (flag, is_set) in [
+            (TOMBSTONE, self.tombstone),
+            (HAS_PREVIOUS, self.previous.is_some()),
+            (HAS_PIECES, has_pieces),
+            (COMPRESSED, self.compressed.is_some()),
+            (ENCRYPTED, self.key_slot.is_some()),
+        ] {
+            flags |= if is_set { flag } else { 0 };
+        }
+        value.push(flags);
+        if let Some(previous) = self.previous {
+            value.put_u64(previous.main);
+            value.put_u32(previous.sub);
+        }
+        if let Some(compressed) = self.compressed {
+            value.push(compressed.dictionary);
+            value.put_u32(compressed.plain_bytes);
+        }
+        value.extend(self.key_slot);
+    }
+}
+
+/// A row whose checksum has been verified, and whose payload is still as stored.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::tables) struct Stored<'a> {
+    pub head: Head,
+    pub payload: Cow<'a, [u8]>,
+}
+
+impl Stored<'_> {
+    /// Returns the row, or `None` if it is compressed or encrypted.
+    fn into_plain(self) -> Option<Row> {
+        (self.head.extra_bytes() == 0).then(|| self.head.with_kv(self.payload.into_owned().into()))
+    }
+}
+
 /// What the table has of a row.
-pub(in crate::tables) enum Entry {
-    Whole(Row),
+pub(in crate::tables) enum Entry<'a> {
+    Whole(Stored<'a>),
     InPieces(Unfinished),
 }
 
 /// A row whose pieces are still to come, in any order.
 pub(in crate::tables) struct Unfinished {
-    row: Row,
-    /// What is there of the KeyValue, and room for the pieces.
-    kv: Vec<u8>,
+    head: Head,
+    /// What is there of the payload, and room for the pieces.
+    payload: Vec<u8>,
     in_entry: usize,
     missing: usize,
     expected_crc: u32,
@@ -67,13 +168,13 @@ pub(in crate::tables) struct Unfinished {
 impl Unfinished {
     /// How many pieces the row has, numbered from 0.
     pub(in crate::tables) fn pieces(&self) -> u32 {
-        let pieces = (self.kv.len() - self.in_entry).div_ceil(PIECE_BYTES);
+        let pieces = (self.payload.len() - self.in_entry).div_ceil(PIECE_BYTES);
         u32::try_from(pieces).expect("their bytes are a u32")
     }
 
     /// Takes a piece. None if it is not one of this row.
     pub(in crate::tables) fn put(&mut self, number: u32, piece: &[u8]) -> Option<()> {
-        let place = self.kv[self.in_entry..]
+        let place = self.payload[self.in_entry..]
             .chunks_mut(PIECE_BYTES)
             .nth(number as usize)?;
         if place.len() != piece.len() {
@@ -90,52 +191,45 @@ impl Unfinished {
     }
 
     /// None if it is not the row that was written.
-    pub(in crate::tables) fn finish(mut self) -> Option<Row> {
-        self.crc.update(&self.kv[self.in_entry..]);
+    pub(in crate::tables) fn finish(mut self) -> Option<Stored<'static>> {
+        self.crc.update(&self.payload[self.in_entry..]);
         let is_sound = self.is_whole() && self.crc.finalize() == self.expected_crc;
-        is_sound.then(|| Row {
-            kv: self.kv.into(),
-            ..self.row
+        is_sound.then_some(Stored {
+            head: self.head,
+            payload: Cow::Owned(self.payload),
         })
     }
 }
 
-/// Writes the value of `row` under `revision`, without pieces, into `value`, which is cleared first.
+/// Writes the plain value of `row` under `revision`, without pieces, into `value`, which is cleared first.
 pub(crate) fn encode(revision: Revision, row: &Row, value: &mut Vec<u8>) {
-    encode_front(revision, row, row.kv.len(), value);
+    encode_front(revision, Head::of(row), &row.kv, row.kv.len(), value);
 }
 
-/// As [`encode`], as much as is in the table, and what is in pieces.
+/// Writes the part of a row that is in the table into `value`, and returns its pieces.
 pub(in crate::tables) fn encode_entry<'r>(
     revision: Revision,
-    row: &'r Row,
+    head: Head,
+    payload: &'r [u8],
     value: &mut Vec<u8>,
 ) -> Chunks<'r, u8> {
-    let too_many = row.kv.len().saturating_sub(IN_PAGE_MAX);
-    let in_pieces = too_many.div_ceil(PIECE_BYTES) * PIECE_BYTES;
-    let in_entry = row.kv.len().saturating_sub(in_pieces);
-    encode_front(revision, row, in_entry, value);
-    row.kv[in_entry..].chunks(PIECE_BYTES)
+    let in_entry = bytes_in_entry(payload.len(), head.extra_bytes());
+    encode_front(revision, head, payload, in_entry, value);
+    payload[in_entry..].chunks(PIECE_BYTES)
 }
 
-/// Writes the value up to and with the first `in_entry` bytes of the KeyValue.
-fn encode_front(revision: Revision, row: &Row, in_entry: usize, value: &mut Vec<u8>) {
-    let (front, pieces) = row.kv.split_at(in_entry);
+/// Returns how much of a payload stays in the table, so that the rest takes the fewest pieces.
+fn bytes_in_entry(payload_bytes: usize, extra_bytes: usize) -> usize {
+    let too_many = payload_bytes.saturating_sub(IN_PAGE_MAX - extra_bytes);
+    payload_bytes.saturating_sub(too_many.next_multiple_of(PIECE_BYTES))
+}
+
+/// Writes the value up to and with the first `in_entry` bytes of the payload.
+fn encode_front(revision: Revision, head: Head, payload: &[u8], in_entry: usize, value: &mut Vec<u8>) {
+    let (front, pieces) = payload.split_at(in_entry);
     value.clear();
     value.extend_from_slice(&[0; CRC_BYTES]);
-    let mut flags = 0;
-    for (flag, is_set) in [
-        (TOMBSTONE, row.tombstone),
-        (HAS_PREVIOUS, row.previous.is_some()),
-        (HAS_PIECES, !pieces.is_empty()),
-    ] {
-        flags |= if is_set { flag } else { 0 };
-    }
-    value.push(flags);
-    if let Some(previous) = row.previous {
-        value.put_u64(previous.main);
-        value.put_u32(previous.sub);
-    }
+    head.encode(!pieces.is_empty(), value);
     if !pieces.is_empty() {
         value.put_u32(u32::try_from(pieces.len()).expect("a request is far below 4 GiB"));
     }
@@ -148,29 +242,37 @@ fn encode_front(revision: Revision, row: &Row, in_entry: usize, value: &mut Vec<
 /// Reads what [`encode`] wrote; `None` if it is not that.
 pub(crate) fn decode(key: &[u8; Revision::ENCODED_BYTES], value: &[u8]) -> Option<Row> {
     match decode_entry(key, value)? {
-        Entry::Whole(row) => Some(row),
+        Entry::Whole(stored) => stored.into_plain(),
         Entry::InPieces(_) => None,
     }
 }
 
 /// Reads what [`encode_entry`] wrote; `None` if it is not that.
-pub(in crate::tables) fn decode_entry(key: &[u8; Revision::ENCODED_BYTES], value: &[u8]) -> Option<Entry> {
-    decode_by(key, value, Bytes::copy_from_slice)
-}
-
-/// As [`decode_entry`]; many rows, one after the other, share the memory of `chunk`, which is kept until all are gone.
-pub(in crate::tables) fn decode_into(
-    chunk: &mut BytesMut,
+pub(in crate::tables) fn decode_entry<'a>(
     key: &[u8; Revision::ENCODED_BYTES],
-    value: &[u8],
-) -> Option<Entry> {
-    decode_by(key, value, |kv| {
-        if chunk.capacity() < kv.len() {
-            *chunk = BytesMut::with_capacity(CHUNK_BYTES.max(kv.len()));
-        }
-        chunk.extend_from_slice(kv);
-        chunk.split().freeze()
-    })
+    value: &'a [u8],
+) -> Option<Entry<'a>> {
+    let front = Front::of(value)?;
+    let crc = crc(key, front.covered);
+    if front.in_pieces == 0 {
+        let stored = Stored {
+            head: front.head,
+            payload: Cow::Borrowed(front.payload),
+        };
+        return (crc.finalize() == front.crc).then_some(Entry::Whole(stored));
+    }
+    let missing = front.in_pieces as usize;
+    // Zeros that nobody has written take no memory: a length that is wrong costs none.
+    let mut payload = vec![0; front.payload.len() + missing];
+    payload[..front.payload.len()].copy_from_slice(front.payload);
+    Some(Entry::InPieces(Unfinished {
+        head: front.head,
+        payload,
+        in_entry: front.payload.len(),
+        missing,
+        expected_crc: front.crc,
+        crc,
+    }))
 }
 
 /// How many bytes of the row with this value are in pieces.
@@ -179,14 +281,32 @@ pub(in crate::tables) fn bytes_in_pieces(value: &[u8]) -> usize {
     bytes as usize
 }
 
+/// Returns the head of the row with this value, without verifying it.
+pub(in crate::tables) fn head_of(value: &[u8]) -> Option<Head> {
+    Front::of(value).map(|front| front.head)
+}
+
+/// Returns the bytes of the value and of the pieces that the row with `value` would have with a plain payload.
+pub(in crate::tables) fn plain_layout(value: &[u8]) -> (usize, usize) {
+    let Some(front) = Front::of(value).filter(|front| front.head.extra_bytes() > 0) else {
+        return (value.len(), bytes_in_pieces(value));
+    };
+    let plain = front
+        .head
+        .plain_bytes(front.payload.len() + front.in_pieces as usize);
+    let in_entry = bytes_in_entry(plain, 0);
+    let previous = front.head.previous.map_or(0, |_| Revision::ENCODED_BYTES);
+    let overflow = if in_entry < plain { 4 } else { 0 };
+    (CRC_BYTES + 1 + previous + overflow + in_entry, plain - in_entry)
+}
+
 /// The fields of a value.
 struct Front<'a> {
     crc: u32,
     covered: &'a [u8],
-    tombstone: bool,
-    previous: Option<Revision>,
+    head: Head,
     in_pieces: u32,
-    kv: &'a [u8],
+    payload: &'a [u8],
 }
 
 impl<'a> Front<'a> {
@@ -195,12 +315,26 @@ impl<'a> Front<'a> {
         let crc = fields.u32()?;
         let covered = fields.0;
         let flags = fields.byte()?;
-        if flags & !(TOMBSTONE | HAS_PREVIOUS | HAS_PIECES) != 0 {
+        if flags & !(TOMBSTONE | HAS_PREVIOUS | HAS_PIECES | COMPRESSED | ENCRYPTED) != 0 {
             return None;
         }
-        let previous = match flags & HAS_PREVIOUS {
-            0 => None,
-            _ => Some(Revision::new(fields.u64()?, fields.u32()?)),
+        let head = Head {
+            tombstone: flags & TOMBSTONE != 0,
+            previous: match flags & HAS_PREVIOUS {
+                0 => None,
+                _ => Some(Revision::new(fields.u64()?, fields.u32()?)),
+            },
+            compressed: match flags & COMPRESSED {
+                0 => None,
+                _ => Some(Compressed {
+                    dictionary: fields.byte()?,
+                    plain_bytes: fields.u32()?,
+                }),
+            },
+            key_slot: match flags & ENCRYPTED {
+                0 => None,
+                _ => Some(fields.byte()?),
+            },
         };
         let in_pieces = match flags & HAS_PIECES {
             0 => 0,
@@ -209,42 +343,11 @@ impl<'a> Front<'a> {
         Some(Self {
             crc,
             covered,
-            tombstone: flags & TOMBSTONE != 0,
-            previous,
+            head,
             in_pieces,
-            kv: fields.0,
+            payload: fields.0,
         })
     }
-}
-
-fn decode_by(
-    key: &[u8; Revision::ENCODED_BYTES],
-    value: &[u8],
-    copy: impl FnOnce(&[u8]) -> Bytes,
-) -> Option<Entry> {
-    let front = Front::of(value)?;
-    let crc = crc(key, front.covered);
-    let mut row = Row {
-        tombstone: front.tombstone,
-        previous: front.previous,
-        kv: Bytes::new(),
-    };
-    if front.in_pieces == 0 {
-        row.kv = copy(front.kv);
-        return (crc.finalize() == front.crc).then_some(Entry::Whole(row));
-    }
-    let missing = front.in_pieces as usize;
-    // Zeros that nobody has written take no memory: a length that is wrong costs none.
-    let mut kv = vec![0; front.kv.len() + missing];
-    kv[..front.kv.len()].copy_from_slice(front.kv);
-    Some(Entry::InPieces(Unfinished {
-        row,
-        kv,
-        in_entry: front.kv.len(),
-        missing,
-        expected_crc: front.crc,
-        crc,
-    }))
 }
 
 fn crc(key: &[u8], rest: &[u8]) -> Hasher {
@@ -296,7 +399,8 @@ mod tests {
                 kv: (0..length).map(|at| (at % 251) as u8).collect(),
             };
             let mut value = Vec::new();
-            let pieces: Vec<_> = encode_entry(Revision::new(7, 3), &row, &mut value).collect();
+            let pieces: Vec<_> =
+                encode_entry(Revision::new(7, 3), Head::of(&row), &row.kv, &mut value).collect();
             let page = LEAF_HEAD_BYTES + VALUE_END_BYTES + key.len() + value.len();
             assert!(page <= PAGE_BYTES, "{length}: {page}");
             assert_eq!(pieces.len(), (length - IN_PAGE_MAX).div_ceil(PIECE_BYTES));
@@ -312,14 +416,17 @@ mod tests {
                 read.put(number, piece).unwrap();
             }
             assert!(read.is_whole());
-            assert_eq!(read.finish(), Some(row));
+            assert_eq!(read.finish().and_then(Stored::into_plain), Some(row));
         }
         let row = Row {
             kv: Bytes::from(vec![1; IN_PAGE_MAX]),
             ..Row::default()
         };
         let mut value = Vec::new();
-        assert_eq!(encode_entry(Revision::new(7, 3), &row, &mut value).len(), 0);
+        assert_eq!(
+            encode_entry(Revision::new(7, 3), Head::of(&row), &row.kv, &mut value).len(),
+            0
+        );
         assert_eq!(decode(&key, &value), Some(row));
     }
 
@@ -331,7 +438,7 @@ mod tests {
             ..Row::default()
         };
         let mut value = Vec::new();
-        let pieces: Vec<_> = encode_entry(Revision::new(7, 3), &row, &mut value).collect();
+        let pieces: Vec<_> = encode_entry(Revision::new(7, 3), Head::of(&row), &row.kv, &mut value).collect();
         let [one, two, three] = pieces[..] else {
             panic!("{} pieces", pieces.len());
         };
@@ -340,7 +447,7 @@ mod tests {
             for (number, piece) in (0..).zip(pieces) {
                 let _ = read.put(number, piece);
             }
-            read.finish()
+            read.finish().and_then(Stored::into_plain)
         };
         assert_eq!(put(&[one, two, three]).as_ref(), Some(&row));
         assert_eq!(put(&[one, two]), None);

@@ -85,7 +85,8 @@ impl Contents {
                 applied: Some(LogPosition { term: 1, index }),
                 revision: main,
                 hash: random.below(u64::MAX),
-                sessions: Bytes::from(vec![3; random.place(3000)]),
+                // The first byte is the feature level, so plain and compressed rows alternate.
+                sessions: Bytes::from(vec![2 + random.below(2) as u8; random.place(3000)]),
                 ..Meta::default()
             },
         }

@@ -50,6 +50,22 @@ impl Drop for Unpaced<'_> {
 }
 
 impl StorageThread {
+    /// Waits until the compaction at revision `target` has deleted its rows, and then rewrites the database. If that is
+    /// abandoned, it falls back to [`StorageThread::reclaim`]. Returns `None` if the thread ends first. Cancel safe.
+    pub(crate) async fn defragment(&self, target: Option<u64>) -> Option<()> {
+        let _unpaced = Unpaced::new(&self.shared);
+        self.checkpoint_unless_ended().await?;
+        self.wait_until(|progress| progress.finished >= target).await?;
+        if let Err(error) = self.rewrite().await? {
+            tracing::warn!(
+                error,
+                "cannot rewrite the database; returning only its free pages"
+            );
+            return self.reclaim(target).await;
+        }
+        Some(())
+    }
+
     /// Waits until the compaction at revision `target` has deleted its rows, their pages are free, and the
     /// holes planned for them are punched. Returns `None` if the thread ends first. Cancel safe: the work
     /// then continues at its normal pace.
@@ -77,7 +93,7 @@ impl StorageThread {
     }
 
     /// Waits until the progress satisfies `is_reached`. Returns `None` if the thread ends first.
-    async fn wait_until(&self, is_reached: impl FnMut(&Progress) -> bool) -> Option<()> {
+    pub(super) async fn wait_until(&self, is_reached: impl FnMut(&Progress) -> bool) -> Option<()> {
         let mut progress = self.progress.clone();
         progress.wait_for(is_reached).await.ok().map(drop)
     }

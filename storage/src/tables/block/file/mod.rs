@@ -236,6 +236,11 @@ impl BlockFile {
         self.length.load(Ordering::Acquire)
     }
 
+    /// Returns the bytes that the file takes on the disk, if the disk reports that.
+    pub(in crate::tables) fn disk_bytes(&self) -> Option<u64> {
+        self.file.disk_bytes()
+    }
+
     /// Fails if something has failed before.
     fn check(&self) -> io::Result<()> {
         match &*self.failure.lock() {

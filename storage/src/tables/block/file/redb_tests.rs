@@ -217,7 +217,11 @@ fn a_page_that_a_reader_flushes_during_a_punch_survives() {
     // The reader starts between the check and the punch of a range that it is going to write to.
     let (disk, tables) = with_buffered_pages_in_planned_holes();
     let reader: Arc<Mutex<Option<JoinHandle<()>>>> = Arc::default();
-    let (started, file, commit) = (reader.clone(), tables.engine.file.clone(), tables.newest());
+    let (started, file, commit) = (
+        reader.clone(),
+        tables.newest().engine.file.clone(),
+        tables.newest(),
+    );
     disk.set_hook(move |call| {
         let Call::Punch(bytes) = call else {
             return Ok(());
@@ -250,7 +254,7 @@ fn a_page_that_a_reader_flushes_during_a_punch_survives() {
 #[test]
 fn blocks_are_marked_as_written_before_they_reach_the_file() {
     let (disk, tables) = with_buffered_pages_in_planned_holes();
-    let file = tables.engine.file.clone();
+    let file = tables.newest().engine.file.clone();
     let unmarked = Arc::new(Mutex::new(Vec::new()));
     let found = unmarked.clone();
     disk.set_hook(move |call| {
@@ -307,7 +311,7 @@ fn only_durable_commits_write_the_header_and_it_never_exceeds_the_durable_length
     let tables = open(&disk).unwrap();
     let header = Call::Write(SUPERBLOCK_BYTES..SUPERBLOCK_BYTES + HEADER_BYTES as u64);
     let outline = |work: &dyn Fn()| -> String {
-        let mut length = file_length(tables.engine.file.length() / BLOCK_BYTES as u64);
+        let mut length = file_length(tables.newest().engine.file.length() / BLOCK_BYTES as u64);
         let letters = disk.calls_of(work).into_iter().filter_map(|call| match call {
             Call::SetLength(new) if new > std::mem::replace(&mut length, new) => Some('+'),
             Call::SetLength(_) => Some('-'),

@@ -1,0 +1,105 @@
+//! [`Conversion`]: the task that brings the database and the log into the member's encoding, after an upgrade, a change of
+//! the flags or keys, or for a downgrade.
+
+use std::time::Duration;
+
+use kelson_storage::encoding::KeyId;
+use kelson_storage::store::StoreReader;
+use tokio::time::Instant;
+
+use super::Node;
+use super::purge::purge_through;
+use crate::log::LogStorage;
+use crate::state_machine::Raft;
+use crate::state_machine::storage_thread::StorageThread;
+
+/// Interval between two checks of the encoding.
+const CHECK_EVERY: Duration = Duration::from_millis(500);
+
+/// Pause after a rewrite that was abandoned, usually for lack of space.
+const RETRY_AFTER: Duration = Duration::from_secs(30);
+
+/// How a member stores its data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StorageStatus {
+    /// Bytes that the database file takes on the disk.
+    pub disk_bytes: u64,
+    /// Whether new rows are compressed.
+    pub compresses: bool,
+    /// The key that encrypts new data; `None` if that is stored as plaintext.
+    pub key: Option<KeyId>,
+    /// Whether the database or the log has yet to be converted to these settings.
+    pub is_converting: bool,
+}
+
+impl Node {
+    /// Returns how this member stores its data. It performs no I/O.
+    pub fn storage_status(&self) -> StorageStatus {
+        let database = self.reader().tables().encoding_state();
+        StorageStatus {
+            disk_bytes: database.disk_bytes,
+            compresses: database.compresses,
+            key: self.inner.key,
+            is_converting: database.needs_rewrite || self.inner.log.stale_until().is_some(),
+        }
+    }
+}
+
+/// Rewrites the database and purges the log while they are in another encoding.
+pub(super) struct Conversion {
+    pub(super) raft: Raft,
+    pub(super) store: StoreReader,
+    pub(super) storage: StorageThread,
+    pub(super) log: LogStorage,
+    pub(super) key: Option<KeyId>,
+}
+
+impl Conversion {
+    /// Runs until the node stops.
+    pub(super) async fn run(self) {
+        let mut began = None;
+        loop {
+            tokio::time::sleep(CHECK_EVERY).await;
+            let (database, stale_until) = (self.store.tables().encoding_state(), self.log.stale_until());
+            let key = || self.key.map_or("none".to_owned(), |key| key.to_string());
+            let compression = database.compresses;
+            if !database.needs_rewrite && stale_until.is_none() {
+                if let Some(took) = began.take().map(|began: Instant| began.elapsed()) {
+                    tracing::info!(
+                        compression,
+                        "encryption-key" = key(),
+                        ?took,
+                        "converted the stored data"
+                    );
+                }
+                continue;
+            }
+            began.get_or_insert_with(|| {
+                tracing::info!(
+                    compression,
+                    "encryption-key" = key(),
+                    "converting the stored data"
+                );
+                Instant::now()
+            });
+            if self.advance(database.needs_rewrite, stale_until).await.is_none() {
+                return;
+            }
+        }
+    }
+
+    /// Takes the next step. Returns `None` if the node is stopping.
+    async fn advance(&self, needs_rewrite: bool, stale_until: Option<u64>) -> Option<()> {
+        // Entries that are not applied yet must stay in the log.
+        let applied = self.store.applied().map(|at| at.index);
+        if let Some(index) = stale_until.filter(|index| Some(*index) <= applied) {
+            purge_through(&self.raft, &self.storage, index).await?;
+        }
+        if needs_rewrite && let Err(error) = self.storage.rewrite().await? {
+            tracing::warn!(error, "retry-after" = ?RETRY_AFTER, "cannot convert the database");
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+        Some(())
+    }
+}

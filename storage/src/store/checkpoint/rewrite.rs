@@ -1,0 +1,62 @@
+//! The [`Checkpointer`]'s part of a rewrite of the database: it interleaves the copy with its own writes.
+
+use std::sync::Arc;
+
+use super::Checkpointer;
+use crate::error::Fault;
+use crate::tables::{Replaced, Rewrite, RewriteError};
+
+/// The result of [`Checkpointer::rewrite_step`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum RewriteStep {
+    /// More steps are needed.
+    Continues,
+    /// The new file has replaced the database, durably.
+    Done,
+    /// The copy could not be written, and has been removed. The database is not affected.
+    Abandoned(Fault),
+}
+
+impl Checkpointer {
+    /// Starts or continues a rewrite, which copies the database into a new file in the member's current encoding. Readers
+    /// are not affected. [`Checkpointer::step`] may be called between two steps.
+    ///
+    /// # Errors
+    /// The database is corrupt, or its replacement failed halfway. The member must stop.
+    pub fn rewrite_step(&mut self) -> Result<RewriteStep, Fault> {
+        let tables = Arc::clone(&self.shared.tables.read());
+        let resumed = self.rewrite.take().filter(|rewrite| rewrite.is_of(&tables));
+        let mut rewrite = match resumed.map_or_else(|| Rewrite::begin(tables), Ok) {
+            Ok(rewrite) => rewrite,
+            Err(fault) => return Ok(RewriteStep::Abandoned(fault)),
+        };
+        match rewrite.step() {
+            Ok(None) => {
+                self.rewrite = Some(rewrite);
+                Ok(RewriteStep::Continues)
+            }
+            Ok(Some(replaced)) => {
+                crate::cover!("database_rewritten");
+                // The copy has verified every row.
+                self.unchecked = None;
+                self.replaced.push(replaced);
+                Ok(RewriteStep::Done)
+            }
+            Err(RewriteError::Abandoned(fault)) => Ok(RewriteStep::Abandoned(fault)),
+            Err(RewriteError::Fatal(fault)) => Err(fault),
+        }
+    }
+
+    /// Abandons the rewrite in progress, if there is one, and removes its file.
+    pub fn cancel_rewrite(&mut self) {
+        self.rewrite = None;
+    }
+
+    /// Closes the files that rewrites have replaced and that no reader uses, which frees their space and can take
+    /// seconds. Returns whether any remain.
+    pub fn close_replaced_files(&mut self) -> bool {
+        self.replaced.retain(Replaced::is_in_use);
+        !self.replaced.is_empty()
+    }
+}

@@ -1,0 +1,105 @@
+//! [`Decoder`]: decrypts and decompresses the rows of one commit.
+
+use std::borrow::Cow;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use zstd::zstd_safe::{DCtx, DDict};
+
+use crate::encoding::{COMPRESSED_BYTES_MAX, Key, Keyring, Purpose};
+use crate::revision::Revision;
+use crate::tables::schema::row::{Compressed, Row, Stored};
+
+/// Bytes of the buffers that the rows of a bulk read share.
+const CHUNK_BYTES: usize = 64 * 1024;
+
+thread_local! {
+    /// About 100 KiB for each thread that has read a compressed row.
+    static CONTEXT: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
+}
+
+/// The keys and dictionaries of one commit. A later commit may give a dictionary's number to another.
+#[derive(Clone, Default)]
+pub(in crate::tables) struct Decoder {
+    pub(in crate::tables) keyring: Keyring,
+    /// The key of each slot; `None` stands for plaintext.
+    pub(super) slots: Vec<Option<Arc<Key>>>,
+    pub(super) dictionaries: BTreeMap<u8, Arc<DDict<'static>>>,
+}
+
+impl Decoder {
+    /// Returns a decoder that can read the state record alone.
+    pub(in crate::tables) fn of_state(keyring: Keyring) -> Self {
+        Self {
+            keyring,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the row that `stored` holds, or `None` if it is corrupt. Rows that are decoded with the same `chunk` share
+    /// buffers, each of which lives until all its rows are dropped.
+    pub(in crate::tables) fn row(
+        &self,
+        revision: Revision,
+        stored: Stored<'_>,
+        chunk: Option<&mut BytesMut>,
+    ) -> Option<Row> {
+        let Stored { head, payload } = stored;
+        let payload = match head.key_slot {
+            Some(slot) => {
+                let key = self.slots.get(usize::from(slot))?.as_ref()?;
+                let position = (revision.main, revision.sub);
+                Cow::Owned(key.open(Purpose::Row, position, &head.context(), payload.into_owned())?)
+            }
+            // Without this check, a forged plaintext row would pass in an encrypted file.
+            None => self.slots.iter().any(Option::is_none).then_some(payload)?,
+        };
+        let kv = match (head.compressed, payload, chunk) {
+            (Some(compressed), frame, chunk) => self.decompress(compressed, &frame, chunk)?,
+            (None, Cow::Borrowed(kv), Some(chunk)) => {
+                make_room(chunk, kv.len());
+                chunk.extend_from_slice(kv);
+                chunk.split().freeze()
+            }
+            (None, kv, _) => kv.into_owned().into(),
+        };
+        Some(head.with_kv(kv))
+    }
+
+    /// Decompresses into a buffer of the stated length, which the frame must fill exactly.
+    fn decompress(
+        &self,
+        compressed: Compressed,
+        frame: &[u8],
+        chunk: Option<&mut BytesMut>,
+    ) -> Option<Bytes> {
+        let length =
+            Some(compressed.plain_bytes as usize).filter(|length| *length <= COMPRESSED_BYTES_MAX)?;
+        let mut kv = match chunk {
+            Some(chunk) => {
+                make_room(chunk, length);
+                chunk.resize(length, 0);
+                chunk.split()
+            }
+            None => BytesMut::zeroed(length),
+        };
+        let written = CONTEXT.with_borrow_mut(|context| match compressed.dictionary {
+            0 => context.decompress(&mut kv[..], frame).ok(),
+            number => {
+                let dictionary = self.dictionaries.get(&number)?;
+                context
+                    .decompress_using_ddict(&mut kv[..], frame, dictionary)
+                    .ok()
+            }
+        });
+        (written == Some(length)).then(|| kv.freeze())
+    }
+}
+
+fn make_room(chunk: &mut BytesMut, bytes: usize) {
+    if chunk.capacity() < bytes {
+        *chunk = BytesMut::with_capacity(CHUNK_BYTES.max(bytes));
+    }
+}

@@ -1,0 +1,251 @@
+//! [`Encoder`]: the writer's side of compression and encryption, for one database file.
+
+use std::sync::Arc;
+
+use redb::WriteTransaction;
+use zstd::zstd_safe::{CDict, DDict};
+
+use super::pack::{Method, Packed, Packer};
+use super::training::Trainer;
+use super::{Decoder, LEVEL};
+use crate::encoding::{Encoding, Key, Purpose};
+use crate::error::Fault;
+use crate::feature_level::FeatureLevel;
+use crate::tables::engine::DICTIONARIES;
+use crate::tables::schema::counts::Counts;
+use crate::tables::schema::envelope::{self, FileEncoding};
+use crate::tables::schema::{dictionary, meta, row};
+use crate::tables::{Meta, NewRow, ReadTxn};
+
+/// Most dictionaries of a database. At this number it is rewritten, which drops those that few rows need.
+const DICTIONARIES_MAX: usize = 16;
+
+/// Most dictionaries of a file that is being built, so that it does not need a rewrite as soon as it is complete.
+const NEW_FILE_DICTIONARIES_MAX: usize = DICTIONARIES_MAX / 2;
+
+/// Decides how new rows are stored, and keeps the [`FileEncoding`] of the newest commit.
+pub(in crate::tables) struct Encoder {
+    file: FileEncoding,
+    decoder: Arc<Decoder>,
+    /// The member's setting.
+    may_compress: bool,
+    /// Whether rows are compressed at any feature level.
+    ignores_level: bool,
+    /// Whether the write in progress, or else the newest one, compresses.
+    compresses: bool,
+    active_dictionary: Option<CDict<'static>>,
+    dictionaries_max: usize,
+    /// The values of the dictionaries that the table lacks.
+    unwritten: Vec<(u8, Vec<u8>)>,
+    trainer: Trainer,
+    packer: Packer,
+}
+
+impl Encoder {
+    /// Returns the encoder of a new file.
+    pub(in crate::tables) fn new(encoding: &Encoding) -> Self {
+        let decoder = Decoder {
+            slots: vec![encoding.keys.active().cloned()],
+            ..Decoder::of_state(encoding.keys.clone())
+        };
+        Self {
+            file: FileEncoding::new(encoding.keys.active_id(), false),
+            decoder: Arc::new(decoder),
+            may_compress: encoding.compresses,
+            ignores_level: false,
+            compresses: false,
+            active_dictionary: None,
+            dictionaries_max: NEW_FILE_DICTIONARIES_MAX,
+            unwritten: Vec::new(),
+            trainer: Trainer::new(false),
+            packer: Packer::default(),
+        }
+    }
+
+    /// Loads and verifies the keys and dictionaries of the commit `newest`.
+    pub(in crate::tables) fn load(encoding: &Encoding, newest: &ReadTxn) -> Result<Self, Fault> {
+        let (meta, _, mut file) = newest.state_and_encoding()?;
+        let active = encoding.keys.active_id();
+        if !file.slots.contains(&active) {
+            file.slots.push(active);
+        }
+        let slot = file.slots.iter().position(|slot| *slot == active);
+        file.active_slot = slot
+            .and_then(|slot| slot.try_into().ok())
+            .expect("slots are bounded");
+        let find = |slot: &Option<_>| slot.map(|id| encoding.keys.find(id, newest.path())).transpose();
+        let mut decoder = Decoder::of_state(encoding.keys.clone());
+        decoder.slots = file.slots.iter().map(find).collect::<Result<_, _>>()?;
+        let mut active_dictionary = None;
+        for &number in file.dictionaries.keys() {
+            let corrupt = || {
+                Fault::damaged(
+                    newest.path(),
+                    0,
+                    format!("dictionary {number} is missing or corrupt"),
+                )
+            };
+            let value = newest.dictionary(number)?.ok_or_else(corrupt)?;
+            let content = open_dictionary(&decoder, number, &value).ok_or_else(corrupt)?;
+            let digested = DDict::try_create(&content).ok_or_else(corrupt)?;
+            decoder.dictionaries.insert(number, Arc::new(digested));
+            if number == file.active_dictionary {
+                active_dictionary = Some(CDict::try_create(&content, LEVEL).ok_or_else(corrupt)?);
+            }
+        }
+        let mut encoder = Self {
+            file,
+            decoder: Arc::new(decoder),
+            trainer: Trainer::new(active_dictionary.is_some()),
+            active_dictionary,
+            dictionaries_max: DICTIONARIES_MAX,
+            ..Self::new(encoding)
+        };
+        encoder.begin(&meta);
+        Ok(encoder)
+    }
+
+    /// Compresses rows whatever the feature level is, if the member's setting allows it.
+    pub(in crate::tables) fn ignore_level(&mut self) {
+        self.ignores_level = true;
+    }
+
+    /// Returns the decoder for the rows that have been written so far.
+    pub(in crate::tables) fn decoder(&self) -> Arc<Decoder> {
+        Arc::clone(&self.decoder)
+    }
+
+    /// Starts a write that ends in the state `meta`.
+    ///
+    /// Below level 3 a file must stay readable for older releases, unless a restore has already compressed it.
+    pub(in crate::tables) fn begin(&mut self, meta: &Meta) {
+        let target = meta
+            .cluster_version
+            .as_deref()
+            .and_then(FeatureLevel::downgrade_target);
+        let is_allowed = meta.feature_level() >= FeatureLevel::Three || self.file.compressed_rows > 0;
+        self.compresses = self.may_compress && (self.ignores_level || (is_allowed && target.is_none()));
+    }
+
+    /// Returns the stored form of each of `rows`. It may first train a dictionary on them.
+    pub(in crate::tables) fn pack(&mut self, rows: &[NewRow]) -> Vec<Packed> {
+        self.file.has_skipped_rows |= !self.compresses && !rows.is_empty();
+        if self.compresses
+            && self.file.dictionaries.len() < self.dictionaries_max
+            && let Some(content) = self.trainer.offer(rows, self.active_dictionary.as_ref())
+        {
+            self.add_dictionary(content);
+        }
+        let key = self.active_key();
+        let method = Method {
+            compresses: self.compresses,
+            dictionary: Some(self.file.active_dictionary).zip(self.active_dictionary.as_ref()),
+            key: Some(self.file.active_slot).zip(key.as_ref()),
+        };
+        let packed = self.packer.pack(rows, method);
+        if self.compresses {
+            let plain = rows.iter().map(|(_, row)| row.kv.len() as u64).sum();
+            self.trainer
+                .record(plain, packed.iter().map(|row| row.payload.len() as u64).sum());
+        }
+        packed
+    }
+
+    fn active_key(&self) -> Option<Arc<Key>> {
+        self.decoder.slots[usize::from(self.file.active_slot)].clone()
+    }
+
+    fn add_dictionary(&mut self, mut content: Vec<u8>) {
+        let Some((compressing, decompressing)) =
+            CDict::try_create(&content, LEVEL).zip(DDict::try_create(&content))
+        else {
+            return;
+        };
+        let number = (1..=u8::MAX).find(|number| !self.file.dictionaries.contains_key(number));
+        let number = number.expect("dictionaries are bounded");
+        if let Some(key) = self.active_key() {
+            key.seal(Purpose::Dictionary, (0, number.into()), &[], &mut content);
+        }
+        self.unwritten.push((
+            number,
+            dictionary::encode(number, self.file.active_slot, &content),
+        ));
+        Arc::make_mut(&mut self.decoder)
+            .dictionaries
+            .insert(number, Arc::new(decompressing));
+        self.file.dictionaries.insert(number, 0);
+        self.file.active_dictionary = number;
+        self.active_dictionary = Some(compressing);
+    }
+
+    /// Counts the row with the table value `value` as added (`change` 1) or removed (`change` -1).
+    pub(in crate::tables) fn count(&mut self, value: &[u8], change: i64) {
+        if let Some(compressed) = row::head_of(value).and_then(|head| head.compressed) {
+            self.file.compressed_rows = self.file.compressed_rows.saturating_add_signed(change);
+            if let Some(rows) = self.file.dictionaries.get_mut(&compressed.dictionary) {
+                *rows = rows.saturating_add_signed(change);
+            }
+        }
+    }
+
+    /// Ends a write: stores its new dictionaries, deletes the unused ones, and returns the state record.
+    pub(in crate::tables) fn finish(
+        &mut self,
+        transaction: &WriteTransaction,
+        meta: &Meta,
+        counts: Counts,
+    ) -> Result<Vec<u8>, redb::Error> {
+        for (number, value) in self.unwritten.drain(..) {
+            transaction
+                .open_table(DICTIONARIES)?
+                .insert(number, value.as_slice())?;
+        }
+        if !self.compresses && self.active_dictionary.take().is_some() {
+            self.file.active_dictionary = 0;
+            self.trainer = Trainer::new(false);
+        }
+        let is_unused = |(number, rows): &(&u8, &u64)| **rows == 0 && **number != self.file.active_dictionary;
+        let unused = self.file.dictionaries.iter().filter(is_unused);
+        for number in Vec::from_iter(unused.map(|(number, _)| *number)) {
+            transaction.open_table(DICTIONARIES)?.remove(number)?;
+            self.file.dictionaries.remove(&number);
+            Arc::make_mut(&mut self.decoder).dictionaries.remove(&number);
+        }
+        Ok(match self.is_plain() {
+            true => meta::encode(meta, counts),
+            false => envelope::encode(meta, counts, &self.file, self.active_key().as_deref()),
+        })
+    }
+
+    /// Whether the state record is written in the version of its feature level, which that level's releases read.
+    pub(in crate::tables) fn is_plain(&self) -> bool {
+        !self.compresses && self.file.is_plain()
+    }
+
+    /// Whether the newest write compressed its rows.
+    pub(in crate::tables) fn compresses(&self) -> bool {
+        self.compresses
+    }
+
+    /// Whether the file may hold data that is not encrypted as the keyring asks.
+    pub(in crate::tables) fn has_stale_keys(&self) -> bool {
+        self.file.slots.len() > 1
+    }
+
+    /// Whether a new file would be encoded differently.
+    pub(in crate::tables) fn needs_rewrite(&self) -> bool {
+        let differs = match self.compresses {
+            true => self.file.has_skipped_rows,
+            false => self.file.compressed_rows > 0,
+        };
+        differs || self.has_stale_keys() || self.file.dictionaries.len() >= DICTIONARIES_MAX
+    }
+}
+
+fn open_dictionary(decoder: &Decoder, number: u8, value: &[u8]) -> Option<Vec<u8>> {
+    let (slot, content) = dictionary::decode(number, value)?;
+    match decoder.slots.get(usize::from(slot))? {
+        Some(key) => key.open(Purpose::Dictionary, (0, number.into()), &[], content.to_vec()),
+        None => Some(content.to_vec()),
+    }
+}

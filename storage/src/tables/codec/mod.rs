@@ -1,0 +1,25 @@
+//! Compression and encryption of rows. Each row is compressed alone, so a read or a compaction never touches another
+//! one; a dictionary supplies what rows have in common. Encryption follows compression.
+//!
+//! | Module | Role |
+//! |---|---|
+//! | `encoder` | The writer's state: the active key and dictionary, and the use of each dictionary |
+//! | `pack` | Compresses and encrypts a batch on helper threads |
+//! | `training` | Decides when to train a dictionary, and whether to keep it |
+//! | `decoder` | The keys and dictionaries of one commit |
+
+mod decoder;
+mod encoder;
+#[cfg(any(test, feature = "testing"))]
+pub(crate) mod fuzz;
+mod pack;
+#[cfg(test)]
+mod tests;
+mod training;
+
+pub(super) use decoder::Decoder;
+pub(super) use encoder::Encoder;
+pub(super) use pack::Packed;
+
+/// zstd's compression level. On Kubernetes objects, level 1 takes 25% less time and 18% more space.
+const LEVEL: i32 = 3;

@@ -1,0 +1,360 @@
+//! Compressed and encrypted databases, and the rewrites that convert between them.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use redb::ReadableTable;
+
+use crate::disk::{Disk, EncodedDisk};
+use crate::encoding::{Encoding, KEY_BYTES, Keyring};
+use crate::error::Fault;
+use crate::feature_level::DOWNGRADE_VERSION_OF_LEVEL_2;
+use crate::revision::Revision;
+use crate::tables::engine::{DICTIONARIES, META, REVISIONS, STATE};
+use crate::tables::schema::envelope::FileEncoding;
+use crate::tables::schema::row::{self, Entry, Head};
+use crate::tables::{LeaseRow, Meta, Rewrite, RewriteError, Row, Tables, WriteBatch, remove_leftovers};
+use crate::testing::{DiskError, FaultyDisk, Random, Recording};
+
+const DATABASE: &str = "/data/db";
+const SECRET: &[u8] = b"correct-horse-battery";
+
+fn keys(secrets: &[u8], encrypts: bool) -> Keyring {
+    Keyring::new(
+        &Vec::from_iter(secrets.iter().map(|byte| [*byte; KEY_BYTES])),
+        encrypts,
+    )
+}
+
+fn open(disk: &FaultyDisk, compresses: bool, keys: Keyring) -> Result<Arc<Tables>, Fault> {
+    disk.create_directory(Path::new("/data")).unwrap();
+    remove_leftovers(disk, Path::new("/data"))?;
+    let disk = EncodedDisk::over(disk.clone(), Encoding::new(compresses, keys));
+    Tables::open(disk, Path::new(DATABASE), 1 << 20).map(Arc::new)
+}
+
+/// What a database must hold.
+#[derive(Clone)]
+struct Model {
+    rows: BTreeMap<Revision, Row>,
+    meta: Meta,
+}
+
+impl Model {
+    fn at_level(level: u8) -> Self {
+        let meta = Meta {
+            sessions: [&[level], SECRET].concat().into(),
+            ..Meta::default()
+        };
+        let rows = BTreeMap::new();
+        Self { rows, meta }
+    }
+
+    /// Writes `count` rows that share a text of their `kind`, which does not compress alone. Every 40th has overflow pages.
+    fn write(&mut self, tables: &Tables, kind: u64, count: u64, deletes: Vec<Revision>) -> WriteBatch {
+        let noise = |seed, bytes| {
+            let mut random = Random::new(seed);
+            Vec::from_iter((0..bytes).map(|_| random.below(256) as u8))
+        };
+        let mut batch = WriteBatch {
+            deletes,
+            leases_put: vec![LeaseRow { id: 7, ttl: 9 }],
+            ..WriteBatch::default()
+        };
+        for _ in 0..count {
+            self.meta.revision += 1;
+            let main = self.meta.revision;
+            let own = noise(main << 20, if main.is_multiple_of(40) { 6000 } else { 20 });
+            let row = Row {
+                tombstone: false,
+                previous: Some(Revision::new(main - 1, 0)).filter(|_| main.is_multiple_of(3)),
+                kv: [SECRET, &noise(kind, 900), &own, &[0; 300]].concat().into(),
+            };
+            self.rows.insert(Revision::new(main, 0), row.clone());
+            batch.rows.push((Revision::new(main, 0), Arc::new(row)));
+        }
+        self.rows.retain(|revision, _| !batch.deletes.contains(revision));
+        batch.meta = self.meta.clone();
+        tables.write(&batch, true).unwrap();
+        batch
+    }
+
+    fn check(&self, tables: &Tables) {
+        let mut scanned = BTreeMap::new();
+        tables
+            .scan(|revision, row| Ok(drop(scanned.insert(revision, row))))
+            .unwrap();
+        assert!(scanned == self.rows);
+        let (revisions, mut listed) = (Vec::from_iter(self.rows.keys().copied()), BTreeMap::new());
+        tables
+            .look_up(&revisions, |place, row| {
+                drop(listed.insert(revisions[place], row))
+            })
+            .unwrap();
+        assert!(listed == self.rows);
+        assert_eq!(tables.meta().unwrap(), self.meta);
+        assert_eq!(tables.leases().unwrap(), [LeaseRow { id: 7, ttl: 9 }]);
+    }
+}
+
+fn rewrite(tables: &Arc<Tables>) {
+    let mut rewrite = Rewrite::begin(Arc::clone(tables)).unwrap();
+    while rewrite.step().ok().unwrap().is_none() {}
+}
+
+fn file_encoding(tables: &Tables) -> FileEncoding {
+    tables.newest().state_and_encoding().unwrap().2
+}
+
+fn has_secret(disk: &FaultyDisk) -> bool {
+    let has = |(path, _): &(std::path::PathBuf, u64)| {
+        disk.bytes(path)
+            .unwrap()
+            .windows(SECRET.len())
+            .any(|part| part == SECRET)
+    };
+    disk.files().iter().any(has)
+}
+
+fn record_version(tables: &Tables) -> u8 {
+    let transaction = tables.newest().engine.database.begin_write().unwrap();
+    let table = transaction.open_table(META).unwrap();
+    table.get(STATE).unwrap().unwrap().value()[7]
+}
+
+#[test]
+fn every_encoding_returns_the_same_rows_and_counts_the_same_bytes() {
+    let mut sizes = Vec::new();
+    for (compresses, encrypts) in [(false, false), (true, false), (false, true), (true, true)] {
+        let (disk, mut model) = (FaultyDisk::new(), Model::at_level(3));
+        let tables = open(&disk, compresses, keys(&[1], encrypts)).unwrap();
+        model.write(&tables, 1, 300, Vec::new());
+        model.write(
+            &tables,
+            1,
+            300,
+            (30..90).map(|main| Revision::new(main, 0)).collect(),
+        );
+        model.check(&tables);
+        let stored = tables.summary.lock().stored_bytes;
+        assert_eq!(stored < tables.size().in_use / 3, compresses, "{stored}");
+        sizes.push(tables.size().in_use);
+        drop(tables);
+        assert_eq!(has_secret(&disk), !encrypts);
+        model.check(&open(&disk.crash(1), compresses, keys(&[1], encrypts)).unwrap());
+    }
+    assert_eq!(sizes, [sizes[0]; 4]);
+}
+
+#[test]
+fn the_feature_level_decides_the_format_in_both_directions() {
+    let (disk, mut model) = (FaultyDisk::new(), Model::at_level(2));
+    let tables = open(&disk, true, Keyring::default()).unwrap();
+    let state = || (record_version(&tables), tables.encoding_state().needs_rewrite);
+    model.write(&tables, 1, 200, Vec::new());
+    assert_eq!(state(), (3, false));
+    model.meta.sessions = Bytes::from_static(&[3]);
+    model.write(&tables, 1, 1, Vec::new());
+    assert_eq!(state(), (5, true));
+    rewrite(&tables);
+    assert_eq!(state(), (5, false));
+    assert!(file_encoding(&tables).compressed_rows > 190);
+    model.meta.sessions = Bytes::from_static(&[2]);
+    model.meta.cluster_version = Some(DOWNGRADE_VERSION_OF_LEVEL_2.to_owned());
+    model.write(&tables, 1, 1, Vec::new());
+    assert_eq!(state(), (5, true));
+    rewrite(&tables);
+    assert_eq!(state(), (3, false));
+    model.check(&tables);
+}
+
+#[test]
+fn new_kinds_of_rows_get_a_dictionary_which_leaves_with_its_last_row() {
+    let (disk, mut model) = (FaultyDisk::new(), Model::at_level(3));
+    let tables = open(&disk, true, Keyring::default()).unwrap();
+    let fill =
+        |model: &mut Model, kind| (0..12).for_each(|_| drop(model.write(&tables, kind, 50, Vec::new())));
+    fill(&mut model, 1);
+    assert_eq!(file_encoding(&tables).dictionaries.len(), 1);
+    let before = tables.newest();
+    fill(&mut model, 2);
+    assert_eq!(file_encoding(&tables).dictionaries.len(), 2);
+    let (first, all) = (
+        model.rows.first_key_value().unwrap().1.clone(),
+        model.rows.keys().copied().collect(),
+    );
+    model.write(&tables, 2, 5, all);
+    assert_eq!(file_encoding(&tables).dictionaries, [(2, 5)].into());
+    assert_eq!(tables.newest().dictionary(1).unwrap(), None);
+    assert_eq!(before.row(Revision::new(2, 0)).unwrap(), Some(first));
+    model.check(&tables);
+}
+
+#[test]
+fn keys_are_added_rotated_and_removed_and_each_is_needed_until_the_rewrite() {
+    let (disk, mut model) = (FaultyDisk::new(), Model::at_level(3));
+    model.write(
+        &open(&disk, true, Keyring::default()).unwrap(),
+        1,
+        100,
+        Vec::new(),
+    );
+    for (during, encrypts, after) in [
+        (&[1][..], true, &[1][..]),
+        (&[2, 1], true, &[2]),
+        (&[2], false, &[]),
+    ] {
+        let tables = open(&disk, true, keys(during, encrypts)).unwrap();
+        model.write(&tables, 1, 100, Vec::new());
+        assert!(tables.encoding_state().has_stale_keys);
+        let too_early = open(&disk.restart(), true, keys(&during[..during.len() - 1], encrypts));
+        assert!(matches!(too_early, Err(Fault::MissingKey { .. })));
+        rewrite(&tables);
+        assert!(!tables.encoding_state().needs_rewrite);
+        drop(tables);
+        assert_eq!(has_secret(&disk), !encrypts);
+        model.check(&open(&disk, true, keys(after, true)).unwrap());
+    }
+}
+
+#[test]
+fn a_rewrite_follows_writes_and_deletes_and_survives_a_crash_at_any_call() {
+    let (disk, mut model, mut random) = (FaultyDisk::new(), Model::at_level(3), Random::new(5));
+    model.write(
+        &open(&disk, false, Keyring::default()).unwrap(),
+        1,
+        120,
+        Vec::new(),
+    );
+    let tables = open(&disk, true, keys(&[1], true)).unwrap();
+    let (reader, original) = (tables.newest(), model.clone());
+    let mut rewrite = Rewrite::begin(Arc::clone(&tables)).unwrap();
+    let replaced = loop {
+        disk.record(Recording::All);
+        let replaced = rewrite.step().ok().unwrap();
+        let moments = disk.take_recorded();
+        disk.record(Recording::Off);
+        for moment in moments {
+            model.check(&open(&moment.crash(random.number()), true, keys(&[1], true)).unwrap());
+        }
+        if let Some(replaced) = replaced {
+            break replaced;
+        }
+        let deletes = model
+            .rows
+            .keys()
+            .copied()
+            .filter(|_| random.chance(1, 20))
+            .collect();
+        rewrite.follow(&model.write(&tables, 1, 3, deletes));
+    };
+    model.write(&tables, 1, 3, Vec::new());
+    model.check(&tables);
+    assert!(replaced.is_in_use());
+    assert!(
+        original
+            .rows
+            .iter()
+            .all(|(at, row)| reader.row(*at).unwrap().as_ref() == Some(row))
+    );
+    drop(reader);
+    assert!(!replaced.is_in_use());
+}
+
+#[test]
+fn a_copy_that_cannot_be_written_is_removed_and_harms_nothing() {
+    let (disk, mut model) = (FaultyDisk::new(), Model::at_level(3));
+    let tables = open(&disk, true, Keyring::default()).unwrap();
+    model.write(&tables, 1, 5, Vec::new());
+    let mut rewrite = Rewrite::begin(Arc::clone(&tables)).unwrap();
+    disk.fail_nth(1, Some(crate::testing::DiskOperation::Write), DiskError::Full);
+    assert!(matches!(rewrite.step(), Err(RewriteError::Abandoned(_))));
+    drop(rewrite);
+    assert_eq!(disk.files().len(), 1);
+    model.write(&tables, 1, 5, Vec::new());
+    model.check(&tables);
+}
+
+/// The changes have valid checksums, so only the codec can notice them.
+#[test]
+fn a_forged_frame_length_tag_or_plaintext_row_is_never_served() {
+    type Forgery = fn(&mut Head, &mut Vec<u8>);
+    let forgeries: [(bool, Forgery); 7] = [
+        (false, |_, frame| frame.truncate(frame.len() - 1)),
+        (false, |head, _| {
+            head.compressed.as_mut().unwrap().plain_bytes -= 1
+        }),
+        (false, |head, _| {
+            head.compressed.as_mut().unwrap().plain_bytes = u32::MAX
+        }),
+        (false, |head, _| head.compressed.as_mut().unwrap().dictionary = 9),
+        (true, |_, sealed| *sealed.last_mut().unwrap() ^= 1),
+        (true, |head, _| head.tombstone = true),
+        (true, |head, _| *head = Head::of(&Row::default())),
+    ];
+    for (number, (encrypts, forge)) in forgeries.into_iter().enumerate() {
+        let (disk, revision) = (FaultyDisk::new(), Revision::new(5, 0));
+        let tables = open(&disk, true, keys(&[1], encrypts)).unwrap();
+        Model::at_level(3).write(&tables, 1, 100, Vec::new());
+        let transaction = tables.newest().engine.database.begin_write().unwrap();
+        {
+            let mut table = transaction.open_table(REVISIONS).unwrap();
+            let mut value = table.get(&revision.to_bytes()).unwrap().unwrap().value().to_vec();
+            let Some(Entry::Whole(stored)) = row::decode_entry(&revision.to_bytes(), &value) else {
+                panic!("the row has overflow pages");
+            };
+            let (mut head, mut payload) = (stored.head, stored.payload.into_owned());
+            forge(&mut head, &mut payload);
+            assert_eq!(row::encode_entry(revision, head, &payload, &mut value).len(), 0);
+            table.insert(&revision.to_bytes(), value.as_slice()).unwrap();
+        }
+        transaction.commit().unwrap();
+        tables.write(&WriteBatch::default(), true).unwrap();
+        assert!(
+            matches!(tables.read(revision), Err(Fault::Damaged { .. })),
+            "{number}"
+        );
+        let all = Vec::from_iter((2..100).map(|main| Revision::new(main, 0)));
+        assert!(
+            tables
+                .look_up(&all, |place, _| assert_ne!(all[place], revision))
+                .is_err(),
+            "{number}"
+        );
+    }
+}
+
+#[test]
+fn a_changed_dictionary_is_refused_at_startup() {
+    let disk = FaultyDisk::new();
+    let tables = open(&disk, true, Keyring::default()).unwrap();
+    Model::at_level(3).write(&tables, 1, 100, Vec::new());
+    let mut value = tables.newest().dictionary(1).unwrap().unwrap();
+    *value.last_mut().unwrap() ^= 1;
+    let mut transaction = tables.newest().engine.database.begin_write().unwrap();
+    transaction.set_quick_repair(true);
+    transaction
+        .open_table(DICTIONARIES)
+        .unwrap()
+        .insert(1, value.as_slice())
+        .unwrap();
+    transaction.commit().unwrap();
+    drop(tables);
+    let fault = open(&disk, true, Keyring::default()).err().unwrap();
+    assert!(
+        fault.to_string().contains("dictionary 1 is missing or corrupt"),
+        "{fault}"
+    );
+}
+
+#[test]
+fn the_fuzz_target_holds_for_random_bytes() {
+    let mut random = Random::new(3);
+    for _ in 0..2000 {
+        super::fuzz::decode_stored(&Vec::from_iter(
+            (0..random.below(200)).map(|_| random.below(256) as u8),
+        ));
+    }
+}

@@ -1,0 +1,124 @@
+//! [`Trainer`]: samples the rows that are written, and produces a dictionary when that beats the active one.
+//!
+//! Attempts become rarer as more is written, so data that no dictionary helps costs little. One comes sooner if the
+//! compression ratio falls by a fifth.
+
+use std::sync::OnceLock;
+
+use zstd::zstd_safe::{CCtx, CDict};
+
+use super::LEVEL;
+use super::pack::{compress, off_thread};
+use crate::encoding::COMPRESSED_BYTES_MIN;
+use crate::sys::zdict;
+use crate::tables::NewRow;
+
+/// Bytes of samples that one attempt uses. In tests, a few rows suffice.
+const SAMPLES_BYTES: usize = if cfg!(test) { 64 * 1024 } else { 2 * 1024 * 1024 };
+
+/// Most bytes that are sampled of one row.
+const SAMPLE_BYTES_MAX: usize = SAMPLES_BYTES / 64;
+
+/// Most bytes of a dictionary. Source: the default of the `zstd` command.
+const DICTIONARY_BYTES_MAX: usize = 110 * 1024;
+
+/// Bytes of rows over which the compression ratio is measured.
+const WINDOW_BYTES: u64 = 2 * SAMPLES_BYTES as u64;
+
+/// Bytes of rows between the first two attempts, and the most between any two.
+const INTERVAL_BYTES_MIN: u64 = 2 * WINDOW_BYTES;
+const INTERVAL_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+
+/// The samples and the schedule of training.
+pub(super) struct Trainer {
+    /// The samples so far, concatenated.
+    samples: Vec<u8>,
+    lengths: Vec<usize>,
+    /// Bytes of rows since the last attempt.
+    since_attempt: u64,
+    /// The value of `since_attempt` at which sampling starts.
+    interval: u64,
+    /// The plain and the stored bytes of the current window.
+    window: (u64, u64),
+    /// The fewest stored bytes per 1,000 plain ones in a window since the last attempt.
+    best_permille: u64,
+}
+
+impl Trainer {
+    /// Returns a trainer that starts to sample at once, unless the file has a dictionary.
+    pub(super) fn new(has_dictionary: bool) -> Self {
+        Self::after(if has_dictionary { INTERVAL_BYTES_MIN } else { 0 })
+    }
+
+    fn after(interval: u64) -> Self {
+        Self {
+            samples: Vec::new(),
+            lengths: Vec::new(),
+            since_attempt: 0,
+            interval,
+            window: (0, 0),
+            best_permille: 1000,
+        }
+    }
+
+    /// Samples `rows` if an attempt is due. Returns a new dictionary if the samples are complete and it beats `active`.
+    pub(super) fn offer(&mut self, rows: &[NewRow], active: Option<&CDict<'static>>) -> Option<Vec<u8>> {
+        if self.since_attempt < self.interval {
+            return None;
+        }
+        for (_, row) in rows
+            .iter()
+            .filter(|(_, row)| row.kv.len() >= COMPRESSED_BYTES_MIN)
+        {
+            let sample = &row.kv[..row.kv.len().min(SAMPLE_BYTES_MAX)];
+            self.samples.extend_from_slice(sample);
+            self.lengths.push(sample.len());
+            if self.samples.len() + SAMPLE_BYTES_MAX > SAMPLES_BYTES {
+                let result = OnceLock::new();
+                off_thread(1, || drop(result.set(self.attempt(active))));
+                let interval = self.since_attempt.max(self.interval) * 2;
+                *self = Self::after(interval.clamp(INTERVAL_BYTES_MIN, INTERVAL_BYTES_MAX));
+                return result.into_inner().flatten();
+            }
+        }
+        None
+    }
+
+    /// Records that `plain` bytes of rows were stored in `stored` bytes.
+    pub(super) fn record(&mut self, plain: u64, stored: u64) {
+        self.since_attempt += plain;
+        self.window = (self.window.0 + plain, self.window.1 + stored);
+        if self.window.0 < WINDOW_BYTES {
+            return;
+        }
+        let (plain, stored) = std::mem::take(&mut self.window);
+        let permille = stored * 1000 / plain;
+        self.best_permille = self.best_permille.min(permille);
+        if permille * 4 > self.best_permille * 5 {
+            self.interval /= 2;
+        }
+    }
+
+    /// Trains on 75% of the samples. The result must store the others in 10% less space than `active` does.
+    fn attempt(&self, active: Option<&CDict<'static>>) -> Option<Vec<u8>> {
+        let (trained, held_out) = self.lengths.split_at(self.lengths.len() * 3 / 4);
+        let (samples, tests) = self.samples.split_at(trained.iter().sum());
+        let content = zdict::train(
+            samples,
+            trained,
+            DICTIONARY_BYTES_MAX.min(samples.len() / 8),
+            LEVEL,
+        )?;
+        let (mut context, mut frame) = (CCtx::create(), Vec::new());
+        let mut stored_bytes = |dictionary: Option<&CDict<'_>>| {
+            let mut rest = tests;
+            let sizes = held_out.iter().map(|length| {
+                let sample = rest.split_off(..*length).expect("every length has its sample");
+                compress(&mut context, dictionary, sample, &mut frame).map_or(*length, |()| frame.len())
+            });
+            sizes.sum::<usize>()
+        };
+        let candidate = CDict::try_create(&content, LEVEL)?;
+        (stored_bytes(Some(&candidate)) * 10 <= stored_bytes(active) * 9).then_some(content)
+    }
+}

@@ -1,0 +1,204 @@
+//! [`Rewrite`]: copies a database that is in use into a new file, in steps, and then replaces it.
+//!
+//! The copy has no gaps, new dictionaries, and only the member's current encoding. So one procedure defragments,
+//! converts between formats, and changes keys without leaving old data in free pages.
+//!
+//! Rows are only appended and deleted. The copy follows in revision order, repeats the deletions, and is complete when
+//! it reaches the last row. Until the rename it is a temporary file, so a crash loses only the progress.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use super::{Engine, LeaseCheckpoints, Tables, WriteBatch, install, temporary_beside};
+use crate::error::Fault;
+use crate::fail_point;
+use crate::mutant;
+use crate::revision::Revision;
+
+/// Bytes of rows that a step copies, beside twice those that the database has gained since the last step.
+const STEP_BYTES: usize = if cfg!(test) { 16 * 1024 } else { 1024 * 1024 };
+
+/// Most bytes of rows in one step.
+const STEP_BYTES_MAX: usize = 32 * STEP_BYTES;
+
+/// Bytes that a row counts beyond its record, so that a step of tiny rows takes no longer than others.
+const ROW_COST_BYTES: usize = 256;
+
+/// Unsynced bytes of the copy from which a step is durable. The WAL's fsyncs would wait behind a larger flush.
+const UNSYNCED_BYTES_MAX: usize = 8 * STEP_BYTES;
+
+/// Free space that the copy leaves to the WAL and the database, or a tenth of the file system if that is less.
+const RESERVE_BYTES: u64 = 256 * 1024 * 1024;
+
+/// Why a step failed.
+pub(crate) enum RewriteError {
+    /// The database cannot be read or is in an unknown state, so the member must stop.
+    Fatal(Fault),
+    /// The copy failed. The database is not affected.
+    Abandoned(Fault),
+}
+
+/// A copy in progress. Dropping it removes the temporary file.
+pub(crate) struct Rewrite {
+    source: Arc<Tables>,
+    temporary: PathBuf,
+    /// `None` once it is closed.
+    copy: Option<Tables>,
+    /// The first revision that has not been copied.
+    next: Revision,
+    /// Copied rows that the source has deleted since the last step.
+    deletes: Vec<Revision>,
+    /// Bytes by which the source's growth lengthens the next steps.
+    owed_bytes: usize,
+    unsynced_bytes: usize,
+}
+
+/// A replaced file that readers may still use. Closing it frees all its blocks, which can take long, so the writer keeps
+/// it until it is the last user.
+pub(crate) struct Replaced(Arc<Engine>);
+
+impl Replaced {
+    /// Whether a reader still uses the file.
+    pub(crate) fn is_in_use(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
+    }
+}
+
+impl Rewrite {
+    /// Starts a copy of `source`.
+    ///
+    /// # Errors
+    /// The disk has too little room, or the file cannot be created. `source` is not affected.
+    pub(crate) fn begin(source: Arc<Tables>) -> Result<Self, Fault> {
+        source.check_room(source.copy_bytes(source.encoding_state().compresses))?;
+        let mut rewrite = Self {
+            temporary: temporary_beside(&*source.disk, source.path()),
+            source,
+            copy: None,
+            next: Revision::default(),
+            deletes: Vec::new(),
+            owed_bytes: 0,
+            unsynced_bytes: 0,
+        };
+        rewrite.copy = Some(Tables::create(
+            Arc::clone(&rewrite.source.disk),
+            &rewrite.temporary,
+        )?);
+        Ok(rewrite)
+    }
+
+    /// Whether this is a copy of `tables`.
+    pub(crate) fn is_of(&self, tables: &Arc<Tables>) -> bool {
+        Arc::ptr_eq(&self.source, tables)
+    }
+
+    /// Records that `batch` has been written to the source. It must be called for every write.
+    pub(crate) fn follow(&mut self, batch: &WriteBatch) {
+        // M58: rows that a compaction deletes during a rewrite stay in the copy.
+        if !mutant!("M58") {
+            self.deletes
+                .extend(batch.deletes.iter().filter(|revision| **revision < self.next));
+        }
+        let bytes = batch.rows.iter().map(|(_, row)| row.kv.len() + ROW_COST_BYTES);
+        self.owed_bytes = self.owed_bytes.saturating_add(2 * bytes.sum::<usize>());
+    }
+
+    /// Copies the next rows, and replaces the database after the last one. Returns the old file in that case. The source
+    /// must not be written meanwhile.
+    pub(crate) fn step(&mut self) -> Result<Option<Replaced>, RewriteError> {
+        use RewriteError::{Abandoned, Fatal};
+        self.source.check_room(0).map_err(Abandoned)?;
+        let (batch, checkpoints, is_last) = self.read().map_err(Fatal)?;
+        let is_durable = is_last || self.unsynced_bytes >= UNSYNCED_BYTES_MAX;
+        if is_durable {
+            self.unsynced_bytes = 0;
+        }
+        let copy = self.copy.as_ref().expect("only the last step closes it");
+        copy.write_with(&batch, &checkpoints, is_durable)
+            .map_err(Abandoned)?;
+        fail_point!("defragAfterCopyStep");
+        if !is_last {
+            return Ok(None);
+        }
+        let (copied, expected) = (copy.contents().rows, self.source.contents().rows);
+        if copied != expected {
+            let what = format!("found {copied} rows, expected {expected}");
+            return Err(Fatal(Fault::damaged(self.source.path(), 0, what)));
+        }
+        self.copy
+            .take()
+            .map_or(Ok(()), Tables::close)
+            .map_err(Abandoned)?;
+        fail_point!("defragBeforeRename");
+        install(&*self.source.disk, &self.temporary, self.source.path()).map_err(Fatal)?;
+        fail_point!("defragAfterRename");
+        self.source.reopen().map(|old| Some(Replaced(old))).map_err(Fatal)
+    }
+
+    /// Returns the next write of the copy, and whether it is the last.
+    fn read(&mut self) -> Result<(WriteBatch, LeaseCheckpoints, bool), Fault> {
+        let mut batch = WriteBatch {
+            deletes: std::mem::take(&mut self.deletes),
+            meta: self.source.meta()?,
+            ..WriteBatch::default()
+        };
+        let budget = STEP_BYTES.saturating_add(self.owed_bytes).min(STEP_BYTES_MAX);
+        self.owed_bytes -= budget - STEP_BYTES;
+        let (mut rows, mut bytes) = (self.source.newest().rows(self.next)?, 0);
+        while let Some((revision, row)) = rows.next()? {
+            if bytes >= budget {
+                self.next = revision;
+                self.unsynced_bytes += bytes;
+                return Ok((batch, LeaseCheckpoints::new(), false));
+            }
+            bytes += row.kv.len() + ROW_COST_BYTES;
+            batch.rows.push((revision, Arc::new(row)));
+        }
+        let checkpoints;
+        (batch.leases_put, checkpoints) = self.source.leases_and_checkpoints()?;
+        Ok((batch, checkpoints, true))
+    }
+}
+
+impl Drop for Rewrite {
+    fn drop(&mut self) {
+        drop(self.copy.take());
+        // After the rename there is no such file. If this fails otherwise, the next startup removes it.
+        let _ = self.source.disk.remove(&self.temporary);
+    }
+}
+
+impl Tables {
+    /// Checks that the disk has room for a copy of the database without compression, which a downgrade makes.
+    ///
+    /// # Errors
+    /// [`Fault::Unusable`], with the bytes that are needed and those that are free.
+    pub fn check_room_to_decompress(&self) -> Result<(), Fault> {
+        self.check_room(self.copy_bytes(false))
+    }
+
+    /// Returns an estimate of the size of a copy. For rows that it compresses for the first time, that is their plain size.
+    fn copy_bytes(&self, compresses: bool) -> u64 {
+        let summary = *self.summary.lock();
+        let bytes = match compresses {
+            true => summary.stored_bytes,
+            false => summary.size.in_use,
+        };
+        bytes + bytes / 4
+    }
+
+    fn check_room(&self, bytes: u64) -> Result<(), Fault> {
+        let Ok(space) = self.disk.space(self.path.parent().unwrap_or(&self.path)) else {
+            return Ok(());
+        };
+        let needed = bytes + RESERVE_BYTES.min(space.total_bytes / 10);
+        if space.free_bytes >= needed {
+            return Ok(());
+        }
+        let (needed, free) = (needed.div_ceil(1 << 20), space.free_bytes >> 20);
+        Err(Fault::Unusable {
+            path: self.path.clone(),
+            what: format!("a rewrite needs {needed} MiB of free space, and the disk has {free} MiB"),
+        })
+    }
+}
