@@ -96,7 +96,7 @@ impl Conversion {
         if let Some(index) = stale_until.filter(|index| Some(*index) <= applied) {
             purge_through(&self.raft, &self.storage, index).await?;
         }
-        if needs_rewrite && let Err(error) = self.storage.rewrite().await? {
+        if needs_rewrite && let Err(error) = self.storage.rewrite(None).await? {
             tracing::warn!(error, "retry-after" = ?RETRY_AFTER, "cannot convert the database");
             tokio::time::sleep(RETRY_AFTER).await;
         }

@@ -94,7 +94,7 @@ pub(super) async fn start_node(
     };
     adopted.map_err(|fault| ServerError::Start(fault.to_string()))?;
     if encoding.keys.active_id().is_some() {
-        for path in encryption::unconverted_copies(&config.data_dir) {
+        for path in encryption::unconverted_copies(&config.data_dir, config.wal_dir.as_deref()) {
             warn!(path = %path.display(), "this copy of the data is not converted to the encryption key; delete it once you do not need it");
         }
     }

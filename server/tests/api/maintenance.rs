@@ -515,7 +515,7 @@ async fn compact_defragment_and_disarm_work_without_space_reclamation() {
 }
 
 #[tokio::test]
-async fn defragment_returns_after_the_file_has_shrunk_unless_reclamation_is_off() {
+async fn defragment_returns_after_the_file_has_shrunk_with_and_without_hole_punching() {
     use std::os::unix::fs::MetadataExt;
     const VALUE_BYTES: u64 = 1 << 20;
     const VERSIONS: u64 = 16;
@@ -523,7 +523,11 @@ async fn defragment_returns_after_the_file_has_shrunk_unless_reclamation_is_off(
         return;
     }
     for reclaims in [true, false] {
-        let cluster = Cluster::fresh(1, &[&format!("--reclaim-space={reclaims}")]).await;
+        let cluster = Cluster::fresh(
+            1,
+            &[&format!("--reclaim-space={reclaims}"), "--compression=false"],
+        )
+        .await;
         let client = cluster.client(0);
         let large = "v".repeat(VALUE_BYTES as usize);
         // Live values between the dead ones keep redb from truncating the file instead.
@@ -543,11 +547,7 @@ async fn defragment_returns_after_the_file_has_shrunk_unless_reclamation_is_off(
             .find_map(|flag| flag.strip_prefix("--data-dir="));
         let database = format!("{}/member/snap/db", data_dir.expect("the harness sets it"));
         let taken = std::fs::metadata(database).expect("the database exists").blocks() * 512;
-        assert_eq!(
-            taken < VERSIONS * VALUE_BYTES / 2,
-            reclaims,
-            "{taken} bytes on disk"
-        );
+        assert!(taken < 2 * VALUE_BYTES, "{taken} bytes on disk");
     }
 }
 

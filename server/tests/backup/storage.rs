@@ -236,6 +236,37 @@ async fn sizes_are_plain_bytes_or_the_file_and_a_defragmentation_returns_the_spa
 }
 
 #[tokio::test]
+async fn a_defragmentation_is_carried_out_although_its_client_leaves_during_the_compaction() {
+    let scratch = tempfile::tempdir().unwrap();
+    let [mut member] = cluster(scratch.path(), "m");
+    let slow_compaction = ("GOFAIL_FAILPOINTS", "compactBeforeCommitBatch=sleep(3000)");
+    member.start_with(command(&kelson(), scratch.path()).envs([slow_compaction]));
+    member.ready().await;
+    plant(&member, 10).await;
+    let inode = || {
+        fs::metadata(member.data_dir.join("member/snap/db"))
+            .unwrap()
+            .ino()
+    };
+    let (client, before) = (Client::of(&member).await, inode());
+    let revision = client.delete_prefix(KEY).await;
+    let compaction = pb::CompactionRequest {
+        revision,
+        physical: false,
+    };
+    pb::kv_client::KvClient::new(client.0)
+        .compact(compaction)
+        .await
+        .unwrap();
+    tokio::time::timeout(std::time::Duration::from_secs(1), defragment(&member))
+        .await
+        .unwrap_err();
+    eventually(async || (inode() != before).then_some(()))
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
 async fn an_idle_member_deletes_the_log_that_its_database_covers() {
     let scratch = tempfile::tempdir().unwrap();
     let [mut member] = cluster(scratch.path(), "m");

@@ -90,6 +90,7 @@ async fn the_wal_grows_while_every_listener_has_leaked_connections() {
         "--listen-client-http-urls=http://127.0.0.1:{}",
         spare.metrics
     ));
+    flags.push("--compression=false".to_owned());
     let mut daemon = start_limited(&flags, &[]);
     daemon.line("ready to serve client requests").await;
     assert_eq!(metric(ports.metrics, "process_max_fds").await, LIMIT);

@@ -311,6 +311,7 @@ async fn a_log_of_large_values_is_bounded_by_its_files() {
     let ports = Ports::free();
     let mut flags = ports.flags(scratch.path());
     flags.push("--max-wals=1".to_owned());
+    flags.push("--compression=false".to_owned());
     flags.push("--unsafe-no-fsync".to_owned());
     let mut daemon = Daemon::start(&flags, &[]);
     daemon.line("ready to serve client requests").await;

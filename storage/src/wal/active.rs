@@ -189,6 +189,11 @@ impl Active {
         Ok(())
     }
 
+    /// Whether all written groups are durable.
+    pub(super) fn is_synced(&self) -> bool {
+        self.synced_sector == self.next_sector
+    }
+
     /// Returns the segment's end offset and the checksum of its last record, for the next segment's header.
     pub(super) fn end(&self) -> (u64, u32) {
         (self.end, self.crc)

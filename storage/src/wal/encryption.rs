@@ -3,6 +3,7 @@
 //! Each segment has one key, or none. Checksums cover the ciphertext, so recovery needs no decryption. A stale segment is
 //! never appended to or recycled: it is deleted as soon as its entries are purged.
 
+use super::reader::Table;
 use super::segment::Segment;
 use super::{Wal, WalEntry};
 use crate::encoding::{Key, Purpose, TAG_BYTES};
@@ -54,26 +55,29 @@ impl Wal {
         segment.key_id() != self.key.as_ref().map(|key| key.id())
     }
 
-    /// Returns the index of the newest entry in a stale segment, or 0 if they have none.
-    pub(super) fn stale_until(&self) -> Option<u64> {
+    /// Returns the number of the newest stale segment.
+    pub(super) fn newest_stale(&self) -> Option<u64> {
         let newest = self
             .closed
             .iter()
-            .rposition(|closed| self.is_stale(&closed.segment))?;
-        // Segments leave in order, and after a truncation an older one can end at a higher index.
-        let ends = self
-            .closed
-            .range(..=newest)
-            .map(|closed| closed.last.map_or(0, |last| last.index));
+            .rfind(|closed| self.is_stale(&closed.segment))?;
         // M59: the segments of an earlier key count as gone while they still hold its entries.
-        ends.max().filter(|_| !mutant!("M59"))
+        Some(newest.segment.number).filter(|_| !mutant!("M59"))
+    }
+
+    /// Whether `front` must leave for a change of key, and has only entries that are durably purged or truncated. After a
+    /// truncation, an idle log would never be purged up to the index at which the segment ended.
+    pub(super) fn has_outlived_its_entries(&self, front: &Segment, table: &Table) -> bool {
+        Some(front.number) <= table.newest_stale
+            && self.active.is_synced()
+            && table.newest_in(front.number).is_none()
     }
 
     /// Reports to readers when the last stale segment has been deleted.
     pub(super) fn check_stale(&self) {
         let mut table = self.table.lock();
-        if table.stale_until.is_some() && self.stale_until().is_none() && !self.spares.is_deleting() {
-            table.stale_until = None;
+        if table.newest_stale.is_some() && self.newest_stale().is_none() && !self.spares.is_deleting() {
+            table.newest_stale = None;
         }
     }
 }
@@ -173,6 +177,30 @@ mod tests {
             );
             assert_holds(&open_log(&disk, after, true).unwrap(), first + 20..first + 40);
         }
+    }
+
+    #[test]
+    fn a_segment_whose_tail_is_truncated_after_the_change_of_key_leaves_without_further_entries() {
+        let disk = FaultyDisk::new();
+        let mut wal = open_log(&disk, &[], false).unwrap();
+        (0..30).for_each(|index| wal.append(&entry(index)).unwrap());
+        wal.flush(true).unwrap();
+        drop(wal);
+        let mut wal = open_log(&disk, &[1], true).unwrap();
+        disk.record(Recording::All);
+        wal.purge(entry(9).position).unwrap();
+        wal.flush(true).unwrap();
+        wal.truncate_after(Some(entry(9).position)).unwrap();
+        wal.flush(false).unwrap();
+        wal.keep_up().unwrap();
+        wal.append(&entry(10)).unwrap();
+        wal.flush(true).unwrap();
+        while wal.tidy().unwrap() {}
+        assert_eq!((wal.reader().stale_until(), has_secret(&disk)), (None, false));
+        for (seed, moment) in (0..).zip(disk.take_recorded()) {
+            open_log(&moment.crash(seed), &[1], true).unwrap();
+        }
+        assert_holds(&open_log(&disk.crash(0), &[1], true).unwrap(), 10..11);
     }
 
     #[test]

@@ -471,7 +471,8 @@ impl Wal {
         // The lock keeps new readers from finding the segment; a read in progress holds a reference to it.
         let table = self.table.lock();
         let ours = 1 + usize::from(table.segments.contains_key(&front.segment.number));
-        purged && Arc::strong_count(&front.segment) == ours
+        (purged || self.has_outlived_its_entries(&front.segment, &table))
+            && Arc::strong_count(&front.segment) == ours
     }
 
     /// Returns the bytes of the closed segments whose entries are all purged, and those of the other segments.

@@ -192,7 +192,7 @@ impl Wal {
         } else if wal.is_stale(&wal.active.segment) {
             wal.roll(0)?;
         }
-        wal.table.lock().stale_until = wal.stale_until();
+        wal.table.lock().newest_stale = wal.newest_stale();
         Ok((wal, recovered))
     }
 }

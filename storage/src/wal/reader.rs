@@ -41,8 +41,8 @@ pub(super) struct Table {
     before: Option<LogPosition>,
     entries: VecDeque<Location>,
     pub(super) segments: BTreeMap<u64, Arc<Segment>>,
-    /// See [`WalReader::stale_until`].
-    pub(super) stale_until: Option<u64>,
+    /// The number of the newest segment with another key than the active one, until its file is deleted.
+    pub(super) newest_stale: Option<u64>,
 }
 
 impl Table {
@@ -104,6 +104,12 @@ impl Table {
     fn newest_up_to_segment(&self, too_old: u64) -> Option<u64> {
         let count = self.entries.partition_point(|entry| entry.segment <= too_old);
         let count = count.min(self.entries.len().saturating_sub(1)) as u64;
+        count.checked_sub(1).map(|place| self.first() + place)
+    }
+
+    /// Returns the index of the newest entry in the segments up to `number`.
+    pub(super) fn newest_in(&self, number: u64) -> Option<u64> {
+        let count = self.entries.partition_point(|entry| entry.segment <= number) as u64;
         count.checked_sub(1).map(|place| self.first() + place)
     }
 
@@ -184,7 +190,8 @@ impl WalReader {
     /// Returns the index up to which the log must be purged so that all its files have the active key, or `None` once they
     /// have. Without an active key, that means plaintext.
     pub fn stale_until(&self) -> Option<u64> {
-        self.table.lock().stale_until
+        let table = self.table.lock();
+        Some(table.newest_in(table.newest_stale?).unwrap_or(0))
     }
 
     /// Returns the position of the entry at `index`, or `None` if it is purged or not flushed.

@@ -111,7 +111,9 @@ impl Writer {
             self.write_committed_alone()?;
             // Idle: put spare segments in order, a bounded step at a time, so that no append ever waits for one.
             let more = self.wal.tidy()?;
-            return Ok(if more { Next::Again } else { Next::Wait(None) });
+            // A reader can hold back a segment of an earlier key, and nothing wakes this thread when it is done.
+            let retry = self.shared.reader.stale_until().map(|_| COMMIT_SAVE_DELAY);
+            return Ok(if more { Next::Again } else { Next::Wait(retry) });
         }
         self.quiet_since = None;
         match self.write() {

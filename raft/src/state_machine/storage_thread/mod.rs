@@ -67,8 +67,7 @@ struct Inbox {
     checkpoints: Vec<oneshot::Sender<Option<LogPosition>>>,
     /// Number of [`StorageThread::reclaim`] calls in progress. While there is one, background work is not paced.
     reclaims: usize,
-    /// The callers that are waiting for a rewrite to start.
-    rewrites: Vec<rewrite::Done>,
+    rewrites: rewrite::Requests,
     stop: bool,
 }
 
@@ -259,7 +258,8 @@ impl Writer {
         if next == Next::End {
             return next;
         }
-        if let Err(error) = self.rewrites.advance(&self.shared) {
+        let finished = self.progress.borrow().finished;
+        if let Err(error) = self.rewrites.advance(&self.shared, finished) {
             self.fault.raise(error);
             return Next::End;
         }
@@ -307,7 +307,9 @@ impl Worker for Writer {
     fn wait(&self, limit: Option<Duration>) {
         let mut inbox = self.shared.inbox.lock();
         // Work that arrived since the last step has sent its notification already.
-        let starts_rewrite = !inbox.rewrites.is_empty() && !self.rewrites.is_running();
+        let starts_rewrite = self
+            .rewrites
+            .can_start(&inbox.rewrites, self.progress.borrow().finished);
         if !starts_rewrite
             && self
                 .pacer

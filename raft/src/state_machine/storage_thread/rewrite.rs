@@ -17,24 +17,36 @@ const STEP_PAUSE: Duration = Duration::from_millis(10);
 const CLOSE_EVERY: Duration = Duration::from_millis(200);
 
 /// Receives the result of a rewrite: why it was abandoned, if it was.
-pub(super) type Done = oneshot::Sender<Result<(), String>>;
+type Done = oneshot::Sender<Result<(), String>>;
+
+/// The requests for the next rewrite.
+#[derive(Default)]
+pub(super) struct Requests {
+    waiting: Vec<Done>,
+    /// The compaction that must finish first.
+    after: Option<u64>,
+}
 
 impl StorageThread {
-    /// Waits for a rewrite that starts after this call. The error says why it was abandoned, which leaves the database as
-    /// it was. Returns `None` if the thread ends first. Cancel safe: a rewrite that has started continues.
-    pub(crate) async fn rewrite(&self) -> Option<Result<(), String>> {
+    /// Requests a rewrite, which starts once the compaction at revision `after` has deleted its rows, and runs even if the
+    /// future is dropped. The future's error says why it was abandoned, which leaves the database as it was. It yields
+    /// `None` if the thread ends first.
+    pub(crate) fn rewrite(&self, after: Option<u64>) -> impl Future<Output = Option<Result<(), String>>> {
         let (done, wait) = oneshot::channel();
         {
-            let mut inbox = self.shared.inbox.lock();
+            let requests = &mut self.shared.inbox.lock().rewrites;
             self.shared.activity().expect();
-            inbox.rewrites.retain(|done| !done.is_closed());
-            inbox.rewrites.push(done);
+            requests.waiting.retain(|done| !done.is_closed());
+            requests.waiting.push(done);
+            requests.after = requests.after.max(after);
         }
         self.shared.ready.notify();
-        tokio::select! {
-            biased;
-            result = wait => result.ok(),
-            _ = self.wait_until(|_| false) => None,
+        async move {
+            tokio::select! {
+                biased;
+                result = wait => result.ok(),
+                _ = self.wait_until(|_| false) => None,
+            }
         }
     }
 }
@@ -49,9 +61,13 @@ pub(super) struct Rewrites {
 }
 
 impl Rewrites {
-    /// Whether a rewrite is in progress, so that a new request must wait.
-    pub(super) fn is_running(&self) -> bool {
+    fn is_running(&self) -> bool {
         !self.waiting.is_empty()
+    }
+
+    /// Whether a requested rewrite can start, given the newest `finished` compaction.
+    pub(super) fn can_start(&self, requests: &Requests, finished: Option<u64>) -> bool {
+        !self.is_running() && !requests.waiting.is_empty() && finished >= requests.after
     }
 
     /// Returns the time until [`Rewrites::advance`] has work, or `None` if only a request brings some.
@@ -60,11 +76,11 @@ impl Rewrites {
     }
 
     /// Starts a requested rewrite, and runs a step if one is due.
-    pub(super) fn advance(&mut self, shared: &Shared) -> Result<(), Fault> {
+    pub(super) fn advance(&mut self, shared: &Shared, finished: Option<u64>) -> Result<(), Fault> {
         let is_awaited = {
             let mut inbox = shared.inbox.lock();
-            if !self.is_running() && !inbox.rewrites.is_empty() {
-                self.waiting = std::mem::take(&mut inbox.rewrites);
+            if self.can_start(&inbox.rewrites, finished) {
+                self.waiting = std::mem::take(&mut inbox.rewrites).waiting;
                 self.due = Some(Instant::now());
             }
             inbox.reclaims > 0

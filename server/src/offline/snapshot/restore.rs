@@ -40,7 +40,7 @@ pub(super) const COMMAND: Command = Command {
   --from-wal-dir ''            WAL directory of FILE, if that is a data directory with a separate one.
   --max-unpacked-bytes ''      Limit for compressed or piped input, which is unpacked in --data-dir. Empty: half of
                                the free space, and at most 64 GiB.
-  --compression 'true'         Compress the rows. Release 0.2.0 cannot open the result.
+  --compression 'true'         Compress the rows.
   --encryption-key-file '', --encryption-key-command ''
                                Encrypt the new directory with the first key. All keys can decrypt FILE.
   --initial-memory-map-size '' No effect; accepted as by etcdutl.

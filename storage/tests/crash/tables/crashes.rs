@@ -1,5 +1,7 @@
 //! The database under power loss and I/O errors.
 
+use kelson_storage::disk::EncodedDisk;
+use kelson_storage::encoding::{Encoding, Keyring};
 use kelson_storage::snapshot::{ImageReader, ImageWriter, install, temporary_beside};
 use kelson_storage::testing::{DiskError, Recording};
 
@@ -189,7 +191,9 @@ fn a_full_disk_is_a_fault_and_what_was_durable_is_there_when_it_has_room_again()
         let disk = disk();
         disk.set_capacity(Some(2_000_000 + random.below(2_000_000)));
         let mut run = Run::new();
-        let Ok(tables) = open(&disk) else {
+        // Compressed, these rows would never fill the disk.
+        let plain = EncodedDisk::over(disk.clone(), Encoding::new(false, Keyring::default()));
+        let Ok(tables) = Tables::open(plain, Path::new(DATABASE), CACHE_BYTES) else {
             continue;
         };
         loop {

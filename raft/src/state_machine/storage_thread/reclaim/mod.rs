@@ -15,7 +15,7 @@ const FREEING_CHECKPOINTS_MAX: usize = 3;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Progress {
     /// Revision of the newest compaction whose rows are all deleted.
-    finished: Option<u64>,
+    pub(super) finished: Option<u64>,
     /// Whether further durable checkpoints will free pages.
     needs_checkpoints: bool,
     /// Whether there are holes left to punch.
@@ -54,9 +54,9 @@ impl StorageThread {
     /// abandoned, it falls back to [`StorageThread::reclaim`]. Returns `None` if the thread ends first. Cancel safe.
     pub(crate) async fn defragment(&self, target: Option<u64>) -> Option<()> {
         let _unpaced = Unpaced::new(&self.shared);
+        let rewritten = self.rewrite(target);
         self.checkpoint_unless_ended().await?;
-        self.wait_until(|progress| progress.finished >= target).await?;
-        if let Err(error) = self.rewrite().await? {
+        if let Err(error) = rewritten.await? {
             tracing::warn!(
                 error,
                 "cannot rewrite the database; returning only its free pages"
