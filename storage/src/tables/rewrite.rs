@@ -77,7 +77,8 @@ impl Rewrite {
             copy: None,
             next: Revision::default(),
             deletes: Vec::new(),
-            owed_bytes: 0,
+            // The first step has enough rows to train a dictionary, so none is stored without it.
+            owed_bytes: 3 * STEP_BYTES,
             unsynced_bytes: 0,
         };
         rewrite.copy = Some(Tables::create(

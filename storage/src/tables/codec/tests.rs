@@ -84,7 +84,10 @@ impl Model {
     fn check(&self, tables: &Tables) {
         let mut scanned = BTreeMap::new();
         tables
-            .scan(|revision, row| Ok(drop(scanned.insert(revision, row))))
+            .scan(|revision, row| {
+                scanned.insert(revision, row);
+                Ok(())
+            })
             .unwrap();
         assert!(scanned == self.rows);
         let (revisions, mut listed) = (Vec::from_iter(self.rows.keys().copied()), BTreeMap::new());
