@@ -331,9 +331,8 @@ async fn plain_rows_are_compressed_in_the_background_and_a_downgrade_converts_th
 }
 
 #[tokio::test]
+#[ignore = "needs release 0.2.0"]
 async fn release_0_2_0_opens_what_a_downgrade_has_converted_back() {
-    match std::env::var_os("KELSON_0_2_0") {
-        Some(old) => upgrade_and_downgrade(Path::new(&old), &[]).await,
-        None => kelson_launcher::skip("KELSON_0_2_0 does not name the binary of that release"),
-    }
+    let old = std::env::var("KELSON_0_2_0").expect("KELSON_0_2_0 names the binary");
+    upgrade_and_downgrade(Path::new(&old), &[]).await;
 }
