@@ -115,3 +115,11 @@ fn reads_are_confirmed_where_a_round_trip_takes_two_heartbeats() {
     assert!(unknown <= 3, "{unknown} unknown, {ok} ok, {refused} refused");
     assert_eq!(report.elections, 1);
 }
+
+/// Seed 186961: a member is ahead in its term, on links where the first heartbeat of each connection times out. An idle
+/// leader must read the refusal of that heartbeat, or the member never gets a leader.
+#[test]
+fn an_idle_leader_learns_of_a_higher_term_over_a_slow_link() {
+    let report = sim::run(&Plan::of(186_961, Duration::from_secs(2)), false);
+    assert_eq!(report.violation, None);
+}

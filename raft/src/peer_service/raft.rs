@@ -65,8 +65,9 @@ impl PeerService {
                             fail_point!("raftBeforeFollowerSend");
                             writer.put(Kind::AppendReply, &append_reply(&result));
                         }
-                        // What follows a refusal is refused too.
-                        is_refused = result.is_err();
+                        // The appends behind a refused one are refused too. Heartbeats go on until the leader closes
+                        // the connection: if its next one met a reset, it might never read this response.
+                        is_refused = result.is_err() && purpose != Purpose::Heartbeat;
                         next = if is_refused { None } else { replies.next().now_or_never().flatten() };
                     }
                     writer.flush_within(self.context.reply_timeout).await?;

@@ -122,7 +122,7 @@ impl Channel {
     }
 
     /// Whether `result` responds to an abandoned request, and is to be discarded. A higher vote never is: it matters
-    /// whichever heartbeat it answers, and its sender closes the connection after it.
+    /// whichever heartbeat it answers.
     fn is_abandoned(&mut self, result: &StreamAppendResult<TypeConfig>) -> bool {
         let is_owed = self.owed > 0 && !matches!(result, Err(StreamAppendError::HigherVote(_)));
         self.owed -= usize::from(is_owed);
