@@ -25,7 +25,7 @@ pub enum FeatureLevel {
     /// Release 0.2.0: membership changes, auth, and state record 3.
     Two = 2,
     /// Release 0.3.0: simple tokens that are bound to the password hash, a token key that ends with a member's
-    /// removal, the cause of a NOSPACE alarm, lease checkpoints, compression, and state records 4 and 5.
+    /// removal, the cause of a NOSPACE alarm, lease checkpoints, compression, the archive's timeline, and state records 4 and 5.
     Three = 3,
 }
 

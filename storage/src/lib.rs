@@ -16,7 +16,7 @@
 //! | [`etcd`] | Export to and import from etcd's database; etcd's WAL |
 //! | [`store`], [`snapshot`] | The state machine; a checkpoint as a stream of frames |
 //! | [`mvcc`], [`auth`] | In-memory key index, version history and range reads; users, roles and permissions |
-//! | [`tables`], [`wal`], [`bbolt`] | The checkpoint database, on redb; the Raft log; the file format of etcd's database |
+//! | [`tables`], [`wal`], [`bbolt`], [`archive`] | The checkpoint database, on redb; the Raft log; the file format of etcd's database; the records of the continuous archive |
 //! | [`command`], [`disk`] | Replicated commands and their encoding; the file system interface |
 //! | [`encoding`], [`error`], [`feature_level`], [`key_value`], [`limits`], [`member`], [`revision`] | Shared types and constants; the keys of encryption at rest |
 //! | [`instrument`], [`sys`] | Fail points, coverage points and mutants; CPU and scheduler facilities |
@@ -52,6 +52,7 @@
 // Every public item must work forever, so a new one is private to its crate or can gain fields and variants.
 #![warn(unreachable_pub, clippy::exhaustive_structs, clippy::exhaustive_enums)]
 
+pub mod archive;
 pub mod auth;
 pub mod bbolt;
 pub mod command;

@@ -94,6 +94,33 @@ pub enum Command {
         /// Each lease's id and change. Leases that do not exist are skipped.
         leases: Vec<(i64, LeaseCheckpoint)>,
     },
+    /// Begins a timeline of the archive, or ends one of its segments. It needs feature level 3.
+    Timeline(TimelineChange),
+}
+
+/// A change to the archive's [`Timeline`](crate::archive::Timeline). One that finds another state than it names has no
+/// effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TimelineChange {
+    /// Begins a timeline after this entry.
+    Begin {
+        /// Its id: a random number that is not 0.
+        id: u64,
+        /// The id of the present timeline; 0 if there is none.
+        replaces: u64,
+        /// The proposer's clock, in Unix milliseconds.
+        time_ms: u64,
+    },
+    /// Ends the open segment with this entry.
+    Seal {
+        /// The id of the timeline.
+        timeline: u64,
+        /// The index at which that segment begins.
+        after: u64,
+        /// The index at which the newest segment ends that the proposer has found in the archive.
+        archived: u64,
+    },
 }
 
 /// A change to the checkpoint of a lease: the remaining TTL from which a new leader continues.
@@ -129,7 +156,7 @@ pub enum CommandKind {
     /// [`Command::PublishMember`].
     PublishMember,
     /// The cluster's settings: [`Command::ClusterVersion`], [`Command::SetFeatureLevel`] and [`Command::Auth`]. Also
-    /// [`Command::CheckpointLeases`], which no client sends either.
+    /// [`Command::CheckpointLeases`] and [`Command::Timeline`], which no client sends either.
     ClusterVersion,
 }
 
@@ -163,6 +190,7 @@ impl Command {
             Self::ClusterVersion { .. }
             | Self::SetFeatureLevel { .. }
             | Self::Auth(_)
+            | Self::Timeline(_)
             | Self::CheckpointLeases { .. } => CommandKind::ClusterVersion,
             Self::AsUser { command, .. } => command.kind(),
         }
@@ -190,7 +218,9 @@ impl Command {
             Self::SetFeatureLevel { level } => FeatureLevel::Two.max(*level),
             Self::Auth(change) => change.feature_level(),
             Self::AsUser { command, .. } => FeatureLevel::Two.max(command.feature_level()),
-            Self::QuotaExceeded { .. } | Self::CheckpointLeases { .. } => FeatureLevel::Three,
+            Self::QuotaExceeded { .. } | Self::CheckpointLeases { .. } | Self::Timeline(_) => {
+                FeatureLevel::Three
+            }
             _ => FeatureLevel::One,
         }
     }

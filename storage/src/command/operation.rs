@@ -53,6 +53,7 @@ operations! {
     AuthRoleDelete,
     AuthRoleGrantPermission,
     AuthRoleRevokePermission,
+    ArchiveTimeline,
 }
 
 impl Operation {
@@ -83,6 +84,7 @@ impl Command {
             Self::ClusterVersion { .. } => Operation::ClusterVersionSet,
             Self::SetFeatureLevel { .. } => Operation::FeatureLevelSet,
             Self::CheckpointLeases { .. } => Operation::LeaseCheckpoint,
+            Self::Timeline(_) => Operation::ArchiveTimeline,
             Self::Auth(change) => of_auth(change),
             Self::AsUser { command, .. } => command.operation(),
         }

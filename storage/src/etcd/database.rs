@@ -12,6 +12,7 @@ use prost::Message;
 
 use super::export::DIGEST_BYTES;
 use super::schema::{self, STORAGE_VERSION};
+use crate::archive::AlarmRecord;
 use crate::auth::record::{AuthRecord, RoleRecord, UserRecord};
 use crate::auth::{Auth, STATE_BYTES_MAX};
 use crate::bbolt::{Bucket, Cursor, Reader};
@@ -269,7 +270,7 @@ impl Database {
             Some(())
         })?;
         self.for_each(schema::ALARM, |key, _| {
-            let alarm = schema::Alarm::decode(key).ok()?;
+            let alarm = AlarmRecord::decode(key).ok()?;
             let kind = *schema::ALARM_KINDS.get(usize::try_from(alarm.kind).ok()?)?;
             header
                 .alarms

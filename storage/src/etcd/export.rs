@@ -3,15 +3,15 @@
 use std::io::{self, Write};
 use std::sync::Arc;
 
-use aws_lc_rs::digest;
 use prost::Message;
 
-use super::schema::{self, STORAGE_VERSION};
+use super::buckets::{self, Hashing};
+use super::schema;
+use crate::archive::{AlarmRecord, Timeline};
 use crate::bbolt::{Layout, Writer};
-use crate::command::AlarmKind;
 use crate::error::Fault;
 use crate::key_value::KeyValue;
-use crate::revision::Revision;
+use crate::revision::{LogPosition, Revision};
 use crate::store::Extras;
 use crate::tables::{Meta, ReadTxn, Rows, Tables};
 
@@ -68,6 +68,16 @@ impl Export {
         self.meta.revision
     }
 
+    /// The position of the checkpoint's last entry.
+    pub fn position(&self) -> LogPosition {
+        self.meta.applied.unwrap_or_default()
+    }
+
+    /// The archive's timeline at the checkpoint.
+    pub fn timeline(&self) -> Option<Timeline> {
+        self.extras.timeline
+    }
+
     /// Runs the first pass, which verifies every row's checksum and computes the snapshot's size. `progress` regularly
     /// receives the bytes of rows read so far, and cancels the pass by returning an error.
     pub fn measure(
@@ -85,55 +95,17 @@ impl Export {
         rows: Rows,
         progress: &mut dyn FnMut(u64) -> io::Result<()>,
     ) -> Result<Layout, ExportError> {
-        self.write_alarms(&mut writer)?;
-        self.write_auth(&mut writer)?;
-        // `cluster` has no version, because an older etcd panics on a newer one.
-        writer.end_bucket(schema::CLUSTER)?;
+        let alarms = AlarmRecord::of_snapshot(&self.meta.alarms, &self.extras.quota_alarms);
+        buckets::write_first(&mut writer, &alarms, &self.extras.auth)?;
         self.write_rows(&mut writer, rows, progress)?;
         self.write_leases(&mut writer)?;
-        // Every restore sets new members, and that of etcd 3.4 would leave the old ones behind.
-        for empty in [schema::MEMBERS, schema::MEMBERS_REMOVED] {
-            writer.end_bucket(empty)?;
-        }
-        self.write_meta(&mut writer)?;
+        let Meta {
+            compact_finished,
+            compact_scheduled,
+            ..
+        } = self.meta;
+        buckets::write_last(&mut writer, self.position(), compact_finished, compact_scheduled)?;
         Ok(writer.finish()?)
-    }
-
-    /// Writes the alarms, except those that a quota raised. The format has no place for their cause, so they would never
-    /// clear themselves. A restored member's own quota raises the alarm again if it must.
-    fn write_alarms(&self, writer: &mut Writer<impl Write>) -> io::Result<()> {
-        let is_kept = |(member, kind): &&(u64, AlarmKind)| {
-            *kind != AlarmKind::NoSpace || !self.extras.quota_alarms.contains(member)
-        };
-        let keys = self.meta.alarms.iter().filter(is_kept).map(|&(member, kind)| {
-            let number = (0..).zip(schema::ALARM_KINDS).find(|(_, known)| *known == kind);
-            let kind = number.map_or(0, |(number, _)| number);
-            schema::Alarm { member, kind }.encode_to_vec()
-        });
-        let mut keys: Vec<_> = keys.collect();
-        keys.sort_unstable();
-        for key in keys {
-            writer.put(&key, &[])?;
-        }
-        writer.end_bucket(schema::ALARM)
-    }
-
-    /// Writes the three auth buckets. The key of simple tokens stays behind, so a snapshot cannot be used to forge one.
-    fn write_auth(&self, writer: &mut Writer<impl Write>) -> io::Result<()> {
-        let record = self.extras.auth.to_record();
-        if record.enabled {
-            writer.put(schema::AUTH_ENABLED, &[1])?;
-        }
-        writer.put(schema::AUTH_REVISION, &record.revision.to_be_bytes())?;
-        writer.end_bucket(schema::AUTH)?;
-        for role in &record.roles {
-            writer.put(role.name.as_bytes(), &role.encode_to_vec())?;
-        }
-        writer.end_bucket(schema::AUTH_ROLES)?;
-        for user in &record.users {
-            writer.put(user.name.as_bytes(), &user.encode_to_vec())?;
-        }
-        writer.end_bucket(schema::AUTH_USERS)
     }
 
     fn write_rows(
@@ -196,25 +168,6 @@ impl Export {
         }
         Ok(writer.end_bucket(schema::LEASE)?)
     }
-
-    fn write_meta(&self, writer: &mut Writer<impl Write>) -> io::Result<()> {
-        let applied = self.meta.applied.unwrap_or_default();
-        writer.put(schema::CONSISTENT_INDEX, &applied.index.to_be_bytes())?;
-        // etcd resumes an unfinished compaction, as Kelson does.
-        let mut value = Vec::new();
-        for (key, main) in [
-            (schema::FINISHED_COMPACT, self.meta.compact_finished),
-            (schema::SCHEDULED_COMPACT, self.meta.compact_scheduled),
-        ] {
-            if let Some(main) = main {
-                schema::encode_revision(Revision::new(main, 0), false, &mut value);
-                writer.put(key, &value)?;
-            }
-        }
-        writer.put(schema::VERSION, STORAGE_VERSION.as_bytes())?;
-        writer.put(schema::TERM, &applied.term.to_be_bytes())?;
-        writer.end_bucket(schema::META)
-    }
 }
 
 impl MeasuredExport {
@@ -225,32 +178,10 @@ impl MeasuredExport {
 
     /// Runs the second pass, which writes the database and then its digest to `output`, in small writes.
     pub fn write(self, output: &mut dyn Write) -> Result<(), ExportError> {
-        let mut hashing = Hashing {
-            output,
-            context: digest::Context::new(&digest::SHA256),
-        };
+        let mut hashing = Hashing::new(output);
         let writer = Writer::new(&mut hashing, self.layout)?;
         let rows = self.export.txn.rows(Revision::default())?;
         self.export.write_buckets(writer, rows, &mut |_| Ok(()))?;
-        hashing.output.write_all(hashing.context.finish().as_ref())?;
-        Ok(hashing.output.flush()?)
-    }
-}
-
-/// Computes the digest of what passes through it.
-struct Hashing<'a> {
-    output: &'a mut dyn Write,
-    context: digest::Context,
-}
-
-impl Write for Hashing<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.output.write(bytes)?;
-        self.context.update(&bytes[..written]);
-        Ok(written)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.output.flush()
+        Ok(hashing.finish()?)
     }
 }

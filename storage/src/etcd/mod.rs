@@ -5,18 +5,21 @@
 //! |---|---|
 //! | `export` | [`Export`]: a checkpoint as a snapshot |
 //! | `import` | [`import()`]: a checkpoint from a snapshot or a database |
+//! | `merge` | [`Merge`]: a snapshot from an earlier one and the archive's records |
 //! | `status` | [`Status`]: what `etcdutl snapshot status` prints |
 //! | `database` | [`Database`]: validated access to a snapshot or a database |
 //! | [`wal`] | The entries that a stopped etcd's database lacks, and those that a running one commits |
 //! | `snap` | [`Snap`]: the v2 store, with the members of etcd 3.4 and 3.5 |
-//! | `schema` | Bucket names and the encoding of their keys and values |
+//! | `buckets`, `schema` | The small buckets of a snapshot; bucket names and the encoding of their keys and values |
 //!
 //! A snapshot is a [bbolt](crate::bbolt) file followed by its SHA-256 digest. `docs/internals/etcd-formats.md`
 //! specifies the content.
 
+mod buckets;
 mod database;
 mod export;
 mod import;
+mod merge;
 mod schema;
 mod snap;
 mod status;
@@ -27,6 +30,7 @@ pub mod wal;
 pub use database::{Change, Changes, Database, Header};
 pub use export::{DIGEST_BYTES, Export, ExportError, MeasuredExport};
 pub use import::{Import, Imported, ROLLED_BACK_LEASE_TTL_SECONDS, Rewrite, import, import_snapshot};
+pub use merge::{KeyFilter, Merge, MergeError};
 pub use schema::STORAGE_VERSION;
 pub use snap::Snap;
 pub use status::Status;

@@ -51,15 +51,6 @@ pub(super) struct Lease {
     pub remaining_ttl: i64,
 }
 
-/// A key of `alarm`: etcd's `AlarmMember`.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Alarm {
-    #[prost(uint64, tag = "1")]
-    pub member: u64,
-    #[prost(int32, tag = "2")]
-    pub kind: i32,
-}
-
 /// The alarm kinds, indexed by their number in etcd's `AlarmType`.
 pub(super) const ALARM_KINDS: [AlarmKind; 3] = [AlarmKind::None, AlarmKind::NoSpace, AlarmKind::Corrupt];
 

@@ -207,6 +207,7 @@ impl Builder {
             &Sessions::default(),
             &self.hash,
             &BTreeSet::new(),
+            None,
             bump_row,
             auth,
         );

@@ -28,6 +28,8 @@
 //! Lock order: entry, state, pins.
 
 mod apply;
+#[cfg(test)]
+mod archive_tests;
 mod builder;
 mod checkpoint;
 pub mod event_ring;
@@ -56,6 +58,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
+use crate::archive::Feed;
 use crate::command::CommandId;
 use crate::disk::Disk;
 use crate::error::{Fault, Rejected};
@@ -205,11 +208,13 @@ struct Shared {
     /// Copies of what every write request checks, so that its thread does not wait for apply.
     is_auth_enabled: AtomicBool,
     allows_compression: AtomicBool,
+    has_timeline: AtomicBool,
     projected_size: ProjectedSize,
     tables: RwLock<Arc<Tables>>,
     /// Revisions that long reads still need.
     pins: Arc<Pins>,
     event_ring: Arc<EventRing>,
+    feed: Feed,
     /// Ranges read by clients.
     ranges: AtomicU64,
     disk: Arc<dyn Disk>,
@@ -222,6 +227,8 @@ impl Shared {
             .store(state.auth.is_enabled(), Ordering::Release);
         self.allows_compression
             .store(state.allows_compression(), Ordering::Release);
+        self.has_timeline
+            .store(state.timeline.is_some(), Ordering::Release);
     }
 }
 
@@ -252,6 +259,8 @@ impl Store {
                 entry: Mutex::new(()),
                 is_auth_enabled: state.auth.is_enabled().into(),
                 allows_compression: state.allows_compression().into(),
+                has_timeline: state.timeline.is_some().into(),
+                feed: Feed::default(),
                 projected_size: ProjectedSize::of(&state),
                 tables: RwLock::new(Arc::clone(&state.tables)),
                 state: StateLock::new(state),
@@ -286,6 +295,7 @@ impl Store {
                 "the snapshot is older than the applied state"
             );
             self.shared.event_ring.clear();
+            state.restart_feed(&self.shared.feed);
             self.shared.copy_switches(&state);
             self.shared.projected_size.checkpointed(&state);
             *self.shared.tables.write() = Arc::clone(&state.tables);
@@ -296,6 +306,12 @@ impl Store {
         drop(entry);
         drop(old);
         Ok(())
+    }
+
+    /// Records the changes of all further entries in the [`Feed`], while the cluster has a timeline.
+    pub fn enable_feed(&mut self) {
+        self.shared.feed.enable();
+        self.shared.state.lock().restart_feed(&self.shared.feed);
     }
 
     /// The rolling hash of the state at [`Store::applied`].
@@ -347,7 +363,7 @@ impl Store {
         let entry = self.shared.entry.lock();
         let is_long = batch.is_long();
         let mut proposals = batch.proposals.into_iter();
-        let mut finished = false;
+        let (mut finished, mut stamp) = (false, batch.stamp);
         while !finished {
             let count = proposals.len().min(COMMANDS_PER_LOCK);
             finished = count == proposals.len();
@@ -362,7 +378,10 @@ impl Store {
             }
             let mut state = Applying::lock(&self.shared, is_long);
             state.check_follows(at);
-            if batch.is_compressed {
+            if let Some(time_ms) = stamp.take() {
+                state.stamp_entry(time_ms);
+            }
+            if batch.is_compressed || batch.stamp.is_some() {
                 state.newest_entries.insert(FeatureLevel::Three, at.index);
             }
             if !is_long {
@@ -377,17 +396,26 @@ impl Store {
             if finished && (!mutant!("M05") || state.alarms.is_empty()) {
                 state.applied = Some(at);
             }
+            if finished {
+                self.effects.extend(state.end_entry(at.index));
+            }
             self.shared.copy_switches(&state);
             self.shared.projected_size.applied(&state);
             // The ring follows the state without a gap even for a reader that sees the one before the other: both
             // are only ever asked "what is there from revision r on".
             state.unlock();
+            let feed = &self.shared.feed;
             for effect in self.effects.drain(..) {
                 match effect {
                     Effect::Events(batch) => self.shared.event_ring.push(batch),
                     Effect::Outcome(id, outcome) => sink.outcome(id, outcome),
                     Effect::LeaseGranted { id, ttl } => sink.lease_granted(id, ttl),
                     Effect::LeaseRevoked { id } => sink.lease_revoked(id),
+                    Effect::Recorded(..) | Effect::Sealed(..) if !feed.is_enabled() => {}
+                    Effect::Recorded(record, events) => apply::archive::deliver(feed, *record, events),
+                    Effect::Sealed(timeline, end, members) => {
+                        feed.seal(timeline.id, end, timeline.start, members)
+                    }
                 }
             }
         }

@@ -16,6 +16,7 @@ use super::query::{Basis, RangeQuery, named_revision};
 use super::response::DeferredResponse;
 use super::state::row_missing;
 use super::{HashKv, HistoryBatch, LeaseForecast, Operations, ReadError, Shared, UnappliedLeases, hash};
+use crate::archive::{Feed, Timeline};
 use crate::auth::{Actor, Auth};
 use crate::command::{AlarmKind, Command, Range, Txn};
 use crate::error::{Fault, Rejected};
@@ -244,6 +245,21 @@ impl StoreReader {
     /// Whether the cluster accepts compressed commands. It takes no lock.
     pub fn allows_compression(&self) -> bool {
         self.shared.allows_compression.load(Ordering::Acquire)
+    }
+
+    /// The archive's timeline, if a member has begun one.
+    pub fn timeline(&self) -> Option<Timeline> {
+        self.shared.state.lock().timeline
+    }
+
+    /// Whether there is a [timeline](Self::timeline). It does not wait for apply.
+    pub fn has_timeline(&self) -> bool {
+        self.shared.has_timeline.load(Ordering::Acquire)
+    }
+
+    /// The segments that this member has recorded for the archive.
+    pub fn feed(&self) -> &Feed {
+        &self.shared.feed
     }
 
     /// The allocated and used size of the database.

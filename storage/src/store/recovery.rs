@@ -92,6 +92,7 @@ pub(super) fn recover(
         sessions,
         hash: mut log_hash,
         quota_alarms,
+        timeline,
         bump_row,
         auth,
     } = Extras::of(&meta, &tables)?;
@@ -174,6 +175,7 @@ pub(super) fn recover(
         feature_level,
         bump_row,
         auth: Arc::new(auth),
+        timeline,
         lease_writers: Default::default(),
         sessions,
         hash: rebuilt.hash,

@@ -14,6 +14,7 @@ use super::index_file::Moment;
 use super::leases::Leases;
 use super::outcome::Event;
 use super::sessions::Sessions;
+use crate::archive::Timeline;
 use crate::auth::Auth;
 use crate::command::codec::DecodeError;
 use crate::command::{AlarmKind, Command};
@@ -68,6 +69,8 @@ pub(super) struct State {
     pub bump_row: Option<u64>,
     /// Users and roles. Anything but the default needs level 2.
     pub auth: Arc<Auth>,
+    /// The archive's timeline. It needs level 3, and ends when a downgrade is enabled.
+    pub timeline: Option<Timeline>,
     pub lease_writers: LeaseWriters,
     pub sessions: Sessions,
     pub hash: RollingHash,
@@ -206,6 +209,7 @@ impl State {
                 &self.sessions,
                 &self.hash,
                 &self.quota_alarms,
+                self.timeline,
                 self.bump_row,
                 &self.auth,
             ),
@@ -269,13 +273,17 @@ pub(super) fn row_missing(tables: &Tables, revision: Revision) -> Fault {
 /// Precedes the quota alarms in [`Meta::sessions`]. No bump row has this revision.
 const QUOTA_ALARMS_TAG: [u8; 8] = [0xff; 8];
 
+/// Precedes the timeline in [`Meta::sessions`]. No bump row has this revision.
+const TIMELINE_TAG: [u8; 8] = (u64::MAX - 1).to_be_bytes();
+
 /// Encodes the bytes of [`Meta::sessions`]: `feature level u8 | log part of the rolling hash u64 | sessions |
-/// [tag | count u32 | member u64*] | [bump row u64 | [auth]]`, big-endian. A bump row of 0 is none.
+/// [tag | count u32 | member u64*] | [tag | timeline] | [bump row u64 | [auth]]`, big-endian. A bump row of 0 is none.
 pub(super) fn encode_extras(
     level: FeatureLevel,
     sessions: &Sessions,
     hash: &RollingHash,
     quota_alarms: &BTreeSet<u64>,
+    timeline: Option<Timeline>,
     bump_row: Option<u64>,
     auth: &Auth,
 ) -> Bytes {
@@ -287,6 +295,10 @@ pub(super) fn encode_extras(
         bytes.put_slice(&QUOTA_ALARMS_TAG);
         bytes.put_u32(quota_alarms.len() as u32);
         quota_alarms.iter().for_each(|member| bytes.put_u64(*member));
+    }
+    if let Some(timeline) = timeline {
+        bytes.put_slice(&TIMELINE_TAG);
+        timeline.encode(&mut bytes);
     }
     if bump_row.is_some() || !auth.encoded().is_empty() {
         bytes.put_u64(bump_row.unwrap_or(0));
@@ -302,6 +314,7 @@ pub(crate) struct Extras {
     pub(super) sessions: Sessions,
     pub(super) hash: RollingHash,
     pub(crate) quota_alarms: BTreeSet<u64>,
+    pub(crate) timeline: Option<Timeline>,
     pub(crate) bump_row: Option<u64>,
     pub(crate) auth: Auth,
 }
@@ -331,6 +344,10 @@ impl Extras {
             for _ in 0..bytes.try_get_u32().ok()? {
                 extras.quota_alarms.insert(bytes.try_get_u64().ok()?);
             }
+        }
+        if let Some(rest) = bytes.strip_prefix(&TIMELINE_TAG) {
+            bytes = rest;
+            extras.timeline = Some(Timeline::decode(&mut bytes)?);
         }
         if !bytes.is_empty() {
             extras.bump_row = Some(bytes.try_get_u64().ok()?).filter(|revision| *revision != 0);

@@ -104,7 +104,7 @@ impl Fixture {
         LogPosition { term: 1, index }
     }
 
-    fn propose(&mut self, command: Command) -> Proposal {
+    pub(super) fn propose(&mut self, command: Command) -> Proposal {
         self.seq += 1;
         Proposal {
             id: CommandId {

@@ -3,7 +3,8 @@
 //!
 //! ```text
 //! batch:    frame*                         (the concatenation of two batches is a batch)
-//! frame:    length u32 | proposal          (the length excludes this field)
+//! frame:    length u32 | (proposal | stamp) (the length excludes this field)
+//! stamp:    Unix milliseconds u64          (only its length tells it from a proposal)
 //! proposal: origin u64 | session u64 | seq u64 | low u64 | command
 //! command:  kind u8 | fields in declaration order
 //! ```
@@ -17,10 +18,13 @@
 
 mod auth;
 mod compressed;
+mod timeline;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 pub use self::compressed::{Compressor, is_compressed, plain_bytes};
+use self::timeline::stamp_bytes;
+pub use self::timeline::{encode_stamp, stamp_of};
 use crate::command::auth::Actor;
 use crate::command::{
     AlarmAction, AlarmKind, Command, CommandId, CommandKind, Compare, CompareOperand, CompareResult,
@@ -125,6 +129,7 @@ impl Iterator for Proposals {
     type Item = Decoded<Proposal>;
 
     fn next(&mut self) -> Option<Self::Item> {
+        self.rest.at += stamp_bytes(&self.rest.bytes[self.rest.at..]);
         if self.failed || self.rest.is_empty() {
             return None;
         }
@@ -177,6 +182,7 @@ impl<'a> Kinds<'a> {
     }
 
     fn next_head(&mut self) -> Option<Head<'a>> {
+        self.rest = &self.rest[stamp_bytes(self.rest)..];
         let (length, rest) = self.rest.split_first_chunk()?;
         let (frame, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
         let (origin, frame) = frame.split_first_chunk()?;
@@ -226,6 +232,7 @@ mod kind {
     pub(crate) const QUOTA_EXCEEDED: u8 = 14;
     pub(crate) const CHECKPOINT_LEASES: u8 = 15;
     pub(crate) const COMPRESSED: u8 = 16;
+    pub(crate) const TIMELINE: u8 = 17;
 
     /// Returns the operation of an encoded command, from its first bytes.
     pub(crate) fn operation_of(command: &[u8]) -> Option<Operation> {
@@ -243,6 +250,7 @@ mod kind {
             CLUSTER_VERSION => Operation::ClusterVersionSet,
             SET_FEATURE_LEVEL => Operation::FeatureLevelSet,
             CHECKPOINT_LEASES => Operation::LeaseCheckpoint,
+            TIMELINE => Operation::ArchiveTimeline,
             AUTH => super::auth::operation_of(*command.get(1)?)?,
             _ => return None,
         })
@@ -325,6 +333,10 @@ fn put_command(out: &mut BytesMut, command: &Command) {
             out.put_u32_le(level.number());
         }
         Command::CheckpointLeases { term, leases } => put_checkpoints(out, *term, leases),
+        Command::Timeline(change) => {
+            out.put_u8(kind::TIMELINE);
+            timeline::put_change(out, *change);
+        }
         Command::QuotaExceeded { member } => {
             out.put_u8(kind::QUOTA_EXCEEDED);
             out.put_u64_le(*member);
@@ -605,6 +617,7 @@ impl Input {
                 term: self.u64()?,
                 leases: self.list(Self::checkpoint)?,
             },
+            kind::TIMELINE => Command::Timeline(self.timeline_change()?),
             kind::QUOTA_EXCEEDED => Command::QuotaExceeded { member: self.u64()? },
             _ => return Err(DecodeError("unknown command kind")),
         })

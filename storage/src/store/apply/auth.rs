@@ -76,6 +76,7 @@ impl State {
             | Command::Alarm { .. }
             | Command::QuotaExceeded { .. }
             | Command::CheckpointLeases { .. }
+            | Command::Timeline(_)
             | Command::PublishMember { .. }
             | Command::ClusterVersion { .. }
             | Command::SetFeatureLevel { .. } => Ok(()),

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::command::codec::{DecodeError, decode_batch, is_compressed};
+use crate::command::codec::{DecodeError, decode_batch, is_compressed, stamp_of};
 use crate::command::{Command, CompareOperand, Proposal, Put, Txn, TxnOp};
 
 /// Number of record lookups and range reads above which an entry counts as long. Each can wait for the disk.
@@ -17,6 +17,8 @@ pub struct DecodedBatch {
     is_long: bool,
     /// Whether a command was compressed, which needs feature level 3.
     pub(in crate::store) is_compressed: bool,
+    /// The leader's time in Unix milliseconds, which needs that level too.
+    pub(in crate::store) stamp: Option<u64>,
 }
 
 impl DecodedBatch {
@@ -33,6 +35,7 @@ impl DecodedBatch {
             proposals,
             is_long: cost > READS_MAX,
             is_compressed: is_compressed(batch),
+            stamp: stamp_of(batch),
         }
     }
 

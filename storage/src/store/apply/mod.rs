@@ -2,10 +2,11 @@
 //!
 //! Apply is deterministic: it uses no clock, no randomness, and not the identity of this member. This file
 //! drops duplicates, enforces alarms, dispatches the command and closes its revision. `auth` checks its permissions.
-//! The commands are in `kv`, `txn`, `lease`, `cluster` and `auth`. `compare` chooses a transaction's branches, and `key_hints` batches
+//! The commands are in `kv`, `txn`, `lease`, `cluster`, `auth` and `archive`. `compare` chooses a transaction's branches, and `key_hints` batches
 //! the index lookups of consecutive puts. `batch` recognizes entries that can take long, and `guard` lets readers in
 //! during those.
 
+pub(super) mod archive;
 pub(super) mod auth;
 #[cfg(test)]
 mod auth_tests;
@@ -28,6 +29,7 @@ use self::guard::Applying;
 use super::outcome::{Applied, EventBatch, Outcome};
 use super::response::Responder;
 use super::state::State;
+use crate::archive::{Boundary, MemberName, Record, Timeline};
 use crate::command::{AlarmKind, Command, CommandId, Proposal};
 use crate::error::{Fault, Rejected};
 use crate::feature_level::FeatureLevel;
@@ -44,6 +46,10 @@ pub(super) enum Effect {
     LeaseGranted { id: i64, ttl: i64 },
     /// A lease was revoked or has expired.
     LeaseRevoked { id: i64 },
+    /// What a command has changed, for the archive.
+    Recorded(Box<Record>, Option<Arc<EventBatch>>),
+    /// A segment has ended at the boundary, with the timeline and the members after it.
+    Sealed(Box<Timeline>, Boundary, Vec<MemberName>),
 }
 
 /// The inner `Err` is a rejection that every replica computes; the outer one is a local fault.
@@ -90,13 +96,18 @@ impl Applying<'_> {
         let refusal = self
             .refused_by_alarm(&command)
             .or_else(|| self.authorize(command.actor(), &command).err());
+        let record = self.timeline.and_then(|_| archive::describe(&command, id.origin));
         let result = match refusal {
             Some(rejected) => Err(rejected),
             None => self.execute(command, term, &mut responder, effects)?,
         };
-        if let Some(events) = self.finish_revision() {
-            effects.push(Effect::Events(events));
+        let events = self.finish_revision();
+        if let Some(record) = record.filter(|_| result.is_ok())
+            && let Some(record) = self.complete_record(record, events.as_deref())
+        {
+            effects.push(Effect::Recorded(Box::new(record), events.clone()));
         }
+        effects.extend(events.map(Effect::Events));
         assert!(
             result.is_ok() || self.revision == before,
             "a rejected command changed something"
@@ -149,6 +160,8 @@ impl Applying<'_> {
                 let before = self.cluster_version.take();
                 self.hash.replace_version(before.as_deref(), Some(&version));
                 self.cluster_version = Some(version);
+                // No older release knows the timeline, and entries are not dated during a downgrade.
+                self.timeline = self.timeline.filter(|_| self.downgrade_target().is_none());
                 Ok(Ok(Applied::Done))
             }
             Command::SetFeatureLevel { level } => Ok(self.set_feature_level(level)),
@@ -157,6 +170,7 @@ impl Applying<'_> {
                 leases,
             } => Ok(self.checkpoint_leases(counted_in, term, &leases)),
             Command::QuotaExceeded { member } => Ok(self.quota_exceeded(member)),
+            Command::Timeline(change) => Ok(self.change_timeline(change)),
             Command::Auth(change) => Ok(self.change_auth(*change)),
             Command::AsUser { command, .. } => self.execute(*command, term, responder, effects),
         }
@@ -187,6 +201,7 @@ impl State {
             | Command::PublishMember { .. }
             | Command::ClusterVersion { .. }
             | Command::SetFeatureLevel { .. }
+            | Command::Timeline(_)
             | Command::Auth(_) => (false, false),
             Command::AsUser { command, .. } => return self.refused_by_alarm(command),
         };

@@ -153,6 +153,12 @@ impl RollingHash {
         ));
     }
 
+    /// Folds an entry's time or a timeline's id into the `log` part, so that copies of a cluster differ once they go
+    /// their own ways, even if both are idle.
+    pub(crate) fn add_archive_mark(&mut self, mark: u64) {
+        self.fold(hash_numbers(Kind::ArchiveMark, &[mark]));
+    }
+
     fn replace(&mut self, old: u64, new: u64) {
         self.live = self.live.wrapping_sub(old).wrapping_add(new);
     }
@@ -177,6 +183,7 @@ enum Kind {
     Auth,
     QuotaAlarm,
     LeaseCheckpoint,
+    ArchiveMark,
 }
 
 /// An odd number without pattern: 2^64 divided by the golden ratio.

@@ -1,0 +1,102 @@
+//! Writes the buckets that every snapshot has besides its rows and leases, and the digest that ends it.
+
+use std::io::{self, Write};
+
+use aws_lc_rs::digest;
+use prost::Message;
+
+use super::schema::{self, STORAGE_VERSION};
+use crate::archive::AlarmRecord;
+use crate::auth::Auth;
+use crate::bbolt::Writer;
+use crate::revision::{LogPosition, Revision};
+
+/// Writes the buckets that precede `key`. The key of simple tokens stays behind, so a snapshot cannot be used to forge one.
+pub(super) fn write_first(
+    writer: &mut Writer<impl Write>,
+    alarms: &[AlarmRecord],
+    auth: &Auth,
+) -> io::Result<()> {
+    let mut keys: Vec<_> = alarms.iter().map(Message::encode_to_vec).collect();
+    keys.sort_unstable();
+    keys.dedup();
+    for key in keys {
+        writer.put(&key, &[])?;
+    }
+    writer.end_bucket(schema::ALARM)?;
+    let record = auth.to_record();
+    if record.enabled {
+        writer.put(schema::AUTH_ENABLED, &[1])?;
+    }
+    writer.put(schema::AUTH_REVISION, &record.revision.to_be_bytes())?;
+    writer.end_bucket(schema::AUTH)?;
+    for role in &record.roles {
+        writer.put(role.name.as_bytes(), &role.encode_to_vec())?;
+    }
+    writer.end_bucket(schema::AUTH_ROLES)?;
+    for user in &record.users {
+        writer.put(user.name.as_bytes(), &user.encode_to_vec())?;
+    }
+    writer.end_bucket(schema::AUTH_USERS)?;
+    // `cluster` has no version, because an older etcd panics on a newer one.
+    writer.end_bucket(schema::CLUSTER)
+}
+
+/// Writes the buckets that follow `lease`.
+pub(super) fn write_last(
+    writer: &mut Writer<impl Write>,
+    applied: LogPosition,
+    compact_finished: Option<u64>,
+    compact_scheduled: Option<u64>,
+) -> io::Result<()> {
+    // Every restore sets new members, and that of etcd 3.4 would leave the old ones behind.
+    for empty in [schema::MEMBERS, schema::MEMBERS_REMOVED] {
+        writer.end_bucket(empty)?;
+    }
+    writer.put(schema::CONSISTENT_INDEX, &applied.index.to_be_bytes())?;
+    // etcd resumes an unfinished compaction, as Kelson does.
+    let mut value = Vec::new();
+    for (key, main) in [
+        (schema::FINISHED_COMPACT, compact_finished),
+        (schema::SCHEDULED_COMPACT, compact_scheduled),
+    ] {
+        if let Some(main) = main {
+            schema::encode_revision(Revision::new(main, 0), false, &mut value);
+            writer.put(key, &value)?;
+        }
+    }
+    writer.put(schema::VERSION, STORAGE_VERSION.as_bytes())?;
+    writer.put(schema::TERM, &applied.term.to_be_bytes())?;
+    writer.end_bucket(schema::META)
+}
+
+/// Computes the digest of what passes through it.
+pub(super) struct Hashing<'a> {
+    output: &'a mut dyn Write,
+    context: digest::Context,
+}
+
+impl<'a> Hashing<'a> {
+    pub(super) fn new(output: &'a mut dyn Write) -> Self {
+        let context = digest::Context::new(&digest::SHA256);
+        Self { output, context }
+    }
+
+    /// Appends the digest, and flushes the output.
+    pub(super) fn finish(self) -> io::Result<()> {
+        self.output.write_all(self.context.finish().as_ref())?;
+        self.output.flush()
+    }
+}
+
+impl Write for Hashing<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.output.write(bytes)?;
+        self.context.update(&bytes[..written]);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.output.flush()
+    }
+}

@@ -1,0 +1,294 @@
+//! [`Merge`]: a snapshot, brought forward by archived records. No command runs, so no lease expires meanwhile.
+
+mod spool;
+
+use std::collections::{BTreeMap, HashMap};
+use std::fs::File;
+use std::io::{self, Write};
+
+use aws_lc_rs::digest;
+use prost::Message;
+
+use self::spool::{Place, Spool};
+use super::buckets::{self, Hashing};
+use super::database::Database;
+use super::export::DIGEST_BYTES;
+use super::schema;
+use crate::archive::{AlarmRecord, Cause, InvalidSegment, Record};
+use crate::auth::Auth;
+use crate::bbolt::{Layout, Writer};
+use crate::error::Fault;
+use crate::key_value::KeyValue;
+use crate::revision::{LogPosition, Revision};
+
+/// Why a merge failed. It must not be used afterwards.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum MergeError {
+    /// The snapshot cannot be read.
+    #[error(transparent)]
+    Snapshot(#[from] Fault),
+    /// A record does not fit the state.
+    #[error(transparent)]
+    Record(#[from] InvalidSegment),
+    /// The scratch file or the output failed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// Selects the keys that a merge keeps.
+pub type KeyFilter = std::sync::Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
+
+/// The newest record of a live key.
+struct Live {
+    revision: Revision,
+    version: i64,
+    place: Place,
+}
+
+/// The state of a cluster at one moment, without its history. It needs memory for each live key, and keeps their values
+/// in a scratch file.
+pub struct Merge {
+    filter: KeyFilter,
+    keys: HashMap<Box<[u8]>, Live>,
+    /// The deletions of `revision`. etcd takes a snapshot's revision from its last row, so they must stay.
+    tombstones: Vec<(Revision, Vec<u8>)>,
+    spool: Spool,
+    /// The granted TTL of each lease, by its id as bbolt orders it.
+    leases: BTreeMap<u64, i64>,
+    alarms: Vec<AlarmRecord>,
+    auth: Auth,
+    /// The position of the snapshot. Records up to it are skipped.
+    base: LogPosition,
+    index: u64,
+    revision: u64,
+}
+
+impl Merge {
+    /// Loads the keys of `snapshot` that `filter` selects, and reports the bytes read so far to `progress`. `scratch` is an
+    /// empty file.
+    pub fn new(
+        snapshot: &Database,
+        scratch: File,
+        filter: KeyFilter,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<Self, MergeError> {
+        let header = snapshot.header();
+        let leases = snapshot.leases()?.into_iter();
+        let mut merge = Self {
+            filter,
+            keys: HashMap::new(),
+            tombstones: Vec::new(),
+            spool: Spool::new(scratch),
+            leases: leases.map(|(id, ttl)| (id.cast_unsigned(), ttl)).collect(),
+            alarms: AlarmRecord::of_snapshot(&header.alarms, &Default::default()),
+            auth: header.auth.clone(),
+            base: LogPosition {
+                term: header.term.unwrap_or(0),
+                index: header.consistent_index,
+            },
+            index: header.consistent_index,
+            revision: 1,
+        };
+        let mut changes = snapshot.changes();
+        while let Some(change) = changes.next_change()? {
+            merge.advance(change.revision.main);
+            merge.write(change.revision, &change.kv(), &change.encoded)?;
+            progress(changes.bytes_read());
+        }
+        merge.advance(changes.newest().max(header.compacted.unwrap_or(0)));
+        Ok(merge)
+    }
+
+    /// The log index of the snapshot.
+    pub fn base_index(&self) -> u64 {
+        self.base.index
+    }
+
+    /// The main revision.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// The number of live keys.
+    pub fn key_count(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// Returns the encoded `mvccpb.KeyValue` of `key`, if it is live.
+    pub fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        self.keys
+            .get(key)
+            .map(|live| self.spool.read(live.place))
+            .transpose()
+    }
+
+    /// Returns the encoded `mvccpb.KeyValue` of each live key, in revision order.
+    pub fn records(&self) -> impl Iterator<Item = io::Result<Vec<u8>>> {
+        self.rows()
+            .into_iter()
+            .filter_map(|(_, row)| Some(self.spool.read(row.ok()?)))
+    }
+
+    /// Applies the next record, unless the snapshot has it already.
+    pub fn apply(&mut self, record: &Record) -> Result<(), MergeError> {
+        if record.index <= self.base.index {
+            return Ok(());
+        }
+        let misfit = || InvalidSegment("a record does not continue the state before it");
+        if record.revision != self.revision + u64::from(!record.kvs.is_empty()) {
+            return Err(misfit().into());
+        }
+        self.advance(record.revision);
+        self.index = record.index;
+        for (sub, encoded) in (0..).zip(&record.kvs) {
+            let kv = KeyValue::decode(encoded).filter(|kv| !kv.key.is_empty());
+            let kv = kv.ok_or_else(misfit)?;
+            let before = self.keys.get(kv.key).map_or(0, |live| live.version);
+            let continues = if kv.version == 0 {
+                before != 0
+            } else {
+                Some(kv.version) == before.checked_add(1)
+            };
+            if !continues && (self.filter)(kv.key) {
+                return Err(misfit().into());
+            }
+            self.write(Revision::new(record.revision, sub), &kv, encoded)?;
+        }
+        let lease = record.lease.cast_unsigned();
+        let fits = match record.cause() {
+            Cause::LeaseGrant => self.leases.insert(lease, record.ttl).is_none(),
+            Cause::LeaseRevoke | Cause::LeaseExpiry => self.leases.remove(&lease).is_some(),
+            Cause::Alarms => {
+                self.alarms.clone_from(&record.alarms);
+                self.alarms.iter().all(|alarm| (1..=2).contains(&alarm.kind))
+            }
+            Cause::Auth => Auth::decode(&record.auth).map(|auth| self.auth = auth).is_some(),
+            Cause::Header | Cause::Put | Cause::Delete | Cause::Txn => true,
+        };
+        Ok(fits.then_some(()).ok_or_else(misfit)?)
+    }
+
+    /// Returns the size of the snapshot that [`Merge::write_snapshot`] writes, with its digest.
+    pub fn snapshot_bytes(&self) -> io::Result<u64> {
+        Ok(self.measure(self.index)?.bytes() + DIGEST_BYTES)
+    }
+
+    /// Writes the state as a snapshot that is compacted at its revision. Every lease has its full TTL.
+    pub fn write_snapshot(&self, output: &mut dyn Write) -> io::Result<()> {
+        self.write_at(self.index, output)
+    }
+
+    /// Returns a SHA-256 digest of the revision, keys, leases, alarms, users and roles.
+    pub fn digest(&self) -> io::Result<Vec<u8>> {
+        struct Digest(digest::Context);
+        impl Write for Digest {
+            fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+                self.0.update(bytes);
+                Ok(bytes.len())
+            }
+            fn flush(&mut self) -> io::Result<()> {
+                Ok(())
+            }
+        }
+        let mut output = Digest(digest::Context::new(&digest::SHA256));
+        self.write_at(0, &mut output)?;
+        Ok(output.0.finish().as_ref().to_vec())
+    }
+
+    fn advance(&mut self, revision: u64) {
+        if revision > self.revision {
+            self.revision = revision;
+            self.tombstones.clear();
+        }
+    }
+
+    fn write(&mut self, revision: Revision, kv: &KeyValue<'_>, encoded: &[u8]) -> io::Result<()> {
+        if !(self.filter)(kv.key) {
+            return Ok(());
+        }
+        let old = if kv.version == 0 {
+            let key_alone = KeyValue {
+                key: kv.key,
+                ..KeyValue::default()
+            };
+            self.tombstones.push((revision, key_alone.to_bytes().into()));
+            self.keys.remove(kv.key)
+        } else {
+            let live = Live {
+                revision,
+                version: kv.version,
+                place: self.spool.push(encoded)?,
+            };
+            match self.keys.get_mut(kv.key) {
+                Some(known) => Some(std::mem::replace(known, live)),
+                None => self.keys.insert(kv.key.into(), live),
+            }
+        };
+        if let Some(old) = old {
+            self.spool.release(old.place);
+        }
+        self.spool
+            .tidy(self.keys.values_mut().map(|live| &mut live.place))
+    }
+
+    /// Returns the place of each live record, and as an error each tombstone, in revision order.
+    fn rows(&self) -> Vec<(Revision, Result<Place, &[u8]>)> {
+        let live = self.keys.values().map(|live| (live.revision, Ok(live.place)));
+        let dead = self
+            .tombstones
+            .iter()
+            .map(|(revision, row)| (*revision, Err(&row[..])));
+        let mut rows: Vec<_> = live.chain(dead).collect();
+        rows.sort_unstable_by_key(|(revision, _)| *revision);
+        rows
+    }
+
+    fn measure(&self, index: u64) -> io::Result<Layout> {
+        self.write_buckets(Writer::measure(), index, |place| Ok(vec![0; place.bytes]))
+    }
+
+    /// Writes a snapshot that claims the log position `index`; 0 leaves the term out too.
+    fn write_at(&self, index: u64, output: &mut dyn Write) -> io::Result<()> {
+        let mut hashing = Hashing::new(output);
+        let writer = Writer::new(&mut hashing, self.measure(index)?)?;
+        self.write_buckets(writer, index, |place| self.spool.read(place))?;
+        hashing.finish()
+    }
+
+    fn write_buckets(
+        &self,
+        mut writer: Writer<impl Write>,
+        index: u64,
+        read: impl Fn(Place) -> io::Result<Vec<u8>>,
+    ) -> io::Result<Layout> {
+        buckets::write_first(&mut writer, &self.alarms, &self.auth)?;
+        let (rows, mut key) = (self.rows(), Vec::new());
+        for (revision, row) in &rows {
+            schema::encode_revision(*revision, row.is_err(), &mut key);
+            match row {
+                Ok(place) => writer.put(&key, &read(*place)?)?,
+                Err(tombstone) => writer.put(&key, tombstone)?,
+            }
+        }
+        let compacted = Some(self.revision).filter(|revision| *revision > 1);
+        if let Some(main) = compacted.filter(|main| rows.last().is_none_or(|(last, _)| last.main < *main)) {
+            // The revision is that of a restore, which leaves an empty row.
+            schema::encode_revision(Revision::new(main, 0), false, &mut key);
+            writer.put(&key, &[])?;
+        }
+        writer.end_bucket(schema::KEY)?;
+        for (id, ttl) in &self.leases {
+            let lease = schema::Lease {
+                id: id.cast_signed(),
+                ttl: *ttl,
+                remaining_ttl: 0,
+            };
+            writer.put(&id.to_be_bytes(), &lease.encode_to_vec())?;
+        }
+        writer.end_bucket(schema::LEASE)?;
+        let term = if index == 0 { 0 } else { self.base.term };
+        buckets::write_last(&mut writer, LogPosition { term, index }, compacted, compacted)?;
+        writer.finish()
+    }
+}
