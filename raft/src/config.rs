@@ -81,6 +81,8 @@ pub struct MembershipOptions {
     pub adopted_state: Option<u64>,
     /// Member names by peer URL, with which logs name the members that have not published their own yet.
     pub names_by_url: std::collections::BTreeMap<String, String>,
+    /// Whether this member records its changes for the archive, beginning with those that startup replays.
+    pub archives: bool,
 }
 
 impl Default for MembershipOptions {
@@ -95,6 +97,7 @@ impl Default for MembershipOptions {
             adopted: None,
             adopted_state: None,
             names_by_url: Default::default(),
+            archives: false,
         }
     }
 }

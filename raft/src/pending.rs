@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kelson_storage::command::CommandId;
-use kelson_storage::command::codec::{is_compressed, plain_bytes};
+use kelson_storage::command::codec::{is_compressed, kinds, plain_bytes};
+use kelson_storage::command::{CommandId, Operation};
 use kelson_storage::store::ResponseReads;
 use kelson_storage::store::outcome::Outcome;
 use tokio::sync::oneshot;
@@ -112,9 +112,17 @@ impl PendingProposals {
         self.slots.len()
     }
 
-    /// Whether a command without an outcome is compressed.
-    pub(crate) fn has_compressed(&self) -> bool {
-        self.slots.iter().any(|slot| is_compressed(&slot.bytes))
+    /// Whether a command without an outcome is compressed or is about the archive. No older release can decode those.
+    pub(crate) fn has_level_3(&self) -> bool {
+        let is_timeline = |bytes| {
+            matches!(
+                kinds(bytes).next_operation(),
+                Some((_, Operation::ArchiveTimeline))
+            )
+        };
+        self.slots
+            .iter()
+            .any(|slot| is_compressed(&slot.bytes) || is_timeline(&slot.bytes))
     }
 
     /// Returns how apply reads the response to `id`: not at all, unless a caller on this member still waits

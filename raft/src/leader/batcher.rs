@@ -11,8 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use kelson_storage::command::codec::{kinds, plain_bytes};
+use kelson_storage::command::codec::{encode_stamp, kinds, plain_bytes};
 use kelson_storage::limits::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX};
+use kelson_storage::store::StoreReader;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
@@ -20,6 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::accepted::Accepted;
+use crate::runtime::executor::Executor;
 use crate::state_machine::Raft;
 use crate::type_config::{Batch, Vote};
 use crate::vote_state::VoteState;
@@ -48,6 +50,8 @@ pub(crate) struct Batcher {
     /// What was queued since this member became the leader with that vote. None of it is lost while the vote stands.
     accepted: Mutex<Option<(Vote, Accepted)>>,
     arrived: Notify,
+    store: StoreReader,
+    executor: Executor,
 }
 
 /// The result of proposing an entry.
@@ -61,13 +65,15 @@ enum Fate {
 
 impl Batcher {
     /// Creates an empty queue for member `id`.
-    pub(crate) fn new(id: u64, vote_state: Arc<VoteState>) -> Self {
+    pub(crate) fn new(id: u64, vote_state: Arc<VoteState>, store: StoreReader, executor: Executor) -> Self {
         Self {
             id,
             vote_state,
             accepted: Mutex::default(),
             queue: Mutex::new(VecDeque::new()),
             arrived: Notify::new(),
+            store,
+            executor,
         }
     }
 
@@ -110,9 +116,18 @@ impl Batcher {
         if count == 0 {
             return None;
         }
-        let batch = Batch::of(queue.iter().take(count));
+        let stamp = self.stamp();
+        let batch = Batch::of(stamp.iter().chain(queue.iter().take(count)));
         queue.drain(..count);
         Some(batch)
+    }
+
+    /// Returns the time for the next entry, if the archive needs one. A member that archives does not wait until it has
+    /// applied the timeline, which its log may hold already.
+    fn stamp(&self) -> Option<Bytes> {
+        let store = &self.store;
+        let is_dated = store.has_timeline() || (store.feed().is_enabled() && store.allows_compression());
+        is_dated.then(|| encode_stamp(self.executor.unix_micros() / 1000))
     }
 
     /// Proposes the queued commands in batches until the node stops.

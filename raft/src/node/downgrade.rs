@@ -83,6 +83,6 @@ impl LevelWatch {
         !self.is_encrypted
             && self.store.tables().encoding_state().is_plain
             && self.log.stale_until().is_none()
-            && !self.pending.lock().has_compressed()
+            && !self.pending.lock().has_level_3()
     }
 }

@@ -141,10 +141,13 @@ pub(super) async fn start(
     let Opened {
         wal,
         recovered,
-        store,
+        mut store,
         term_before_restore,
         ..
     } = opened;
+    if options.archives {
+        store.enable_feed();
+    }
     let base = Base {
         tasks: environment.executor.tasks(),
         fault: FaultSignal::default(),
@@ -452,7 +455,12 @@ async fn start_consensus(
     Ok(ConsensusLayer {
         raft,
         context,
-        batcher: Arc::new(Batcher::new(config.id, vote_state.clone())),
+        batcher: Arc::new(Batcher::new(
+            config.id,
+            vote_state.clone(),
+            state.reader.clone(),
+            base.environment.executor.clone(),
+        )),
         vote_state,
         network,
         evidence,

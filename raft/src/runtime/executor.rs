@@ -103,20 +103,22 @@ impl Executor {
     }
 
     /// Returns a random number, which in a simulation comes from the process's seed.
-    pub(crate) fn random(&self) -> u64 {
+    pub fn random(&self) -> u64 {
         self.process
             .as_ref()
             .map_or_else(rand::random, |process| process.random())
     }
 
-    /// Returns the wall clock in microseconds since the Unix epoch. A simulation has none, and gets 0.
+    /// Returns the wall clock in microseconds since the Unix epoch. A simulated process without one gets 0.
     #[expect(
         clippy::disallowed_methods,
         reason = "this is where the wall clock is injected"
     )]
-    pub(crate) fn unix_micros(&self) -> u64 {
-        let now = self.process.is_none().then(std::time::SystemTime::now);
-        let since = now.and_then(|now| now.duration_since(std::time::UNIX_EPOCH).ok());
+    pub fn unix_micros(&self) -> u64 {
+        if let Some(process) = &self.process {
+            return process.unix_micros();
+        }
+        let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
         since.map_or(0, |since| u64::try_from(since.as_micros()).unwrap_or(0))
     }
 

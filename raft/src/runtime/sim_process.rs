@@ -9,7 +9,7 @@
 use std::cell::RefCell;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -56,6 +56,7 @@ pub struct SimProcess {
     disk_latency: Box<dyn Fn() -> Duration + Send + Sync>,
     /// `None`: blocking work runs immediately and takes no time.
     scheduler: Option<Box<dyn BlockingScheduler>>,
+    wall_clock: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
 }
 
 struct State {
@@ -101,7 +102,17 @@ impl SimProcess {
             }),
             disk_latency,
             scheduler,
+            wall_clock: OnceLock::new(),
         })
+    }
+
+    /// Gives the process a wall clock, which returns microseconds since the Unix epoch. A second call changes nothing.
+    pub fn set_wall_clock(&self, clock: impl Fn() -> u64 + Send + Sync + 'static) {
+        self.wall_clock.get_or_init(|| Box::new(clock));
+    }
+
+    pub(crate) fn unix_micros(&self) -> u64 {
+        self.wall_clock.get().map_or(0, |clock| clock())
     }
 
     /// Kills the process: none of its futures is polled again.
