@@ -3,6 +3,21 @@ rule_files: [kelson.rules.yaml]
 tests:
   - interval: 1m
     input_series:
+      - { series: 'kelson_archive_age_seconds{job="bad", instance="a"}', values: '5+60x90' }
+      - { series: 'kelson_archive_age_seconds{job="bad", instance="b"}', values: '0x90' }
+      - { series: 'kelson_archive_age_seconds{job="good", instance="a"}', values: '5+60x90' }
+      - { series: 'kelson_archive_age_seconds{job="good", instance="b"}', values: '60x90' }
+      - { series: 'kelson_archive_gaps_total{instance="bad"}', values: '0x9 1x80' }
+      - { series: 'kelson_archive_gaps_total{instance="good"}', values: '1x90' }
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="KelsonArchiveTooOld", alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{ labels: '{job="bad"}', value: 1 }]
+      - expr: count by (instance) (ALERTS{alertname="KelsonArchiveGap", alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{ labels: '{instance="bad"}', value: 1 }]
+  - interval: 1m
+    input_series:
       - { series: 'kelson_backup_last_success_timestamp_seconds{instance="bad"}', values: '0x90' }
       - { series: 'kelson_backup_last_success_timestamp_seconds{instance="good"}', values: '0x90' }
       - { series: 'kelson_backup_interval_seconds{instance="bad"}', values: '600x90' }

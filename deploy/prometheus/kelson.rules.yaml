@@ -13,6 +13,22 @@ groups:
         annotations:
           summary: The member has missed two scheduled backups.
           description: '{{ $labels.instance }} has no recent backup. Search its log for "scheduled backup failed".'
+      - alert: KelsonArchiveTooOld
+        # One member that reaches the archive is enough. Members without --archive-url report 0.
+        expr: min by (job) (kelson_archive_age_seconds > 0) > 300
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: The newest changes cannot be restored from the archive.
+          description: 'The archive of {{ $labels.job }} is {{ $value | humanizeDuration }} old. Search the logs for "cannot use the archive".'
+      - alert: KelsonArchiveGap
+        expr: increase(kelson_archive_gaps_total[1h]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: Some recent times cannot be restored from the archive.
+          description: '{{ $labels.instance }} has ended a gap with a new base. `kelson archive list` shows it.'
       - alert: KelsonBackupsOfAnotherHistory
         expr: kelson_backup_other_history_files > 0
         for: 15m

@@ -10,7 +10,8 @@ use crate::config::tls::{KeyPairFiles, PolicySettings, TlsSettings, TlsVersion};
 use crate::config::tls_policy::Policy;
 use crate::config::urls::Url;
 
-const VALUED: [&str; 7] = [
+/// The connection flags that take a value.
+pub(crate) const VALUED: [&str; 7] = [
     "endpoints",
     "cacert",
     "cert",
@@ -19,7 +20,8 @@ const VALUED: [&str; 7] = [
     "password",
     "command-timeout",
 ];
-const SKIP_VERIFY: &str = "insecure-skip-tls-verify";
+/// The connection flag that takes none.
+pub(crate) const SKIP_VERIFY: &str = "insecure-skip-tls-verify";
 
 /// Parses a command line of the connection flags and the `own` flags, which all take a value.
 pub(crate) fn parse(arguments: &[String], own: &[&str]) -> Result<Vec<Given>, GrammarError> {

@@ -13,20 +13,21 @@
 //! | [`dev`] | `kelson dev`, a throwaway cluster |
 //! | [`embed`], [`shadow`], [`check_adoption`] | a cluster inside another program, for its tests; the two commands that run beside etcd |
 //! | [`server`], [`offline`] | the process: startup, wiring and shutdown; the offline tools, such as `snapshot` |
-//! | [`net`], [`status_command`] | listeners and connections; `kelson status` |
+//! | [`net`], [`status_command`], `client` | listeners and connections; `kelson status`; the subcommands' calls to a cluster |
 //! | [`gateway`], `status_page` | the JSON gateway under `/v3/`; the page and the data under `/status` |
 //! | [`router`] | dispatch of a gRPC request to its handler |
 //! | [`mod@http`] | `/health`, `/livez`, `/readyz`, `/version` and `/metrics` |
 //! | [`metrics`] | the Prometheus exposition |
 //! | [`services`], [`tls`] | the RPC handlers; TLS for clients and peers |
 //! | `activity`, `connection_flags` | request latencies and slow requests, for the status page and the log; etcdctl's flags for the subcommands |
+//! | `archive` | the continuous archive: writing it, and reading a moment from it |
 //! | `auth`, `backup`, `import` | tokens, passwords and the audit log; snapshots and scheduled backups; restores and the adoption of etcd's directory |
 //! | [`data_dir`], [`logging`] | validation and locking of the data directory; the log format and outputs |
 //! | [`config`], [`grpc`] | flags, environment and YAML file; gRPC framing |
 //! | [`convert`], [`response_budget`] | wire messages to commands and back; the bound on response memory |
 //! | [`status`] | every error that a client can receive |
 //! | [`watch`], [`lease`], [`descriptors`], [`version`] | the watch hub; lease expiry; the descriptor budget |
-//! | `encryption` | the keys of encryption at rest |
+//! | `encryption`, `envelope` | the keys of encryption at rest; zstd and age around archived files and backups |
 //! | `socket`, `workers`, `key_text`, `progress` | binding, dialing and reverse name lookups; the threads that serve connections; keys as printable text; progress bars |
 //!
 //! # A put
@@ -60,9 +61,14 @@
 #![warn(unreachable_pub, clippy::exhaustive_structs, clippy::exhaustive_enums)]
 
 mod activity;
+#[cfg(not(feature = "testing"))]
+mod archive;
+#[cfg(feature = "testing")]
+pub mod archive;
 mod auth;
 mod backup;
 pub mod check_adoption;
+mod client;
 pub mod config;
 mod connection_flags;
 pub mod convert;
@@ -71,6 +77,7 @@ pub mod descriptors;
 pub mod dev;
 pub mod embed;
 mod encryption;
+mod envelope;
 pub mod gateway;
 pub mod grpc;
 pub mod http;

@@ -27,6 +27,7 @@ type Subcommand = fn(&[String]) -> ExitCode;
 
 /// The subcommands. `config/flags/usage.rs` describes them.
 const SUBCOMMANDS: &[(&str, Subcommand)] = &[
+    ("archive", offline_tool),
     ("check-adoption", |arguments| {
         check_adoption::run(&arguments[1..], &environment())
     }),

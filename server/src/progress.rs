@@ -1,5 +1,8 @@
 //! Progress bars on standard error. Nothing is drawn unless that is a terminal.
 
+use std::io::{self, IsTerminal, Write};
+use std::time::Duration;
+
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 /// Bytes between two updates of a bar. Callers report every row, and an update reads the clock.
@@ -19,5 +22,50 @@ pub(crate) fn bar(label: &'static str, total_bytes: u64) -> impl FnMut(u64) {
             bar.set_position(bytes);
             shown = bytes;
         }
+    }
+}
+
+/// As [`bar`], for a command that prints lines meanwhile. Nothing is drawn if those go to a terminal too.
+pub(crate) fn bar_beside_output(label: &'static str, total_bytes: u64) -> impl FnMut(u64) {
+    let mut bar = (!io::stdout().is_terminal()).then(|| bar(label, total_bytes));
+    move |bytes| bar.iter_mut().for_each(|bar| bar(bytes))
+}
+
+/// Shows that work of unknown size is going on, until the result is dropped.
+pub(crate) fn spinner(label: &'static str) -> impl Sized {
+    let spinner = ProgressBar::new_spinner()
+        .with_message(label)
+        .with_finish(ProgressFinish::AndClear);
+    spinner.enable_steady_tick(Duration::from_millis(200));
+    spinner
+}
+
+/// A writer that reports the bytes written so far.
+pub(crate) struct Counted<W, F> {
+    output: W,
+    report: F,
+    bytes: u64,
+}
+
+impl<W, F> Counted<W, F> {
+    pub(crate) fn new(output: W, report: F) -> Self {
+        Self {
+            output,
+            report,
+            bytes: 0,
+        }
+    }
+}
+
+impl<W: Write, F: FnMut(u64)> Write for Counted<W, F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.output.write(bytes)?;
+        self.bytes += written as u64;
+        (self.report)(self.bytes);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.output.flush()
     }
 }

@@ -1,13 +1,14 @@
 //! [`SnapshotFile`]: a snapshot that gets its name only once it is durable and has been read back.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::error::Fault;
 use kelson_storage::etcd::Database;
+use kelson_storage::sys::crc32c::Crc32c;
 
 /// What is appended to the name of an incomplete snapshot. Source: `etcdctl snapshot save`.
 pub(crate) const PART_SUFFIX: &str = ".part";
@@ -22,6 +23,8 @@ pub(crate) struct SnapshotFile {
     part: PathBuf,
     target: PathBuf,
     unsynced_bytes: usize,
+    /// The checksum of what was written.
+    checksum: Crc32c,
 }
 
 impl SnapshotFile {
@@ -42,6 +45,7 @@ impl SnapshotFile {
             part,
             target: target.to_owned(),
             unsynced_bytes: 0,
+            checksum: Crc32c::default(),
         })
     }
 
@@ -62,6 +66,30 @@ impl SnapshotFile {
         while changes.next_change()?.is_some() {
             progress(database.bytes() + changes.bytes_read());
         }
+        self.rename()
+    }
+
+    /// As [`SnapshotFile::commit`] for an encrypted snapshot, which can only be compared with what was written.
+    pub(crate) fn commit_opaque(mut self) -> Result<(), Fault> {
+        self.sync()
+            .map_err(|error| Fault::io("sync", &self.part, error))?;
+        let failed = |error| Fault::io("read", &self.part, error);
+        let (mut stored, mut checksum) = (
+            BufReader::with_capacity(512 * 1024, File::open(&self.part).map_err(failed)?),
+            Crc32c::default(),
+        );
+        while let part @ [_, ..] = stored.fill_buf().map_err(failed)? {
+            checksum.update(part);
+            let bytes = part.len();
+            stored.consume(bytes);
+        }
+        if checksum != self.checksum {
+            return Err(Fault::damaged(&self.part, 0, "it differs from what was written"));
+        }
+        self.rename()
+    }
+
+    fn rename(self) -> Result<(), Fault> {
         self.evict();
         fs::rename(&self.part, &self.target).map_err(|error| Fault::io("rename", &self.part, error))?;
         let directory = self.target.parent().filter(|parent| *parent != Path::new(""));
@@ -92,6 +120,7 @@ impl Write for SnapshotFile {
         }
         let written = self.file.write(bytes)?;
         self.unsynced_bytes += written;
+        self.checksum.update(&bytes[..written]);
         Ok(written)
     }
 

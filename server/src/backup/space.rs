@@ -1,10 +1,50 @@
-//! The free space of a file system.
+//! The free space of a file system, and the part of it that is kept for the member.
 
 use std::io;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use kelson_storage::error::Fault;
+
+use crate::config::Config;
+
+/// Space that backups leave free on a file system that also holds the member's data, in bytes. A member stops
+/// when its disk is full.
+const RESERVE_BYTES: u64 = 1024 * 1024 * 1024;
 
 /// Returns the bytes that an unprivileged process may still write to the file system of `path`.
 pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
     let stats = rustix::fs::statvfs(path)?;
     Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
+}
+
+/// Returns the directories of a member's data and WAL.
+pub(crate) fn own_directories(config: &Config) -> Vec<PathBuf> {
+    let member = config.data_dir.join("member");
+    vec![
+        config.wal_dir.clone().unwrap_or_else(|| member.join("wal")),
+        member,
+    ]
+}
+
+/// Fails unless `bytes` more fit into the directory `path` without endangering the member's files in `own`.
+pub(crate) fn check_reserve(path: &Path, own: &[PathBuf], bytes: u64) -> Result<(), Fault> {
+    let failed = |error| Fault::io("look up", path, error);
+    let device = path.metadata().map_err(failed)?.dev();
+    let is_shared = |own: &PathBuf| own.metadata().is_ok_and(|own| own.dev() == device);
+    // Elsewhere a write simply fails. Some network file systems report no free space at all.
+    if !own.iter().any(is_shared) {
+        return Ok(());
+    }
+    let free = free_bytes(path).map_err(failed)?;
+    if free >= bytes.saturating_add(RESERVE_BYTES) {
+        return Ok(());
+    }
+    Err(Fault::Unusable {
+        path: path.to_owned(),
+        what: format!(
+            "no space for a backup: {free} bytes are free, it needs {bytes}, and {RESERVE_BYTES} are reserved \
+             for the member's data on this file system"
+        ),
+    })
 }

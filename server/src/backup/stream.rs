@@ -125,7 +125,7 @@ fn export(
 ) -> Result<(), ExportError> {
     let export = Export::pin(reader.tables())?;
     let revision = export.revision();
-    let mut pacer = Pacer { reader, revision };
+    let mut pacer = Pacer::new(reader, revision);
     let export = export.measure(&mut |_| {
         pacer.step();
         if measured.is_closed() {
@@ -151,14 +151,20 @@ fn cancelled() -> io::Error {
 }
 
 /// Throttles the export while clients write, and lets it run at full speed on an idle member.
-struct Pacer<'a> {
+pub(crate) struct Pacer<'a> {
     reader: &'a StoreReader,
     /// The store's revision at the previous step.
     revision: u64,
 }
 
-impl Pacer<'_> {
-    fn step(&mut self) {
+impl<'a> Pacer<'a> {
+    /// Begins with an export at `revision`.
+    pub(crate) fn new(reader: &'a StoreReader, revision: u64) -> Self {
+        Self { reader, revision }
+    }
+
+    /// Throttles this thread if a client has written since the last step.
+    pub(crate) fn step(&mut self) {
         let before = std::mem::replace(&mut self.revision, self.reader.revision());
         if before == self.revision {
             throttle::disable();

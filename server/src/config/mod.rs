@@ -7,6 +7,7 @@
 //! No flag is ignored silently: each is served, accepted without effect and logged, or refused at startup.
 //! `docs/flags.md` is the reference for operators.
 
+pub(crate) mod archive;
 pub mod auth;
 pub mod bootstrap;
 pub mod diagnostics;

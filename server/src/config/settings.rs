@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::archive::ArchiveSettings;
 use super::diagnostics::Note;
 use super::flags::merge::Values;
 use super::{Config, Ending, validate};
@@ -24,6 +25,7 @@ pub struct Settings {
     /// `--shadow-dir`: the copy from which an adoption starts.
     pub(crate) shadow_dir: Option<PathBuf>,
     pub(crate) storage: StorageSettings,
+    pub(crate) archive: ArchiveSettings,
 }
 
 /// How the member stores its data.
@@ -91,6 +93,7 @@ impl Settings {
         Ok((
             Self {
                 storage,
+                archive: ArchiveSettings::of(&values).map_err(Ending::Invalid)?,
                 config,
                 leases,
                 shadow_dir,
@@ -106,11 +109,15 @@ impl Settings {
             leases,
             shadow_dir,
             storage,
+            archive,
         } = self;
-        if leases != LeaseSettings::default() || shadow_dir.is_some() || storage != StorageSettings::default()
+        if leases != LeaseSettings::default()
+            || shadow_dir.is_some()
+            || storage != StorageSettings::default()
+            || archive != ArchiveSettings::default()
         {
-            let why = "a Config cannot hold --lease-checkpoint-interval, --shadow-dir, --compression or the --encryption flags; \
-                       use Settings::load";
+            let why = "a Config cannot hold --lease-checkpoint-interval, --shadow-dir, --compression, or the --encryption and \
+                       --archive flags; use Settings::load";
             return Err(Ending::Invalid(why.to_owned()));
         }
         Ok(config)
@@ -131,6 +138,7 @@ impl From<Config> for Settings {
             leases: LeaseSettings::default(),
             shadow_dir: None,
             storage: StorageSettings::default(),
+            archive: ArchiveSettings::default(),
         }
     }
 }

@@ -23,6 +23,7 @@ use self::counters::Counters;
 use self::health::Probe;
 use self::member::{Member, Starting};
 use self::query::Query;
+use crate::archive::member::ArchiveMetrics;
 use crate::auth::policy;
 use crate::backup::schedule::BackupMetrics;
 use crate::response_budget::ResponseBudget;
@@ -56,7 +57,7 @@ pub struct Endpoints {
 
 struct Shared {
     member: OnceLock<Box<dyn Member>>,
-    services: OnceLock<(ResponseBudget, Arc<BackupMetrics>)>,
+    services: OnceLock<(ResponseBudget, Arc<BackupMetrics>, Arc<ArchiveMetrics>)>,
     counters: Counters,
     certificates: Certificates,
 }
@@ -86,9 +87,14 @@ impl Endpoints {
         let _ = self.shared.member.set(Box::new(member));
     }
 
-    /// Adds the response budget and the scheduled backups to `/metrics`. A second call changes nothing.
-    pub(crate) fn export_services(&self, budget: ResponseBudget, backups: Arc<BackupMetrics>) {
-        self.shared.services.get_or_init(|| (budget, backups));
+    /// Adds the response budget, the scheduled backups and the archive to `/metrics`. A second call changes nothing.
+    pub(crate) fn export_services(
+        &self,
+        budget: ResponseBudget,
+        backups: Arc<BackupMetrics>,
+        archive: Arc<ArchiveMetrics>,
+    ) {
+        self.shared.services.get_or_init(|| (budget, backups, archive));
     }
 
     /// Returns the certificate expiries that `/metrics` exports. They are empty until their monitor runs.
@@ -146,8 +152,8 @@ impl Endpoints {
         self.member().metrics(&mut text);
         self.shared.counters.write(&mut text);
         crate::metrics::health::certificates(&mut text, &self.certificates().expiries());
-        if let Some((budget, backups)) = self.shared.services.get() {
-            crate::metrics::services(&mut text, budget, backups);
+        if let Some((budget, backups, archive)) = self.shared.services.get() {
+            crate::metrics::services(&mut text, budget, backups, archive);
         }
         crate::metrics::build(&mut text);
         crate::metrics::process::write(&mut text);

@@ -162,6 +162,8 @@ fn filter(level: LogLevel) -> Targets {
     Targets::new()
         .with_default(libraries)
         .with_target("openraft", consensus)
+        // Its lines can quote requests. The archive logs their failures without credentials.
+        .with_target("object_store", LevelFilter::OFF)
         .with_target(OWN_TARGET, own)
         .with_target(FATAL, LevelFilter::ERROR)
 }

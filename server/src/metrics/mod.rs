@@ -5,6 +5,7 @@
 //! This file writes the families for Raft status, the store, leases, alarms and watches, and each other file
 //! writes one more group. `docs/monitoring.md` is the guide for operators.
 
+mod archive;
 mod backup;
 mod compaction;
 pub(crate) mod descriptors;
@@ -24,6 +25,7 @@ use kelson_storage::command::{AlarmKind, Range};
 use kelson_storage::store::StoreReader;
 
 pub use self::text::Text;
+use crate::archive::member::ArchiveMetrics;
 use crate::backup::schedule::BackupMetrics;
 use crate::config::feature_gates::{FeatureGates, Stage};
 use crate::grpc::metrics::GrpcMeters;
@@ -69,10 +71,16 @@ pub(crate) fn member(text: &mut Text, node: &Node, watching: &WatchHub, facts: &
     self::watching(text, watching);
 }
 
-/// Writes the metrics of what only the services know: the response budget and scheduled backups.
-pub(crate) fn services(text: &mut Text, budget: &ResponseBudget, backups: &BackupMetrics) {
+/// Writes the metrics of what only the services know: the response budget, scheduled backups and the archive.
+pub(crate) fn services(
+    text: &mut Text,
+    budget: &ResponseBudget,
+    backups: &BackupMetrics,
+    archive: &ArchiveMetrics,
+) {
     requests::response_budget(text, budget.usage());
     backup::write(text, backups);
+    archive::write(text, archive);
 }
 
 /// Writes Kelson's own version. `etcd_server_version` is that of the API.

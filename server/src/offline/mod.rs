@@ -1,11 +1,15 @@
 //! The offline tools: `kelson wal-dump` and `kelson db-hash`, which inspect a stopped member's log and state,
-//! `kelson snapshot` and `kelson reset-root-password`.
+//! `kelson snapshot`, `kelson archive` and `kelson reset-root-password`. Only `snapshot save` and `archive put-back` call a
+//! running cluster.
 //!
 //! They are subcommands of the server, so the tools in a container always match the version that wrote the
 //! data. They read a member through a [`ReadOnlyDisk`]: they run the same recovery as startup, refuse the same data,
 //! and modify neither log nor database. They refuse a running member, which holds its file locks.
 
+mod archive;
+mod arguments;
 mod db_hash;
+mod group;
 mod raft_request;
 mod reset_root;
 mod snapshot;
@@ -108,7 +112,8 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
             &["data-dir", "wal-dir", "bcrypt-cost"],
             reset_root::request,
         ),
-        "snapshot" => return Some(snapshot::run(&arguments[1..])),
+        "snapshot" => return Some(snapshot::GROUP.run(&arguments[1..])),
+        "archive" => return Some(archive::GROUP.run(&arguments[1..])),
         _ => return None,
     };
     Some(exit_code(

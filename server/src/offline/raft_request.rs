@@ -78,6 +78,7 @@ pub(super) fn kind(command: &Command) -> &'static str {
         // Its content is left out, because it can hold a password hash.
         Command::Auth(_) => "auth",
         Command::CheckpointLeases { .. } => "lease_checkpoint",
+        Command::Timeline(_) => "archive_timeline",
         _ => "unknown",
     }
 }

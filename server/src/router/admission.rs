@@ -74,6 +74,9 @@ impl Admission {
             _ if self.audit.is_some()
                 || context.reader().is_auth_enabled()
                 || Credentials::has_token(headers) => {}
+            // The archive records the name in a certificate.
+            _ if context.reader().has_timeline()
+                && self.peer.as_deref().and_then(Peer::common_name).is_some() => {}
             _ => return Ok(()),
         }
         let credentials = Credentials::of(headers, self.peer.take());

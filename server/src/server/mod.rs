@@ -8,7 +8,7 @@
 //! member that restarts without a quorum accepts clients earlier (`without_quorum.rs`), but is not reported as ready.
 //!
 //! A graceful shutdown, triggered by [`signals`] or by the member's removal, transfers leadership, drains client
-//! calls, and then stops the node and its log. A fault ends the process with exit code 1. `host.rs` separates
+//! calls, archives the last changes, and then stops the node and its log. A fault ends the process with exit code 1. `host.rs` separates
 //! what only a whole process may do from what an embedded member does.
 
 mod auto_compaction;
@@ -41,8 +41,10 @@ use tracing::{error, info, warn};
 pub(crate) use self::host::Host;
 use self::signals::Signals;
 use self::startup::{Bound, start_node};
+use crate::archive::member::{ArchiveThread, Options};
 use crate::auth::Authenticator;
 use crate::backup::schedule::Schedule;
+use crate::backup::space::own_directories;
 use crate::config::{Config, Settings, urls};
 use crate::data_dir::DataDir;
 use crate::gateway::Gateway;
@@ -158,6 +160,7 @@ struct Server {
     vital: JoinSet<ServerError>,
     faults: mpsc::UnboundedReceiver<Fault>,
     workers: Workers,
+    archive: Option<ArchiveThread>,
 }
 
 /// The client listeners and what they will serve. Connections wait in the listen backlog until they are opened.
@@ -190,7 +193,7 @@ impl Server {
             }
             Err(cause) => return Ok(Startup::Ended(server.fail(cause).await)),
         }
-        server.start_member_tasks(&context);
+        server.start_member_tasks(settings, &context);
         info!("ready to serve client requests");
         server.open(&mut clients);
         server.start_cluster_tasks();
@@ -225,7 +228,11 @@ impl Server {
             transport.clone(),
             report,
         );
-        endpoints.export_services(context.budget.clone(), context.shared.backups.clone());
+        endpoints.export_services(
+            context.budget.clone(),
+            context.shared.backups.clone(),
+            context.shared.archive.clone(),
+        );
         endpoints.serve(Running {
             node: node.clone(),
             watch_hub: context.watch_hub.clone(),
@@ -250,6 +257,7 @@ impl Server {
             vital,
             faults,
             workers: bound.workers,
+            archive: None,
         };
         server.spawn_until_drained(monitor);
         let context = Arc::new(context);
@@ -270,12 +278,31 @@ impl Server {
             .spawn(async move { drop(drain.run_until_cancelled(task).await) });
     }
 
-    /// Starts the tasks that look after this member's quota and backups.
-    fn start_member_tasks(&self, context: &Arc<ServiceContext>) {
+    /// Starts the tasks that look after this member's quota, backups and archive.
+    fn start_member_tasks(&mut self, settings: &Settings, context: &Arc<ServiceContext>) {
         self.spawn_until_drained(quota::watch(context.clone()));
         let (metrics, faults) = (context.shared.backups.clone(), context.faults.clone());
-        if let Some(backups) = Schedule::new(&self.config, self.node.clone(), metrics, faults) {
+        if let Some(backups) = Schedule::new(settings, self.node.clone(), metrics, faults) {
             self.spawn_until_drained(backups.run());
+        }
+        let archive = settings.archive.clone();
+        if let Some(location) = archive.location {
+            let (node, options) = (
+                self.node.clone(),
+                Options::new(archive.retention, archive.recipients),
+            );
+            let (metrics, faults) = (context.shared.archive.clone(), context.faults.clone());
+            let started = ArchiveThread::start(
+                node,
+                location,
+                own_directories(&self.config),
+                options,
+                metrics,
+                faults,
+            );
+            self.archive = started
+                .inspect_err(|error| error!(%error, "cannot start archiving"))
+                .ok();
         }
     }
 
@@ -429,6 +456,9 @@ impl Server {
             // The transfer comes first, so that clients which reconnect find members that know a leader.
             self.node.hand_over().await;
             self.drain().await;
+            if let Some(archive) = self.archive.take() {
+                archive.finish().await;
+            }
         };
         tokio::select! {
             () = graceful => {}

@@ -102,7 +102,8 @@ pub(super) async fn start_node(
     let Some(plan) = unless_stopped(host, plan::plan(config, &mut data_dir, &**transport)).await else {
         return Ok(None);
     };
-    let plan = plan.map_err(ServerError::Start)?;
+    let mut plan = plan.map_err(ServerError::Start)?;
+    plan.options.archives = settings.archive.location.is_some();
     let environment = Environment {
         disk: EncodedDisk::over(config.disk(), encoding),
         transport: transport.clone(),

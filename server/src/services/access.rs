@@ -40,7 +40,7 @@ impl ServiceContext {
     }
 
     /// Names the caller in a command whose permissions apply checks. While auth is disabled the command stays
-    /// anonymous, so that it costs nothing and release 0.1.0 can decode it.
+    /// anonymous, so that it costs nothing and release 0.1.0 can decode it, unless the archive records who sent it.
     pub(super) fn attribute(&self, command: Command) -> Command {
         use Operation::{DeleteRange, LeaseGrant, LeaseRevoke, Put, Txn};
         let is_checked = matches!(
@@ -48,10 +48,14 @@ impl ServiceContext {
             Put | DeleteRange | Txn | LeaseGrant | LeaseRevoke
         ) || matches!(command, Command::Auth(_));
         match self.actor() {
-            Some(actor) if is_checked && self.reader().is_auth_enabled() => Command::AsUser {
-                actor: actor.clone(),
-                command: Box::new(command),
-            },
+            Some(actor)
+                if is_checked && (self.reader().is_auth_enabled() || self.reader().has_timeline()) =>
+            {
+                Command::AsUser {
+                    actor: actor.clone(),
+                    command: Box::new(command),
+                }
+            }
             _ => command,
         }
     }

@@ -22,6 +22,7 @@ use super::access::Caller;
 use super::metrics::RequestMeters;
 use super::snapshot::SNAPSHOTS_MAX;
 use crate::activity::Activity;
+use crate::archive::member::ArchiveMetrics;
 use crate::auth::Authenticator;
 use crate::backup::schedule::BackupMetrics;
 use crate::grpc::metrics::GrpcMeters;
@@ -90,6 +91,8 @@ pub(crate) struct Shared {
     pub activity: Arc<Activity>,
     /// The state of scheduled backups, for the status page and the metrics.
     pub backups: Arc<BackupMetrics>,
+    /// The state of the archive, for the same readers.
+    pub archive: Arc<ArchiveMetrics>,
     /// Whether this member's quota has refused a request since its NOSPACE alarm was last cleared.
     pub(super) quota_used_up: AtomicBool,
     /// Bounds the number of concurrent snapshots.
@@ -136,6 +139,7 @@ impl ServiceContext {
                 authenticator,
                 activity: Arc::default(),
                 backups: Arc::default(),
+                archive: Arc::default(),
                 quota_used_up: AtomicBool::new(false),
                 snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
                 ids: Mutex::new(StdRng::seed_from_u64(seed)),

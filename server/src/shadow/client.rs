@@ -1,25 +1,22 @@
 //! [`Etcd`]: blocking calls to the etcd member. None of them changes its data. A signal interrupts each.
 
-use std::error::Error;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use hyper_util::rt::TokioIo;
 use kelson_proto::etcdserverpb::auth_client::AuthClient;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use kelson_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use kelson_proto::etcdserverpb::watch_client::WatchClient;
 use kelson_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
-use kelson_raft::network::transport::Transport;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use tonic::metadata::AsciiMetadataValue;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 
 use super::outcome::Interruption;
+use crate::client::{cause, channel};
 use crate::config::urls::Url;
 use crate::connection_flags::{ConnectionFlags, tls_policy};
 use crate::tls::peers::PeerTransport;
@@ -237,20 +234,6 @@ pub(super) fn revision_of(header: Option<&pb::ResponseHeader>) -> u64 {
     header.map_or(0, |header| header.revision.cast_unsigned())
 }
 
-/// Returns a channel that dials `url` as members dial each other, so that it accepts the same keys and chains.
-fn channel(runtime: &Handle, transport: &Arc<PeerTransport>, url: &Url) -> Channel {
-    let _runtime = runtime.enter();
-    let (transport, url) = (transport.clone(), url.clone());
-    let dial = tower::service_fn(move |_| {
-        let (transport, url) = (transport.clone(), url.clone());
-        async move {
-            let (reader, writer) = transport.connect(url.as_str()).await?;
-            Ok::<_, io::Error>(TokioIo::new(tokio::io::join(reader, writer)))
-        }
-    });
-    Endpoint::from_static("http://localhost").connect_with_connector_lazy(dial)
-}
-
 fn unless_compacted<T>(response: Result<tonic::Response<T>, Status>) -> Result<Option<T>, Status> {
     match response {
         Err(status) if status.message().ends_with("required revision has been compacted") => Ok(None),
@@ -259,8 +242,7 @@ fn unless_compacted<T>(response: Result<tonic::Response<T>, Status>) -> Result<O
 }
 
 fn classify(status: &Status) -> Interruption {
-    let root = std::iter::successors(status.source(), |error| (*error).source()).last();
-    let cause = root.map_or_else(|| status.message().to_owned(), ToString::to_string);
+    let cause = cause(status);
     // Releases differ in the codes of these.
     let denials = ["authentication failed", "permission denied", "user name is empty"];
     match denials.iter().any(|denial| status.message().contains(denial)) {

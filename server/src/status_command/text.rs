@@ -118,6 +118,19 @@ fn summary(report: &Report) -> Rows {
             )
         });
     rows.push(row!["Backup", scheduled]);
+    if let Some(archive) = &report.archive {
+        let newest = archive
+            .newest_time_ms
+            .map_or("nothing restorable yet".to_owned(), |time| {
+                format!(
+                    "restorable until {}, {}",
+                    crate::archive::time::format(time),
+                    ago(report, time)
+                )
+            });
+        let timeline = archive.timeline.as_deref().unwrap_or("none");
+        rows.push(row!["Archive", format!("{newest}, timeline {timeline}")]);
+    }
     if let Some(sent) = &backup.snapshot {
         let (when, size) = (ago(report, sent.time_ms), bytes(sent.bytes));
         rows.push(row![

@@ -73,6 +73,7 @@ pub(super) async fn report(
             is_converting: storage.is_converting,
         },
         backup: backup(context),
+        archive: archive(context),
         requests: history.points(),
         keys_hidden: false,
         keys: breakdown(prefix, KEY_ROWS_MAX, |row| row.bytes, |prefix| view.usage(prefix)),
@@ -235,6 +236,21 @@ fn backup(context: &ServiceContext) -> report::Backup {
                 bytes: sent.bytes,
             }),
     }
+}
+
+fn archive(context: &ServiceContext) -> Option<report::Archive> {
+    let metrics = &context.shared.archive;
+    Some(report::Archive {
+        age_seconds: metrics.age(crate::auth::wall_time())?.as_secs(),
+        timeline: context
+            .reader()
+            .timeline()
+            .map(|timeline| crate::archive::name::directory(timeline.id)),
+        newest_time_ms: metrics.newest_ms(),
+        queue_bytes: metrics.queue_bytes.load(Ordering::Relaxed),
+        gaps: metrics.gaps.load(Ordering::Relaxed),
+        error: metrics.error(),
+    })
 }
 
 fn watcher(watcher: SlowWatcher) -> report::Watcher {

@@ -12,6 +12,8 @@ const QUOTA_PERCENT: u128 = 80;
 const LAG_ENTRIES: u64 = 1000;
 /// Number of backup intervals without a backup that are a problem.
 const BACKUP_INTERVALS: u64 = 2;
+/// Age of the newest restorable time from which it is a problem, in seconds. An idle cluster archives each minute.
+const ARCHIVE_SECONDS: u64 = 300;
 /// Median fsync latency from which a disk is slow, in microseconds: the default heartbeat interval, and several times
 /// what a rotating disk takes.
 const SLOW_FSYNC_US: u64 = 100_000;
@@ -56,6 +58,7 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
     problems.extend(own_certificates(report));
     problems.extend(quota(report));
     problems.extend(backup(report));
+    problems.extend(archive(report));
     if report.watchers.slowest.iter().any(|watcher| watcher.is_blocked) {
         let text = "A watch client does not keep up with its events.";
         problems.push(warning("slow_watcher", Some(&report.member_id), text));
@@ -196,9 +199,25 @@ fn backup(report: &Report) -> Option<Problem> {
     is_overdue.then(|| warning("backup", Some(&report.member_id), text))
 }
 
+fn archive(report: &Report) -> Option<Problem> {
+    let archive = report.archive.as_ref()?;
+    let has_never_worked = archive.newest_time_ms.is_none() && archive.error.is_some();
+    let cause = archive
+        .error
+        .as_ref()
+        .map(|error| format!(" Last failure: {error}"));
+    let (age, cause) = (
+        super::units::seconds(archive.age_seconds),
+        cause.unwrap_or_default(),
+    );
+    let text = format!("The changes of the last {age} cannot be restored from the archive.{cause}");
+    (has_never_worked || archive.age_seconds >= ARCHIVE_SECONDS)
+        .then(|| warning("archive", Some(&report.member_id), text))
+}
+
 #[cfg(test)]
 mod tests {
-    use super::super::report::{Certificate, Link, Stall};
+    use super::super::report::{Archive, Certificate, Link, Stall};
     use super::*;
 
     #[test]
@@ -214,6 +233,10 @@ mod tests {
             (report.database.in_use_bytes, report.database.quota_bytes) = (79 + step, Some(100));
             (report.backup.interval_seconds, report.backup.scheduled_time_ms) = (Some(60), Some(0));
             report.time_ms = (120 + step) * 1000;
+            report.archive = Some(Archive {
+                age_seconds: 299 + step,
+                ..Archive::default()
+            });
             find(&report, true)
                 .into_iter()
                 .map(|problem| problem.text)
@@ -225,7 +248,8 @@ mod tests {
             [
                 "Member a1 is 1000 entries behind.",
                 "The database uses 80% of its quota.",
-                "The scheduled backup is overdue. The log has the cause."
+                "The scheduled backup is overdue. The log has the cause.",
+                "The changes of the last 5 min cannot be restored from the archive."
             ]
         );
     }

@@ -33,6 +33,8 @@ pub(crate) struct Report {
     pub alarms: Vec<Alarm>,
     pub database: Database,
     pub backup: Backup,
+    /// `None` if the member does not archive, and from release 0.2.0.
+    pub archive: Option<Archive>,
     pub requests: Vec<Point>,
     /// Whether [`Report::hide_keys`] was applied. Release 0.2.0 does not send it.
     #[serde(default)]
@@ -170,6 +172,17 @@ pub(crate) struct Backup {
     pub scheduled_time_ms: Option<u64>,
     pub scheduled_failures: u64,
     pub snapshot: Option<Snapshot>,
+}
+
+/// The continuous archive, as the reporting member knows it.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Archive {
+    pub timeline: Option<String>,
+    pub newest_time_ms: Option<u64>,
+    pub age_seconds: u64,
+    pub queue_bytes: u64,
+    pub gaps: u64,
+    pub error: Option<String>,
 }
 
 /// A snapshot that was sent to a client.

@@ -179,14 +179,18 @@ mod tests {
         let directory = Arc::new(Directory {
             path: path.to_owned(),
             member_id: 1,
-            data: [path.to_owned(), path.to_owned()],
+            data: Vec::new(),
         });
         Catalog::open(directory, path.to_owned(), revision, 1, || Ok(Vec::new())).unwrap()
     }
 
     /// Takes a backup with a retention of 2, and returns the times of the remaining files.
     fn take(catalog: &mut Catalog, time: u64, is_stale: bool) -> Vec<u64> {
-        let backup = Backup { time, is_stale };
+        let backup = Backup {
+            time,
+            is_stale,
+            is_encrypted: false,
+        };
         catalog.add(Entry { backup, revision: 1 }, &catalog.directory.scan().unwrap());
         fs::write(catalog.directory.path_of(backup), b"").unwrap();
         catalog.prune(2).unwrap();
@@ -241,6 +245,7 @@ mod tests {
             backup: Backup {
                 time,
                 is_stale: false,
+                is_encrypted: false,
             },
             revision: 1,
         };

@@ -1,10 +1,9 @@
 //! [`Directory`]: one member's files in the backup directory, and the free space there. All calls block.
 //!
-//! A backup is named `kelson-<member id>-<UTC time>.db`, followed by `.stale` if it was taken without a leader. No
-//! other file is touched, so members can share a directory.
+//! A backup is named `kelson-<member id>-<UTC time>.db`, followed by `.zst.age` if it is encrypted, and by `.stale` if it was taken
+//! without a leader. No other file is touched, so members can share a directory.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use kelson_storage::disk::Disk;
@@ -14,14 +13,13 @@ use serde::{Deserialize, Serialize};
 use time::{Date, Month, OffsetDateTime};
 
 use crate::backup::file::PART_SUFFIX;
-use crate::backup::space::free_bytes;
+use crate::backup::space::check_reserve;
 
 /// What is appended to the name of a stale backup. A script that takes the newest `*.db` does not see it.
 const STALE_SUFFIX: &str = ".stale";
 
-/// Space that a backup leaves free on a file system that also holds the member's data, in bytes. A member stops
-/// when its disk is full.
-const RESERVE_BYTES: u64 = 1024 * 1024 * 1024;
+/// What is appended to the name of an encrypted backup.
+const ENCRYPTED_SUFFIX: &str = ".zst.age";
 
 /// What the name of a backup says. Backups are ordered by time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -31,6 +29,9 @@ pub(super) struct Backup {
     /// Whether the member had no leader.
     #[serde(rename = "stale")]
     pub is_stale: bool,
+    /// Whether it is compressed and encrypted.
+    #[serde(rename = "encrypted", default)]
+    pub is_encrypted: bool,
 }
 
 /// The backup directory of a member.
@@ -38,17 +39,28 @@ pub(super) struct Directory {
     pub path: PathBuf,
     pub member_id: u64,
     /// The member's data and WAL directories.
-    pub data: [PathBuf; 2],
+    pub data: Vec<PathBuf>,
 }
 
 impl Directory {
     /// Returns the path of a backup.
-    pub(crate) fn path_of(&self, Backup { time, is_stale }: Backup) -> PathBuf {
+    pub(crate) fn path_of(
+        &self,
+        Backup {
+            time,
+            is_stale,
+            is_encrypted,
+        }: Backup,
+    ) -> PathBuf {
         let time =
             OffsetDateTime::from_unix_timestamp(time.cast_signed()).unwrap_or(OffsetDateTime::UNIX_EPOCH);
         let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
         let (id, month) = (self.member_id, u8::from(month));
-        let suffix = if is_stale { STALE_SUFFIX } else { "" };
+        let suffixes = [(is_encrypted, ENCRYPTED_SUFFIX), (is_stale, STALE_SUFFIX)];
+        let suffix: String = suffixes
+            .into_iter()
+            .filter_map(|(has, suffix)| has.then_some(suffix))
+            .collect();
         self.path.join(format!(
             "kelson-{id:016x}-{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z.db{suffix}"
         ))
@@ -63,7 +75,13 @@ impl Directory {
         let time = date.with_hms(number(9)?, number(11)?, number(13)?).ok()?;
         let time = u64::try_from(time.assume_utc().unix_timestamp()).ok()?;
         let is_stale = name.ends_with(STALE_SUFFIX);
-        Some(Backup { time, is_stale }).filter(|backup| self.path_of(*backup) == self.path.join(name))
+        let is_encrypted = name.contains(ENCRYPTED_SUFFIX);
+        Some(Backup {
+            time,
+            is_stale,
+            is_encrypted,
+        })
+        .filter(|backup| self.path_of(*backup) == self.path.join(name))
     }
 
     /// Creates the directory if it is missing, and removes incomplete backups. Returns the complete ones,
@@ -92,24 +110,7 @@ impl Directory {
 
     /// Fails unless `bytes` more fit without endangering the member's own files.
     pub(crate) fn check_space(&self, bytes: u64) -> Result<(), Fault> {
-        let failed = |error| Fault::io("look up", &self.path, error);
-        let device = fs::metadata(&self.path).map_err(failed)?.dev();
-        let is_shared = |data: &PathBuf| fs::metadata(data).is_ok_and(|data| data.dev() == device);
-        // Elsewhere a write simply fails. Some network file systems report no free space at all.
-        if !self.data.iter().any(is_shared) {
-            return Ok(());
-        }
-        let free = free_bytes(&self.path).map_err(failed)?;
-        if free >= bytes.saturating_add(RESERVE_BYTES) {
-            return Ok(());
-        }
-        Err(Fault::Unusable {
-            path: self.path.clone(),
-            what: format!(
-                "no space for a backup: {free} bytes are free, it needs {bytes}, and {RESERVE_BYTES} are reserved \
-                 for the member's data on this file system"
-            ),
-        })
+        check_reserve(&self.path, &self.data, bytes)
     }
 }
 
@@ -122,7 +123,7 @@ mod tests {
     use super::*;
 
     fn directory(path: &Path, member_id: u64) -> Directory {
-        let (path, data) = (path.to_owned(), [path.to_owned(), path.to_owned()]);
+        let (path, data) = (path.to_owned(), vec![path.to_owned()]);
         Directory {
             path,
             member_id,
@@ -137,6 +138,7 @@ mod tests {
         let backups = [false, true].map(|is_stale| Backup {
             time: 1_700_000_000,
             is_stale,
+            is_encrypted: false,
         });
         let name = "kelson-000000000000000a-20231114T221320Z.db";
         let named = |suffix| scratch.path().join(format!("{name}{suffix}"));
@@ -158,7 +160,7 @@ mod tests {
     #[test]
     fn space_is_reserved_on_the_members_own_file_system() {
         let scratch = tempfile::tempdir().unwrap();
-        let all = free_bytes(scratch.path()).unwrap();
+        let all = crate::backup::space::free_bytes(scratch.path()).unwrap();
         let error = directory(scratch.path(), 1).check_space(all).unwrap_err();
         assert!(
             error.to_string().contains("reserved for the member's data"),

@@ -27,8 +27,10 @@ use self::directory::{Backup, Directory};
 use self::inherit::{Progress, inherit};
 use super::file::SnapshotFile;
 use super::freshness::Freshness;
+use super::space::own_directories;
 use super::stream::{SnapshotError, SnapshotStream};
-use crate::config::{AutoBackup, Config};
+use crate::config::{AutoBackup, Settings};
+use crate::envelope::{Packer, Recipients};
 
 /// Longest pause after a failed backup. Each attempt reads the whole database.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(300);
@@ -61,6 +63,7 @@ enum BackupError {
 pub(crate) struct Schedule {
     node: Node,
     settings: AutoBackup,
+    recipients: Recipients,
     directory: Arc<Directory>,
     /// The directory `member`, and how far its store was before this member served clients.
     member: PathBuf,
@@ -74,14 +77,15 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// Returns the schedule that `config` asks for, if any. Corruption of the member's own database is reported to
+    /// Returns the schedule that `settings` asks for, if any. Corruption of the member's own database is reported to
     /// `faults`.
     pub(crate) fn new(
-        config: &Config,
+        settings: &Settings,
         node: Node,
         metrics: Arc<BackupMetrics>,
         faults: mpsc::UnboundedSender<Fault>,
     ) -> Option<Self> {
+        let (config, recipients) = (&settings.config, settings.archive.recipients.clone());
         let settings = config.auto_backup.clone()?;
         metrics
             .interval_seconds
@@ -90,15 +94,13 @@ impl Schedule {
         let directory = Arc::new(Directory {
             path: settings.directory.clone(),
             member_id: node.id(),
-            data: [
-                config.wal_dir.clone().unwrap_or_else(|| member.join("wal")),
-                member.clone(),
-            ],
+            data: own_directories(config),
         });
         Some(Self {
             startup: Progress::of(node.reader()),
             node,
             settings,
+            recipients,
             directory,
             member,
             catalog: None,
@@ -186,7 +188,16 @@ impl Schedule {
             return Err(BackupError::Stale);
         }
         let stream = SnapshotStream::start(&self.node, freshness, self.faults.clone(), ()).await?;
-        let (backup, revision, bytes) = (Backup { time, is_stale }, stream.revision, stream.remaining_bytes);
+        let is_encrypted = self.recipients.encrypts();
+        let (backup, revision, bytes) = (
+            Backup {
+                time,
+                is_stale,
+                is_encrypted,
+            },
+            stream.revision,
+            stream.remaining_bytes,
+        );
         let (path, listing) = (self.directory.path_of(backup), catalog.clone());
         let term = self.node.status().term;
         blocking(move || {
@@ -216,17 +227,26 @@ impl Schedule {
     /// Writes `stream` to `path` on a blocking thread. If the backup disk hangs, the stream's stall timeout
     /// releases the pinned checkpoint.
     async fn save(&self, mut stream: SnapshotStream, path: PathBuf) -> Result<(), BackupError> {
-        let directory = self.directory.clone();
+        let (directory, recipients) = (self.directory.clone(), self.recipients.clone());
         let save = move || {
             let mut file = SnapshotFile::create(&path)?;
+            let failed = |error| Fault::io("write", &path, error);
             // Checked at each block, because the member and other members' backups use up space too.
-            loop {
+            let mut copy = |output: &mut dyn Write| loop {
                 directory.check_space(stream.remaining_bytes)?;
-                let Some(block) = stream.blocking_next()? else {
-                    return Ok(file.commit(&mut |_| ())?);
-                };
-                file.write_all(&block).map_err(|error| file.write_failed(error))?;
+                match stream.blocking_next()? {
+                    Some(block) => output.write_all(&block).map_err(failed)?,
+                    None => return Ok::<_, BackupError>(()),
+                }
+            };
+            if !recipients.encrypts() {
+                copy(&mut file)?;
+                return Ok(file.commit(&mut |_| ())?);
             }
+            let mut packer = Packer::new(&mut file, "backup", &recipients).map_err(failed)?;
+            copy(&mut packer)?;
+            packer.finish().map_err(failed)?;
+            Ok(file.commit_opaque()?)
         };
         tokio::task::spawn_blocking(save)
             .await

@@ -160,6 +160,27 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 "Number of this member's scheduled backups to keep. Kelson only.",
             ),
             flag(
+                "archive-url",
+                Text,
+                "",
+                Served,
+                "Continuous archive: s3://bucket/path or file:///path; empty: none. Kelson only.",
+            ),
+            flag(
+                "archive-retention",
+                Text,
+                "7d",
+                Served,
+                "How far back the archive reaches; from 1m to 90d. Kelson only.",
+            ),
+            flag(
+                "archive-recipient",
+                Text,
+                "",
+                Served,
+                "Public age keys, separated by commas, that encrypt the archive and scheduled backups. Kelson only.",
+            ),
+            flag(
                 "response-memory-bytes",
                 Uint,
                 "0",

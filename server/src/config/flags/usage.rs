@@ -23,8 +23,11 @@ const COMMANDS: &str = "Usage:
   kelson shadow --etcd-data-dir DIR --data-dir DIR [--endpoints URL]
     Follow a running etcd member, and compare Kelson's results with its.
 
-  kelson snapshot status | restore | history | export
-    Inspect, restore or write a snapshot file.
+  kelson snapshot save | status | restore | history | export
+    Fetch, inspect, restore or write a snapshot file.
+
+  kelson archive list | history | export | put-back | verify | delete
+    Read the continuous archive, and restore a moment or some keys from it.
 
   kelson wal-dump | db-hash
     Inspect the data of a stopped member.

@@ -23,8 +23,10 @@ pub(super) const COMMAND: Command = Command {
   --encryption-key-file '', --encryption-key-command ''
                     Keys of an encrypted member, as for the server. FILE is not encrypted.
 ",
+    operands: &["file"],
     valued: &["data-dir", "wal-dir"],
     boolean: &[],
+    connects: false,
     run,
 };
 

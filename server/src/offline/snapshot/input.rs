@@ -37,6 +37,7 @@ impl Input {
             name,
             scratch,
             bytes_max: arguments.number("max-unpacked-bytes")?,
+            identities: arguments.identities()?,
         };
         if !is_stdin && path.is_dir() {
             return Self::export(

@@ -43,8 +43,10 @@ pub(super) const COMMAND: Command = Command {
   --compression 'true'         Compress the rows.
   --encryption-key-file '', --encryption-key-command ''
                                Encrypt the new directory with the first key. All keys can decrypt FILE.
+  --identity ''                File with the private age key, if FILE is an encrypted backup or base.
   --initial-memory-map-size '' No effect; accepted as by etcdutl.
 ",
+    operands: &["file"],
     valued: &[
         "data-dir",
         "wal-dir",
@@ -60,6 +62,7 @@ pub(super) const COMMAND: Command = Command {
         "initial-memory-map-size",
     ],
     boolean: &["skip-hash-check", "mark-compacted", "compression"],
+    connects: false,
     run,
 };
 

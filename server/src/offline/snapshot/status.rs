@@ -19,8 +19,10 @@ pub(super) const COMMAND: Command = Command {
   --max-unpacked-bytes ''   Limit for compressed or piped input, which is unpacked in $TMPDIR. Empty: half of the
                             free space, and at most 64 GiB.
 ",
+    operands: &["file"],
     valued: &["from-wal-dir", "max-unpacked-bytes", "write-out"],
     boolean: &[],
+    connects: false,
     run,
 };
 

@@ -1,7 +1,7 @@
 //! Turns compressed input or a stream into a file that can be read in several passes.
 //!
 //! The format is detected by content. The copy has no name (`O_TMPFILE`), so not even a crash leaves it behind. Input
-//! that does not begin like a database is refused after [`HEAD_BYTES`], only one layer is unpacked, and the size of
+//! that does not begin like a database is refused after [`HEAD_BYTES`], only one layer of compression is unpacked, and the size of
 //! the copy is limited.
 
 use std::fs::File;
@@ -14,13 +14,11 @@ use zip::ZipArchive;
 
 use crate::backup::space::free_bytes;
 use crate::data_dir::{HEAD_BYTES, starts_like_bbolt};
+use crate::envelope::{AGE_MAGIC, Identities, ZSTD_WINDOW_LOG_MAX};
 use crate::offline::ToolError;
 
 /// Default limit of a copy, in bytes: 8 times the largest quota that etcd recommends.
 const UNPACKED_BYTES_MAX: u64 = 64 << 30;
-
-/// Base-2 logarithm of the most memory that a zstd frame may request: 128 MiB, as for the `zstd` program.
-const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 
 /// Size of one read and write of a copy, in bytes.
 const BUFFER_BYTES: usize = 512 * 1024;
@@ -35,6 +33,7 @@ pub(super) enum Format {
     Gzip,
     Zstd,
     Zip,
+    Age,
     Unknown,
 }
 
@@ -46,6 +45,7 @@ impl Format {
             // A frame, or a skippable frame as `pzstd` writes it first (RFC 8878).
             [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Self::Zstd,
             [b'P', b'K', 3, 4, ..] => Self::Zip,
+            _ if head.starts_with(AGE_MAGIC) => Self::Age,
             _ if head.starts_with(b"KELSONDB") => Self::Checkpoint,
             _ if starts_like_bbolt(head) => Self::Bbolt,
             _ => Self::Unknown,
@@ -61,6 +61,7 @@ pub(super) struct Unpacker<'a> {
     pub scratch: &'a Path,
     /// `--max-unpacked-bytes`.
     pub bytes_max: Option<u64>,
+    pub identities: Identities,
 }
 
 impl Unpacker<'_> {
@@ -74,11 +75,15 @@ impl Unpacker<'_> {
         let whole = |input| head.as_slice().chain(input);
         match format {
             Format::Gzip => self.copy_database(MultiGzDecoder::new(whole(input))),
-            Format::Zstd => {
-                let mut decoder = zstd::Decoder::new(whole(input)).map_err(|error| self.unreadable(error))?;
-                let limited = decoder.window_log_max(ZSTD_WINDOW_LOG_MAX);
-                limited.map_err(|error| self.unreadable(error))?;
-                self.copy_database(decoder)
+            Format::Zstd => self.unzstd(whole(input)),
+            Format::Age => {
+                let plain = self.identities.decrypt(io::BufReader::new(whole(input)));
+                let mut plain = plain.map_err(|error| self.unreadable(error))?;
+                let head = self.head(&mut plain)?;
+                match (Format::of(&head), head.as_slice().chain(plain)) {
+                    (Format::Zstd, content) => self.unzstd(content),
+                    (_, content) => self.copy_database(content),
+                }
             }
             Format::Zip if is_seekable => self.unzip(input),
             // The list of an archive's files is at its end.
@@ -97,6 +102,13 @@ impl Unpacker<'_> {
     pub(crate) fn unwritable(&self, error: io::Error) -> ToolError {
         let scratch = self.scratch.display();
         ToolError::Data(format!("cannot write a temporary file in {scratch}: {error}"))
+    }
+
+    fn unzstd(&self, content: impl Read) -> Result<(File, Format), ToolError> {
+        let mut decoder = zstd::Decoder::new(content).map_err(|error| self.unreadable(error))?;
+        let limited = decoder.window_log_max(ZSTD_WINDOW_LOG_MAX);
+        limited.map_err(|error| self.unreadable(error))?;
+        self.copy_database(decoder)
     }
 
     fn unzip(&self, archive: File) -> Result<(File, Format), ToolError> {

@@ -65,13 +65,17 @@ function databaseTile({ in_use_bytes: used, disk_bytes: disk, quota_bytes: quota
   );
 }
 
+const utc = (time) => new Date(time).toISOString().replace(/\.\d+Z$/, "Z");
+
 function backupTile(report) {
   const { interval_seconds: interval, scheduled_time_ms: scheduled, scheduled_failures: failures, snapshot } = report.backup;
-  const newest = Math.max(scheduled ?? 0, snapshot?.time_ms ?? 0);
+  const { archive } = report;
+  const newest = Math.max(scheduled ?? 0, snapshot?.time_ms ?? 0, archive?.newest_time_ms ?? 0);
   return tile(
     "Last backup",
     newest ? ago(report, newest) : "None seen",
-    note(interval === null ? "Not scheduled on this member" : `Scheduled every ${seconds(interval)}`),
+    archive && note(archive.newest_time_ms ? `Archive restorable until ${utc(archive.newest_time_ms)}` : "Archive has nothing restorable yet"),
+    (!archive || interval !== null) && note(interval === null ? "Not scheduled on this member" : `Scheduled every ${seconds(interval)}`),
     failures > 0 && html("p", { class: "bad" }, plural(failures, "failed attempt")),
     snapshot && note(`Sent to a client ${ago(report, snapshot.time_ms)}, ${bytes(snapshot.bytes)}`),
   );

@@ -1,19 +1,33 @@
-//! [`Arguments`]: the file name and the flags of a `kelson snapshot` subcommand, in any order.
+//! [`Arguments`]: the operands and the flags of a subcommand of `kelson snapshot` or `kelson archive`, in any order.
 
 use std::path::PathBuf;
 
 use kelson_storage::encoding::Keyring;
 
-use super::Command;
+use super::ToolError;
 use crate::config::flags::go_value;
 use crate::config::flags::parse::{self, Arity, Given, GrammarError};
-use crate::encryption::{KEY_FLAGS, KeySource};
-use crate::offline::ToolError;
+use crate::connection_flags::{ConnectionFlags, variable_of};
+use crate::encryption::KeySource;
+use crate::envelope::Identities;
+use crate::key_text::unescape;
+
+/// What a subcommand takes.
+pub(super) struct Syntax<'a> {
+    pub name: &'a str,
+    /// What its one or two operands are called.
+    pub operands: &'a [&'a str],
+    /// The flags that take a value, and those that do not.
+    pub valued: Vec<&'a str>,
+    pub boolean: Vec<&'a str>,
+}
 
 /// A parsed command line.
 pub(super) struct Arguments {
-    /// The snapshot file.
+    /// The first operand: the snapshot file, or the archive's URL.
     pub file: PathBuf,
+    /// The second operand; empty if the subcommand has none.
+    pub second: PathBuf,
     flags: Vec<Given>,
     /// The keys that the flags supply.
     pub keys: Keyring,
@@ -21,10 +35,10 @@ pub(super) struct Arguments {
 
 impl Arguments {
     /// Parses the arguments after the subcommand's name. Returns `None` if they ask for help.
-    pub(crate) fn parse(command: &Command, arguments: &[String]) -> Result<Option<Self>, ToolError> {
+    pub(crate) fn parse(syntax: &Syntax<'_>, arguments: &[String]) -> Result<Option<Self>, ToolError> {
         let arity = |name: &str| match long_name(name) {
-            name if command.valued.contains(&name) || KEY_FLAGS.contains(&name) => Some(Arity::Valued),
-            name if command.boolean.contains(&name) => Some(Arity::Boolean),
+            name if syntax.valued.contains(&name) => Some(Arity::Valued),
+            name if syntax.boolean.contains(&name) => Some(Arity::Boolean),
             _ => None,
         };
         // The server's grammar ends at the first word that is not a flag, and etcdutl's does not.
@@ -47,18 +61,19 @@ impl Arguments {
             Err(GrammarError::Help) => return Ok(None),
             Err(error) => {
                 return Err(ToolError::Syntax(
-                    error.explain(&[command.valued, command.boolean, &KEY_FLAGS].concat()),
+                    error.explain(&[&syntax.valued[..], &syntax.boolean].concat()),
                 ));
             }
         };
-        let [file] = files[..] else {
+        if files.len() != syntax.operands.len() {
+            let (name, operands) = (syntax.name, syntax.operands.join(" and one "));
             return Err(ToolError::Syntax(format!(
-                "snapshot {} requires exactly one file",
-                command.name
+                "{name} requires exactly one {operands}"
             )));
-        };
+        }
         let mut arguments = Self {
-            file: file.into(),
+            file: files[0].into(),
+            second: files.get(1).map(PathBuf::from).unwrap_or_default(),
             flags,
             keys: Keyring::default(),
         };
@@ -105,7 +120,31 @@ impl Arguments {
         Ok(format.unwrap_or(formats[0]))
     }
 
-    fn typed<T>(
+    /// Returns the value of a flag that is a key or a prefix, in which `\xNN` stands for any byte.
+    pub(crate) fn key(&self, name: &str) -> Result<Option<Vec<u8>>, ToolError> {
+        self.typed(name, |text| {
+            unescape(text).ok_or_else(|| r"a backslash must begin \\ or \xNN".to_owned())
+        })
+    }
+
+    /// Reads the file that `--identity` names.
+    pub(crate) fn identities(&self) -> Result<Identities, ToolError> {
+        Identities::load(self.path("identity").as_deref()).map_err(ToolError::Data)
+    }
+
+    /// Returns the connection flags, or for each that is missing etcdctl's variable.
+    pub(crate) fn connection(&self) -> Result<ConnectionFlags, ToolError> {
+        let text = |name: &str| {
+            let given = self.text(name).map(str::to_owned);
+            given
+                .or_else(|| std::env::var(variable_of(name)).ok())
+                .filter(|text| !text.is_empty())
+        };
+        ConnectionFlags::new(text).map_err(ToolError::Syntax)
+    }
+
+    /// Returns the value of the flag `name` as `parse` reads it.
+    pub(crate) fn typed<T>(
         &self,
         name: &str,
         parse: impl Fn(&str) -> Result<T, String>,

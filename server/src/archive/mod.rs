@@ -1,0 +1,24 @@
+//! The continuous archive (`--archive-url`): a snapshot each day, called a *base*, and a *segment* of changes every 5 s.
+//!
+//! | module | role |
+//! |---|---|
+//! | `member` | what a member does: sealing, uploading, taking bases and pruning |
+//! | `reader` | the state at a time or revision, from a base and its segments |
+//! | `catalog`, `route` | what a listing makes restorable; the files that lead to one moment |
+//! | `name`, `time` | the names of files, which are the only catalog; times as text |
+//! | `bucket`, `object_bucket` | the operations on an archive's files; those on S3 or a directory |
+//!
+//! `docs/internals/archive-format.md` specifies the files and the protocol.
+
+pub(crate) mod bucket;
+pub(crate) mod catalog;
+pub(crate) mod member;
+pub(crate) mod name;
+pub(crate) mod object_bucket;
+pub(crate) mod reader;
+pub(crate) mod route;
+#[cfg(feature = "testing")]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+pub(crate) mod time;

@@ -1,0 +1,131 @@
+//! [`File`]: what the name of an archived file says. Names are the archive's only catalog.
+//!
+//! ```text
+//! TIMELINE/log/INDEX-INDEX-REVISION-REVISION-TIME-TIME-HASH-HASH.v1.zst[.age]
+//! TIMELINE/base/INDEX-REVISION-TIME-INDEX-HASH.v1.db.zst[.age]
+//! ```
+//!
+//! A hash covers the whole history, so equal names mean equal content, and overwriting a file is harmless.
+
+use kelson_storage::archive::{Boundary, Span};
+
+const SEGMENT_SUFFIX: &str = ".v1.zst";
+const BASE_SUFFIX: &str = ".v1.db.zst";
+const ENCRYPTED_SUFFIX: &str = ".age";
+
+/// Most files in one deletion. Source: S3's `DeleteObjects`.
+const DELETION_FILES_MAX: usize = 1000;
+
+/// A snapshot that was taken within a segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Base {
+    pub timeline: u64,
+    /// The snapshot's position. Its hash is 0.
+    pub at: Boundary,
+    /// The index and hash at the end of that segment, which tie the snapshot to one history.
+    pub segment_end: (u64, u64),
+}
+
+/// What a file holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Content {
+    Base(Base),
+    Segment(Span),
+}
+
+/// A file of an archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct File {
+    pub content: Content,
+    pub is_encrypted: bool,
+    /// Its size, if it was listed.
+    pub bytes: u64,
+}
+
+/// Returns the directory of a timeline.
+pub(crate) fn directory(timeline: u64) -> String {
+    format!("{timeline:016x}")
+}
+
+impl Content {
+    pub(crate) fn timeline(&self) -> u64 {
+        match self {
+            Self::Base(base) => base.timeline,
+            Self::Segment(span) => span.timeline,
+        }
+    }
+
+    /// Returns the name of the unencrypted file, which is also the label of its envelope.
+    pub(crate) fn label(&self) -> String {
+        let directory = directory(self.timeline());
+        match *self {
+            Self::Base(Base {
+                at,
+                segment_end: (end, hash),
+                ..
+            }) => format!(
+                "{directory}/base/{:020}-{}-{}-{end}-{hash:016x}{BASE_SUFFIX}",
+                at.index, at.revision, at.time_ms
+            ),
+            Self::Segment(Span { from, to, .. }) => format!(
+                "{directory}/log/{:020}-{}-{}-{}-{}-{}-{:016x}-{:016x}{SEGMENT_SUFFIX}",
+                from.index,
+                to.index,
+                from.revision,
+                to.revision,
+                from.time_ms,
+                to.time_ms,
+                from.hash,
+                to.hash
+            ),
+        }
+    }
+
+    pub(crate) fn name(&self, is_encrypted: bool) -> String {
+        self.label() + if is_encrypted { ENCRYPTED_SUFFIX } else { "" }
+    }
+
+    fn parse(label: &str) -> Option<Self> {
+        let (timeline, rest) = label.split_once('/')?;
+        let (kind, rest) = rest.split_once('/')?;
+        let fields: Vec<_> = rest.split_once('.')?.0.splitn(9, '-').collect();
+        let timeline = u64::from_str_radix(timeline, 16).ok()?;
+        let number = |at: usize| fields.get(at)?.parse::<u64>().ok();
+        let hash = |at: usize| u64::from_str_radix(fields.get(at)?, 16).ok();
+        let content = if kind == "base" {
+            Self::Base(Base {
+                timeline,
+                at: Boundary::new(number(0)?, 0, number(1)?, number(2)?)?,
+                segment_end: (number(3)?, hash(4)?),
+            })
+        } else {
+            let boundary = |at| Boundary::new(number(at)?, hash(6 + at)?, number(2 + at)?, number(4 + at)?);
+            Self::Segment(Span::new(timeline, boundary(0)?, boundary(1)?)?)
+        };
+        (content.label() == label).then_some(content)
+    }
+}
+
+impl File {
+    /// Returns the file with this name; `None` if this release does not write such a name.
+    pub(crate) fn parse(name: &str, bytes: u64) -> Option<Self> {
+        let label = name.strip_suffix(ENCRYPTED_SUFFIX);
+        Some(Self {
+            content: Content::parse(label.unwrap_or(name))?,
+            is_encrypted: label.is_some(),
+            bytes,
+        })
+    }
+
+    pub(crate) fn name(&self) -> String {
+        self.content.name(self.is_encrypted)
+    }
+
+    /// Splits `files`, in which the bases come first, into the requests that delete them. None has both bases and segments,
+    /// so an interruption leaves no base without its segments.
+    pub(crate) fn deletions(files: &[Self]) -> impl Iterator<Item = &[Self]> {
+        let is_base = |file: &Self| matches!(file.content, Content::Base(_));
+        let kinds = files.chunk_by(move |one, other| is_base(one) == is_base(other));
+        kinds.flat_map(|files| files.chunks(DELETION_FILES_MAX))
+    }
+}

@@ -1,0 +1,222 @@
+//! [`Route`]: the base and the segments that lead to one moment, or the reason why none do.
+
+use kelson_storage::archive::{Boundary, Span};
+
+use super::catalog::{Catalog, Listing, Range};
+use super::name::{self, File};
+use super::time;
+
+/// A moment that is to be restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Target {
+    /// After all changes up to and including this Unix millisecond.
+    Time(u64),
+    /// Right after the change that made this revision.
+    Revision(u64),
+    /// The end of the newest restorable segment.
+    Latest,
+    /// The end of this segment.
+    EndOf(Span),
+}
+
+/// The files to read, in order. The first segment is the one that the base was taken in.
+#[derive(Debug)]
+pub(crate) struct Route {
+    pub base: File,
+    pub segments: Vec<File>,
+    /// Where to stop in the last segment. It is never [`Target::Latest`].
+    pub target: Target,
+    /// The id of the range that it ends in.
+    pub id: String,
+}
+
+/// Whether `selector`, the value of `--timeline`, selects the range or timeline `id`.
+pub(crate) fn selects(selector: &str, id: &str) -> bool {
+    id.starts_with(selector)
+}
+
+impl Route {
+    /// Finds the route to `target` among the ranges that `selector` selects. The error says what to do.
+    pub(crate) fn find(catalog: &Catalog, selector: &str, target: Target) -> Result<Self, String> {
+        let mut selected = Vec::new();
+        for listing in &catalog.timelines {
+            let ranges = listing
+                .ranges()
+                .into_iter()
+                .filter(|range| selects(selector, &range.id));
+            selected.extend(ranges.map(|range| (listing, range)));
+        }
+        let mut fits: Vec<_> = selected
+            .iter()
+            .filter_map(|(listing, range)| Some((*listing, range, fit(listing, range, target)?)))
+            .collect();
+        // Within one history a revision is one moment, and the latest moment is in the last range.
+        match target {
+            Target::Revision(_) => fits.dedup_by_key(|(_, range, _)| &range.id),
+            Target::Latest => {
+                fits.reverse();
+                fits.dedup_by_key(|(_, range, _)| &range.id);
+            }
+            Target::Time(_) | Target::EndOf(_) => {}
+        }
+        match fits[..] {
+            [] => Err(explain_absence(catalog, selector, &selected, target)),
+            [(listing, range, link)] => Ok(Self::to(listing, range, link, target)),
+            _ => Err(explain_ambiguity(&fits, target)),
+        }
+    }
+
+    /// Returns the route to `target`, which is in the segment at `last`.
+    fn to(listing: &Listing, range: &Range, last: usize, target: Target) -> Self {
+        let (mut link, mut segments) = (last, Vec::new());
+        let base = loop {
+            segments.push(listing.links[link].file());
+            let precedes = |at: Boundary| match target {
+                Target::Time(time_ms) if link == last => at.time_ms <= time_ms,
+                Target::Revision(revision) => at.revision <= revision,
+                _ => true,
+            };
+            if let Some((_, file)) = listing.bases_in(link).rfind(|(base, _)| precedes(base.at)) {
+                break file;
+            }
+            link = listing.links[link]
+                .parent
+                .expect("a range begins at a base, or after one");
+        };
+        segments.reverse();
+        Self {
+            base,
+            segments,
+            target: match target {
+                Target::Latest => Target::EndOf(listing.links[last].span),
+                target => target,
+            },
+            id: range.id.clone(),
+        }
+    }
+}
+
+/// Returns the segment of `range` that `target` is in.
+fn fit(listing: &Listing, range: &Range, target: Target) -> Option<usize> {
+    let mut links = range.links.iter().copied();
+    let span = |link: &usize| listing.links[*link].span;
+    match target {
+        Target::Time(time_ms) if range.times.contains(&time_ms) => {
+            links.find(|link| time_ms < span(link).to.time_ms)
+        }
+        Target::Revision(revision) if revision >= range.first.revision => {
+            links.find(|link| revision <= span(link).to.revision)
+        }
+        Target::Latest => links.next_back(),
+        Target::EndOf(wanted) => links.find(|link| span(link) == wanted),
+        Target::Time(_) | Target::Revision(_) => None,
+    }
+}
+
+fn describe(target: Target) -> String {
+    match target {
+        Target::Time(time_ms) => time::format(time_ms),
+        Target::Revision(revision) => format!("revision {revision}"),
+        Target::Latest | Target::EndOf(_) => "the latest moment".to_owned(),
+    }
+}
+
+fn explain_ambiguity(fits: &[(&Listing, &Range, usize)], target: Target) -> String {
+    let choices = fits.iter().map(|(listing, range, link)| {
+        let Span { from, to, .. } = listing.links[*link].span;
+        let until = time::format(range.last.time_ms);
+        format!(
+            "\n  timeline {} at revisions {} to {}, archived until {until}",
+            range.id, from.revision, to.revision
+        )
+    });
+    let remedy = match fits.iter().all(|(_, range, _)| range.id == fits[0].1.id) {
+        true => "a clock stepped back, so it occurred more than once; choose with --revision",
+        false => "several histories have it; choose with --timeline",
+    };
+    format!(
+        "{} is ambiguous: {remedy}:{}",
+        describe(target),
+        choices.collect::<String>()
+    )
+}
+
+fn explain_absence(
+    catalog: &Catalog,
+    selector: &str,
+    selected: &[(&Listing, Range)],
+    target: Target,
+) -> String {
+    let timeline = selector.split('/').next().unwrap_or(selector);
+    let listings = catalog
+        .timelines
+        .iter()
+        .filter(|listing| selects(timeline, &name::directory(listing.id)));
+    if listings.clone().next().is_none() {
+        return format!("there is no timeline {selector:?}; `kelson archive list` shows those that exist");
+    }
+    let (wanted, of): (_, fn(&Boundary) -> u64) = match target {
+        Target::Revision(revision) => (revision, |at| at.revision),
+        Target::Time(time_ms) => (time_ms, |at| at.time_ms),
+        Target::EndOf(span) => (span.to.time_ms, |at| at.time_ms),
+        Target::Latest => (0, |at| at.time_ms),
+    };
+    let causes: String = listings
+        .filter_map(|listing| missing_files(listing, wanted, of))
+        .collect();
+    // The first and the last moment of each range: what is compared, the time and the revision.
+    let ends = selected.iter().flat_map(|(_, range)| {
+        let moments = [
+            (range.times.start, range.first),
+            (range.times.end.saturating_sub(1), range.last),
+        ];
+        let has_times = !range.times.is_empty();
+        moments.into_iter().filter_map(move |(time_ms, at)| match target {
+            Target::Revision(_) => Some((
+                at.revision,
+                format!("revision {} at {}", at.revision, time::format(at.time_ms)),
+            )),
+            _ => has_times.then(|| (time_ms, time::format(time_ms))),
+        })
+    });
+    let (before, after): (Vec<_>, Vec<_>) = ends.partition(|(at, _)| *at <= wanted);
+    let nearest = match (before.into_iter().max(), after.into_iter().min()) {
+        (Some((_, before)), Some((_, after))) => {
+            format!("The nearest restorable times are {before} and {after}")
+        }
+        (Some((_, before)), None) => format!("The newest restorable time is {before}"),
+        (None, Some((_, after))) => format!("The oldest restorable time is {after}"),
+        (None, None) => "No time is restorable".to_owned(),
+    };
+    format!("{} cannot be restored{causes}. {nearest}.", describe(target))
+}
+
+/// Names the files that would make the moment restorable at which `of` is `wanted`, if `listing` covers that.
+fn missing_files(listing: &Listing, wanted: u64, of: fn(&Boundary) -> u64) -> Option<String> {
+    let mut link = listing
+        .links
+        .iter()
+        .position(|link| wanted <= of(&link.span.to))?;
+    while let Some(parent) = listing.links[link].parent {
+        link = parent;
+    }
+    match listing.gap_before(link) {
+        Some(gap) => Some(format!(": {}", describe_gap(listing.id, gap))),
+        None if wanted < of(&listing.links[link].span.from) || listing.links[link].is_restorable => None,
+        None => Some(format!(
+            ": no file in {}/base precedes it",
+            name::directory(listing.id)
+        )),
+    }
+}
+
+/// Describes the gap between two boundaries of `timeline`, with the name of the first file that it lacks.
+pub(crate) fn describe_gap(timeline: u64, (before, after): (Boundary, Boundary)) -> String {
+    format!(
+        "the changes from {} to {} are missing, beginning with {}/log/{:020}-*",
+        time::format(before.time_ms),
+        time::format(after.time_ms),
+        name::directory(timeline),
+        before.index
+    )
+}

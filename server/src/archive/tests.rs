@@ -1,0 +1,121 @@
+//! Tests of what names alone decide: ranges, routes and pruning.
+
+use std::time::Duration;
+
+use kelson_storage::archive::{Boundary, Span};
+
+use super::catalog::Catalog;
+use super::name::{Base, Content, File};
+use super::route::{Route, Target};
+
+const HOUR: u64 = 3600;
+
+/// The boundary after entry `10 * number`, of the history `branch`.
+fn boundary(number: u64, branch: u64, second: u64) -> Boundary {
+    Boundary::new(10 * number, branch, number, 1000 * second).unwrap()
+}
+
+fn file(content: Content) -> File {
+    let file = File::parse(&content.name(false), 1).unwrap();
+    assert_eq!(file.content, content);
+    file
+}
+
+/// Returns consecutive segments of timeline 1 with these first and last seconds, and a base in each of `bases`.
+fn chain(seconds: impl IntoIterator<Item = (u64, u64)>, bases: &[u64]) -> Vec<File> {
+    let mut files = Vec::new();
+    for (number, (from, to)) in (0..).zip(seconds) {
+        let span = Span::new(1, boundary(number, 0, from), boundary(number + 1, 0, to)).unwrap();
+        let base = Base {
+            timeline: 1,
+            at: span.from,
+            segment_end: span.to.state(),
+        };
+        files.push(file(Content::Segment(span)));
+        files.extend(bases.contains(&number).then(|| file(Content::Base(base))));
+    }
+    files
+}
+
+fn steady(count: u64) -> impl Iterator<Item = (u64, u64)> {
+    (0..count).map(|number| (5 * number, 5 * number + 5))
+}
+
+/// Returns the number of segments on the route to `second`.
+fn route(catalog: &Catalog, second: u64) -> Result<usize, String> {
+    Route::find(catalog, "", Target::Time(1000 * second)).map(|route| route.segments.len())
+}
+
+#[test]
+fn no_route_crosses_a_gap_and_the_refusal_names_the_file_and_the_nearest_times() {
+    let is_third = |file: &File| matches!(file.content, Content::Segment(span) if span.from.index == 20);
+    let catalog = Catalog::of(chain(steady(7), &[0, 5])).without(is_third);
+    assert_eq!(
+        [0, 9, 25, 34].map(|second| route(&catalog, second)),
+        [Ok(1), Ok(2), Ok(1), Ok(2)]
+    );
+    for second in [11, 24] {
+        let why = route(&catalog, second).unwrap_err();
+        assert!(
+            why.contains("0000000000000001/log/00000000000000000020-*"),
+            "{why}"
+        );
+        assert!(
+            why.ends_with("are 1970-01-01T00:00:09.999Z and 1970-01-01T00:00:25.000Z."),
+            "{why}"
+        );
+    }
+    assert!(
+        route(&catalog, 35)
+            .unwrap_err()
+            .ends_with("newest restorable time is 1970-01-01T00:00:34.999Z.")
+    );
+}
+
+#[test]
+fn a_time_that_occurred_twice_is_ambiguous_and_a_clocks_jump_offers_no_old_state() {
+    let twice = Catalog::of(chain([(100, 130), (110, 140)], &[0]));
+    assert_eq!([105, 135].map(|second| route(&twice, second)), [Ok(1), Ok(2)]);
+    assert!(route(&twice, 120).unwrap_err().contains("choose with --revision"));
+
+    let jumped = Catalog::of(chain([(0, 5), (5, HOUR), (HOUR, HOUR + 5), (20, 25)], &[0]));
+    assert_eq!([4, 22].map(|second| route(&jumped, second)), [Ok(1), Ok(4)]);
+    assert!(route(&jumped, 10).is_err() && route(&jumped, 30).is_err());
+    let without_quorum = Catalog::of(chain([(0, 5), (5, HOUR)], &[0]));
+    assert_eq!(route(&without_quorum, 30), Ok(2));
+}
+
+#[test]
+fn each_branch_of_a_fork_is_selected_by_its_own_id() {
+    let mut files = chain(steady(2), &[0]);
+    assert!(!Catalog::of(files.clone()).timelines[0].is_forked);
+    files.push(file(Content::Segment(
+        Span::new(1, boundary(1, 0, 5), boundary(2, 0xb, 9)).unwrap(),
+    )));
+    let catalog = Catalog::of(files.clone());
+    assert!(
+        catalog.timelines[0].is_forked && route(&catalog, 7).unwrap_err().contains("choose with --timeline")
+    );
+    let branch = Route::find(&catalog, "0000000000000001/000000000000000b", Target::Latest).unwrap();
+    assert_eq!(branch.segments, [files[0], files[3]]);
+}
+
+#[test]
+fn pruning_keeps_two_bases_before_the_retention_whatever_the_clock_did() {
+    let expired = |files: Vec<File>, seconds| {
+        let listing = Catalog::of(files).timelines.remove(0);
+        listing
+            .expired(Duration::from_secs(seconds), Duration::from_secs(10))
+            .len()
+    };
+    let bases = [0, 10, 20, 30];
+    // 45 s follow the last base, and 50 s more each earlier one.
+    assert_eq!(
+        [146, 145, 95, 45].map(|seconds| expired(chain(steady(40), &bases), seconds)),
+        [0, 0, 11, 22]
+    );
+    assert_eq!(
+        expired(chain(steady(39).chain([(195, 1000 * HOUR)]), &bases), 150),
+        0
+    );
+}
