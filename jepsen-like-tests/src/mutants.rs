@@ -366,6 +366,18 @@ pub const MUTANTS: &[Mutant] = &[
         tests("kelson_storage", "wal::encryption"),
         60,
     ),
+    by(
+        "M60",
+        "a follower leaves the archive's uploads to the leader",
+        tests("sim", "archive::followers_keep"),
+        120,
+    ),
+    by(
+        "M61",
+        "a copy of a cluster goes on in the original's timeline",
+        tests("sim", "archive::a_clone_gets"),
+        120,
+    ),
 ];
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! `fuzz/corpus/TARGET` and runs as an ordinary test here, so that a target cannot rot and a bug that was found once is
 //! looked for forever.
 
+mod archive;
 mod certificates;
 mod clients;
 mod commands;
@@ -104,6 +105,11 @@ pub const TARGETS: &[Target] = &[
         name: "stored_row",
         promise: "a frame, dictionary or state record of any bytes decodes within its stated length, and no forgery decrypts",
         run: kelson_storage::testing::decode_stored,
+    },
+    Target {
+        name: "archive",
+        promise: "any names and any segment are read without a panic, and every range that the names offer has a route",
+        run: archive::read,
     },
 ];
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kelson_raft::config::MembershipOptions;
@@ -18,12 +18,14 @@ use kelson_server::watch::{WatchHub, WatchOptions};
 use kelson_storage::auth::{Actor, ROOT};
 use kelson_storage::command::Command;
 use kelson_storage::error::Fault;
+use kelson_storage::store::StoreReader;
 use kelson_storage::testing::{FaultyDisk, Random};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::api::Connection;
+use super::archive::Archiving;
 use super::blocking::{Scheduler, Stalls};
 use super::disk::MemberDisk;
 use super::invariants::{Invariants, Marks};
@@ -83,6 +85,8 @@ pub(super) struct Inner {
     pub(super) invariants: Invariants,
     pub(super) recorder: Recorder,
     pub(super) tasks: Tasks,
+    /// Set before the first start, if the members archive.
+    pub(super) archiving: OnceLock<Archiving>,
     slots: Vec<Mutex<Slot>>,
     random: Mutex<Random>,
     read_delays: Mutex<Random>,
@@ -172,6 +176,7 @@ impl Cluster {
                 invariants,
                 recorder,
                 tasks: Executor::default().tasks(),
+                archiving: OnceLock::new(),
                 slots: slots.collect(),
                 random: Mutex::new(chance(plan.seed, "cluster")),
                 read_delays: Mutex::new(chance(plan.seed, "read delays")),
@@ -313,11 +318,16 @@ impl Cluster {
             gone: gone.clone(),
         });
         drop(slot);
+        let (mut observer, store) = (inner.invariants.observer(member), Arc::<OnceLock<_>>::default());
+        if let Some(archiving) = inner.archiving.get() {
+            life.set_wall_clock(archiving.clock(member));
+            observer = archiving.observe(observer, store.clone());
+        }
         let environment = Environment {
             disk: Arc::new(disk),
             transport: Arc::new(MemberTransport::new(inner.network.clone(), member, life_number)),
             executor: Executor::simulated(life),
-            observer: Some(inner.invariants.observer(member)),
+            observer: Some(observer),
             wal_segment_bytes: inner.plan.wal_segment_bytes,
             index_files: inner.plan.index_files,
         };
@@ -326,7 +336,7 @@ impl Cluster {
             tokio::select! {
                 biased;
                 () = gone.wait() => {}
-                () = this.live(member, environment) => {}
+                () = this.live(member, environment, &store) => {}
             }
         });
     }
@@ -350,15 +360,19 @@ impl Cluster {
         Life::with_scheduler(seed, disk_latency, scheduler)
     }
 
-    /// A life from its start to its fault, if there is one.
-    async fn live(&self, member: u64, environment: Environment) {
+    /// A life from its start to its fault, if there is one. `store` receives its reader.
+    async fn live(&self, member: u64, environment: Environment, store: &OnceLock<StoreReader>) {
         let executor = environment.executor.clone();
         let mut options = MembershipOptions::default();
         options.advertised_urls = self.config(member).listen_peer;
         options.joined = member > self.inner.plan.members;
         options.strict_reconfig_check = chance(self.inner.plan.seed, "strict").chance(1, 3);
+        options.archives = self.inner.archiving.get().is_some();
         let fault = match Node::start_with(environment, self.config(member), options).await {
-            Ok(node) => self.serve(member, node, &executor).await,
+            Ok(node) => {
+                store.get_or_init(|| node.reader().clone());
+                self.serve(member, node, &executor).await
+            }
             Err(fault) => fault,
         };
         let (excused, power_is_off) = {
@@ -425,6 +439,9 @@ impl Cluster {
             std::future::pending().await
         });
         tasks.spawn(expiring);
+        if let Some(archiving) = self.inner.archiving.get() {
+            tasks.spawn(archiving.run(node.clone(), executor.clone(), context.faults.clone()));
+        }
         // Only membership changes depend on names.
         if self.inner.plan.changes_members() {
             tasks.spawn(publish(node.clone()));
@@ -526,6 +543,12 @@ impl Cluster {
     /// Returns a copy of the member's disk as it is now.
     pub(super) fn copy_disk(&self, member: u64) -> FaultyDisk {
         self.slot(member).lock().disk.restart()
+    }
+
+    /// Gives a member that has not started a copy of its disk in `original`.
+    pub(super) fn take_disk(&self, member: u64, original: &Self) {
+        let (disk, mut slot) = (original.copy_disk(member), self.slot(member).lock());
+        (slot.disk, slot.lives) = (disk, original.slot(member).lock().lives);
     }
 
     /// Kills the member and gives it `disk` in place of its own.

@@ -15,6 +15,7 @@
 //! another rate is one of election and heartbeat timers only.
 
 mod api;
+pub mod archive;
 mod blocking;
 mod clients;
 mod cluster;
@@ -107,18 +108,19 @@ thread_local! {
 
 /// Plays `plan` on this thread. `print`: write every event to standard error.
 pub fn run(plan: &Plan, print: bool) -> Report {
+    let (mut report, panic) = play(plan.seed, simulate(plan.clone(), print));
+    report.violation = panic.or(report.violation);
+    report
+}
+
+/// Runs `simulation` on this thread, and also returns the first panic of any of its tasks.
+fn play<T: Default>(seed: u64, simulation: impl Future<Output = T>) -> (T, Option<String>) {
     catch_panics();
     PANIC.set(None);
-    let runtime = runtime(plan.seed);
-    let mut report = catch_unwind(AssertUnwindSafe(|| {
-        runtime.block_on(simulate(plan.clone(), print))
-    }))
-    .unwrap_or_default();
+    let runtime = runtime(seed);
+    let result = catch_unwind(AssertUnwindSafe(|| runtime.block_on(simulation))).unwrap_or_default();
     drop(runtime);
-    if let Some(panic) = PANIC.take() {
-        report.violation = Some(format!("panic: {panic}"));
-    }
-    report
+    (result, PANIC.take().map(|panic| format!("panic: {panic}")))
 }
 
 /// Returns a runtime with a paused clock, whose scheduling depends only on `seed`.

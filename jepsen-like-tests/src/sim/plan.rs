@@ -232,7 +232,7 @@ impl Plan {
         Self::with_short_faults(seed, duration).with_lasting_faults()
     }
 
-    fn with_short_faults(seed: u64, duration: Duration) -> Self {
+    pub(super) fn with_short_faults(seed: u64, duration: Duration) -> Self {
         let mut random = chance(seed, "plan");
         let millis = |random: &mut Random, choices: &[u64]| {
             Duration::from_millis(choices[random.place(choices.len())])

@@ -39,6 +39,8 @@ struct Inner {
     next_number: u64,
     /// The revision up to which the observer has seen all events.
     collected: u64,
+    /// Those events.
+    events: Vec<Event>,
     /// Faults that are not over.
     faults: BTreeMap<u64, Fault>,
     /// What was wrong with the cluster, from each time on.
@@ -53,6 +55,7 @@ impl Recorder {
                 history: History::default(),
                 next_number: 1000,
                 collected: FIRST_REVISION,
+                events: Vec::new(),
                 faults: BTreeMap::new(),
                 conditions: Vec::new(),
             })),
@@ -256,6 +259,11 @@ impl Recorder {
         self.inner.lock().collected
     }
 
+    /// Returns every event that any member has applied, in order.
+    pub(super) fn events(&self) -> Vec<Event> {
+        self.inner.lock().events.clone()
+    }
+
     /// The history, as it is now.
     pub fn history(&self) -> History {
         self.inner.lock().history.clone()
@@ -274,6 +282,7 @@ impl Recorder {
     }
 
     fn observe(&self, response: WatchResponse) {
+        self.inner.lock().events.extend_from_slice(&response.events);
         self.observation(StreamEvent::Response(response));
     }
 

@@ -2,17 +2,18 @@
 //! twice, because a simulation that is not the same twice proves nothing.
 //!
 //! `KELSON_SIM_FIRST` selects other seeds. `KELSON_SIM_SEEDS`, `KELSON_SIM_SECONDS`,
-//! `KELSON_SIM_MICRO_SEEDS`, `KELSON_SIM_READ_SEEDS`, `KELSON_SIM_LASTING_SEEDS` and `KELSON_SIM_TWICE` set
+//! `KELSON_SIM_MICRO_SEEDS`, `KELSON_SIM_READ_SEEDS`, `KELSON_SIM_LASTING_SEEDS`, `KELSON_SIM_ARCHIVE_SEEDS` and `KELSON_SIM_TWICE` set
 //! the sizes, which `cargo xtask long` raises. `cargo xtask sim` runs one seed, or a campaign.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kelson_jepsen::sim;
 use kelson_jepsen::sim::network::LinkQuality;
 use kelson_jepsen::sim::plan::{FaultKind, Plan};
-use kelson_jepsen::sim::{self, Report};
 
+mod archive;
 mod availability;
 mod regressions;
 mod scenarios;
@@ -36,7 +37,7 @@ fn setting(name: &str, usual: u64) -> u64 {
 }
 
 /// Plays seeds on all cores, in any order: each is its own world.
-fn play(seeds: std::ops::Range<u64>, with: impl Fn(u64) -> Report + Sync) -> Vec<(u64, Report)> {
+fn play<R: Send>(seeds: std::ops::Range<u64>, with: impl Fn(u64) -> R + Sync) -> Vec<(u64, R)> {
     let next = AtomicU64::new(seeds.start);
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let reports = std::sync::Mutex::new(Vec::new());

@@ -26,7 +26,7 @@ pub struct State {
     keys_at_compaction: (usize, u32),
     pub history: (usize, u32),
     /// Id, granted TTL and keys.
-    leases: Vec<(i64, i64, Vec<Bytes>)>,
+    pub leases: Vec<(i64, i64, Vec<Bytes>)>,
 }
 
 pub struct Client(pub Channel);

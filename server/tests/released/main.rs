@@ -1,6 +1,7 @@
 //! Data written by earlier releases opens whole in this build. The tests here are those of 0.1.0.
 //! `README.md` describes the fixtures.
 
+mod archive;
 mod encoded;
 mod fixtures;
 mod level_2;

@@ -1,0 +1,84 @@
+//! Runs every shell block of `docs/archive.md`, with the real `age`, `zstd` and `etcdutl`, and restores the export with etcd.
+
+use std::path::Path;
+
+use super::{Archive, text};
+use crate::data::Client;
+use crate::member::cluster;
+use crate::tools::{command, etcd, etcdutl, kelson, outcome};
+
+#[tokio::test]
+#[ignore = "needs etcd, and age and zstd beside it"]
+async fn the_manual_of_the_archive() {
+    let scratch = tempfile::tempdir().unwrap();
+    let archive = Archive::in_directory(scratch.path());
+    let mut blocks = include_str!("../../../../docs/archive.md")
+        .split("```sh\n")
+        .skip(1);
+    let directories = [kelson(), etcd("etcd")].map(|path| path.parent().unwrap().display().to_string());
+    let path = format!("{}:/usr/bin:/bin", directories.join(":"));
+    let mut run = |variables: &[(&str, &str)]| {
+        let block = blocks.next().unwrap().split_once("```").unwrap().0;
+        let mut shell = command(Path::new("sh"), scratch.path());
+        shell
+            .args(["-euc", block])
+            .envs([("PATH", &path), ("ARCHIVE", &archive.url)])
+            .envs(variables.iter().copied());
+        outcome(&mut shell)
+    };
+    let recipient = run(&[]).unwrap();
+    let (mut member, client) = archive
+        .single("m", &["--archive-recipient", recipient.trim()])
+        .await;
+    client.fill(1).await;
+    crate::auth::etcdctl(&member, "user add app:s3cret").unwrap();
+    client.put("/registry/namespaces/shop", b"active", 0).await;
+    let revision = client.put("/registry/pods/shop/a", b"a pod", 0).await;
+    let before = client.state().await;
+    let deleted = client.delete_prefix("/registry/").await;
+    let after = client.state().await;
+    let timeline = archive.reaches(deleted).await;
+    assert!(run(&[]).unwrap().contains(&format!("revisions 1 to {deleted}")));
+    assert!(
+        run(&[])
+            .unwrap()
+            .contains(&format!("{deleted}\tDELETE\t/registry/namespaces/shop"))
+    );
+
+    run(&[("TIME", "latest")]).unwrap();
+    let [mut control] = cluster::<1>(scratch.path(), "etcd");
+    control.restore(&etcdutl(), "backup.db").unwrap();
+    control.start(&etcd("etcd"), &[]);
+    control.ready().await;
+    let restored = Client::of(&control).await.state().await;
+    assert_eq!(
+        (restored.revision, restored.keys, restored.leases),
+        (deleted, after.keys, after.leases)
+    );
+    assert_eq!(crate::auth::etcdctl(&control, "user list").unwrap(), "app\n");
+
+    run(&[("BASE", archive.files("/base/")[0].to_str().unwrap())]).unwrap();
+    control.kill();
+    control.wipe();
+    control.restore(&etcdutl(), "base.db").unwrap();
+
+    let done = run(&[
+        ("REVISION", &revision.to_string()),
+        ("ETCDCTL_ENDPOINTS", &member.client_url),
+    ])
+    .unwrap();
+    assert!(
+        done.contains("would create 2 keys") && done.contains("created 2 keys"),
+        "{done}"
+    );
+    assert_eq!(client.keys_at(0).await.0, before.keys.0);
+    member.stop().await;
+    assert!(run(&[]).unwrap().contains("damaged files: 0, gaps: 0"));
+    // It was written to just now.
+    assert!(
+        run(&[("TIMELINE", text(&timeline["timeline"]))])
+            .unwrap_err()
+            .contains("--force deletes it anyway")
+    );
+    assert!(blocks.next().is_none());
+}

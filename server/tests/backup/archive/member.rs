@@ -1,0 +1,195 @@
+//! A member that archives: restarts, a directory that fails, encryption, and a downgrade.
+
+use std::fs;
+
+use age::secrecy::ExposeSecret;
+use kelson_proto::etcdserverpb::DowngradeRequest;
+use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction;
+
+use super::{Archive, text};
+use crate::data::{Client, state};
+use crate::member::{cluster, eventually};
+use crate::tools::{kelson, run, tree};
+
+#[tokio::test]
+async fn a_graceful_restart_leaves_no_gap_and_a_crash_is_followed_by_a_base() {
+    let scratch = tempfile::tempdir().unwrap();
+    let archive = Archive::in_directory(scratch.path());
+    let (mut member, client) = archive.single("m", &[]).await;
+    client.put("k", b"before the restart", 0).await;
+    member.stop().await;
+    archive.start(std::slice::from_mut(&mut member), &[]).await;
+    let client = Client::of(&member).await;
+    let timeline = archive.reaches(client.put("k", b"after it", 0).await).await;
+    assert_eq!([&timeline["gaps"], &timeline["bases"]], [0, 1]);
+    let status = run(
+        &kelson(),
+        scratch.path(),
+        &format!("status --endpoints {}", member.client_url),
+    )
+    .unwrap();
+    assert!(
+        status.contains("restorable until 20") && status.contains(text(&timeline["timeline"])),
+        "{status}"
+    );
+
+    // The physical compaction makes the database newer than the last seal, so no replay rebuilds that segment.
+    let lost = client.put("k", b"in the gap", 0).await;
+    client.compact(lost).await;
+    let last = client.put("k", b"before the crash", 0).await;
+    member.kill();
+    archive.start(std::slice::from_mut(&mut member), &[]).await;
+    member.logs("the archive has a gap").await;
+    let after = archive.reaches(last).await;
+    assert_eq!(
+        (&after["timeline"], after["gaps"].as_u64()),
+        (&timeline["timeline"], Some(1))
+    );
+    assert_eq!(member.metric("kelson_archive_gaps_total").await, 1);
+    assert!(
+        archive
+            .run(&format!("export --revision {lost} x.db"))
+            .unwrap_err()
+            .contains("are missing")
+    );
+    assert_eq!(
+        state(&archive.restored("r", "--at latest").await).await.keys,
+        state(&member).await.keys
+    );
+}
+
+#[tokio::test]
+async fn a_directory_that_fails_costs_no_write_and_no_change() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (archive, path) = (
+        Archive::in_directory(scratch.path()),
+        scratch.path().join("archive"),
+    );
+    let (member, client) = archive.single("m", &[]).await;
+    archive.reaches(1).await;
+    fs::rename(&path, path.with_extension("away")).unwrap();
+    fs::write(&path, "not a directory").unwrap();
+    client.fill(4).await;
+    member.logs("cannot use the archive").await;
+    assert!(
+        member.metric("kelson_archive_failures_total").await > 0
+            && member.metric("kelson_archive_queue_bytes").await > 0
+    );
+    let last = client.put("k", b"v", 0).await;
+    fs::remove_file(&path).unwrap();
+    fs::rename(path.with_extension("away"), &path).unwrap();
+    assert_eq!(archive.reaches(last).await["gaps"], 0);
+}
+
+#[tokio::test]
+async fn a_recipient_encrypts_the_archive_and_scheduled_backups() {
+    let scratch = tempfile::tempdir().unwrap();
+    let [key, other] = ["key", "other"].map(|name| {
+        let key = age::pq::Identity::generate();
+        fs::write(scratch.path().join(name), key.to_string().expose_secret()).unwrap();
+        key.to_public().to_string()
+    });
+    let archive = Archive::in_directory(scratch.path());
+    let flags = [
+        "--archive-recipient",
+        &key,
+        "--auto-backup-dir=backups",
+        "--auto-backup-interval=1s",
+        "--auto-backup-retention=2",
+    ];
+    let (mut member, client) = archive.single("m", &flags).await;
+    let revision = client.put("k", b"v", 0).await;
+    archive.reaches(revision).await;
+    eventually(async || (member.log().matches("saved a scheduled backup").count() > 3).then_some(()))
+        .await
+        .unwrap();
+    member.stop().await;
+    let backups = tree(&scratch.path().join("backups"))
+        .into_keys()
+        .filter(|name| name.extension().unwrap() != "part");
+    let backups: Vec<_> = backups
+        .map(|name| scratch.path().join("backups").join(name))
+        .collect();
+    assert!(backups.len() <= 3 && key != other);
+    for path in archive.files("").iter().chain(&backups) {
+        assert!(
+            path.extension().unwrap() == "age"
+                && fs::read(path).unwrap().starts_with(b"age-encryption.org/v1")
+        );
+    }
+    let status = |flags: &str| {
+        run(
+            &kelson(),
+            scratch.path(),
+            &format!("snapshot status {} {flags}", backups.last().unwrap().display()),
+        )
+    };
+    assert!(
+        status("--identity key")
+            .unwrap()
+            .contains(&format!(", {revision}, 1, "))
+    );
+    archive.run("export --at latest --identity key x.db").unwrap();
+    for (flags, error) in [
+        ("", "name a file with its private key"),
+        ("--identity other", "no key of --identity decrypts it"),
+    ] {
+        assert!(status(flags).unwrap_err().contains(error));
+        assert!(
+            archive
+                .run(&format!("export --at latest {flags} y.db"))
+                .unwrap_err()
+                .contains(error)
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_downgrade_ends_the_timeline_and_its_cancellation_begins_another() {
+    let scratch = tempfile::tempdir().unwrap();
+    let archive = Archive::in_directory(scratch.path());
+    let (member, client) = archive.single("m", &[]).await;
+    let downgrade = async |action: DowngradeAction| {
+        let request = DowngradeRequest {
+            action: action.into(),
+            version: "0.2.0".to_owned(),
+        };
+        client.maintenance().downgrade(request).await.unwrap();
+    };
+    archive.reaches(1).await;
+    downgrade(DowngradeAction::Enable).await;
+    member.logs("The server is ready to downgrade").await;
+    let revision = client.put("k", b"v", 0).await;
+    downgrade(DowngradeAction::Cancel).await;
+    archive.reaches(revision).await;
+    assert_eq!(archive.json("list").len(), 2);
+}
+
+#[tokio::test]
+async fn wrong_flags_are_refused_without_their_secrets() {
+    let scratch = tempfile::tempdir().unwrap();
+    let [mut member] = cluster::<1>(scratch.path(), "m");
+    for (flags, error) in [
+        (
+            "--archive-url=s3://key:hunter2@bucket",
+            "it cannot have credentials",
+        ),
+        (
+            "--archive-url=file:///a --archive-recipient=AGE-SECRET-KEY-hunter2",
+            "not a public key of age",
+        ),
+        (
+            "--archive-url=file:///a --archive-retention=7",
+            "expected a duration",
+        ),
+        ("--archive-retention=1d", "needs --archive-url"),
+    ] {
+        member.start(&kelson(), &Vec::from_iter(flags.split(' ')));
+        assert_eq!(member.ended().await.code(), Some(1));
+        assert!(
+            member.log().contains(error) && !member.log().contains("hunter2"),
+            "{}",
+            member.log()
+        );
+    }
+}

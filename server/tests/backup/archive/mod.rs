@@ -1,0 +1,123 @@
+//! The continuous archive, with real members. The simulation has the schedules; these tests have the commands, the files
+//! and the flags.
+
+mod commands;
+mod manual;
+mod member;
+mod put_back;
+mod s3;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::data::Client;
+use crate::member::{Member, cluster, eventually};
+use crate::tools::{command, kelson, outcome};
+
+/// An archive, and how to reach it.
+struct Archive {
+    scratch: PathBuf,
+    url: String,
+    variables: Vec<(&'static str, String)>,
+}
+
+impl Archive {
+    fn in_directory(scratch: &Path) -> Self {
+        Self {
+            scratch: scratch.to_owned(),
+            url: format!("file://{}/archive", scratch.display()),
+            variables: Vec::new(),
+        }
+    }
+
+    fn kelson(&self) -> Command {
+        let mut command = command(&kelson(), &self.scratch);
+        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("AWS_")) {
+            command.env_remove(name);
+        }
+        command.envs(self.variables.clone());
+        command
+    }
+
+    /// Starts `members` with this archive, and waits until they serve.
+    async fn start(&self, members: &mut [Member], flags: &[&str]) {
+        for member in members.iter_mut() {
+            member.start_with(self.kelson().args(["--archive-url", &self.url]).args(flags));
+        }
+        for member in members {
+            member.ready().await;
+        }
+    }
+
+    /// Starts a single member, and waits for its first base.
+    async fn single(&self, name: &str, flags: &[&str]) -> (Member, Client) {
+        let mut members = cluster::<1>(&self.scratch, name);
+        self.start(&mut members, flags).await;
+        let [member] = members;
+        member.logs("archived a base").await;
+        let client = Client::of(&member).await;
+        (member, client)
+    }
+
+    /// Runs `kelson archive` with the first word of `line`, the URL and the other words.
+    fn run(&self, line: &str) -> Result<String, String> {
+        let (subcommand, flags) = line.split_once(' ').unwrap_or((line, ""));
+        outcome(
+            self.kelson()
+                .args(["archive", subcommand, &self.url])
+                .args(flags.split_whitespace()),
+        )
+    }
+
+    fn json(&self, line: &str) -> Vec<Value> {
+        let lines = self.run(&format!("{line} -w json")).unwrap_or_default();
+        lines
+            .lines()
+            .map(|line| serde_json::from_str(line).expect(line))
+            .collect()
+    }
+
+    /// Waits until the newest timeline can be restored up to `revision`, and returns its line of `list`.
+    async fn reaches(&self, revision: i64) -> Value {
+        let has = |timeline: &Value| timeline["ranges"].as_array()?.last()?["to_revision"].as_i64();
+        let listed = eventually(async || {
+            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+            self.json("list")
+                .pop()
+                .filter(|timeline| has(timeline) >= Some(revision))
+        });
+        listed
+            .await
+            .unwrap_or_else(|| panic!("revision {revision} is not in {:?}", self.run("list")))
+    }
+
+    /// Returns the files of an archive in a directory whose path has `part`, in order.
+    fn files(&self, part: &str) -> Vec<PathBuf> {
+        let root = self.scratch.join("archive");
+        let files = crate::tools::tree(&root)
+            .into_iter()
+            .filter(|(_, checksum)| checksum.is_some());
+        let paths = files.map(|(path, _)| root.join(path));
+        paths
+            .filter(|path| path.to_string_lossy().contains(part))
+            .collect()
+    }
+
+    /// Exports the moment that `flags` select, and starts a member named `name` on the result.
+    async fn restored(&self, name: &str, flags: &str) -> Member {
+        self.run(&format!("export {flags} {name}.db")).expect(flags);
+        let [mut member] = cluster::<1>(&self.scratch, name);
+        member
+            .restore(&kelson(), &format!("{name}.db"))
+            .expect("a restore");
+        member.start(&kelson(), &[]);
+        member.ready().await;
+        member
+    }
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().expect("a string")
+}

@@ -1,0 +1,120 @@
+//! `kelson archive put-back` on keys that look like kube-apiserver's. `server/tests/kubernetes/put-back.sh` has a real one.
+
+use kelson_proto::etcdserverpb::LeaseGrantRequest;
+use kelson_proto::etcdserverpb::lease_client::LeaseClient;
+
+use super::Archive;
+
+#[tokio::test]
+async fn only_the_selected_keys_come_back_and_a_repetition_changes_nothing() {
+    let scratch = tempfile::tempdir().unwrap();
+    let archive = Archive::in_directory(scratch.path());
+    // Lower than the limits that the command assumes.
+    let (member, client) = archive
+        .single("m", &["--max-txn-ops=20", "--max-request-bytes=300000"])
+        .await;
+    LeaseClient::new(client.0.clone())
+        .lease_grant(LeaseGrantRequest { id: 7, ttl: 600 })
+        .await
+        .unwrap();
+    client.put("/registry/namespaces/shop", b"active", 0).await;
+    client.put("/registry/events/shop/e", b"", 7).await;
+    client
+        .put("/registry/secrets/shop/s", b"k8s:enc:aescbc:v1:old:...", 0)
+        .await;
+    client.put("/registry/pods/other/p", b"old", 0).await;
+    let mut revision = 0;
+    for number in 0..150 {
+        revision = client
+            .put(
+                &format!("/registry/pods/shop/{number}"),
+                &vec![1; if number < 4 { 200_000 } else { 9 }],
+                0,
+            )
+            .await;
+    }
+    let terminating = client
+        .put("/registry/namespaces/shop", b"\x0a\x0bTerminating", 0)
+        .await;
+    for resource in ["pods", "events", "secrets"] {
+        client.delete_prefix(&format!("/registry/{resource}/")).await;
+    }
+    let deleted = client
+        .put("/registry/secrets/other/s", b"k8s:enc:aescbc:v1:new:...", 0)
+        .await;
+    archive.reaches(deleted).await;
+
+    let put_back = |revision, flags: &str| {
+        archive.run(&format!(
+            "put-back --endpoints {} --revision {revision} {flags}",
+            member.client_url
+        ))
+    };
+    for (revision, flags, error) in [
+        (
+            revision,
+            "--namespace shop --apply",
+            "keys that exist with other values: 1",
+        ),
+        (
+            revision,
+            "--namespace shop --apply --replace",
+            "is encrypted with k8s:enc:aescbc:v1:old:",
+        ),
+        (
+            revision,
+            "--namespace shop --apply --replace",
+            "stop kube-controller-manager",
+        ),
+        (
+            revision,
+            "--namespace shop --apply --replace",
+            "keys with a lease are skipped",
+        ),
+        (
+            revision,
+            "--namespace other --apply",
+            "does not have that namespace",
+        ),
+        (revision, "--prefix /nothing --apply", "does not have any key"),
+        (revision, "--prefix= --apply", "not empty"),
+    ] {
+        let refusal = put_back(revision, flags).unwrap_err();
+        assert!(refusal.contains(error), "{flags}: {refusal}");
+    }
+    let plan = put_back(revision, "--namespace shop --skip-existing --force").unwrap();
+    assert!(
+        plan.contains("skip\t/registry/namespaces/shop\n") && plan.contains("would create 151 keys"),
+        "{plan}"
+    );
+    assert_eq!(client.state().await.revision, deleted);
+
+    client
+        .put("/registry/secrets/other/t", b"k8s:enc:aescbc:v1:old:...", 0)
+        .await;
+    let done = put_back(revision, "--namespace shop --replace --apply").unwrap();
+    assert!(
+        done.ends_with(
+            "created 151 keys and replaced 1; 0 unchanged, 0 skipped as existing, 1 skipped as leased\n"
+        ),
+        "{done}"
+    );
+    let restored = client.state().await;
+    assert_eq!(restored.keys.0, 152 + 2);
+    assert!(
+        put_back(revision, "--namespace shop --apply")
+            .unwrap()
+            .contains("created 0 keys and replaced 0; 152 unchanged")
+    );
+    assert!(
+        put_back(terminating, "--namespace shop --replace --apply")
+            .unwrap_err()
+            .contains("was terminating then")
+    );
+    assert_eq!(client.state().await, restored);
+    assert!(
+        put_back(revision, "--prefix /registry/pods/other/ --apply")
+            .unwrap()
+            .contains("created 1 keys")
+    );
+}

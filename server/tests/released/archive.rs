@@ -1,0 +1,112 @@
+//! The fixture of the archive's first format and of a member with a timeline: their test, and the workload that wrote them.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use kelson_proto::etcdserverpb::alarm_request::AlarmAction;
+use kelson_proto::etcdserverpb::auth_client::AuthClient;
+use kelson_proto::etcdserverpb::{AuthRoleAddRequest, LeaseGrantRequest};
+
+use crate::fixtures::Fixtures;
+use crate::member::{Member, TIMEOUT};
+use crate::report::report;
+use crate::{BINARY, assert_same};
+
+const ARCHIVE: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/tests/released/level-3/archive.tar.gz"
+);
+
+/// What the commands print, which includes the hash of an export.
+fn read(root: &Path, flags: &[&str]) -> String {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let url = format!("file://{}/archive", root.display());
+    let run = |words: &[&str], flags: &[&str]| {
+        let output = Command::new(BINARY)
+            .current_dir(scratch.path())
+            .args(words)
+            .args(flags)
+            .output()
+            .expect("it starts");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).expect("text")
+    };
+    let commands = [
+        &["list"][..],
+        &["verify"],
+        &["history", "-w", "json"],
+        &["export", "--at", "latest", "x.db"],
+    ];
+    let printed = commands.map(|words| run(&[&["archive", words[0], &url], &words[1..]].concat(), flags));
+    printed.concat() + &run(&["snapshot", "status", "x.db"], &[])
+}
+
+async fn wait_for(member: &Member, text: &str) {
+    let logged = async {
+        while !member.log().contains(text) {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, logged).await.expect(text);
+}
+
+#[tokio::test]
+async fn the_first_archive_is_read_and_its_member_opens_whole() {
+    let fixtures = Fixtures::unpack_from(ARCHIVE);
+    let expected = |name| std::fs::read_to_string(fixtures.path(name)).unwrap();
+    let key = fixtures.path("key").display().to_string();
+    assert_same(
+        &read(&fixtures.path(""), &["--identity", &key]),
+        &expected("archive.txt"),
+    );
+    let member = Member::start(BINARY, &fixtures.path("killed")).await;
+    assert_same(&report(&member).await, &expected("killed.txt"));
+}
+
+#[tokio::test]
+#[ignore = "writes the fixture; see README.md"]
+async fn write_fixture() {
+    use age::secrecy::ExposeSecret;
+    let output = PathBuf::from(std::env::var("KELSON_FIXTURES_DIR").expect("an empty directory"));
+    let (key, key_file) = (
+        age::pq::Identity::generate(),
+        output.join("key").display().to_string(),
+    );
+    std::fs::write(&key_file, key.to_string().expose_secret()).unwrap();
+    let url = format!("--archive-url=file://{}/archive", output.display());
+    let member = Member::start_with(BINARY, &output.join("killed"), &[&url]).await;
+    wait_for(&member, "archived a base").await;
+    for (id, ttl) in [(1, 2), (2, 1 << 30), (3, 1 << 30)] {
+        member
+            .lease()
+            .lease_grant(LeaseGrantRequest { id, ttl })
+            .await
+            .unwrap();
+        member.put(&format!("leased/{id}"), "", id).await;
+    }
+    member.revoke(2).await;
+    member.stop().await;
+    let recipient = format!("--archive-recipient={}", key.to_public());
+    let member = Member::start_with(BINARY, &output.join("killed"), &[&url, &recipient]).await;
+    member.put("key", "old", 0).await;
+    member.put("key", "new", 0).await;
+    let role = AuthRoleAddRequest {
+        name: "role".to_owned(),
+    };
+    AuthClient::new(member.channel.clone())
+        .role_add(role)
+        .await
+        .unwrap();
+    member.alarm(AlarmAction::Activate, 7).await;
+    member.alarm(AlarmAction::Deactivate, 7).await;
+    tokio::time::sleep(Duration::from_secs(12)).await;
+    member.put("in the log", "", 0).await;
+    std::fs::write(output.join("killed.txt"), report(&member).await).unwrap();
+    member.kill();
+    std::fs::write(
+        output.join("archive.txt"),
+        read(&output, &["--identity", &key_file]),
+    )
+    .unwrap();
+}
