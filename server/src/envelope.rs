@@ -128,6 +128,9 @@ fn label_frame(label: &str) -> Vec<u8> {
     .concat()
 }
 
+/// Why a file that may well be intact cannot be read.
+pub(crate) const NO_MATCHING_KEY: &str = "no key of --identity decrypts it";
+
 /// The private keys of `--identity`.
 #[derive(Default)]
 pub(crate) struct Identities(Vec<Box<dyn age::Identity + Send + Sync>>);
@@ -144,6 +147,9 @@ impl Identities {
         let Some(path) = path else {
             return Ok(Self::default());
         };
+        if path.to_string_lossy().contains("AGE-SECRET-KEY-") {
+            return Err("--identity takes the name of a file, not the key itself".to_owned());
+        }
         let failed = |why: &dyn fmt::Display| format!("cannot read --identity {}: {why}", path.display());
         let file = std::fs::File::open(path).map_err(|error| failed(&error))?;
         let file = age::IdentityFile::from_buffer(BufReader::new(file.take(IDENTITY_FILE_BYTES_MAX)));
@@ -168,7 +174,7 @@ impl Identities {
         let keys = self.0.iter().map(|key| &**key as &dyn age::Identity);
         let decrypted = age::Decryptor::new_buffered(input).and_then(|decryptor| decryptor.decrypt(keys));
         decrypted.map_err(|error| match error {
-            age::DecryptError::NoMatchingKeys => io::Error::other("no key of --identity decrypts it"),
+            age::DecryptError::NoMatchingKeys => io::Error::other(NO_MATCHING_KEY),
             error => io::Error::other(format!("age cannot decrypt it: {error}")),
         })
     }

@@ -184,6 +184,8 @@ impl Listing {
         let parent = parent.filter(|parent| self.links[*parent].span.to.revision == span.from.revision);
         if let Some(last) = self.links.last() {
             self.is_forked |= span.from.index <= last.span.to.index && parent != Some(self.links.len() - 1);
+            // Within one history the revision never falls, not even across a gap.
+            self.is_forked |= span.from.revision < last.span.to.revision;
         }
         if let Some(parent) = parent {
             self.links[parent].children = self.links[parent].children.saturating_add(1);
@@ -231,6 +233,12 @@ impl Listing {
     /// Returns the longest sequences of segments without a gap or a fork, as positions in `links`.
     pub(crate) fn chains(&self) -> Vec<Vec<usize>> {
         self.group(|_| true, |_, _| true)
+    }
+
+    /// Returns the end of each segment that no other one continues.
+    pub(crate) fn ends(&self) -> impl Iterator<Item = Boundary> {
+        let last = self.links.iter().filter(|link| link.children == 0);
+        last.map(|link| link.span.to)
     }
 
     /// Returns the restorable ranges, ordered by index.

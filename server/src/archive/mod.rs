@@ -12,6 +12,7 @@
 
 pub(crate) mod bucket;
 pub(crate) mod catalog;
+mod directory;
 pub(crate) mod member;
 pub(crate) mod name;
 pub(crate) mod object_bucket;

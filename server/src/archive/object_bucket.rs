@@ -16,6 +16,7 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
 
 use super::bucket::Bucket;
+use super::directory::{self, is_staged};
 use crate::backup::space::check_reserve;
 use crate::config::archive::Location;
 use crate::key_text::printable;
@@ -113,6 +114,9 @@ impl ObjectBucket {
 
 impl Bucket for ObjectBucket {
     fn list<'a>(&'a self, directory: &'a str) -> BoxStream<'a, io::Result<(String, u64)>> {
+        if let Some(root) = &self.directory {
+            return directory::list(root.clone(), directory.to_owned());
+        }
         let listing = self.store.list(Some(&self.path(directory)));
         let relative = |file: object_store::ObjectMeta| {
             let name = file.location.as_ref().strip_prefix(self.root.as_ref());
@@ -193,14 +197,12 @@ impl Bucket for ObjectBucket {
         })
     }
 
-    /// `object_store` writes `NAME#NUMBER` and then renames it, and leaves such names out of its listings.
     fn tidy<'a>(&'a self, directory: &'a str) -> BoxFuture<'a, io::Result<()>> {
         let path = self.directory.as_ref().map(|root| root.join(directory));
         let tidy = move || {
             for entry in path.iter().filter_map(|path| fs::read_dir(path).ok()).flatten() {
                 let entry = entry?;
-                let is_staged = entry.file_name().to_string_lossy().contains(".zst") && has_number(&entry);
-                if is_staged
+                if is_staged(&entry.file_name().to_string_lossy())
                     && entry
                         .metadata()?
                         .modified()?
@@ -216,13 +218,6 @@ impl Bucket for ObjectBucket {
     }
 }
 
-fn has_number(entry: &fs::DirEntry) -> bool {
-    let name = entry.file_name();
-    name.to_string_lossy()
-        .rsplit_once('#')
-        .is_some_and(|(_, number)| number.parse::<u64>().is_ok())
-}
-
 /// Returns whether `endpoint` is plain HTTP. The library would panic over one that is no URL.
 fn check_endpoint(endpoint: &str) -> io::Result<bool> {
     let uri = endpoint.parse::<http::Uri>().ok().filter(|uri| {
@@ -233,7 +228,9 @@ fn check_endpoint(endpoint: &str) -> io::Result<bool> {
             Some(port) => !authority.host().is_empty() && (port.is_empty() || authority.port_u16().is_some()),
             None => false,
         };
-        uri.authority().is_some_and(is_plain) && uri.query().is_none()
+        // The library parses it both ways.
+        let is_url = url::Url::parse(endpoint).is_ok_and(|url| url.fragment().is_none());
+        is_url && uri.authority().is_some_and(is_plain) && uri.query().is_none()
     });
     match uri.as_ref().and_then(http::Uri::scheme_str) {
         Some(scheme @ ("http" | "https")) => Ok(scheme == "http"),
@@ -328,6 +325,9 @@ mod tests {
             "http://key:secret@host",
             "http://host:99999",
             "http://:1",
+            "http://host:+1",
+            "http://1.2.3.4.5",
+            "http://host#x",
             "ftp://a",
         ] {
             assert!(check_endpoint(text).is_err(), "{text}");

@@ -119,3 +119,15 @@ fn pruning_keeps_two_bases_before_the_retention_whatever_the_clock_did() {
         0
     );
 }
+
+#[test]
+fn a_revision_that_falls_across_a_gap_is_a_fork() {
+    let at = |index, revision| Boundary::new(index, 0xb, revision, 60_000).unwrap();
+    for (revision, is_forked) in [(2, true), (3, false)] {
+        let mut files = chain(steady(3), &[0]);
+        files.push(file(Content::Segment(
+            Span::new(1, at(50, revision), at(60, 9)).unwrap(),
+        )));
+        assert_eq!(Catalog::of(files).timelines[0].is_forked, is_forked);
+    }
+}

@@ -60,6 +60,17 @@ async fn the_first_archive_is_read_and_its_member_opens_whole() {
         &read(&fixtures.path(""), &["--identity", &key]),
         &expected("archive.txt"),
     );
+    // However old it looks, the newest timeline may be a running cluster's.
+    let timeline = expected("archive.txt")["timeline ".len()..][..16].to_owned();
+    let url = format!("file://{}", fixtures.path("archive").display());
+    let deleted = Command::new(BINARY)
+        .args(["archive", "delete", &url, "--apply", "--timeline", &timeline])
+        .output();
+    assert!(
+        String::from_utf8(deleted.unwrap().stderr)
+            .unwrap()
+            .contains("--force")
+    );
     let member = Member::start(BINARY, &fixtures.path("killed")).await;
     assert_same(&report(&member).await, &expected("killed.txt"));
 }
@@ -91,6 +102,7 @@ async fn write_fixture() {
     let member = Member::start_with(BINARY, &output.join("killed"), &[&url, &recipient]).await;
     member.put("key", "old", 0).await;
     member.put("key", "new", 0).await;
+    member.compact(3).await;
     let role = AuthRoleAddRequest {
         name: "role".to_owned(),
     };

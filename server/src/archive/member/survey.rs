@@ -62,6 +62,17 @@ struct Survey {
     next_base: (Instant, Duration),
     /// The name of the newest base.
     base: Option<String>,
+    /// The index at which the oldest segment begins.
+    oldest: u64,
+}
+
+impl Survey {
+    /// Whether `listing` is of another store than the previous one, as after a volume was mounted over the directory.
+    fn is_replaced_by(&self, listing: &Listing) -> bool {
+        let lacks = |base: &String| listing.bases.iter().all(|(_, file, _)| file.name() != *base);
+        let first = listing.links.first();
+        first.is_some_and(|link| link.span.from.index < self.oldest) && self.base.as_ref().is_some_and(lacks)
+    }
 }
 
 impl Archiver {
@@ -111,6 +122,7 @@ impl Archiver {
             lacking: None,
             next_base: (Instant::now(), Duration::ZERO),
             base: None,
+            oldest: 0,
         };
         {
             let mut state = self.state.lock();
@@ -205,6 +217,7 @@ impl Archiver {
         }
         until.inspect(|until| self.metrics.restorable_until(until.time_ms));
         survey.base = listing.bases.last().map(|(_, file, _)| file.name());
+        survey.oldest = listing.links.first().map_or(0, |link| link.span.from.index);
         let longest = self.seconds(2 * IDLE_SECONDS);
         let is_recent = |(.., link): &(_, _, usize)| {
             let (age, bytes) = listing.archived_after(*link, longest);
@@ -238,11 +251,13 @@ impl Archiver {
         else {
             return false;
         };
-        // Each member that has written a segment has verified those before it.
+        // Each member that has written a segment has verified those before it, unless the store was replaced meanwhile.
+        let is_replaced = survey.is_replaced_by(listing);
+        let is_foreign = |end| !store.feed().has_passed(timeline.id, &end).unwrap_or(!is_replaced);
         let is_own = match listing.links.last().map(|link| link.span.to) {
             // M61: a copy of a cluster goes on in the original's timeline.
             _ if mutant!("M61") => Some(true),
-            _ if listing.is_forked => Some(false),
+            _ if listing.is_forked || listing.ends().any(is_foreign) => Some(false),
             None => Some(true),
             Some(end) => store
                 .feed()

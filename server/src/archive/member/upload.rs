@@ -32,6 +32,8 @@ const OVERHEAD_BYTES: usize = 256;
 pub(super) struct Queue {
     segments: VecDeque<Queued>,
     bytes: usize,
+    /// Whether this member, which has no recipient, has warned that others have one.
+    has_met_encryption: bool,
     /// Whether segments have left the feed and are not queued yet.
     is_collecting: bool,
     /// Whether the last segment was dropped.
@@ -168,6 +170,15 @@ impl Archiver {
         let name = Content::Segment(segment.span).name(self.options.recipients.encrypts());
         let is_first = self.is_leader() && segment.since.elapsed() < self.seconds(FOLLOWER_SECONDS);
         if !is_first && self.bucket.exists(&name).await? {
+            return Ok(());
+        }
+        let encrypted = Content::Segment(segment.span).name(true);
+        if !is_first && name != encrypted && self.bucket.exists(&encrypted).await? {
+            if !std::mem::replace(&mut self.state.lock().queue.has_met_encryption, true) {
+                tracing::warn!(
+                    "other members encrypt the archive, and this one would write plaintext as the leader; give it --archive-recipient"
+                );
+            }
             return Ok(());
         }
         let file = self.pack(segment.span, segment.body).await?;

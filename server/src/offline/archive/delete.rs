@@ -20,7 +20,7 @@ pub(super) const COMMAND: Command = Command {
 
   --timeline ''    The beginning of its id.
   --apply 'false'  Delete. Without it, only show what would be deleted.
-  --force 'false'  Delete it even if a cluster has written to it in the last 3 minutes.
+  --force 'false'  Delete it even if it is the newest, or was written to in the last 3 minutes.
 ",
     operands: &["URL"],
     valued: &[],
@@ -55,7 +55,13 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
         bytes(size(&files)),
         until.unwrap_or_default()
     );
-    if !forces && newest.is_some_and(|newest| now_ms().saturating_sub(newest) < LIVE_MS) {
+    // This machine's clock may be ahead of the cluster's.
+    let is_newest = source
+        .catalog
+        .timelines
+        .last()
+        .is_some_and(|last| last.id == listing.id);
+    if !forces && (is_newest || newest.is_some_and(|newest| now_ms().saturating_sub(newest) < LIVE_MS)) {
         return Err(ToolError::Data(format!(
             "a running cluster may be using {what}; --force deletes it anyway"
         )));

@@ -7,6 +7,7 @@ use serde_json::json;
 use super::source::Source;
 use super::{Arguments, Command};
 use crate::archive::catalog::{Listing, Range};
+use crate::archive::name::{Content, File};
 use crate::archive::route::describe_gap;
 use crate::archive::{name, time};
 use crate::offline::ToolError;
@@ -65,12 +66,37 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
                 fork.unwrap_or_default()
             )?;
         }
-        if ranges.is_empty() {
-            writeln!(output, "  nothing can be restored: it has no base")?;
+        write_findings(output, listing)?;
+    }
+    Ok(())
+}
+
+/// Writes a line for each fault of `listing` that its names show.
+pub(super) fn write_findings(output: &mut dyn Write, listing: &Listing) -> std::io::Result<()> {
+    for gap in gaps(listing) {
+        writeln!(output, "  gap: {gap}")?;
+    }
+    if listing.bases.is_empty() {
+        let is_base = |file: &&File| matches!(file.content, Content::Base(_));
+        match listing.spares.iter().rfind(is_base) {
+            None => writeln!(output, "  nothing can be restored: it has no base")?,
+            Some(base) => writeln!(
+                output,
+                "  nothing can be exported: the segment of {} is missing; unpacked, that base is still a snapshot",
+                base.name()
+            )?,
         }
-        for gap in gaps(listing) {
-            writeln!(output, "  gap: {gap}")?;
-        }
+    }
+    let plain = || listing.files().filter(|file| !file.is_encrypted);
+    if let Some(newest) = plain()
+        .last()
+        .filter(|_| listing.files().any(|file| file.is_encrypted))
+    {
+        let (count, name) = (plain().count(), newest.name());
+        writeln!(
+            output,
+            "  files that are not encrypted: {count}, the last is {name}"
+        )?;
     }
     Ok(())
 }

@@ -12,6 +12,7 @@ use crate::archive::catalog::Listing;
 use crate::archive::name::{self, Base, Content, File};
 use crate::archive::reader::{ReadError, Reader};
 use crate::archive::route::{Route, Target};
+use crate::envelope::NO_MATCHING_KEY;
 use crate::offline::ToolError;
 use crate::progress;
 
@@ -19,7 +20,7 @@ pub(super) const COMMAND: Command = Command {
     name: "verify",
     usage: "Usage: kelson archive verify URL [flags]
   Read every file, and check that each base equals the one before it with the changes in between. Exit 1 if a file is
-  damaged, a base differs or there is a gap. $TMPDIR needs room for 4 times the database.
+  damaged, a base is missing or differs, or there is a gap. $TMPDIR needs room for 4 times the database.
 
   --timeline ''         Verify only the timelines whose id begins with this.
   --identity ''         File with the private age key, for an encrypted archive.
@@ -57,10 +58,11 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
         };
         let checked = source.runtime.block_on(check.timeline(listing));
         checked.map_err(|error| ToolError::Data(error.to_string()))?;
-        let (id, gaps) = (
-            name::directory(listing.id),
-            list::gaps(listing).collect::<Vec<_>>(),
-        );
+        let (id, gaps) = (name::directory(listing.id), list::gaps(listing).count());
+        let locked: Vec<_> = check
+            .damaged
+            .extract_if(.., |(_, why)| why.ends_with(NO_MATCHING_KEY))
+            .collect();
         writeln!(
             output,
             "timeline {id}: segments: {}, bases: {}, of which {} follow from their predecessors; damaged files: {}, gaps: {}",
@@ -68,7 +70,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
             listing.bases.len(),
             check.confirmed,
             check.damaged.len(),
-            gaps.len()
+            gaps
         )?;
         let intact = source
             .catalog
@@ -80,17 +82,16 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
             };
             let effect = Route::find(&intact, &id, target)
                 .err()
+                .filter(|_| intact.timelines.iter().any(|other| other.id == listing.id))
                 .map(|why| format!("; {why}"));
             writeln!(output, "  {error}{}", effect.unwrap_or_default())?;
         }
-        for gap in &gaps {
-            writeln!(output, "  gap: {gap}")?;
+        if let Some((_, why)) = locked.first() {
+            writeln!(output, "  files that need another key: {}; {why}", locked.len())?;
         }
-        if listing.bases.is_empty() {
-            writeln!(output, "  nothing can be restored: it has no base")?;
-        }
-        is_sound &=
-            check.damaged.is_empty() && (allows_gaps || (gaps.is_empty() && !listing.bases.is_empty()));
+        list::write_findings(output, listing)?;
+        let is_readable = check.damaged.is_empty() && locked.is_empty();
+        is_sound &= is_readable && !listing.bases.is_empty() && (allows_gaps || gaps == 0);
     }
     output.flush()?;
     is_sound
@@ -119,6 +120,18 @@ impl Check<'_> {
                         sum.saturating_add(base.bytes)
                     });
                 bar(fetched);
+            }
+        }
+        for spare in &listing.spares {
+            self.merge = None;
+            if let Content::Base(_) = spare.content {
+                self.base(spare).await?;
+                continue;
+            }
+            let mut segments = std::pin::pin!(self.reader.segments(std::slice::from_ref(spare)));
+            if let Some((_, records)) = segments.next().await {
+                let records = self.note(records)?;
+                self.segment(spare, records, &[]).await?;
             }
         }
         Ok(())

@@ -206,3 +206,41 @@ async fn an_empty_cluster_on_the_same_url_leaves_the_history_alone() {
         .unwrap();
     assert!(archive.files(id).is_empty() && archive.run("verify").is_ok());
 }
+
+#[tokio::test]
+async fn foreign_entries_are_ignored_and_verify_misses_no_twin_and_no_base() {
+    let scratch = tempfile::tempdir().unwrap();
+    let archive = Archive::in_directory(scratch.path());
+    let (mut member, client) = archive.single("m", &[]).await;
+    let revision = client.put("k", b"v", 0).await;
+    member.stop().await;
+    let (segment, base) = (
+        archive.files("/log/").remove(0),
+        archive.files("/base/").remove(0),
+    );
+    fs::write(segment.with_file_name("odd\u{1b}name"), "").unwrap();
+    std::os::unix::fs::symlink("loop", scratch.path().join("archive/loop")).unwrap();
+    archive.reaches(revision).await;
+    archive.run("verify").unwrap();
+
+    let twin = segment.with_extension("zst.age");
+    fs::write(&twin, "").unwrap();
+    assert!(
+        archive
+            .run("list")
+            .unwrap()
+            .contains("files that are not encrypted: ")
+    );
+    assert!(archive.run("verify").is_err());
+    fs::remove_file(twin).unwrap();
+    fs::rename(&base, scratch.path().join("base")).unwrap();
+    assert!(archive.run("verify --allow-gaps").is_err());
+    fs::remove_dir_all(segment.parent().unwrap()).unwrap();
+    fs::rename(scratch.path().join("base"), &base).unwrap();
+    assert!(
+        archive
+            .run("list")
+            .unwrap()
+            .contains("that base is still a snapshot")
+    );
+}

@@ -71,10 +71,9 @@ async fn a_directory_that_fails_costs_no_write_and_no_change() {
     fs::write(&path, "not a directory").unwrap();
     client.fill(4).await;
     member.logs("cannot use the archive").await;
-    assert!(
-        member.metric("kelson_archive_failures_total").await > 0
-            && member.metric("kelson_archive_queue_bytes").await > 0
-    );
+    assert!(member.metric("kelson_archive_failures_total").await > 0);
+    let queued = eventually(async || (member.metric("kelson_archive_queue_bytes").await > 0).then_some(()));
+    queued.await.expect("a segment waits");
     let last = client.put("k", b"v", 0).await;
     fs::remove_file(&path).unwrap();
     fs::rename(path.with_extension("away"), &path).unwrap();
@@ -130,6 +129,25 @@ async fn a_recipient_encrypts_the_archive_and_scheduled_backups() {
             .contains(&format!(", {revision}, 1, "))
     );
     archive.run("export --at latest --identity key x.db").unwrap();
+    let verified = archive
+        .kelson()
+        .args(["archive", "verify", &archive.url, "--identity=other"])
+        .output()
+        .unwrap();
+    let report = String::from_utf8_lossy(&verified.stdout);
+    assert!(
+        !verified.status.success()
+            && report.contains("damaged files: 0")
+            && report.contains("need another key"),
+        "{report}"
+    );
+    let secret = fs::read_to_string(scratch.path().join("key")).unwrap();
+    assert!(
+        !archive
+            .run(&format!("verify --identity {secret}"))
+            .unwrap_err()
+            .contains(&secret)
+    );
     for (flags, error) in [
         ("", "name a file with its private key"),
         ("--identity other", "no key of --identity decrypts it"),
@@ -192,4 +210,69 @@ async fn wrong_flags_are_refused_without_their_secrets() {
             member.log()
         );
     }
+}
+
+#[tokio::test]
+async fn an_older_disk_leaves_alone_an_archive_that_is_mounted_late() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (archive, path) = (Archive::in_directory(scratch.path()), |name| {
+        scratch.path().join(name)
+    });
+    let (mut member, _) = archive.single("m", &[]).await;
+    member.stop().await;
+    let copied = std::process::Command::new("cp")
+        .arg("-a")
+        .arg(&member.data_dir)
+        .arg(path("older"))
+        .status();
+    assert!(copied.unwrap().success());
+    archive.start(std::slice::from_mut(&mut member), &[]).await;
+    archive
+        .reaches(Client::of(&member).await.put("k", b"original", 0).await)
+        .await;
+    member.stop().await;
+
+    fs::rename(path("archive"), path("volume")).unwrap();
+    member.wipe();
+    fs::rename(path("older"), &member.data_dir).unwrap();
+    archive.start(std::slice::from_mut(&mut member), &[]).await;
+    let (client, mut revision) = (Client::of(&member).await, 0);
+    for _ in 0..40 {
+        revision = client.put("k", b"of the older disk", 0).await;
+    }
+    archive.reaches(revision).await;
+    fs::rename(path("archive"), path("hidden")).unwrap();
+    fs::rename(path("volume"), path("archive")).unwrap();
+    client.put("k", b"after the mount", 0).await;
+    // The member looks for its base once a minute.
+    let noticed = async {
+        while !member.log().contains("changes that this cluster has not made") {
+            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+        }
+    };
+    tokio::time::timeout(std::time::Duration::from_secs(120), noticed)
+        .await
+        .expect("another timeline");
+}
+
+#[tokio::test]
+async fn a_follower_without_a_recipient_warns_and_writes_no_plaintext() {
+    let scratch = tempfile::tempdir().unwrap();
+    let archive = Archive::in_directory(scratch.path());
+    let recipient = format!(
+        "--archive-recipient={}",
+        age::pq::Identity::generate().to_public()
+    );
+    let mut members = cluster::<3>(scratch.path(), "m");
+    archive.start(&mut members[..2], &[&recipient]).await;
+    archive.reaches(1).await;
+    archive.start(&mut members[2..], &[]).await;
+    Client::of(&members[0]).await.put("k", b"secret", 0).await;
+    members[2].logs("other members encrypt the archive").await;
+    assert!(
+        archive
+            .files("")
+            .iter()
+            .all(|path| path.extension().unwrap() != "zst")
+    );
 }

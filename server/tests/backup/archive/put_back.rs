@@ -78,6 +78,12 @@ async fn only_the_selected_keys_come_back_and_a_repetition_changes_nothing() {
         ),
         (revision, "--prefix /nothing --apply", "does not have any key"),
         (revision, "--prefix= --apply", "not empty"),
+        (
+            revision,
+            "--namespace shop --apply --skip-existing",
+            "would stay terminating",
+        ),
+        (terminating, "--namespace shop --apply", "would stay terminating"),
     ] {
         let refusal = put_back(revision, flags).unwrap_err();
         assert!(refusal.contains(error), "{flags}: {refusal}");

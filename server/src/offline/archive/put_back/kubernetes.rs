@@ -26,7 +26,6 @@ impl Namespace {
         let Some(rest) = key.strip_prefix(&self.root[..]) else {
             return false;
         };
-        let is_pair = |first: &[u8]| first == b"services" || first.contains(&b'.');
         let name = self.name.as_bytes();
         match rest.splitn(5, |byte| *byte == b'/').collect::<Vec<_>>()[..] {
             [b"namespaces", own] => own == name,
@@ -68,8 +67,21 @@ pub(super) fn encryption_key(value: &[u8]) -> Option<&[u8]> {
 /// Returns the prefix of all keys of the resource that `key` is of. kube-apiserver chooses encryption keys by resource.
 pub(super) fn resource_of<'a>(key: &'a [u8], root: &[u8]) -> &'a [u8] {
     let start = if key.starts_with(root) { root.len() } else { 0 };
-    let end = key[start..].iter().position(|byte| *byte == b'/');
-    &key[..end.map_or(start, |end| start + end + 1)]
+    let after = |start: usize| {
+        let end = key[start..].iter().position(|byte| *byte == b'/');
+        end.map_or(start, |end| start + end + 1)
+    };
+    let first = after(start);
+    &key[..if key[start..first].strip_suffix(b"/").is_some_and(is_pair) {
+        after(first)
+    } else {
+        first
+    }]
+}
+
+/// Whether a resource whose first part is `first` has a second one.
+fn is_pair(first: &[u8]) -> bool {
+    first == b"services" || first.contains(&b'.')
 }
 
 #[cfg(test)]
@@ -111,6 +123,10 @@ mod tests {
         assert_eq!(
             resource_of(b"/registry/secrets/shop/a", b"/registry/"),
             b"/registry/secrets/"
+        );
+        assert_eq!(
+            resource_of(b"/r/example.com/widgets/x/w", b"/r/"),
+            b"/r/example.com/widgets/"
         );
     }
 }

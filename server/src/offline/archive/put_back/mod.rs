@@ -82,6 +82,8 @@ struct Step {
     action: Action,
     /// The mod revision in the cluster; 0 if the key does not exist.
     guard: i64,
+    /// Whether its value in the cluster has the phase `Terminating`.
+    is_terminating: bool,
 }
 
 impl Step {
@@ -214,6 +216,7 @@ fn plan(merge: &Merge, cluster: &mut Cluster, on_difference: Action) -> Result<V
                 Action::Leased
             },
             guard: 0,
+            is_terminating: false,
         });
     }
     steps.sort_by_key(|step| step.create_revision);
@@ -231,6 +234,7 @@ fn plan(merge: &Merge, cluster: &mut Cluster, on_difference: Action) -> Result<V
         for (step, present) in rest.iter_mut().zip(present) {
             done += step.bytes as u64;
             if let Some(present) = present.as_deref().and_then(KeyValue::decode) {
+                step.is_terminating = kubernetes::is_terminating(present.value);
                 let is_same = present.lease == 0 && present.value == value_of(merge, &step.key)?;
                 (step.action, step.guard) = (
                     if is_same { Action::Unchanged } else { on_difference },
@@ -252,6 +256,14 @@ fn hazards(
     root: &[u8],
 ) -> Result<Vec<String>, ToolError> {
     let (mut hazards, mut encryption_keys) = (Vec::new(), BTreeSet::new());
+    for step in steps.iter().filter(|step| step.is_terminating && !step.writes()) {
+        if kubernetes::resource_of(&step.key, root).strip_prefix(root) == Some(b"namespaces/") {
+            hazards.push(format!(
+                "{} would stay terminating, and its objects be deleted again; choose a time before its deletion, and --replace",
+                escape(&step.key)
+            ));
+        }
+    }
     for step in steps.iter().filter(|step| step.writes()) {
         let (value, resource) = (
             value_of(merge, &step.key)?,
