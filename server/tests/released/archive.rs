@@ -21,7 +21,7 @@ const ARCHIVE: &str = concat!(
 /// What the commands print, which includes the hash of an export.
 fn read(root: &Path, flags: &[&str]) -> String {
     let scratch = tempfile::tempdir().expect("a directory");
-    let url = format!("file://{}/archive", root.display());
+    let url = format!("file://{}", root.join("archive").display());
     let run = |words: &[&str], flags: &[&str]| {
         let output = Command::new(BINARY)
             .current_dir(scratch.path())

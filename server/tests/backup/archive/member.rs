@@ -22,16 +22,14 @@ async fn a_graceful_restart_leaves_no_gap_and_a_crash_is_followed_by_a_base() {
     let client = Client::of(&member).await;
     let timeline = archive.reaches(client.put("k", b"after it", 0).await).await;
     assert_eq!([&timeline["gaps"], &timeline["bases"]], [0, 1]);
-    let status = run(
-        &kelson(),
-        scratch.path(),
-        &format!("status --endpoints {}", member.client_url),
-    )
-    .unwrap();
-    assert!(
-        status.contains("restorable until 20") && status.contains(text(&timeline["timeline"])),
-        "{status}"
-    );
+    // The member learns of it from its next listing.
+    let command = format!("status --endpoints {}", member.client_url);
+    let status = eventually(async || {
+        let status = run(&kelson(), scratch.path(), &command).ok();
+        status.filter(|status| status.contains("restorable until 20"))
+    });
+    let status = status.await.expect("a restorable time");
+    assert!(status.contains(text(&timeline["timeline"])), "{status}");
 
     // The physical compaction makes the database newer than the last seal, so no replay rebuilds that segment.
     let lost = client.put("k", b"in the gap", 0).await;
