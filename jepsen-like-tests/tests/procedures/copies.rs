@@ -25,6 +25,12 @@ async fn take_copies(drill: &mut Drill) -> Copies {
         drill.copy_out(member, &format!("copy-{member}"));
         drill.spawn(member);
         drill.write_through_all(&ALL).await;
+        // A restored member skips one incarnation, so it takes two more restarts to put a later session into the other copies.
+        for _ in (0..2).filter(|_| member == members[0]) {
+            drill.stop(member).await;
+            drill.spawn(member);
+            drill.write_through_all(&ALL).await;
+        }
         let leader = drill.cluster.leader().await.unwrap_or(member);
         drill.stop(leader).await;
         drill.write_through((leader + 1) % ALL.len()).await;

@@ -63,6 +63,31 @@ fn store_answers_as_the_model_does() {
     COVERAGE.check(cases);
 }
 
+/// Random steps reach this too rarely: the rows must have left memory before their history is read.
+#[test]
+fn store_answers_as_the_model_does_after_a_compaction_at_a_delete() {
+    let key = Bytes::from_static(b"a");
+    let put = Command::Put(Put {
+        key: key.clone(),
+        ..Put::default()
+    });
+    let delete = Command::DeleteRange(DeleteRange {
+        key,
+        ..DeleteRange::default()
+    });
+    let mut run = Run::new();
+    for command in [put, delete, Command::Compact { revision: 3 }] {
+        run.apply(vec![(command, false)]);
+        run.step(Step::Checkpoint { durable: true });
+    }
+    while !run.reader.compaction_finished(3) {
+        run.step(Step::Checkpoint { durable: true });
+    }
+    run.restart(false);
+    run.compare_state();
+    run.history(3, 1);
+}
+
 /// What a log entry holds.
 #[derive(Clone)]
 enum Entry {
