@@ -41,6 +41,10 @@ const SLICE_MESSAGES: usize = 256;
 /// otherwise never catch up.
 const PAUSE_FACTOR_DURING_EVENTS: RangeInclusive<u32> = 3..=20;
 
+/// The longest pause, unless the batch itself took longer. A batch holds a whole revision of any size, and a multiple of
+/// its time would hold up all other unsynced watchers.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
 /// The source of the hub's events: the store, or a model of it in tests.
 pub(crate) trait Source: Past + Send + 'static {
     /// Returns the store's current revision and term.
@@ -354,7 +358,8 @@ impl<S: Source> HubTask<S> {
         };
         let (more, read) = self.read_batch(from, bytes)?;
         let ended = Instant::now();
-        self.next_batch = ended + pause_after_batch(ended - began, read, came, began - last);
+        let pause = pause_after_batch(ended - began, read, came, began - last);
+        self.next_batch = ended + pause.min(PAUSE_MAX.max(ended - began));
         Ok(more)
     }
 

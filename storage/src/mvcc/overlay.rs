@@ -124,12 +124,12 @@ impl Overlay {
         let skipped = usize::try_from(first - self.first_main).unwrap_or(usize::MAX);
         (first..)
             .zip(self.slots.iter().skip(skipped))
-            .flat_map(|(main, slot)| {
-                (0..)
-                    .zip(slot.rows())
+            .flat_map(move |(main, slot)| {
+                let first_sub = if main == from.main { from.sub } else { 0 };
+                (first_sub..)
+                    .zip(slot.rows().iter().skip(first_sub as usize))
                     .map(move |(sub, row)| (Revision::new(main, sub), row))
             })
-            .skip_while(move |(revision, _)| *revision < from)
     }
 
     /// Main revision up to which the database holds everything.

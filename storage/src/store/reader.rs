@@ -32,6 +32,9 @@ use crate::tables::{DatabaseSize, Row, Tables};
 /// Most records looked up in memory before the state lock is released to apply.
 const ROWS_PER_LOCK: usize = 1024;
 
+/// Bytes of records that one step reads of a revision that is longer than its history batch.
+const REVISION_STEP_BYTES: usize = 64 * 1024;
+
 /// A read handle on the store's current state. It is cheap to clone and can be shared between threads.
 #[derive(Clone)]
 pub struct StoreReader {
@@ -382,9 +385,13 @@ impl StoreReader {
     /// Makes `rows` end with a complete revision: drops a partial last one, or completes it if it is the only
     /// one.
     fn complete_last_revision(&self, rows: &mut Vec<(Revision, Arc<Row>)>) -> Result<(), Fault> {
+        // Most batches end with their revision, which one more row shows.
+        let mut step_bytes = 0;
         while let Some((last, _)) = rows.last() {
             let last = *last;
-            let rest = self.shared.rows_from(Revision::new(last.main, last.sub + 1), 0)?;
+            let rest = self
+                .shared
+                .rows_from(Revision::new(last.main, last.sub + 1), step_bytes)?;
             if rest
                 .first()
                 .is_none_or(|(revision, _)| revision.main != last.main)
@@ -395,7 +402,11 @@ impl StoreReader {
                 rows.retain(|(revision, _)| revision.main != last.main);
                 return Ok(());
             }
-            rows.extend(rest);
+            rows.extend(
+                rest.into_iter()
+                    .take_while(|(revision, _)| revision.main == last.main),
+            );
+            step_bytes = REVISION_STEP_BYTES;
         }
         Ok(())
     }

@@ -132,7 +132,7 @@ impl Cursor {
             self.returned += 1;
         }
         reading.load(&mut batch, read)?;
-        let records = batch.into_iter().filter_map(|found| found.kv);
+        let records = batch.iter_mut().filter_map(|found| found.kv.take());
         Ok(if range.keys_only {
             records.map(|kv| blank(kv, range.sort_target)).collect()
         } else {

@@ -283,6 +283,13 @@ impl<R: Records> Reading<'_, R> {
             if held > *allowance {
                 return Ok(None);
             }
+            // The sort is stable, so dropping what the limit will cut off anyway changes no result.
+            if let Some(limit) = limit.filter(|limit| !by_key && found.len() / 2 > BATCH_KEYS.max(*limit))
+                && wanted == usize::MAX
+            {
+                self.sort(&mut found, range, &mut read)?;
+                found.truncate(limit + 1);
+            }
         }
         read.result.count = if scan.is_finished() {
             visible
@@ -301,7 +308,8 @@ impl<R: Records> Reading<'_, R> {
         };
         *allowance = left;
         self.load(&mut found, &mut read)?;
-        let reply = found.into_iter().filter_map(|found| found.kv);
+        // Not `into_iter`: collecting that reuses the allocation of all candidates for the few that are returned.
+        let reply = found.iter_mut().filter_map(|found| found.kv.take());
         read.result.kvs = if range.keys_only {
             reply.map(|kv| blank(kv, range.sort_target)).collect()
         } else {

@@ -106,6 +106,41 @@ fn state() -> State {
     state
 }
 
+#[test]
+fn a_limited_sort_of_many_keys_keeps_ties_in_key_order_and_only_its_result_in_memory() {
+    let mut state = State::default();
+    for number in 0..3000 {
+        state.put(
+            &format!("{number:04}"),
+            1 + number % 7,
+            &(number % 11).to_string(),
+            0,
+        );
+    }
+    for sort_target in [SortTarget::Version, SortTarget::Create, SortTarget::Value] {
+        for (sort_order, limit) in [
+            (SortOrder::Ascend, 1),
+            (SortOrder::Descend, 1),
+            (SortOrder::Descend, 500),
+        ] {
+            let whole = Range {
+                sort_target,
+                sort_order,
+                ..all()
+            };
+            let result = state
+                .read(&Range {
+                    limit,
+                    ..whole.clone()
+                })
+                .result;
+            assert_eq!(result.kvs, state.read(&whole).result.kvs[..limit as usize]);
+            assert_eq!((result.more, result.count), (true, 3000));
+            assert!(result.kvs.capacity() <= 2 * result.kvs.len() + 4);
+        }
+    }
+}
+
 /// Without a sort order, etcd applies the limit in key order and only then sorts by the target.
 #[test]
 fn without_an_order_the_limit_cuts_before_sorting() {

@@ -11,6 +11,10 @@ const READS_MAX: usize = 32;
 /// The cost of a command whose work depends on the number of keys in the store, not on its own size.
 const UNBOUNDED: usize = READS_MAX + 1;
 
+/// Number of compares and operations in one transaction above which it counts as long. Nested transactions can have
+/// hundreds of thousands.
+const OPERATIONS_MAX: usize = 16 * 1024;
+
 /// The decoded commands of one log entry.
 pub struct DecodedBatch {
     pub(in crate::store) proposals: Vec<Result<Proposal, DecodeError>>,
@@ -51,10 +55,19 @@ fn reads(command: &Command) -> usize {
     match command.inner() {
         Command::Put(put) => put_reads(put),
         Command::DeleteRange(delete) if !delete.range_end.is_empty() => UNBOUNDED,
+        Command::Txn(txn) if operations(txn) > OPERATIONS_MAX => UNBOUNDED,
         Command::Txn(txn) => txn_reads(txn),
         Command::LeaseRevoke { .. } => UNBOUNDED,
         _ => 0,
     }
+}
+
+fn operations(txn: &Txn) -> usize {
+    let branches = txn.success.iter().chain(&txn.failure).map(|op| match op {
+        TxnOp::Txn(nested) => 1 + operations(nested),
+        _ => 1,
+    });
+    txn.compares.len() + branches.sum::<usize>()
 }
 
 fn put_reads(put: &Put) -> usize {
