@@ -31,6 +31,8 @@ struct Slot {
     reads: ResponseReads,
     bytes: Bytes,
     since: Instant,
+    /// See [`PendingProposals::hold`].
+    held: Vec<Box<dyn Send>>,
 }
 
 /// The pending commands of one incarnation of this member, by sequence number.
@@ -103,8 +105,16 @@ impl PendingProposals {
             reads,
             bytes,
             since: now,
+            held: Vec::new(),
         });
         wait
+    }
+
+    /// Keeps `guard` until every command that is pending has an outcome or has failed.
+    pub(crate) fn hold(&mut self, guard: Box<dyn Send>) {
+        if let Some(newest) = self.slots.back_mut() {
+            newest.held.push(guard);
+        }
     }
 
     /// Returns the number of commands from the oldest one without an outcome onward.

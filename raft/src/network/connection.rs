@@ -29,6 +29,8 @@ pub(crate) struct PeerContext {
     pub(crate) quarantine: Arc<Quarantine>,
     pub(crate) health: Arc<Health>,
     pub(crate) directory: Directory,
+    /// Whether large frames are read and written on the blocking pool.
+    pub(crate) offloads: bool,
     /// Time after which a second connection attempt starts alongside the first. The kernel retransmits a SYN
     /// only after 1, 3 and 7 s, so a new attempt finds a repaired link sooner.
     pub(crate) redial_after: Duration,
@@ -105,6 +107,8 @@ impl Connection {
         let mut writer = FrameWriter::new(writer);
         reader.count_for(peer.clone());
         writer.count_for(peer.clone());
+        reader.set_offloads(context.offloads);
+        writer.set_offloads(context.offloads);
         let hello = peer::Hello {
             cluster_id: context.cluster_id,
             from: context.id,

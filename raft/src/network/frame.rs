@@ -14,6 +14,7 @@ use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 
+use super::offload::{OFFLOAD_BYTES_MIN, Offloaded, interrupted};
 use super::transport::{Reader, Writer};
 use crate::codec::invalid;
 use crate::metrics::PeerMetrics;
@@ -195,19 +196,73 @@ impl Frame {
 
 /// Reads frames from a connection. Its methods are cancel safe.
 pub(crate) struct FrameReader {
-    reader: Reader,
-    buffer: BytesMut,
+    /// `None` while another thread reads from it.
+    source: Option<Source>,
+    reading: Option<Offloaded<(Source, io::Result<Read>)>>,
     /// Whom it reads from, once that is known.
     peer: Option<Arc<PeerMetrics>>,
+    offloads: bool,
+    /// Whether the last frame was large, so that the next one probably is.
+    was_large: bool,
+}
+
+/// The reading half of a connection, and the bytes that are no complete frame yet.
+struct Source {
+    reader: Reader,
+    buffer: BytesMut,
+}
+
+/// The result of [`Source::read`].
+enum Read {
+    Frame(Frame),
+    /// The connection has ended between two frames.
+    End,
+    /// The next frame is incomplete, and long enough to stop at.
+    Long,
+}
+
+impl Source {
+    /// Reads the next frame, unless that takes a read from the connection and it has `stop_at` bytes or more.
+    async fn read(&mut self, peer: Option<&PeerMetrics>, stop_at: usize) -> io::Result<Read> {
+        loop {
+            if let Some(frame) = take_frame(&mut self.buffer)? {
+                return Ok(Read::Frame(frame));
+            }
+            let length = self
+                .buffer
+                .first_chunk()
+                .map_or(0, |length| u32::from_le_bytes(*length));
+            if length as usize >= stop_at {
+                return Ok(Read::Long);
+            }
+            if self.buffer.capacity() - self.buffer.len() < READ_CAPACITY_BYTES_MIN {
+                self.buffer.reserve(READ_AHEAD_BYTES);
+            }
+            let read = self.reader.read_buf(&mut self.buffer).await?;
+            if let Some(peer) = peer {
+                peer.received_bytes.add(read as u64);
+            }
+            if read == 0 {
+                return if self.buffer.is_empty() {
+                    Ok(Read::End)
+                } else {
+                    Err(io::ErrorKind::UnexpectedEof.into())
+                };
+            }
+        }
+    }
 }
 
 impl FrameReader {
     /// Wraps the reading half of a connection.
     pub(crate) fn new(reader: Reader) -> Self {
+        let buffer = BytesMut::with_capacity(READ_AHEAD_BYTES);
         Self {
-            reader,
-            buffer: BytesMut::with_capacity(READ_AHEAD_BYTES),
+            source: Some(Source { reader, buffer }),
+            reading: None,
             peer: None,
+            offloads: false,
+            was_large: false,
         }
     }
 
@@ -216,12 +271,21 @@ impl FrameReader {
         self.peer = Some(peer);
     }
 
+    /// Sets whether large frames are read and verified on the blocking pool.
+    pub(crate) fn set_offloads(&mut self, offloads: bool) {
+        self.offloads = offloads;
+    }
+
     /// Returns the next frame, or `None` if the connection has ended between two frames.
     pub(crate) async fn next(&mut self) -> io::Result<Option<Frame>> {
         let next = self.read_frame().await;
         if let (Err(error), Some(peer)) = (&next, &self.peer) {
             // Between two messages nothing is lost, however the connection ends.
-            let is_lost = error.kind() == io::ErrorKind::InvalidData || !self.buffer.is_empty();
+            let is_within_frame = self
+                .source
+                .as_ref()
+                .is_some_and(|source| !source.buffer.is_empty());
+            let is_lost = error.kind() == io::ErrorKind::InvalidData || is_within_frame;
             peer.receive_failures.add(u64::from(is_lost));
         }
         next
@@ -229,22 +293,34 @@ impl FrameReader {
 
     async fn read_frame(&mut self) -> io::Result<Option<Frame>> {
         loop {
-            if let Some(frame) = take_frame(&mut self.buffer)? {
-                return Ok(Some(frame));
-            }
-            if self.buffer.capacity() - self.buffer.len() < READ_CAPACITY_BYTES_MIN {
-                self.buffer.reserve(READ_AHEAD_BYTES);
-            }
-            let read = self.reader.read_buf(&mut self.buffer).await?;
-            if let Some(peer) = &self.peer {
-                peer.received_bytes.add(read as u64);
-            }
-            if read == 0 {
-                return if self.buffer.is_empty() {
-                    Ok(None)
-                } else {
-                    Err(io::ErrorKind::UnexpectedEof.into())
+            let read = if let Some(reading) = &mut self.reading {
+                let finished = reading.finish().await;
+                self.reading = None;
+                let (source, read) = finished?;
+                self.source = Some(source);
+                read
+            } else {
+                let stop_at = match (self.offloads, self.was_large) {
+                    (false, _) => usize::MAX,
+                    (true, false) => OFFLOAD_BYTES_MIN,
+                    (true, true) => 0,
                 };
+                let source = self.source.as_mut().ok_or_else(interrupted)?;
+                source.read(self.peer.as_deref(), stop_at).await
+            };
+            match read? {
+                Read::Frame(frame) => {
+                    self.was_large = frame.body.len() >= OFFLOAD_BYTES_MIN;
+                    return Ok(Some(frame));
+                }
+                Read::End => return Ok(None),
+                Read::Long => {
+                    let (mut source, peer) = (self.source.take().ok_or_else(interrupted)?, self.peer.clone());
+                    self.reading = Some(Offloaded::start(async move {
+                        let read = source.read(peer.as_deref(), usize::MAX).await;
+                        (source, read)
+                    }));
+                }
             }
         }
     }
@@ -301,8 +377,10 @@ pub(crate) fn take_frame(buffer: &mut BytesMut) -> io::Result<Option<Frame>> {
 
 /// Buffers frames, so that several share one write system call.
 pub(crate) struct FrameWriter {
-    writer: Writer,
+    /// `None` while another thread writes to it, and after that was cancelled.
+    writer: Option<Writer>,
     buffer: BytesMut,
+    offloads: bool,
     /// Whom it writes to, once that is known.
     peer: Option<Arc<PeerMetrics>>,
 }
@@ -311,10 +389,21 @@ impl FrameWriter {
     /// Wraps the writing half of a connection.
     pub(crate) fn new(writer: Writer) -> Self {
         Self {
-            writer,
+            writer: Some(writer),
             buffer: BytesMut::new(),
+            offloads: false,
             peer: None,
         }
+    }
+
+    /// Sets whether large frames are written on the blocking pool.
+    pub(crate) fn set_offloads(&mut self, offloads: bool) {
+        self.offloads = offloads;
+    }
+
+    /// Whether a write on the blocking pool was cancelled, so that the connection is of no further use.
+    pub(crate) fn is_interrupted(&self) -> bool {
+        self.writer.is_none()
     }
 
     /// Counts all further traffic in the metrics of `peer`.
@@ -364,19 +453,55 @@ impl FrameWriter {
     /// Writes the buffered frames, or returns a timeout error if the peer does not accept them within
     /// `bound`.
     pub(crate) async fn flush_within(&mut self, bound: Duration) -> io::Result<()> {
-        tokio::time::timeout(bound, self.flush())
-            .await
-            .unwrap_or_else(|_| {
-                Err(io::Error::new(
-                    io::ErrorKind::TimedOut,
-                    "timed out writing to the peer",
-                ))
-            })
+        write_within(bound, self.flush()).await
+    }
+
+    /// Writes the buffered frames and `message` as [`FrameWriter::flush_within`] does, and returns their size in bytes.
+    /// A large message is also encoded on the blocking pool.
+    pub(crate) async fn send_within(
+        &mut self,
+        kind: Kind,
+        message: impl Message + 'static,
+        bound: Duration,
+    ) -> io::Result<usize> {
+        if !self.offloads || message.encoded_len() < OFFLOAD_BYTES_MIN {
+            self.put(kind, &message);
+            let bytes = self.pending();
+            return self.flush_within(bound).await.map(|()| bytes);
+        }
+        write_within(bound, self.offload(move |this| this.put(kind, &message))).await
     }
 
     /// Writes the buffered frames.
     pub(crate) async fn flush(&mut self) -> io::Result<()> {
-        self.writer.write_all(&self.buffer).await?;
+        if self.offloads && self.pending() >= OFFLOAD_BYTES_MIN {
+            return self.offload(|_| {}).await.map(drop);
+        }
+        self.write_buffer().await
+    }
+
+    /// Runs `put` and writes the buffer on the blocking pool. Returns the number of bytes written.
+    async fn offload(&mut self, put: impl FnOnce(&mut Self) + Send + 'static) -> io::Result<usize> {
+        let mut lent = Self {
+            writer: self.writer.take(),
+            buffer: std::mem::take(&mut self.buffer),
+            offloads: self.offloads,
+            peer: self.peer.clone(),
+        };
+        let mut writing = Offloaded::start(async move {
+            put(&mut lent);
+            let bytes = lent.pending();
+            let written = lent.write_buffer().await;
+            (lent, written.map(|()| bytes))
+        });
+        let (returned, written) = writing.finish().await?;
+        *self = returned;
+        written
+    }
+
+    async fn write_buffer(&mut self) -> io::Result<()> {
+        let writer = self.writer.as_mut().ok_or_else(interrupted)?;
+        writer.write_all(&self.buffer).await?;
         if let Some(peer) = &self.peer {
             peer.sent_bytes.add(self.buffer.len() as u64);
         }
@@ -384,13 +509,72 @@ impl FrameWriter {
         if self.buffer.capacity() > KEEP_BYTES_MAX {
             self.buffer = BytesMut::new();
         }
-        self.writer.flush().await
+        writer.flush().await
     }
+}
+
+async fn write_within<T>(bound: Duration, write: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    tokio::time::timeout(bound, write).await.unwrap_or_else(|_| {
+        Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            "timed out writing to the peer",
+        ))
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const LONG: Duration = Duration::from_secs(600);
+
+    fn request(bytes: usize) -> peer::LeaderRequest {
+        peer::LeaderRequest {
+            token: bytes as u64,
+            body: vec![bytes as u8; bytes].into(),
+        }
+    }
+
+    #[tokio::test]
+    async fn offloaded_frames_keep_their_order_although_reads_are_cancelled() {
+        use futures::FutureExt;
+        let (mut writer, mut reader) = pair();
+        writer.set_offloads(true);
+        reader.set_offloads(true);
+        let sizes = [3, 3 << 20, OFFLOAD_BYTES_MIN, 5, 7, 100_000, 100_001, 0];
+        let writing = async move {
+            for bytes in sizes {
+                let sent = writer
+                    .send_within(Kind::LeaderRequest, request(bytes), LONG)
+                    .await;
+                assert_eq!(sent.unwrap(), HEADER_BYTES + 1 + request(bytes).encoded_len());
+            }
+        };
+        let reading = async {
+            let (mut read, mut has_offloaded) = (Vec::new(), false);
+            loop {
+                match reader.next().now_or_never().map(Result::unwrap) {
+                    Some(Some(frame)) => read.push(frame.message::<peer::LeaderRequest>().unwrap()),
+                    Some(None) => return (read, has_offloaded),
+                    None => tokio::task::yield_now().await,
+                }
+                has_offloaded |= reader.reading.is_some();
+            }
+        };
+        let ((), (read, has_offloaded)) = tokio::join!(writing, reading);
+        assert!(has_offloaded && read == sizes.map(request));
+    }
+
+    #[tokio::test]
+    async fn nothing_is_written_after_an_offloaded_write_was_cancelled() {
+        let (mut writer, _unread) = pair();
+        writer.set_offloads(true);
+        let stuck = writer.send_within(Kind::LeaderRequest, request(3 << 20), Duration::from_millis(1));
+        assert_eq!(stuck.await.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert!(writer.is_interrupted());
+        let next = writer.send_within(Kind::LeaderRequest, request(1), LONG).await;
+        assert_eq!(next.unwrap_err().kind(), io::ErrorKind::BrokenPipe);
+    }
 
     fn pair() -> (FrameWriter, FrameReader) {
         let (near, far) = tokio::io::duplex(1 << 20);

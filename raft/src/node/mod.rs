@@ -198,6 +198,13 @@ impl Node {
         self.inner.forwarder.propose(command, reads).await
     }
 
+    /// Drops `guard` once all of this member's pending proposals have an outcome or have failed. A proposal goes on when
+    /// its caller is cancelled, and with this the caller's admission lasts as long. The guard's `Drop` must not call the
+    /// node.
+    pub fn hold_while_pending(&self, guard: impl Send + 'static) {
+        self.inner.pending.lock().hold(Box::new(guard));
+    }
+
     /// Returns the number of this member's proposals that have no outcome yet.
     pub fn proposals_pending(&self) -> usize {
         self.inner.pending.lock().len()

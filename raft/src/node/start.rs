@@ -378,6 +378,7 @@ fn peer_context(
     let disk = log.log.disk().clone();
     let health = Health::new(config.id, config.election_timeout, disk, membership, admission);
     Arc::new(PeerContext {
+        offloads: base.environment.executor.offloads_payloads(),
         cluster_id: config.cluster_id,
         id: config.id,
         transport: base.environment.transport.clone(),

@@ -121,6 +121,8 @@ impl PeerService {
         let peer = self.metrics_of(hello.from);
         reader.count_for(peer.clone());
         writer.count_for(peer.clone());
+        reader.set_offloads(self.context.offloads);
+        writer.set_offloads(self.context.offloads);
         match Purpose::of(hello.purpose) {
             Some(purpose @ (Purpose::Append | Purpose::Heartbeat)) => {
                 let mut replicates = false;

@@ -60,11 +60,12 @@ impl PeerClient {
         let mut channel = connected?;
         let read_round = (self.purpose == Purpose::Heartbeat).then(|| self.network.reads.newest_round());
         let message = append_message(&self.network.vote_state, &first);
-        channel.connection.writer.put(Kind::Append, &message);
-        let bytes = channel.connection.writer.pending();
         let bound = self.network.context.reply_timeout;
-        let sent = channel.connection.writer.flush_within(bound).await;
-        sent.map_err(network_error)?;
+        let sent = channel
+            .connection
+            .writer
+            .send_within(Kind::Append, message, bound);
+        let bytes = sent.await.map_err(network_error)?;
         if channel.owed == 0 {
             channel.silent_since = Instant::now();
         }
@@ -255,10 +256,9 @@ where
                 tokio::task::yield_now().await;
             }
             self.waiting_peer.tells(message.commit.map(|id| id.index));
-            channel.connection.writer.put(Kind::Append, &message);
-            let bytes = channel.connection.writer.pending();
-            channel.connection.writer.flush_within(timeout).await?;
-            if !message.quiet {
+            let (writer, is_quiet) = (&mut channel.connection.writer, message.quiet);
+            let bytes = writer.send_within(Kind::Append, message, timeout).await?;
+            if !is_quiet {
                 if !waiting {
                     self.reply_deadline = Instant::now() + timeout;
                 }
@@ -272,7 +272,9 @@ where
 impl<S> Drop for Pipeline<'_, S> {
     /// Returns the connection to the client, unless appends are in flight on it. Those are resent on a new one.
     fn drop(&mut self) {
-        if let Some(mut channel) = self.channel.take() {
+        if let Some(mut channel) = self.channel.take()
+            && !channel.connection.writer.is_interrupted()
+        {
             channel.owed += self.in_flight.len();
             if channel.owed == 0 || self.client.purpose == Purpose::Heartbeat {
                 self.client.channel = Some(channel);

@@ -24,6 +24,7 @@ pub(crate) const WAL_THREAD: &str = "kelson-wal";
 #[derive(Clone, Default)]
 pub struct Executor {
     process: Option<Arc<SimProcess>>,
+    offloads_payloads: bool,
 }
 
 impl Executor {
@@ -32,7 +33,22 @@ impl Executor {
     pub fn simulated(process: Arc<SimProcess>) -> Self {
         Self {
             process: Some(process),
+            offloads_payloads: false,
         }
+    }
+
+    /// Returns a production executor for a member with cores to spare. Large peer frames are encoded, sent and received,
+    /// and large entries are applied, on the blocking pool, which leaves the consensus thread to consensus.
+    pub fn with_spare_cores() -> Self {
+        Self {
+            process: None,
+            offloads_payloads: true,
+        }
+    }
+
+    /// Whether this executor is [`Executor::with_spare_cores`].
+    pub(crate) fn offloads_payloads(&self) -> bool {
+        self.offloads_payloads
     }
 
     /// Returns an empty set of tasks that run on this executor.

@@ -49,6 +49,9 @@ use crate::type_config::{LogId, Membership, SnapshotMeta, StoredMembership, Type
 /// 1 to 2 ms.
 const ENTRIES_PER_YIELD: usize = 4;
 
+/// Size from which a member with spare cores applies an entry on the blocking pool, in bytes.
+const OFFLOAD_ENTRY_BYTES_MIN: usize = 32 * 1024;
+
 /// What an entry says.
 type Payload = EntryPayload<crate::type_config::Batch, u64, crate::type_config::PeerNode>;
 
@@ -148,7 +151,8 @@ struct Sink<'a> {
 struct Commands {
     at: LogPosition,
     proposals: Bytes,
-    decoded: DecodedBatch,
+    /// `None` if the thread that applies the entry decodes it too.
+    decoded: Option<DecodedBatch>,
     began: Instant,
 }
 
@@ -157,7 +161,8 @@ impl Commands {
         fail_point!("beforeApplyOneEntryNormal");
         let tally = Tally::of(&self.proposals);
         let mut sink = Sink { feeds, tally };
-        store.apply_decoded(self.at, self.decoded, &mut sink)?;
+        let decoded = self.decoded.unwrap_or_else(|| DecodedBatch::of(&self.proposals));
+        store.apply_decoded(self.at, decoded, &mut sink)?;
         metrics.apply.observe(&sink.tally, self.began.elapsed());
         Ok(())
     }
@@ -255,7 +260,8 @@ impl StateMachine {
         let began = Instant::now();
         if let EntryPayload::Normal(batch) = payload {
             let proposals = batch.proposals();
-            let decoded = DecodedBatch::of(&proposals);
+            let offloads = self.executor.offloads_payloads() && proposals.len() >= OFFLOAD_ENTRY_BYTES_MIN;
+            let decoded = (!offloads).then(|| DecodedBatch::of(&proposals));
             self.apply_commands(Commands {
                 at,
                 proposals,
@@ -290,7 +296,11 @@ impl StateMachine {
     }
 
     async fn apply_commands(&mut self, commands: Commands) -> Result<(), Blocked> {
-        if !commands.decoded.is_long() {
+        if commands
+            .decoded
+            .as_ref()
+            .is_some_and(|decoded| !decoded.is_long())
+        {
             let store = self.store.as_mut().expect("no other method is in progress");
             return commands
                 .apply(store, &self.feeds, &self.metrics)

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kelson_raft::environment::Environment;
+use kelson_raft::executor::Executor;
 use kelson_raft::node::Node;
 use kelson_storage::disk::EncodedDisk;
 use kelson_storage::encoding::Encoding;
@@ -108,6 +109,11 @@ pub(super) async fn start_node(
         disk: EncodedDisk::over(config.disk(), encoding),
         transport: transport.clone(),
         wal_segment_bytes: host.wal_segment_bytes(),
+        executor: if config.worker_threads > 0 {
+            Executor::with_spare_cores()
+        } else {
+            Executor::default()
+        },
         ..Environment::real(&plan.node)
     };
     let node = match unless_stopped(host, Node::start_with(environment, plan.node, plan.options)).await {
