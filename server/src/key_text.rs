@@ -36,7 +36,8 @@ pub(crate) fn printable(text: &str) -> String {
     text.chars().map(escape).collect()
 }
 
-/// Reverses [`escape`]. Other characters stand for their UTF-8. Returns `None` for an unknown escape sequence.
+/// Reverses [`escape`], and also [`slice::escape_ascii`], with which the histories print keys. Other characters stand for their
+/// UTF-8. Returns `None` for an unknown escape sequence.
 pub(crate) fn unescape(text: &str) -> Option<Vec<u8>> {
     let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.bytes());
     while let Some(byte) = rest.next() {
@@ -45,7 +46,10 @@ pub(crate) fn unescape(text: &str) -> Option<Vec<u8>> {
             continue;
         }
         bytes.push(match rest.next()? {
-            b'\\' => b'\\',
+            byte @ (b'\\' | b'\'' | b'"') => byte,
+            b't' => b'\t',
+            b'r' => b'\r',
+            b'n' => b'\n',
             b'x' => {
                 let mut digit = || char::from(rest.next()?).to_digit(16);
                 u8::try_from(digit()? * 16 + digit()?).ok()?
@@ -74,6 +78,7 @@ mod tests {
         let bytes: Vec<u8> = (0..=u8::MAX).collect();
         let text = escape(&bytes);
         assert!(text.bytes().all(|byte| (b' '..=b'~').contains(&byte)));
+        assert_eq!(unescape(&bytes.escape_ascii().to_string()).as_ref(), Some(&bytes));
         assert_eq!(unescape(&text), Some(bytes));
         assert_eq!(unescape("é"), Some("é".into()));
         assert_eq!(["\\", "\\q", "\\x4", "\\xzz"].map(unescape), [const { None }; 4]);

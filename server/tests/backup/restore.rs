@@ -94,7 +94,12 @@ async fn history_finds_the_revision_to_roll_back_to() {
     let newest = client.put("later", b"v", 0).await;
     save(&source, "s.db").await;
     assert_eq!(
-        run(&kelson(), scratch.path(), "snapshot history s.db --prefix shop/").unwrap(),
+        run(
+            &kelson(),
+            scratch.path(),
+            r"snapshot history s.db --prefix shop/\x1b[2J\n"
+        )
+        .unwrap(),
         format!("{kept}\tCREATE\tshop/\\x1b[2J\\n\n{deleted}\tDELETE\tshop/\\x1b[2J\\n\n")
     );
 

@@ -16,7 +16,7 @@ pub(super) const COMMAND: Command = Command {
   List the changes after the snapshot's compact revision, oldest first: revision, CREATE, UPDATE or DELETE, and
   key. To undo the change at revision N and all later ones, restore with --to-revision N-1.
 
-  --prefix ''               List only keys with this prefix.
+  --prefix ''               List only keys with this prefix. \\xNN stands for any byte, and \\\\ for a backslash.
   --from-revision '0'       First revision to list.
   --to-revision ''          Last revision to list.
   -w, --write-out 'simple'  Output format: simple, or json for one object per line with key and value in base64.
@@ -33,7 +33,7 @@ pub(super) const COMMAND: Command = Command {
 
 fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
     let format = arguments.format(&["simple", "json"])?;
-    let prefix = arguments.text("prefix").unwrap_or_default().as_bytes();
+    let prefix = arguments.key("prefix")?.unwrap_or_default();
     let (from, to) = (
         arguments.number("from-revision")?,
         arguments.number("to-revision")?,
@@ -45,7 +45,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
     let (mut changes, mut listed) = (database.changes(), 0_u64);
     while let Some(change) = changes.next_change()? {
         let (revision, kv) = (change.revision.main, change.kv());
-        if !revisions.contains(&revision) || !kv.key.starts_with(prefix) {
+        if !revisions.contains(&revision) || !kv.key.starts_with(&prefix) {
             continue;
         }
         let kind = match kv.version {
