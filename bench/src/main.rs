@@ -63,8 +63,11 @@ fn main() -> ExitCode {
 
 async fn run(subcommand: Subcommand) -> anyhow::Result<()> {
     match subcommand {
-        Subcommand::Build { directory } => {
-            let server = pgo::build(&directory).await?;
+        Subcommand::Build {
+            directory,
+            falls_back,
+        } => {
+            let server = pgo::build(&directory, falls_back).await?;
             println!("{}", server.display());
             Ok(())
         }

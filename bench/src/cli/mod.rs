@@ -22,6 +22,7 @@ use crate::workload::kv::{Length, Load, Work};
 pub enum Subcommand {
     Build {
         directory: PathBuf,
+        falls_back: bool,
     },
     Everything {
         plan: compare::Plan,
@@ -61,6 +62,7 @@ pub fn parse(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> an
     Ok(match name {
         "build" => Subcommand::Build {
             directory: flags.value("dir")?,
+            falls_back: flags.value("fall-back")?,
         },
         "everything" => Subcommand::Everything {
             time: flags.minutes()?,
@@ -126,6 +128,14 @@ fn build_command() -> Command {
     Command::new("build")
         .about("Build the server with profile-guided optimization (PGO); needs llvm-profdata")
         .arg(flag("dir", "PATH", "Directory for the builds and the profile").default_value("target/profiled"))
+        .arg(
+            flag(
+                "fall-back",
+                "BOOL",
+                "Without llvm-profdata, warn and build without a profile",
+            )
+            .default_value("false"),
+        )
 }
 
 fn everything_command() -> Command {

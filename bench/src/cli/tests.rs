@@ -38,9 +38,21 @@ fn the_definition_passes_the_checks_of_clap() {
 
 #[test]
 fn build_has_its_own_default_directory() {
-    parsed!(Subcommand::Build { directory } = "build");
+    parsed!(
+        Subcommand::Build {
+            directory,
+            falls_back
+        } = "build"
+    );
+    assert!(!falls_back);
     assert_eq!(directory, Path::new("target/profiled"));
-    parsed!(Subcommand::Build { directory } = "build --dir d");
+    parsed!(
+        Subcommand::Build {
+            directory,
+            falls_back
+        } = "build --dir d --fall-back true"
+    );
+    assert!(falls_back);
     assert_eq!(directory, Path::new("d"));
 }
 

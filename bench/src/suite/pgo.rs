@@ -1,7 +1,7 @@
 //! `kelson-bench build`: builds the server with profile-guided optimization (PGO), which reduces the CPU time
 //! of a put by 20%.
 //!
-//! It builds an instrumented server, runs three members of it under load, and rebuilds with the resulting
+//! It builds an instrumented server, runs three members of it under load, with and without TLS and workers, and rebuilds with the resulting
 //! profile. This is not part of `cargo build --release` because it takes two builds and needs
 //! `llvm-profdata`, which Rust ships in the separate `llvm-tools` component.
 
@@ -15,6 +15,7 @@ use crate::client::connection;
 use crate::client::rpc;
 use crate::cluster::Cluster;
 use crate::cluster::binary::on_path;
+use crate::cluster::setup::Setup;
 use crate::workload::kv::{self, Length, Load, Work};
 use crate::workload::list::{self, ListMode};
 use crate::workload::watch::{Fanout, Watching};
@@ -39,46 +40,74 @@ const WORKS: [(Work, usize, usize); 9] = [
     (Work::Mixed, 64, 8),
 ];
 
-/// Builds the server of the workspace in the working directory below `directory`. Returns where it is.
-pub async fn build(directory: &Path) -> anyhow::Result<PathBuf> {
+/// The sizes and rates of further puts: Kubernetes' objects at an ordinary pace and at full speed, and large values.
+const PUTS: [(usize, Option<f64>); 3] = [(2048, Some(500.0)), (2048, None), (32 * 1024, None)];
+
+/// Builds the server of the workspace in the working directory below `directory`. Returns where it is. With `falls_back`, a
+/// missing `llvm-profdata` gives a warning and a build without a profile.
+pub async fn build(directory: &Path, falls_back: bool) -> anyhow::Result<PathBuf> {
     std::fs::create_dir_all(directory)?;
     let directory = std::path::absolute(directory)?;
     let rustc = Rustc::ask()?;
-    let tool = rustc.profile_tool()?;
+    let result = directory.join("kelson");
+    let tool = match rustc.profile_tool() {
+        Err(error) if falls_back => {
+            eprintln!("warning: building without a profile, so the server will take more CPU: {error}");
+            std::fs::copy(rustc.build(&directory, None)?, &result)?;
+            return Ok(result);
+        }
+        tool => tool?,
+    };
     let [profiles, profile] = ["profiles", "profile"].map(|name| directory.join(name));
     if profiles.exists() {
         std::fs::remove_dir_all(&profiles)?;
     }
 
     println!("1 of 3: a server that counts what it does");
-    let server = rustc.build(&directory, "generate", &profiles)?;
+    let server = rustc.build(&directory, Some(("generate", &profiles)))?;
     println!("2 of 3: three members of it at work");
-    work(&server, &directory).await?;
+    let production = Setup {
+        mutual_tls: true,
+        workers: Some(2),
+        ..Setup::of(3)
+    };
+    for setup in [Setup::of(3), production] {
+        work(&server, setup, &directory).await?;
+    }
     let merged = run(Command::new(tool)
         .args(["merge", "--output"])
         .arg(&profile)
         .arg(&profiles));
     merged.context("what the members counted")?;
     println!("3 of 3: the server");
-    let built = rustc.build(&directory, "use", &profile)?;
-
-    let server = directory.join("kelson");
-    std::fs::copy(built, &server)?;
-    Ok(server)
+    std::fs::copy(rustc.build(&directory, Some(("use", &profile)))?, &result)?;
+    Ok(result)
 }
 
 /// Runs a cluster under load. Members write what they have counted when they end in order.
-async fn work(server: &Path, directory: &Path) -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&server.to_string_lossy(), 3, directory).await?;
-    for (work, clients, connections) in WORKS {
-        let load = Load {
-            work,
-            clients,
-            keys: 100_000,
-            value_bytes: 256,
-            rate: None,
-            length: Length::Time(TIME),
-        };
+async fn work(server: &Path, setup: Setup, directory: &Path) -> anyhow::Result<()> {
+    let mut cluster = Cluster::start_with(&server.to_string_lossy(), setup, directory).await?;
+    let load = |work, clients| Load {
+        work,
+        clients,
+        keys: 100_000,
+        value_bytes: 256,
+        rate: None,
+        length: Length::Time(TIME),
+    };
+    let puts = PUTS.map(|(value_bytes, rate)| {
+        (
+            Load {
+                value_bytes,
+                rate,
+                keys: 2000,
+                ..load(Work::Put, 256)
+            },
+            8,
+        )
+    });
+    let others = WORKS.map(|(work, clients, connections)| (load(work, clients), connections));
+    for (load, connections) in puts.into_iter().chain(others) {
         println!("  {load}");
         let channels = connection::connect(&cluster.endpoints(), connections).await?;
         kv::run(&channels, &load).await?;
@@ -152,14 +181,14 @@ impl Rustc {
 
     /// Builds the server with `-Cprofile-generate` or `-Cprofile-use`. With a target named, what runs while it is built, such
     /// as macros, is built without, and only once.
-    fn build(&self, directory: &Path, how: &str, profile: &Path) -> anyhow::Result<PathBuf> {
-        let flag = format!("-Cprofile-{how}={}", profile.display());
+    fn build(&self, directory: &Path, profile: Option<(&str, &Path)>) -> anyhow::Result<PathBuf> {
+        let flags = Vec::from_iter(profile.map(|(how, path)| format!("-Cprofile-{how}={}", path.display())));
         let status = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
             .args(["build", "--release", "--locked", "--bin", "kelson"])
             .args(["--target", &self.host, "--target-dir"])
             .arg(directory)
             // Added to the workspace's own flags, which the variable would replace.
-            .args(["--config", &format!("build.rustflags=[{flag:?}]")])
+            .args(["--config", &format!("build.rustflags={flags:?}")])
             .env_remove("RUSTFLAGS")
             .status()
             .context("cargo")?;

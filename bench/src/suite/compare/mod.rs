@@ -206,7 +206,7 @@ fn beside_rows<'a>(rows: &'a [Row]) -> Vec<BesideRow<'a>> {
             load,
             beside: Some(beside),
             ..
-        } => Some(BesideRow {
+        } if row.own_cluster.is_none() => Some(BesideRow {
             name: row.name,
             load,
             beside,

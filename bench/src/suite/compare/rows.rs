@@ -260,6 +260,25 @@ pub fn rows(plan: &Plan) -> Vec<Row> {
         length: Length::Time(Duration::from_secs(60).mul_f64(plan.scale)),
         ..objects(Work::Put, 64)
     };
+    let first_seconds = Load {
+        length: Length::Time(Duration::from_secs(15).mul_f64(plan.scale)),
+        ..ordinary_day.clone()
+    };
+    let during_a_flood = Measured::Load {
+        load: Load {
+            rate: Some(50.0),
+            ..few(load(Work::Put, 256))
+        },
+        at_half_of: None,
+        beside: Some(Load {
+            value_bytes: 100 * 1024,
+            ..few(load(Work::Put, 3000))
+        }),
+    };
+    let one_member = Setup {
+        members: 1,
+        ..plan.setup()
+    };
     let object_gets = Row {
         filled: Some((20_000, 2048)),
         ..row(
@@ -280,16 +299,18 @@ pub fn rows(plan: &Plan) -> Vec<Row> {
             row("P17 put 2 KiB, 4 workers", objects(Work::Put, 1000), 48),
         ),
         own(plan.setup(), row(ORDINARY_DAY, ordinary_day, 12)),
+        own(plan.setup(), row("P18 first 15 s", first_seconds, 12)),
         own(
             plan.setup(),
             scene("P19 empty member", Measured::Idle(time), None),
         ),
+        own(one_member, restart),
         own(
-            Setup {
-                members: 1,
-                ..plan.setup()
+            one_member,
+            Row {
+                connections: 1,
+                ..scene("P21 put during a flood", during_a_flood, None)
             },
-            restart,
         ),
         scene("P16 idle", Measured::Idle(time), None),
         // While no load has left freed memory behind, in which watchers would seem to take none.

@@ -20,6 +20,7 @@ use crate::commands::succeed;
 
 const USAGE: &str = "usage: cargo xtask dist [flags]
   --binary PATH     the server to package                                  [a release build of the working tree]
+  --no-pgo          build without profile-guided optimization, in a third of the time
   --out DIRECTORY   where to write the packages                            [target/dist]
   --with PATH       add a program to the image, such as etcdctl; repeatable";
 
@@ -31,7 +32,10 @@ const USAGE: &str = "usage: cargo xtask dist [flags]
 pub fn run(arguments: Vec<String>) -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize()?;
     let (mut binary, mut out, mut programs) = (None, root.join("target/dist"), Vec::new());
-    let mut arguments = arguments.into_iter();
+    let (mut arguments, mut build) = (
+        arguments.into_iter(),
+        build_profiled as fn(&Path) -> Result<PathBuf>,
+    );
     while let Some(flag) = arguments.next() {
         let mut path = || {
             let value = arguments
@@ -41,6 +45,7 @@ pub fn run(arguments: Vec<String>) -> Result<()> {
         };
         match flag.as_str() {
             "--binary" => binary = Some(path()?),
+            "--no-pgo" => build = build_release,
             "--out" => out = path()?,
             "--with" => programs.push(path()?),
             "-h" | "--help" => {
@@ -50,7 +55,7 @@ pub fn run(arguments: Vec<String>) -> Result<()> {
             _ => bail!("{USAGE}"),
         }
     }
-    let binary = Binary::inspect(&binary.map_or_else(|| build_release(&root), Ok)?)?;
+    let binary = Binary::inspect(&binary.map_or_else(|| build(&root), Ok)?)?;
     let (version, architecture) = (&binary.version, &binary.architecture);
     let name = format!("kelson-{version}-linux-{architecture}");
     let packages = [
@@ -79,6 +84,21 @@ pub fn run(arguments: Vec<String>) -> Result<()> {
     write("SHA256SUMS", sums.as_bytes())?;
     println!("The image is kelson:{}.", binary.image_tag());
     Ok(())
+}
+
+/// Builds with `kelson-bench build`, which falls back to a plain release if `llvm-profdata` is missing.
+fn build_profiled(root: &Path) -> Result<PathBuf> {
+    let directory = root.join("target/profiled");
+    let mut cargo = cargo::command();
+    cargo
+        .current_dir(root)
+        .args(["run", "--locked", "--release", "--package", "kelson-bench"]);
+    succeed(
+        cargo
+            .args(["--", "build", "--fall-back", "true", "--dir"])
+            .arg(&directory),
+    )?;
+    Ok(directory.join("kelson"))
 }
 
 fn build_release(root: &Path) -> Result<PathBuf> {

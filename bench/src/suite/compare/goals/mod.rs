@@ -49,6 +49,12 @@ const FILES: fn(&Figures) -> f64 = |figures| figures.files_mib as f64;
 const FILES_EACH: fn(&Figures) -> f64 = |figures| figures.files_mib as f64 / MEMBERS as f64;
 const CONSENSUS: fn(&Figures) -> f64 =
     |figures| figures.thread_shares.map_or(f64::NAN, |shares| shares.consensus);
+const BUSIEST: fn(&Figures) -> f64 = |figures| {
+    let shares = figures.thread_shares;
+    shares.map_or(f64::NAN, |shares| {
+        shares.consensus.max(shares.storage).max(shares.wal)
+    })
+};
 const GROWN: fn(&Figures) -> f64 = |figures| figures.grown_mib as f64;
 const GROWN_EACH: fn(&Figures) -> f64 = |figures| figures.grown_bytes_each;
 
@@ -64,6 +70,7 @@ fn goals() -> Vec<Goal> {
     let cpu = |row, times| goal(row, "CPU", CPU, Wanted::TimesAtMost(times));
     let p99 = |row, times| goal(row, "p99", P99, Wanted::TimesAtMost(times));
     let mut goals = vec![
+        rate("P1 put", 4.5),
         rate("P1 put, etcd's tool", 3.5),
         rate("P1 put, etcd's tool, mutual TLS", 3.0),
         cpu("P1 put, etcd's tool", 0.25),
@@ -142,12 +149,13 @@ fn goals() -> Vec<Goal> {
         ),
         goal(
             "P17 put 2 KiB, 4 workers",
-            "% on the consensus thread",
-            CONSENSUS,
-            Wanted::MedianAtMost(45.0),
+            "% on the busiest thread",
+            BUSIEST,
+            Wanted::MedianAtMost(22.0),
         ),
         cpu("P18 ordinary day", 0.4),
-        goal("P18 ordinary day", "peak MiB", PEAK, Wanted::TimesAtMost(1.0)),
+        goal("P18 ordinary day", "peak MiB", PEAK, Wanted::TimesAtMost(0.8)),
+        goal("P18 first 15 s", "peak MiB", PEAK, Wanted::TimesAtMost(0.8)),
         goal(
             "P18 ordinary day",
             "data directory",
@@ -165,6 +173,13 @@ fn goals() -> Vec<Goal> {
             "time to serving, us",
             P50,
             Wanted::MedianAtMost(2_500_000.0),
+        ),
+        goal("P21 put during a flood", "p50", P50, Wanted::TimesAtMost(0.1)),
+        goal(
+            "P21 put during a flood",
+            "slowest",
+            SLOWEST,
+            Wanted::TimesAtMost(0.1),
         ),
     ]);
     goals
