@@ -378,6 +378,12 @@ pub const MUTANTS: &[Mutant] = &[
         tests("sim", "archive::a_clone_gets"),
         120,
     ),
+    by(
+        "M62",
+        "writes are proposed in their order of arrival",
+        tests("sim", "flood::"),
+        120,
+    ),
 ];
 
 #[cfg(test)]

@@ -25,6 +25,7 @@
 //! | [`data_dir`], [`logging`] | validation and locking of the data directory; the log format and outputs |
 //! | [`config`], [`grpc`] | flags, environment and YAML file; gRPC framing |
 //! | [`convert`], [`response_budget`] | wire messages to commands and back; the bound on response memory |
+//! | `fairness` | the fair sharing of an overloaded member among its clients |
 //! | [`status`] | every error that a client can receive |
 //! | [`watch`], [`lease`], [`descriptors`], [`version`] | the watch hub; lease expiry; the descriptor budget |
 //! | `encryption`, `envelope` | the keys of encryption at rest; zstd and age around archived files and backups |
@@ -36,8 +37,8 @@
 //!    `grpc/decode.rs` and runs the checks of `router/precheck.rs` and `router/admission.rs`.
 //! 2. `services/kv/put.rs` checks the quota and the request size, and `convert/request.rs` builds the
 //!    command.
-//! 3. `services/kv/write.rs` proposes it to the Raft node through `services/context.rs`, and waits until it
-//!    is committed and applied on this member.
+//! 3. `services/kv/write.rs` proposes it to the Raft node through `services/context.rs`, after the fair queue of
+//!    `services/write_queue.rs`, and waits until it is committed and applied on this member.
 //! 4. `convert/reply.rs` builds the response, and `grpc/encode.rs` sends it.
 //!
 //! # A linearizable read
@@ -78,6 +79,7 @@ pub mod dev;
 pub mod embed;
 mod encryption;
 mod envelope;
+mod fairness;
 pub mod gateway;
 pub mod grpc;
 pub mod http;

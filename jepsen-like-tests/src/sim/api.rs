@@ -26,6 +26,8 @@ pub struct Connection {
     pub router: Router,
     /// The common name of the client's certificate.
     pub user: &'static str,
+    /// The member's end; `None` if each request counts as a connection of its own.
+    pub link: Option<testing::Link>,
     /// How long the client leaves a response unread, which keeps its memory reserved.
     pub read_delay: Duration,
 }
@@ -40,7 +42,10 @@ impl Service<http::Request<tonic::body::Body>> for Connection {
     }
 
     fn call(&mut self, mut request: http::Request<tonic::body::Body>) -> Self::Future {
-        testing::present_certificate(&mut request, self.user);
+        match &self.link {
+            Some(link) => link.carry(&mut request),
+            None => testing::present_certificate(&mut request, self.user),
+        }
         let (response, read_delay) = (self.router.call(request), self.read_delay);
         Box::pin(async move {
             let response = response.await;

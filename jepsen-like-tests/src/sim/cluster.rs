@@ -259,6 +259,7 @@ impl Cluster {
         let connection = Connection {
             router: present.router.clone()?,
             user,
+            link: None,
             read_delay: Duration::from_millis(self.inner.read_delays.lock().below(longest + 1)),
         };
         Some((connection, present.gone.clone()))

@@ -20,6 +20,7 @@ mod blocking;
 mod clients;
 mod cluster;
 mod disk;
+pub mod flood;
 mod held_responses;
 mod invariants;
 mod judge;

@@ -15,6 +15,7 @@ use kelson_jepsen::sim::plan::{FaultKind, Plan};
 
 mod archive;
 mod availability;
+mod flood;
 mod regressions;
 mod scenarios;
 mod walkthroughs;

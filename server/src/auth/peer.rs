@@ -3,25 +3,44 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use crate::fairness::Connection;
+
 /// Where a request comes from, and the name in its verified client certificate.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Peer {
     address: Option<SocketAddr>,
     has_certificate: bool,
     common_name: Option<Arc<str>>,
+    connection: Arc<Connection>,
 }
 
 impl Peer {
     /// Describes a client at `address`, which is `None` on a Unix socket. `common_name` is that of its verified
     /// certificate: empty if the certificate has none, and `None` without a certificate.
     pub(crate) fn new(address: Option<SocketAddr>, common_name: Option<&str>) -> Self {
+        let address = address.map(|address| SocketAddr::new(address.ip().to_canonical(), address.port()));
+        let name = common_name.filter(|name| !name.is_empty() && !name.contains('\0'));
+        let name = name.map(Arc::from);
         Self {
-            address: address.map(|address| SocketAddr::new(address.ip().to_canonical(), address.port())),
+            address,
             has_certificate: common_name.is_some(),
-            common_name: common_name
-                .filter(|name| !name.is_empty() && !name.contains('\0'))
-                .map(Arc::from),
+            connection: Arc::new(Connection::new(address.map(|address| address.ip()), name.clone())),
+            common_name: name,
         }
+    }
+
+    /// Returns the same connection, for calls that its certificate must not authorize.
+    pub(crate) fn without_certificate(&self) -> Self {
+        Self {
+            has_certificate: false,
+            common_name: None,
+            ..self.clone()
+        }
+    }
+
+    /// What fairness knows about the connection.
+    pub(crate) fn connection(&self) -> &Arc<Connection> {
+        &self.connection
     }
 
     /// The client's IP address and port.

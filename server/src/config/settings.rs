@@ -26,6 +26,8 @@ pub struct Settings {
     pub(crate) shadow_dir: Option<PathBuf>,
     pub(crate) storage: StorageSettings,
     pub(crate) archive: ArchiveSettings,
+    /// `--fairness`.
+    pub(crate) is_fair: bool,
 }
 
 /// How the member stores its data.
@@ -94,6 +96,7 @@ impl Settings {
             Self {
                 storage,
                 archive: ArchiveSettings::of(&values).map_err(Ending::Invalid)?,
+                is_fair: values.bool("fairness"),
                 config,
                 leases,
                 shadow_dir,
@@ -110,14 +113,16 @@ impl Settings {
             shadow_dir,
             storage,
             archive,
+            is_fair,
         } = self;
         if leases != LeaseSettings::default()
             || shadow_dir.is_some()
             || storage != StorageSettings::default()
             || archive != ArchiveSettings::default()
+            || !is_fair
         {
-            let why = "a Config cannot hold --lease-checkpoint-interval, --shadow-dir, --compression, or the --encryption and \
-                       --archive flags; use Settings::load";
+            let why = "a Config cannot hold --lease-checkpoint-interval, --shadow-dir, --compression, --fairness, or the \
+                       --encryption and --archive flags; use Settings::load";
             return Err(Ending::Invalid(why.to_owned()));
         }
         Ok(config)
@@ -139,6 +144,7 @@ impl From<Config> for Settings {
             shadow_dir: None,
             storage: StorageSettings::default(),
             archive: ArchiveSettings::default(),
+            is_fair: true,
         }
     }
 }

@@ -1,7 +1,5 @@
 //! [`Call`]: one gRPC call on behalf of a JSON client, which its deadline or a shutdown can interrupt.
 
-use std::sync::Arc;
-
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{HeaderMap, Method, Request, Uri};
@@ -13,7 +11,7 @@ use super::json::schema::Rpc;
 use super::requests::{Input, Requests};
 use super::responses::{Piece, Responses};
 use super::{Gateway, metadata};
-use crate::auth::Peer;
+use crate::fairness::Intake;
 use crate::grpc::is_endless;
 use crate::status::ClientError;
 
@@ -32,14 +30,15 @@ impl Call {
         input: Input,
     ) -> Result<Self, Failure> {
         let mut interruption = Interruption::new(gateway, rpc, headers)?;
+        let intake = Intake {
+            fairness: gateway.router.context().shared.fairness.clone(),
+            connection: gateway.peer.connection().clone(),
+        };
         let body = interruption
-            .guard(Requests::open(input, rpc, gateway.json_bytes_max))
+            .guard(Requests::open(input, rpc, gateway.json_bytes_max, Some(intake)))
             .await??;
         let mut request = Request::new(body);
-        // Only the address: a client certificate is no identity here.
-        request
-            .extensions_mut()
-            .insert(Arc::new(Peer::new(gateway.remote, None)));
+        request.extensions_mut().insert(gateway.peer.clone());
         *request.method_mut() = Method::POST;
         *request.uri_mut() = Uri::from_static(&rpc.path);
         *request.headers_mut() = metadata::forwarded(headers);

@@ -24,7 +24,6 @@ mod routes;
 pub mod testing;
 mod websocket;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -60,8 +59,8 @@ pub(crate) struct Gateway {
     json_bytes_max: usize,
     /// Ends the calls that would otherwise delay a graceful shutdown forever.
     drain: CancellationToken,
-    /// In the copy that serves a request, the address of its client.
-    remote: Option<SocketAddr>,
+    /// In the copy that serves a request, its client. A client certificate is no identity here.
+    peer: Arc<Peer>,
 }
 
 impl Gateway {
@@ -72,7 +71,7 @@ impl Gateway {
             router,
             json_bytes_max: receive_limit.saturating_mul(JSON_EXPANSION_MAX),
             drain,
-            remote: None,
+            peer: Arc::default(),
         }
     }
 
@@ -88,7 +87,7 @@ impl Gateway {
         };
         let peer = request.extensions().get::<Arc<Peer>>();
         let gateway = &Self {
-            remote: peer.and_then(|peer| peer.address()),
+            peer: Arc::new(peer.map(|peer| peer.without_certificate()).unwrap_or_default()),
             ..self.clone()
         };
         if websocket::is_requested(request.headers()) {

@@ -1,16 +1,16 @@
 //! [`Requests`]: splits a byte stream into JSON values, and converts each to a gRPC message.
 
-use std::convert::Infallible;
-
 use bytes::{BufMut, Bytes, BytesMut};
+use futures::future::OptionFuture;
 use futures::stream::{self, BoxStream};
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, TryStreamExt};
 use http_body_util::StreamBody;
 use hyper::body::{Body, Frame};
 
 use super::json::scan::Scanner;
 use super::json::schema::{MessageType, Rpc};
 use super::json::to_wire;
+use crate::fairness::Intake;
 use crate::grpc::PREFIX_BYTES;
 use crate::grpc::decode::too_large;
 use crate::status::{ClientError, Code};
@@ -28,6 +28,8 @@ pub(super) struct Requests {
     chunk: Bytes,
     message_type: &'static MessageType,
     limit: usize,
+    /// Counts the JSON text while it is incomplete.
+    intake: Option<Intake>,
 }
 
 /// Why there is no next message.
@@ -51,37 +53,39 @@ impl Requests {
         input: Input,
         rpc: &'static Rpc,
         limit: usize,
+        intake: Option<Intake>,
     ) -> Result<impl Body<Data = Bytes> + Send + Unpin + 'static, ClientError> {
         let mut requests = Self {
             input,
             chunk: Bytes::new(),
             message_type: rpc.request(),
             limit,
+            intake,
         };
         let first = requests.next().await.map_err(|refusal| match refusal {
             Refusal::TooLarge(length) => too_large(length, limit),
             Refusal::Other(error) => error,
         })?;
         let messages = match first {
-            Some(first) if rpc.streams_requests => stream::iter([first]).chain(requests.rest()).boxed(),
+            Some(first) if rpc.streams_requests => stream::iter([Ok(first)]).chain(requests.rest()).boxed(),
             None if rpc.streams_requests => stream::empty().boxed(),
-            first => stream::iter([first.unwrap_or_else(|| framed(0, &[]))]).boxed(),
+            first => stream::iter([Ok(first.unwrap_or_else(|| framed(0, &[])))]).boxed(),
         };
-        Ok(StreamBody::new(
-            messages.map(|message| Ok::<_, Infallible>(Frame::data(message))),
-        ))
+        Ok(StreamBody::new(messages.map_ok(Frame::data)))
     }
 
     /// Returns the messages after the first. As in etcd, invalid JSON ends them and the responses continue.
-    fn rest(self) -> impl Stream<Item = Bytes> {
+    fn rest(self) -> impl Stream<Item = Result<Bytes, ClientError>> {
         stream::unfold(Some(self), |requests| async {
             let mut requests = requests?;
             match requests.next().await {
-                Ok(message) => Some((message?, Some(requests))),
+                Ok(message) => Some((Ok(message?), Some(requests))),
                 // The length alone makes the router end the call with its error for an oversized message.
-                Err(Refusal::TooLarge(length)) => Some((framed(length, &[]), None)),
+                Err(Refusal::TooLarge(length)) => Some((Ok(framed(length, &[])), None)),
+                // This cancels the call. The client could not tell that a request was dropped.
+                Err(Refusal::Other(refusal @ ClientError::TooManyRequests)) => Some((Err(refusal), None)),
                 Err(Refusal::Other(_)) => {
-                    // hyper notices that the client has left only while the body is read, or after its end.
+                    // Unread input would block the client's writes, and hide that it has left.
                     while let Some(Ok(_)) = requests.input.next().await {}
                     None
                 }
@@ -92,6 +96,7 @@ impl Requests {
     /// Returns the next message with its gRPC prefix, or `None` at the end of the input.
     async fn next(&mut self) -> Result<Option<Bytes>, Refusal> {
         let (mut scanner, mut json) = (Scanner::default(), BytesMut::new());
+        let (mut arrival, mut counted) = (None, 0);
         loop {
             if json.is_empty() {
                 // White space between values does not count towards the limit.
@@ -107,7 +112,17 @@ impl Requests {
             if end.is_some() {
                 break;
             }
-            match self.input.next().await {
+            if json.capacity() > counted {
+                drop(arrival.take());
+                counted = json.capacity();
+                arrival = self.intake.as_ref().and_then(|intake| intake.arriving(counted));
+            }
+            let next = tokio::select! {
+                biased;
+                Some(refusal) = OptionFuture::from(arrival.as_mut()) => return Err(refusal.into()),
+                next = self.input.next() => next,
+            };
+            match next {
                 Some(chunk) => self.chunk = chunk?,
                 None if json.is_empty() => return Ok(None),
                 None => break scanner.finish()?,

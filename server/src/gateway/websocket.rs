@@ -14,6 +14,7 @@ use futures::{FutureExt, SinkExt, StreamExt};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
+use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::frame::Frame;
@@ -155,6 +156,10 @@ async fn session(gateway: Gateway, rpc: &'static Rpc, headers: HeaderMap, upgrad
         while let Some(Ok(_)) = source.next().await {}
     };
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, closing).await;
+    // tungstenite writes its reply to the client's close frame without a flush, and leaves TLS open.
+    if let Ok(mut socket) = source.reunite(sink) {
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, socket.get_mut().shutdown()).await;
+    }
 }
 
 /// Passes the client's messages to the call, one at a time, until the socket ends. Returns the code to close it with.

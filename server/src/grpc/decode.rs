@@ -15,6 +15,7 @@ use prost::Message;
 
 use super::metrics::Tally;
 use super::{PREFIX_BYTES, gzip};
+use crate::fairness::{Arrival, Intake};
 use crate::status::{ClientError, Code};
 
 const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
@@ -77,13 +78,46 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
 
     /// The one message of a unary call, still encoded.
     pub async fn single_encoded(&mut self) -> Result<Bytes, ClientError> {
+        self.single_encoded_unless(|_| None::<std::future::Pending<ClientError>>)
+            .await
+    }
+
+    /// As [`Messages::single_encoded`]. If the message has to wait for its client, `count` gets its size and may return a
+    /// future, which is kept until the message is complete. When that resolves, the call is refused with its error.
+    pub(crate) async fn single_encoded_unless<F: Future<Output = ClientError> + Unpin>(
+        &mut self,
+        mut count: impl FnMut(usize) -> Option<F>,
+    ) -> Result<Bytes, ClientError> {
         // grpc-go's words for a call without a message.
         let none = || Err(ClientError::other(Code::Unknown, "EOF"));
-        let framed = std::future::poll_fn(|cx| self.poll_framed(cx))
-            .await
-            .unwrap_or_else(none)?;
-        // First, so that a call that is left open holds no more than its client has sent.
-        self.finish().await;
+        let (mut received, mut counted) = (None, None);
+        let framed = std::future::poll_fn(|cx| {
+            loop {
+                if received.is_none()
+                    && let Poll::Ready(framed) = self.poll_framed(cx)
+                {
+                    received = Some(Ok(framed.unwrap_or_else(none)?));
+                }
+                // Before the message is decompressed, so that a call that is left open holds no more than its client has sent.
+                if received.is_some() && self.poll_finish(cx).is_ready() {
+                    return Poll::Ready(received.take().unwrap_or_else(none));
+                }
+                let held = match &received {
+                    Some(Ok(framed)) => framed.len(),
+                    _ => self.partial.capacity(),
+                };
+                if counted.is_none() {
+                    counted = count(held);
+                }
+                let Some(refusal) = &mut counted else {
+                    return Poll::Pending;
+                };
+                received = Some(Err(ready!(Pin::new(refusal).poll(cx))));
+                (counted, self.partial, self.chunk) = (None, BytesMut::new(), Bytes::new());
+            }
+        })
+        .await?;
+        drop(counted);
         match self.unframe(framed)? {
             Some(message) => Ok(message),
             None => self.next().await.unwrap_or_else(none),
@@ -92,14 +126,12 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
 
     /// Waits for the end of the request side. A reply before it makes our HTTP/2 library reset the stream, and after
     /// some hundreds of resets give up the connection; clients that end their side in a frame of its own met that.
-    async fn finish(&mut self) {
-        while !self.body.is_end_stream() {
-            let frame = std::future::poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await;
-            // Whatever else the client sends in a unary call is nobody's.
-            if !matches!(frame, Some(Ok(_))) {
-                return;
-            }
-        }
+    fn poll_finish(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        // Whatever else the client sends in a unary call is ignored.
+        while !self.body.is_end_stream()
+            && matches!(ready!(Pin::new(&mut self.body).poll_frame(cx)), Some(Ok(_)))
+        {}
+        Poll::Ready(())
     }
 
     /// The requests of a stream, decoded. Ends with the request side; a bad message is its last item.
@@ -107,6 +139,8 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
         Decoded {
             messages: self,
             ended: false,
+            intake: None,
+            arrival: None,
             message: std::marker::PhantomData,
         }
     }
@@ -258,7 +292,30 @@ pub fn check_encoding(headers: &HeaderMap) -> Result<(), ClientError> {
 pub struct Decoded<B, M> {
     messages: Messages<B>,
     ended: bool,
+    intake: Option<Intake>,
+    /// Counts the message that is incomplete.
+    arrival: Option<Arrival>,
     message: std::marker::PhantomData<fn() -> M>,
+}
+
+impl<B, M> Decoded<B, M> {
+    /// Lets `intake` count incomplete messages. Its refusal ends the stream.
+    pub(crate) fn counted_by(self, intake: Option<Intake>) -> Self {
+        Self { intake, ..self }
+    }
+
+    fn poll_refusal(&mut self, cx: &mut Context<'_>) -> Poll<ClientError> {
+        if let (None, Some(intake)) = (&self.arrival, &self.intake) {
+            self.arrival = intake.arriving(self.messages.partial.capacity());
+        }
+        let refusal = ready!(
+            self.arrival
+                .as_mut()
+                .map_or(Poll::Pending, |arrival| Pin::new(arrival).poll(cx))
+        );
+        self.messages.partial = BytesMut::new();
+        Poll::Ready(refusal)
+    }
 }
 
 impl<B: Body<Data = Bytes> + Unpin, M: Message + Default> Stream for Decoded<B, M> {
@@ -268,7 +325,11 @@ impl<B: Body<Data = Bytes> + Unpin, M: Message + Default> Stream for Decoded<B, 
         if self.ended {
             return Poll::Ready(None);
         }
-        let item = ready!(self.messages.poll_message(cx)).map(|message| message.and_then(decode_streamed));
+        let item = match self.messages.poll_message(cx) {
+            Poll::Ready(message) => message.map(|message| message.and_then(decode_streamed)),
+            Poll::Pending => Some(Err(ready!(self.poll_refusal(cx)))),
+        };
+        self.arrival = None;
         self.ended = !matches!(item, Some(Ok(_)));
         Poll::Ready(item)
     }

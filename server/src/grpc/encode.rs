@@ -16,6 +16,7 @@ use prost::Message;
 use super::PREFIX_BYTES;
 use super::metrics::CallMeter;
 use super::repeated::{CHUNK_BYTES, FIELD_PREFIX_BYTES_MAX, RepeatedField};
+use crate::fairness::Unread;
 use crate::response_budget::Reservation;
 use crate::status::{ClientError, Code};
 
@@ -37,12 +38,20 @@ const CONTENT_TYPE_GRPC: HeaderValue = HeaderValue::from_static("application/grp
 const STATUS_OK: HeaderValue = HeaderValue::from_static("0");
 
 /// The body of a gRPC reply.
-pub struct ReplyBody(State, Option<Arc<Reservation>>);
+pub struct ReplyBody(State, Option<Held>);
+
+/// The reservation of a body.
+struct Held {
+    reservation: Arc<Reservation>,
+    /// Set while it is the client's turn: from one frame until the next is asked for.
+    unread: Option<Unread>,
+}
 
 /// A data frame that keeps its response's reservation alive until the HTTP/2 layer has written or dropped it.
 struct Reserved {
     data: Bytes,
     _reservation: Arc<Reservation>,
+    _unread: Unread,
 }
 
 impl AsRef<[u8]> for Reserved {
@@ -59,7 +68,11 @@ impl ReplyBody {
 
     /// Keeps `reservation` until the body and all its frames are gone: the client has read them or has left.
     pub(crate) fn holding(self, reservation: Reservation) -> Self {
-        Self(self.0, (!reservation.is_empty()).then(|| Arc::new(reservation)))
+        let held = (!reservation.is_empty()).then(|| Held {
+            unread: Some(reservation.flow().unread()),
+            reservation: Arc::new(reservation),
+        });
+        Self(self.0, held)
     }
 
     /// Returns the size of a unary response's message, in bytes; `None` for a stream.
@@ -298,6 +311,9 @@ impl Body for ReplyBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        if let Some(held) = &mut self.1 {
+            held.unread = None;
+        }
         let (frame, next) = match std::mem::replace(&mut self.0, State::End) {
             State::Single(message) => (Frame::data(message), State::Trailers(ok_trailers())),
             State::Trailers(trailers) => (Frame::trailers(trailers), State::End),
@@ -346,11 +362,17 @@ impl Body for ReplyBody {
             }
         };
         self.0 = next;
-        let frame = match self.1.clone() {
-            Some(_reservation) => frame.map_data(|data| Bytes::from_owner(Reserved { data, _reservation })),
-            None => frame,
+        let Some(Held { reservation, unread }) = &mut self.1 else {
+            return Poll::Ready(Some(Ok(frame)));
         };
-        Poll::Ready(Some(Ok(frame)))
+        *unread = Some(reservation.flow().unread());
+        Poll::Ready(Some(Ok(frame.map_data(|data| {
+            Bytes::from_owner(Reserved {
+                data,
+                _reservation: reservation.clone(),
+                _unread: reservation.flow().unread(),
+            })
+        }))))
     }
 
     fn is_end_stream(&self) -> bool {

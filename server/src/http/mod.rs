@@ -23,10 +23,8 @@ use self::counters::Counters;
 use self::health::Probe;
 use self::member::{Member, Starting};
 use self::query::Query;
-use crate::archive::member::ArchiveMetrics;
 use crate::auth::policy;
-use crate::backup::schedule::BackupMetrics;
-use crate::response_budget::ResponseBudget;
+use crate::metrics::Services;
 use crate::tls::Certificates;
 use crate::version::{SERVER_VERSION, STORAGE_VERSION};
 
@@ -57,7 +55,7 @@ pub struct Endpoints {
 
 struct Shared {
     member: OnceLock<Box<dyn Member>>,
-    services: OnceLock<(ResponseBudget, Arc<BackupMetrics>, Arc<ArchiveMetrics>)>,
+    services: OnceLock<Services>,
     counters: Counters,
     certificates: Certificates,
 }
@@ -87,14 +85,9 @@ impl Endpoints {
         let _ = self.shared.member.set(Box::new(member));
     }
 
-    /// Adds the response budget, the scheduled backups and the archive to `/metrics`. A second call changes nothing.
-    pub(crate) fn export_services(
-        &self,
-        budget: ResponseBudget,
-        backups: Arc<BackupMetrics>,
-        archive: Arc<ArchiveMetrics>,
-    ) {
-        self.shared.services.get_or_init(|| (budget, backups, archive));
+    /// Adds the metrics of `services` to `/metrics`. A second call changes nothing.
+    pub(crate) fn export_services(&self, services: Services) {
+        self.shared.services.get_or_init(|| services);
     }
 
     /// Returns the certificate expiries that `/metrics` exports. They are empty until their monitor runs.
@@ -152,8 +145,8 @@ impl Endpoints {
         self.member().metrics(&mut text);
         self.shared.counters.write(&mut text);
         crate::metrics::health::certificates(&mut text, &self.certificates().expiries());
-        if let Some((budget, backups, archive)) = self.shared.services.get() {
-            crate::metrics::services(&mut text, budget, backups, archive);
+        if let Some(services) = self.shared.services.get() {
+            services.write(&mut text);
         }
         crate::metrics::build(&mut text);
         crate::metrics::process::write(&mut text);

@@ -21,6 +21,12 @@ impl Query {
         }
     }
 
+    /// As [`Query::parse`], but returns `None` if a pair would be left out.
+    pub(crate) fn parse_strictly(query: &str) -> Option<Self> {
+        let parts = query.split('&').filter(|part| !part.is_empty()).count();
+        Some(Self::parse(query)).filter(|query| query.pairs.len() == parts)
+    }
+
     /// Whether the key is there, with any value.
     pub fn has(&self, key: &str) -> bool {
         self.all(key).next().is_some()
@@ -70,5 +76,8 @@ mod tests {
         assert_eq!(query.all("exclude").collect::<Vec<_>>(), ["a", "b c"]);
         assert_eq!(query.first("x"), "1 2");
         assert!(!query.has("bad"));
+        let strict =
+            ["a=%41&&b", "a=%zz", "a=%ff", "a=b;c"].map(|query| Query::parse_strictly(query).is_some());
+        assert_eq!(strict, [true, false, false, false]);
     }
 }

@@ -9,6 +9,7 @@ mod archive;
 mod backup;
 mod compaction;
 pub(crate) mod descriptors;
+mod fairness;
 mod grpc;
 pub(crate) mod health;
 mod node;
@@ -28,6 +29,7 @@ pub use self::text::Text;
 use crate::archive::member::ArchiveMetrics;
 use crate::backup::schedule::BackupMetrics;
 use crate::config::feature_gates::{FeatureGates, Stage};
+use crate::fairness::Fairness;
 use crate::grpc::metrics::GrpcMeters;
 use crate::lease::LeaseKeeper;
 use crate::response_budget::ResponseBudget;
@@ -71,16 +73,22 @@ pub(crate) fn member(text: &mut Text, node: &Node, watching: &WatchHub, facts: &
     self::watching(text, watching);
 }
 
-/// Writes the metrics of what only the services know: the response budget, scheduled backups and the archive.
-pub(crate) fn services(
-    text: &mut Text,
-    budget: &ResponseBudget,
-    backups: &BackupMetrics,
-    archive: &ArchiveMetrics,
-) {
-    requests::response_budget(text, budget.usage());
-    backup::write(text, backups);
-    archive::write(text, archive);
+/// The sources of metrics that only the services know.
+pub(crate) struct Services {
+    pub budget: ResponseBudget,
+    pub fairness: Arc<Fairness>,
+    pub backups: Arc<BackupMetrics>,
+    pub archive: Arc<ArchiveMetrics>,
+}
+
+impl Services {
+    /// Writes their metrics.
+    pub(crate) fn write(&self, text: &mut Text) {
+        requests::response_budget(text, self.budget.usage());
+        fairness::write(text, &self.fairness.usage());
+        backup::write(text, &self.backups);
+        archive::write(text, &self.archive);
+    }
 }
 
 /// Writes Kelson's own version. `etcd_server_version` is that of the API.

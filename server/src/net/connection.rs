@@ -25,11 +25,14 @@ use tokio_util::task::TaskTracker;
 use tower::Service;
 
 use super::coalesce::CoalescingWriter;
+use super::hangup::HangupDetector;
 use super::inbound::InboundFilter;
 use super::listener::{Accepted, Listener};
+use super::progress::ProgressWriter;
 use super::request_body::RequestBody;
 use super::stream::Stream;
 use super::web::{self, Web};
+use crate::auth::Peer;
 use crate::config::Keepalive;
 use crate::gateway::{self, GatewayBody, Session};
 use crate::grpc::is_endless;
@@ -54,6 +57,9 @@ const PENDING_RESETS_MAX: usize = 16 * 1024;
 /// Streams that h2 may reset for protocol errors during the life of a connection. They include DATA for a stream that
 /// was refused long before, so hyper's 1,024 can end an old connection of a correct client.
 const ERROR_RESETS_MAX: usize = 64 * 1024;
+/// Largest request line and headers of HTTP/1.1, which is also the size of a connection's buffers. hyper allows 100 headers
+/// and a target of 65,534 bytes.
+const HTTP1_HEAD_BYTES_MAX: usize = 408 * 1024;
 /// Time for an HTTP/1.1 client to send its headers. Source: etcd sets 5 minutes (`grpc` mux `http.Server`).
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(300);
 /// Ping timeout that stands for "no limit".
@@ -251,6 +257,7 @@ fn builder(settings: Http2Settings) -> Builder<StreamExecutor> {
     builder
         .http1()
         .timer(TokioTimer::new())
+        .max_buf_size(HTTP1_HEAD_BYTES_MAX)
         .header_read_timeout(HEADER_READ_TIMEOUT);
     builder
         .http2()
@@ -277,19 +284,36 @@ async fn connection<G: Grpc>(
 ) {
     // Declared first, so that it is dropped after the socket.
     let _permit = accepted.take_permit();
-    let stop = site.stop.clone();
     let shaken = tokio::select! {
         biased;
-        () = stop.drain.cancelled() => return,
+        () = site.stop.drain.cancelled() => return,
         shaken = accepted.handshake() => shaken,
     };
     let Some(stream) = shaken else { return };
     let peer = Arc::new(stream.peer());
+    let connection = peer.connection().clone();
+    tokio::select! {
+        biased;
+        () = connection.evicted() => {}
+        () = serve_http(stream, peer, &builder, site, web) => {}
+    }
+}
+
+/// Serves the requests of a connection after its handshake.
+async fn serve_http<G: Grpc>(
+    stream: Stream,
+    peer: Arc<Peer>,
+    builder: &Builder<StreamExecutor>,
+    site: Arc<Site<G>>,
+    web: Option<Arc<Web>>,
+) {
+    let stop = site.stop.clone();
     let context = Arc::new(HttpContext {
         web,
         is_secure: matches!(stream, Stream::Tls(_)),
         session: Mutex::new(None),
     });
+    let stream = ProgressWriter::new(stream, peer.connection().clone());
     let service = hyper::service::service_fn({
         let context = context.clone();
         move |mut request: Request<Incoming>| {
@@ -297,7 +321,9 @@ async fn connection<G: Grpc>(
             site.answer(&context, request).map(Ok::<_, Infallible>)
         }
     });
-    let stream = TokioIo::new(InboundFilter::new(CoalescingWriter::new(stream)));
+    let stream = TokioIo::new(InboundFilter::new(HangupDetector::new(CoalescingWriter::new(
+        stream,
+    ))));
     let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));
     let ended = tokio::select! {
         ended = connection.as_mut() => Some(ended),

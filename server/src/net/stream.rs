@@ -23,14 +23,22 @@ pub enum Stream {
 }
 
 impl Stream {
+    /// Returns the socket, below any TLS.
+    pub(super) fn socket(&self) -> &Socket {
+        match self {
+            Self::Clear(socket) => socket,
+            Self::Tls(stream) => stream.get_ref().0,
+        }
+    }
+
     /// Describes the client: its address, and the name in its certificate.
     pub(super) fn peer(&self) -> Peer {
-        let (socket, certificates) = match self {
-            Self::Clear(socket) => (socket, None),
+        let certificates = match self {
+            Self::Clear(_) => None,
             // A client is asked for a certificate only if it can be verified.
-            Self::Tls(stream) => (stream.get_ref().0, stream.get_ref().1.peer_certificates()),
+            Self::Tls(stream) => stream.get_ref().1.peer_certificates(),
         };
-        let address = match socket {
+        let address = match self.socket() {
             Socket::Tcp(socket) => socket.peer_addr().ok(),
             Socket::Unix(_) => None,
         };

@@ -8,19 +8,21 @@
 //! | large | 62.5% | larger reservations; optional buffers only while the pool stays at most half full |
 //! | scratch | 25% | sorts, in equal parts for the reads that may run concurrently |
 //!
-//! A request holds no reservation while it waits for one, so waiting cannot deadlock. Each pool serves
-//! its queue in arrival order.
+//! A request holds no reservation while it waits for one, so waiting cannot deadlock. `pool.rs` shares a pool fairly
+//! among the flows that use it.
 
+mod pool;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use self::pool::Pool;
+use crate::fairness::Flow;
 use crate::status::{ClientError, Code};
 
 /// The default of `--response-memory-bytes`. A streamed response reserves about 2 MiB whatever its length, so this
@@ -40,12 +42,18 @@ const EXEMPT_BYTES_MAX: usize = 1024;
 /// The largest reservation that the small pool serves, in bytes.
 const SMALL_BYTES_MAX: usize = 128 * 1024;
 
-/// Requests that may wait for one pool. Further ones are refused immediately.
+/// Requests that may wait for one pool. Beyond that, the newest of the heaviest flow is refused.
 const WAITING_MAX: usize = 1024;
 
-/// A handle to the budget; clones share it.
+/// Interval at which a waiting request looks for a stalled connection to close.
+const STALL_CHECK_EVERY: Duration = Duration::from_millis(250);
+
+/// A handle to the budget, for the requests of one flow. Clones share the budget.
 #[derive(Clone, Debug)]
-pub(crate) struct ResponseBudget(Arc<Mutex<State>>);
+pub(crate) struct ResponseBudget {
+    state: Arc<Mutex<State>>,
+    flow: Flow,
+}
 
 /// The budget's metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,56 +85,32 @@ impl Kind {
 struct State {
     /// Indexed by [`Kind`].
     pools: [Pool; 3],
-    next_ticket: u64,
     refused: u64,
-}
-
-#[derive(Debug, Default)]
-struct Pool {
-    limit: usize,
-    reserved: usize,
-    /// The bytes that each waiting request needs, by ticket, which is arrival order.
-    waiting: BTreeMap<u64, (usize, oneshot::Sender<()>)>,
-}
-
-impl Pool {
-    /// An empty pool admits any size, so that a response larger than the pool is served, alone.
-    fn fits(&self, bytes: usize) -> bool {
-        self.reserved == 0 || self.reserved.saturating_add(bytes) <= self.limit
-    }
-
-    fn is_half_free_after(&self, bytes: usize) -> bool {
-        self.waiting.is_empty() && self.reserved.saturating_add(bytes) <= self.limit / 2
-    }
-
-    /// Frees `bytes` and admits the waiting requests that fit.
-    fn release(&mut self, bytes: usize) {
-        self.reserved -= bytes;
-        while let Some((_, (wanted, _))) = self.waiting.first_key_value()
-            && self.fits(*wanted)
-            && let Some((_, (wanted, admitted))) = self.waiting.pop_first()
-        {
-            self.reserved += wanted;
-            // If the request is being cancelled, its `Ticket` frees the bytes again.
-            let _ = admitted.send(());
-        }
-    }
 }
 
 impl Default for ResponseBudget {
     fn default() -> Self {
-        let budget = Self(Arc::default());
+        let budget = Self {
+            state: Arc::default(),
+            flow: Flow::NONE,
+        };
         budget.set_limit(RESPONSE_MEMORY_BYTES_DEFAULT);
         budget
     }
 }
 
 impl ResponseBudget {
+    /// Returns a handle whose reservations count for `flow`.
+    pub(crate) fn of(&self, flow: Flow) -> Self {
+        let state = self.state.clone();
+        Self { state, flow }
+    }
+
     /// Sets the limit, in bytes. To be called before the first reservation.
     pub(crate) fn set_limit(&self, bytes: u64) {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         let (small, scratch) = (bytes / 8, bytes / 4);
-        let pools = &mut self.0.lock().pools;
+        let pools = &mut self.state.lock().pools;
         pools[Kind::Small as usize].limit = small;
         pools[Kind::Scratch as usize].limit = scratch;
         pools[Kind::Large as usize].limit = bytes - small - scratch;
@@ -134,7 +118,7 @@ impl ResponseBudget {
 
     /// Returns the current metrics.
     pub(crate) fn usage(&self) -> BudgetUsage {
-        let state = self.0.lock();
+        let state = self.state.lock();
         BudgetUsage {
             limit_bytes: state.pools.iter().map(|pool| pool.limit).sum(),
             reserved_bytes: state.pools.iter().map(|pool| pool.reserved).sum(),
@@ -145,7 +129,7 @@ impl ResponseBudget {
 
     /// Whether the small or the large pool is more than half full.
     pub(crate) fn is_under_pressure(&self) -> bool {
-        let [small, large, _] = &self.0.lock().pools;
+        let [small, large, _] = &self.state.lock().pools;
         !small.is_half_free_after(0) || !large.is_half_free_after(0)
     }
 
@@ -155,18 +139,16 @@ impl ResponseBudget {
             return Some(Reservation::default());
         }
         let kind = Kind::of(bytes);
-        let pool = &mut self.0.lock().pools[kind as usize];
-        (pool.waiting.is_empty() && pool.fits(bytes)).then(|| {
-            pool.reserved += bytes;
-            self.reservation(kind, bytes)
-        })
+        let pool = &mut self.state.lock().pools[kind as usize];
+        pool.try_take(&self.flow, bytes)
+            .then(|| self.reservation(kind, bytes))
     }
 
     /// Reserves `bytes` for an optional buffer, if memory is plentiful.
     pub(crate) fn try_reserve_spare(&self, bytes: usize) -> Option<Reservation> {
-        let pool = &mut self.0.lock().pools[Kind::Large as usize];
+        let pool = &mut self.state.lock().pools[Kind::Large as usize];
         pool.is_half_free_after(bytes).then(|| {
-            pool.reserved += bytes;
+            pool.take(&self.flow, bytes);
             self.reservation(Kind::Large, bytes)
         })
     }
@@ -176,13 +158,15 @@ impl ResponseBudget {
         if let Some(reservation) = self.try_reserve(bytes) {
             return Ok(reservation);
         }
-        let waiting = self.0.lock().pools[Kind::of(bytes) as usize].waiting.len();
-        if waiting < WAITING_MAX
-            && let Ok(reservation) = tokio::time::timeout(timeout, self.wait_for(bytes)).await
-        {
+        let waited = Box::pin(tokio::time::timeout(timeout, self.queue(bytes, WAITING_MAX))).await;
+        if let Ok(Some(reservation)) = waited {
             return Ok(reservation);
         }
-        self.0.lock().refused += 1;
+        self.state.lock().refused += 1;
+        self.flow.refused();
+        if waited.is_ok() && !self.flow.is_none() {
+            return Err(ClientError::TooManyRequests);
+        }
         let text = "etcdserver: response memory budget exhausted";
         Err(ClientError::other(Code::ResourceExhausted, text))
     }
@@ -193,24 +177,38 @@ impl ResponseBudget {
         if let Some(reservation) = self.try_reserve(bytes) {
             return reservation;
         }
-        kelson_storage::cover!("response_waited_for_memory");
-        let (admit, admitted) = oneshot::channel();
-        let mut ticket = {
-            let mut state = self.0.lock();
-            state.next_ticket += 1;
-            let (number, kind) = (state.next_ticket, Kind::of(bytes));
-            let pool = &mut state.pools[kind as usize];
-            pool.waiting.insert(number, (bytes, admit));
-            // Another thread may have freed memory since the attempt above.
-            pool.release(0);
-            Ticket {
-                number,
-                reservation: self.reservation(kind, bytes),
+        loop {
+            if let Some(reservation) = self.queue(bytes, usize::MAX).await {
+                return reservation;
             }
+        }
+    }
+
+    /// Waits in the pool's queue, from which it sheds a request if more than `waiting_max` wait. Returns `None` if this
+    /// one is shed.
+    async fn queue(&self, bytes: usize, waiting_max: usize) -> Option<Reservation> {
+        kelson_storage::cover!("response_waited_for_memory");
+        let (kind, _wait) = (Kind::of(bytes), self.flow.wait());
+        let (admit, admitted) = oneshot::channel();
+        let number = self.state.lock().pools[kind as usize].enqueue(&self.flow, bytes, admit, waiting_max);
+        let mut ticket = Ticket {
+            budget: self,
+            kind,
+            bytes,
+            number,
+            admitted,
         };
-        // The sender leaves the queue only when the request is admitted or the ticket is dropped.
-        let _ = admitted.await;
-        std::mem::take(&mut ticket.reservation)
+        loop {
+            match tokio::time::timeout(STALL_CHECK_EVERY, &mut ticket.admitted).await {
+                Ok(answer) => return answer.ok().map(|()| self.reservation(kind, bytes)),
+                Err(_) => {
+                    let stalled = self.state.lock().pools[kind as usize].stalled_holder(&self.flow);
+                    if let Some((flow, held_bytes)) = stalled {
+                        flow.evict(held_bytes);
+                    }
+                }
+            }
+        }
     }
 
     /// Counts `bytes` even beyond the limit: for the small response that apply has already read for a write.
@@ -219,19 +217,19 @@ impl ResponseBudget {
             return Reservation::default();
         }
         let kind = Kind::of(bytes);
-        self.0.lock().pools[kind as usize].reserved += bytes;
+        self.state.lock().pools[kind as usize].take(&self.flow, bytes);
         self.reservation(kind, bytes)
     }
 
     /// Bytes that one sort may use while it runs.
     pub(crate) fn scratch_bytes(&self) -> usize {
-        self.0.lock().pools[Kind::Scratch as usize].limit / LONG_READS_MAX
+        self.state.lock().pools[Kind::Scratch as usize].limit / LONG_READS_MAX
     }
 
     /// Counts one sort's scratch memory. It is always free, because sorts run only in long reads, which are limited.
     pub(crate) fn scratch(&self) -> Reservation {
         let bytes = self.scratch_bytes();
-        self.0.lock().pools[Kind::Scratch as usize].reserved += bytes;
+        self.state.lock().pools[Kind::Scratch as usize].take(&self.flow, bytes);
         self.reservation(Kind::Scratch, bytes)
     }
 
@@ -244,23 +242,27 @@ impl ResponseBudget {
 }
 
 /// A place in a pool's queue. Dropping it leaves the queue, or frees the bytes if the request was admitted meanwhile.
-struct Ticket {
+struct Ticket<'a> {
+    budget: &'a ResponseBudget,
+    kind: Kind,
+    bytes: usize,
     number: u64,
-    /// Not counted in the pool while the ticket is queued.
-    reservation: Reservation,
+    admitted: oneshot::Receiver<()>,
 }
 
-impl Drop for Ticket {
+impl Drop for Ticket<'_> {
     fn drop(&mut self) {
-        if let Some((budget, kind)) = &self.reservation.held
-            && budget.0.lock().pools[*kind as usize]
-                .waiting
-                .remove(&self.number)
-                .is_some()
-        {
-            // Releasing nothing still admits the requests that were queued behind this one.
-            self.reservation.bytes = 0;
+        if self.admitted.is_terminated() {
+            return;
         }
+        let (pool, flow) = (
+            &mut self.budget.state.lock().pools[self.kind as usize],
+            &self.budget.flow,
+        );
+        let is_admitted =
+            pool.waiting.cancel(flow.key(), self.number).is_none() && self.admitted.try_recv().is_ok();
+        // Releasing nothing still admits the requests that were queued behind this one.
+        pool.release(flow, if is_admitted { self.bytes } else { 0 });
     }
 }
 
@@ -277,11 +279,17 @@ impl Reservation {
         self.held.is_none()
     }
 
+    /// The flow that it counts for.
+    pub(crate) fn flow(&self) -> &Flow {
+        static NO_FLOW: Flow = Flow::NONE;
+        self.held.as_ref().map_or(&NO_FLOW, |(budget, _)| &budget.flow)
+    }
+
     /// Returns a reservation of exactly `bytes`: a part of this one, or else a new one if that is free immediately.
     pub(crate) fn try_resize(mut self, budget: &ResponseBudget, bytes: usize) -> Option<Self> {
         match (&self.held, self.bytes.checked_sub(bytes)) {
-            (Some((_, kind)), Some(excess)) => {
-                budget.0.lock().pools[*kind as usize].release(excess);
+            (Some((holder, kind)), Some(excess)) => {
+                holder.state.lock().pools[*kind as usize].release(&holder.flow, excess);
                 self.bytes = bytes;
                 Some(self)
             }
@@ -307,7 +315,7 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         if let Some((budget, kind)) = &self.held {
-            budget.0.lock().pools[*kind as usize].release(self.bytes);
+            budget.state.lock().pools[*kind as usize].release(&budget.flow, self.bytes);
         }
     }
 }

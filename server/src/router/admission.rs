@@ -10,6 +10,7 @@ use kelson_storage::auth::Auth;
 use crate::auth::audit::Entry;
 use crate::auth::policy::{self, Requirement};
 use crate::auth::{Credentials, Identity, Peer};
+use crate::fairness::{Connection, Flow};
 use crate::services::ServiceContext;
 use crate::services::access::Caller;
 use crate::status::ClientError;
@@ -21,6 +22,8 @@ pub(super) struct Admission {
     requirement: Requirement,
     peer: Option<Arc<Peer>>,
     audit: Option<Box<Entry>>,
+    /// Set once the call is admitted.
+    pub flow: Flow,
 }
 
 impl Admission {
@@ -35,7 +38,13 @@ impl Admission {
             rpc,
             requirement,
             peer,
+            flow: Flow::NONE,
         })
+    }
+
+    /// The connection of the call, if it has one.
+    pub(crate) fn connection(&self) -> Option<&Arc<Connection>> {
+        self.peer.as_deref().map(Peer::connection)
     }
 
     /// Tells the audit log what `request` names.
@@ -58,16 +67,36 @@ impl Admission {
         context: &mut Arc<ServiceContext>,
         headers: &HeaderMap,
     ) -> Result<(), ClientError> {
+        let mut caller = self.identify(context, headers).await?;
+        if caller.credentials.is_none() {
+            // A router may have been given a context that acts for a user.
+            caller.actor = caller.actor.or_else(|| context.actor().cloned());
+        }
+        // A stream names its caller with each message, and takes nothing that is shared fairly.
+        if let (Some(connection), None) = (self.connection(), &caller.credentials) {
+            let user = caller.actor.as_ref().map(|actor| &actor.name);
+            caller.flow = context.shared.fairness.flow(connection, user);
+            self.flow = caller.flow.clone();
+        }
+        if caller.actor.is_some() || caller.credentials.is_some() || !caller.flow.is_none() {
+            *context = context.with_caller(caller);
+        }
+        Ok(())
+    }
+
+    async fn identify(
+        &mut self,
+        context: &ServiceContext,
+        headers: &HeaderMap,
+    ) -> Result<Caller, ClientError> {
         let requirement = self.requirement;
         match requirement {
-            Requirement::Public => return Ok(()),
+            Requirement::Public => return Ok(Caller::default()),
             Requirement::EachMessage => {
-                let credentials = Some(Credentials::of(headers, self.peer.take()));
-                *context = context.with_caller(Caller {
-                    actor: None,
-                    credentials,
+                return Ok(Caller {
+                    credentials: Some(Credentials::of(headers, self.peer.clone())),
+                    ..Caller::default()
                 });
-                return Ok(());
             }
             // A lock can wait for so long that auth is enabled meanwhile, so its caller is always identified.
             Requirement::Recipe => {}
@@ -77,9 +106,9 @@ impl Admission {
             // The archive records the name in a certificate.
             _ if context.reader().has_timeline()
                 && self.peer.as_deref().and_then(Peer::common_name).is_some() => {}
-            _ => return Ok(()),
+            _ => return Ok(Caller::default()),
         }
-        let credentials = Credentials::of(headers, self.peer.take());
+        let credentials = Credentials::of(headers, self.peer.clone());
         let decide = |auth: &Auth, identity: &Identity| decide(requirement, auth, identity);
         let (actor, decision) = context.judge(&credentials, decide).await;
         if let Some(entry) = &mut self.audit {
@@ -89,13 +118,10 @@ impl Admission {
             Err(error) if requirement == Requirement::Recipe => return Err(error.without_code()),
             decision => decision?,
         }
-        if actor.is_some() {
-            *context = context.with_caller(Caller {
-                actor,
-                credentials: None,
-            });
-        }
-        Ok(())
+        Ok(Caller {
+            actor,
+            ..Caller::default()
+        })
     }
 
     /// Writes the call's line of the audit log.

@@ -29,6 +29,7 @@ use self::admission::Admission;
 use self::precheck::Learner;
 use crate::activity::Trace;
 use crate::auth::Peer;
+use crate::fairness::{CALL_COST_BYTES, Intake};
 use crate::grpc::decode::{Messages, check_encoding, decode_request};
 use crate::grpc::encode::{ReplyBody, chunked_stream_reply, encode, failure, reply, stream_reply};
 use crate::response_budget::Reservation;
@@ -39,6 +40,12 @@ use crate::services::{
 };
 use crate::status::ClientError;
 use crate::watch::Library;
+
+/// Transactions of up to this many bytes are decoded before their operations are counted.
+const UNCOUNTED_TXN_BYTES_MAX: usize = 8 * 1024;
+
+/// Transactions with more operations than this are decoded off the runtime.
+const INLINE_TXN_OPERATIONS_MAX: usize = UNCOUNTED_TXN_BYTES_MAX / 2;
 
 /// The gRPC service of a member, for any number of connections. Clones share all state.
 #[derive(Clone)]
@@ -98,15 +105,26 @@ where
 
     /// Reads the one request of a call without decoding it.
     async fn encoded_request(&mut self) -> Result<Bytes, ClientError> {
-        let wire = self.messages.single_encoded().await?;
+        let (fairness, connection) = (&self.context.shared.fairness, self.admission.connection());
+        let count = |bytes| fairness.arriving(connection?, bytes);
+        let wire = self.messages.single_encoded_unless(count).await?;
         self.trace.request = Some(wire.clone());
         Ok(wire)
+    }
+
+    /// Returns what counts the incomplete messages of a stream.
+    fn intake(&self) -> Option<Intake> {
+        Some(Intake {
+            connection: self.admission.connection()?.clone(),
+            fairness: self.context.shared.fairness.clone(),
+        })
     }
 
     /// Lets the call reach its handler, with a context that acts for the caller, or says why not.
     async fn admit(&mut self, learner: Learner) -> Result<(), ClientError> {
         precheck::admit(&self.context, &self.headers, learner)?;
         self.admission.admit(&mut self.context, &self.headers).await?;
+        self.context.flow().add_load(CALL_COST_BYTES);
         self.trace.user = self.context.actor().map(|actor| actor.name.clone());
         Ok(())
     }
@@ -141,6 +159,13 @@ where
         trace: &mut trace,
     };
     let answer = dispatch(parts.uri.path(), call).await;
+    if let Some(bytes) = answer
+        .as_ref()
+        .ok()
+        .and_then(|response| response.body().message_bytes())
+    {
+        admission.flow.add_load(bytes as u64);
+    }
     admission.finish(answer.as_ref().err());
     // Streams have only been opened here, whatever they do later.
     trace.outcome = match &answer {
@@ -211,7 +236,8 @@ macro_rules! both_stream {
     };
     ($call:ident, $handler:path, $reply:expr) => {{
         $call.admit(Learner::Refuses).await?;
-        let replies = $handler($call.context.clone(), $call.messages.decoded());
+        let intake = $call.intake();
+        let replies = $handler($call.context.clone(), $call.messages.decoded().counted_by(intake));
         Ok($reply(precheck::guard_stream(
             &$call.context,
             &$call.headers,
@@ -236,9 +262,7 @@ where
                 .await
         }
         "/etcdserverpb.KV/Txn" => {
-            let request = read_txn(&mut call).await?;
-            call.admission.describe(&request);
-            call.admit(Learner::Refuses).await?;
+            let request = admit_txn(&mut call).await?;
             kv::txn_reply(&call.context, request).await?.into_response().await
         }
         _ => Box::pin(dispatch_rarer(path, call)).await,
@@ -328,7 +352,10 @@ where
         "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
         | "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo" => {
             call.admit(Learner::Serves).await?;
-            Ok(stream_reply(reflection::info(call.messages.decoded())))
+            let intake = call.intake();
+            Ok(stream_reply(reflection::info(
+                call.messages.decoded().counted_by(intake),
+            )))
         }
 
         _ => Err(unknown_path(path)),
@@ -370,14 +397,39 @@ fn learner_rule<M>(request: &M, rule: impl FnOnce(&M) -> Learner) -> Learner {
     rule(request)
 }
 
-/// A transaction, which is the one message that may hold itself. The protobuf decoder gives up on what is nested
-/// deeper than 51 transactions: that is well-formed input, so it is answered as what it is.
-async fn read_txn<B>(call: &mut Call<'_, B>) -> Result<TxnRequest, ClientError>
+/// Reads a transaction and admits its call. It is the one message that may hold itself, and the one whose decoding can
+/// take long, so its operations are counted first.
+async fn admit_txn<B>(call: &mut Call<'_, B>) -> Result<TxnRequest, ClientError>
 where
     B: Body<Data = Bytes> + Send + Unpin + 'static,
 {
     let wire = call.encoded_request().await?;
-    TxnRequest::decode(wire.clone()).map_err(|_| kv::explain_undecodable_txn(&wire))
+    let operations = match wire.len() {
+        ..=UNCOUNTED_TXN_BYTES_MAX => Some(0),
+        _ => kv::count_operations(&wire, call.context.limits.max_txn_ops),
+    };
+    if operations.is_some_and(|operations| operations <= INLINE_TXN_OPERATIONS_MAX) {
+        let request = decode_txn(&wire)?;
+        call.admission.describe(&request);
+        call.admit(Learner::Refuses).await?;
+        return Ok(request);
+    }
+    // The log of slow requests would decode it.
+    call.trace.request = None;
+    call.admit(Learner::Refuses).await?;
+    operations.ok_or(ClientError::TooManyOps)?;
+    let decoding = call
+        .context
+        .long_read_holding(wire.len(), move || Ok(decode_txn(&wire)));
+    let request = Box::pin(decoding).await??;
+    call.admission.describe(&request);
+    Ok(request)
+}
+
+/// The protobuf decoder gives up on what is nested deeper than 51 transactions. That is well-formed input, so it is answered
+/// as what it is.
+fn decode_txn(wire: &Bytes) -> Result<TxnRequest, ClientError> {
+    TxnRequest::decode(wire.clone()).map_err(|_| kv::explain_undecodable_txn(wire))
 }
 
 fn unknown_path(path: &str) -> ClientError {

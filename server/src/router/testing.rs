@@ -30,8 +30,23 @@ pub fn context_with_certificate_auth(
     ServiceContext::with_authenticator(node, watch_hub, leases, limits, seed, authenticator)
 }
 
-/// Marks `request` as arriving on a connection whose verified certificate has `common_name`.
+/// The member's end of one connection.
+#[derive(Clone, Debug)]
+pub struct Link(Arc<Peer>);
+
+impl Link {
+    /// Returns a new connection whose verified certificate has `common_name`.
+    pub fn new(common_name: &str) -> Self {
+        Self(Arc::new(Peer::new(None, Some(common_name))))
+    }
+
+    /// Marks `request` as arriving on this connection.
+    pub fn carry<B>(&self, request: &mut http::Request<B>) {
+        request.extensions_mut().insert(self.0.clone());
+    }
+}
+
+/// Marks `request` as arriving on a connection of its own, whose verified certificate has `common_name`.
 pub fn present_certificate<B>(request: &mut http::Request<B>, common_name: &str) {
-    let peer = Peer::new(None, Some(common_name));
-    request.extensions_mut().insert(Arc::new(peer));
+    Link::new(common_name).carry(request);
 }

@@ -53,6 +53,7 @@ use crate::http::{Endpoints, Surface};
 use crate::lease::LeaseKeeper;
 use crate::logging::FATAL;
 use crate::metrics::Facts;
+use crate::metrics::Services;
 use crate::net::connection::{Site, Stop};
 use crate::net::listener::Listener;
 use crate::net::web::Web;
@@ -219,6 +220,7 @@ impl Server {
             &mut vital,
         );
         context.set_response_memory_bytes(config.response_memory_bytes);
+        context.shared.fairness.set_enabled(settings.is_fair);
         let reporter = node.clone();
         let report = move |expiry| reporter.report_certificate_expiry(expiry);
         let certificates = endpoints.certificates();
@@ -228,11 +230,12 @@ impl Server {
             transport.clone(),
             report,
         );
-        endpoints.export_services(
-            context.budget.clone(),
-            context.shared.backups.clone(),
-            context.shared.archive.clone(),
-        );
+        endpoints.export_services(Services {
+            budget: context.budget.clone(),
+            fairness: context.shared.fairness.clone(),
+            backups: context.shared.backups.clone(),
+            archive: context.shared.archive.clone(),
+        });
         endpoints.serve(Running {
             node: node.clone(),
             watch_hub: context.watch_hub.clone(),

@@ -11,6 +11,7 @@ use kelson_storage::command::{Command, Operation};
 
 use super::ServiceContext;
 use crate::auth::{Credentials, Identity};
+use crate::fairness::Flow;
 use crate::status::ClientError;
 
 /// The caller of a request; anonymous by default.
@@ -20,6 +21,8 @@ pub(crate) struct Caller {
     pub actor: Option<Actor>,
     /// For a stream, what it presented.
     pub credentials: Option<Credentials>,
+    /// Whose share of the member its requests use.
+    pub flow: Flow,
 }
 
 /// Who a caller is, if that could be established, and whether it may go on.
@@ -30,8 +33,21 @@ impl ServiceContext {
     pub fn acting_for(&self, actor: Actor) -> Arc<Self> {
         self.with_caller(Caller {
             actor: Some(actor),
-            credentials: None,
+            ..Caller::default()
         })
+    }
+
+    /// Returns a context for cleaning up after the same caller, whose writes never wait and are not refused for overload.
+    pub(super) fn for_cleanup(&self) -> Arc<Self> {
+        self.with_caller(Caller {
+            flow: Flow::NONE,
+            ..self.caller.clone()
+        })
+    }
+
+    /// Whose share of the member the caller uses.
+    pub(crate) fn flow(&self) -> &Flow {
+        &self.caller.flow
     }
 
     /// The caller; `None` if it is anonymous.

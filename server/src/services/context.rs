@@ -25,6 +25,7 @@ use crate::activity::Activity;
 use crate::archive::member::ArchiveMetrics;
 use crate::auth::Authenticator;
 use crate::backup::schedule::BackupMetrics;
+use crate::fairness::Fairness;
 use crate::grpc::metrics::GrpcMeters;
 use crate::lease::LeaseKeeper;
 use crate::response_budget::{LONG_READS_MAX, Reservation, ResponseBudget};
@@ -41,6 +42,9 @@ const COMMAND_OVERHEAD_BYTES: usize = 18;
 /// Number of long lists that may each hold a window of records in memory, which bounds what slow clients can take. The
 /// others read one chunk at a time, at a higher cost.
 const WINDOWS_MAX: usize = 3;
+
+/// The cost of one long read, in bytes. What it really takes is not known in advance.
+const LONG_READ_COST_BYTES: u64 = 256 * 1024;
 
 /// Limits on client requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,12 +97,13 @@ pub(crate) struct Shared {
     pub backups: Arc<BackupMetrics>,
     /// The state of the archive, for the same readers.
     pub archive: Arc<ArchiveMetrics>,
+    /// Shares writes and long reads among clients.
+    pub fairness: Arc<Fairness>,
     /// Whether this member's quota has refused a request since its NOSPACE alarm was last cleared.
     pub(super) quota_used_up: AtomicBool,
     /// Bounds the number of concurrent snapshots.
     pub(super) snapshots: Arc<Semaphore>,
     ids: Mutex<StdRng>,
-    long_reads: Arc<Semaphore>,
     windows: Arc<Semaphore>,
 }
 
@@ -143,7 +148,7 @@ impl ServiceContext {
                 quota_used_up: AtomicBool::new(false),
                 snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
                 ids: Mutex::new(StdRng::seed_from_u64(seed)),
-                long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
+                fairness: Arc::new(Fairness::new(LONG_READS_MAX)),
                 windows: Arc::new(Semaphore::new(WINDOWS_MAX)),
             }),
         };
@@ -162,7 +167,7 @@ impl ServiceContext {
             tasks: self.tasks.clone(),
             faults: self.faults.clone(),
             shared: self.shared.clone(),
-            budget: self.budget.clone(),
+            budget: self.budget.of(caller.flow.clone()),
             caller,
         })
     }
@@ -219,7 +224,9 @@ impl ServiceContext {
         reads: ResponseReads,
     ) -> Result<(ResponseHeader, Applied), ClientError> {
         let (operation, began) = (command.operation(), Instant::now());
+        let admitted = self.admit_write(&command).await?;
         let proposed = self.node.propose_with(self.attribute(command), reads).await;
+        admitted.finish(proposed.is_ok());
         self.requests
             .observe_command(operation, proposed.is_ok(), began.elapsed());
         let Outcome {
@@ -274,8 +281,20 @@ impl ServiceContext {
         &self,
         read: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, ClientError> {
-        let permit = self.shared.long_reads.clone().acquire_owned().await;
-        let permit = permit.map_err(|_closed| ClientError::Stopped)?;
+        self.long_read_holding(0, read).await
+    }
+
+    /// As [`ServiceContext::long_read`], for a read that holds `bytes` of memory while it waits for its turn.
+    pub(crate) async fn long_read_holding<T: Send + 'static>(
+        &self,
+        bytes: usize,
+        read: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, ClientError> {
+        let (reads, flow) = (&self.shared.fairness.long_reads, self.flow());
+        flow.add_load(LONG_READ_COST_BYTES);
+        let permit = reads
+            .enter(flow, LONG_READ_COST_BYTES, bytes as u64, None)
+            .await?;
         let reading = kelson_raft::executor::spawn_blocking(move || {
             let _permit = permit;
             read()

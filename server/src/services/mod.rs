@@ -2,7 +2,7 @@
 //!
 //! Handlers take a [`ServiceContext`] and need no connection, so the simulation calls them directly.
 //! [`crate::router`] selects the handler for a path, and [`crate::grpc`] does the framing. `access.rs` identifies
-//! the caller, [`quota`] enforces
+//! the caller, `write_queue.rs` admits writes fairly, [`quota`] enforces
 //! the backend quota, and [`metrics`] records request durations.
 
 pub(crate) mod access;
@@ -20,6 +20,7 @@ pub mod quota;
 pub(crate) mod reflection;
 pub(crate) mod snapshot;
 pub mod watch;
+mod write_queue;
 
 pub use self::context::{Limits, ServiceContext};
 

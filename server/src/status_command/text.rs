@@ -1,7 +1,7 @@
 //! Formats a report for a terminal.
 
 use crate::key_text::printable;
-use crate::status_page::report::{Breakdown, Election, Member, Point, Report};
+use crate::status_page::report::{Breakdown, Clients, Election, Member, Point, Report};
 use crate::status_page::units::{bytes, micros, percent, seconds};
 
 /// Number of the newest points whose mean rate and highest latency are shown: 1 minute.
@@ -21,6 +21,7 @@ pub(super) fn render(report: &Report) -> String {
             breakdown(&report.writes, &format!("WRITES IN {} s", report.writes_seconds)),
         ]);
     }
+    sections.extend(report.clients.as_ref().map(clients));
     sections.extend([watchers(report), slow_requests(report)]);
     sections.iter().map(table).collect::<Vec<_>>().join("\n")
 }
@@ -256,6 +257,36 @@ fn breakdown(breakdown: &Breakdown, title: &str) -> Rows {
         bytes(breakdown.bytes),
         format!("(total) {}", breakdown.prefix)
     ]);
+    rows
+}
+
+fn clients(clients: &Clients) -> Rows {
+    let mut rows = vec![row![format!(
+        "Heaviest clients: {} waits, {} refusals",
+        clients.waits, clients.refusals
+    )]];
+    if !clients.heaviest.is_empty() {
+        rows.push(row![
+            "NUMBER",
+            "LOAD/S",
+            "WAITS",
+            "MEAN WAIT",
+            "REFUSALS",
+            "CLOSED",
+            "CLIENT"
+        ]);
+    }
+    rows.extend(clients.heaviest.iter().map(|heavy| {
+        row![
+            heavy.number,
+            bytes(heavy.load_bytes_per_second),
+            heavy.waits,
+            or_dash(heavy.waited_us.checked_div(heavy.waits).map(micros)),
+            heavy.refusals,
+            heavy.closed_connections,
+            client(&heavy.user, &heavy.remote)
+        ]
+    }));
     rows
 }
 

@@ -14,6 +14,7 @@ use super::report::{self, Report, micros, millis};
 use super::{problems, writes};
 use crate::activity::SlowRequest;
 use crate::auth::wall_time;
+use crate::fairness::ClientLoad;
 use crate::key_text::{self, bounded};
 use crate::services::ServiceContext;
 use crate::tls::{Certificates, Expiry};
@@ -95,6 +96,7 @@ pub(super) async fn report(
             total: slow.total,
             recent: slow.recent.into_iter().map(slow_request).collect(),
         },
+        clients: clients(context),
     };
     report.problems = problems::find(&report, status.leader != 0);
     report
@@ -250,6 +252,25 @@ fn archive(context: &ServiceContext) -> Option<report::Archive> {
         queue_bytes: metrics.queue_bytes.load(Ordering::Relaxed),
         gaps: metrics.gaps.load(Ordering::Relaxed),
         error: metrics.error(),
+    })
+}
+
+fn clients(context: &ServiceContext) -> Option<report::Clients> {
+    let usage = context.shared.fairness.usage();
+    let client = |client: ClientLoad| report::Client {
+        number: client.number,
+        user: client.name,
+        remote: client.address.map(|address| address.to_string()),
+        load_bytes_per_second: client.load_bytes_per_second,
+        waits: client.counts.waits,
+        waited_us: micros(client.counts.waited),
+        refusals: client.counts.refusals,
+        closed_connections: client.counts.evictions,
+    };
+    usage.is_enabled.then(|| report::Clients {
+        waits: usage.total.waits,
+        refusals: usage.total.refusals,
+        heaviest: usage.heaviest.into_iter().map(client).collect(),
     })
 }
 

@@ -162,7 +162,10 @@ impl StatusPage {
         let peer = request.extensions.get::<Arc<Peer>>();
         // A listener for probes and metrics is often open to more hosts than the one for keys.
         let shows_keys = serves_keys || is_identified || peer.is_some_and(|peer| peer.has_certificate());
-        let query = Query::parse(request.uri.query().unwrap_or_default());
+        let Some(query) = Query::parse_strictly(request.uri.query().unwrap_or_default()) else {
+            let text = r"the query must be percent-encoded UTF-8 without a semicolon; in a prefix, \xNN stands for any byte";
+            return failure(StatusCode::BAD_REQUEST, text);
+        };
         match key_text::unescape(query.first("prefix")) {
             Some(prefix) if prefix.len() <= PREFIX_BYTES_MAX => {
                 let context = self.router.context();

@@ -44,6 +44,8 @@ pub(crate) struct Report {
     pub writes_seconds: u64,
     pub watchers: Watchers,
     pub slow_requests: SlowRequests,
+    /// `None` with `--fairness=false`, and from release 0.2.0.
+    pub clients: Option<Clients>,
 }
 
 impl Report {
@@ -245,6 +247,27 @@ pub(crate) struct Watcher {
     pub range: String,
     pub revisions_behind: u64,
     pub is_blocked: bool,
+}
+
+/// The reporting member's clients. The counts are those of all clients since it started.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Clients {
+    pub waits: u64,
+    pub refusals: u64,
+    pub heaviest: Vec<Client>,
+}
+
+/// The JSON form of [`crate::fairness::ClientLoad`].
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Client {
+    pub number: u64,
+    pub user: Option<String>,
+    pub remote: Option<String>,
+    pub load_bytes_per_second: u64,
+    pub waits: u64,
+    pub waited_us: u64,
+    pub refusals: u64,
+    pub closed_connections: u64,
 }
 
 /// The reporting member's slow requests.

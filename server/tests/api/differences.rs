@@ -44,6 +44,8 @@ pub enum Difference {
     SpaceReclamation,
     /// What bad input and unread responses may cost: Kelson's bound on memory, and what it logs of it, are promises of its own.
     BoundedMemory,
+    /// An overloaded member is shared fairly among its clients. etcd serves them in order of arrival.
+    Fairness,
     /// Kelson serves gRPC reflection.
     Reflection,
     /// Kelson's gateway refuses a body that is announced as too long without reading it, and a stream whose first request

@@ -14,6 +14,7 @@ mod differences;
 mod downgrade;
 mod election;
 mod failover;
+mod fairness;
 mod gateway;
 mod harness;
 mod headers;

@@ -327,7 +327,8 @@ async fn an_exhausted_budget_queues_then_refuses_before_writing_and_spares_small
     if !Difference::BoundedMemory.applies() {
         return;
     }
-    let cluster = Cluster::fresh(1, &["--response-memory-bytes=16777216"]).await;
+    // With fairness, the connections that do not read would be closed.
+    let cluster = Cluster::fresh(1, &["--response-memory-bytes=16777216", "--fairness=false"]).await;
     let client = cluster.client(0);
     fill(&client, KEYS).await;
     let lease = client.grant(600).await;

@@ -209,6 +209,13 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 "Return free database pages to the file system by punching holes. Kelson only.",
             ),
             flag(
+                "fairness",
+                Bool,
+                "true",
+                Served,
+                "Share writes, long reads and response memory fairly among clients under overload. Kelson only.",
+            ),
+            flag(
                 "compression",
                 Bool,
                 "true",

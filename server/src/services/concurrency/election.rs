@@ -88,7 +88,7 @@ impl Drop for Candidate {
         let Some(leader) = self.leader.take() else {
             return;
         };
-        let context = self.context.clone();
+        let context = self.context.for_cleanup();
         self.context.tasks.spawn(async move {
             if let Err(error) = resign_as(&context, &leader).await {
                 tracing::warn!(%error, "failed to withdraw the candidate; its key remains until its lease ends");

@@ -91,7 +91,7 @@ impl Drop for Waiting {
         let Some(key) = self.key.take() else {
             return;
         };
-        let context = self.context.clone();
+        let context = self.context.for_cleanup();
         self.context.tasks.spawn(async move {
             let delete = pb::DeleteRangeRequest {
                 key,

@@ -1,10 +1,11 @@
-//! Chooses the error for a transaction nested more deeply than the protobuf decoder allows.
+//! Examines a transaction without decoding it: counts its operations, and chooses the error for one that is nested more
+//! deeply than the protobuf decoder allows.
 //!
 //! Up to the depth that Go's decoder accepts, the request is well-formed and has too many operations; beyond
-//! that it is malformed. This code does not recurse, so no input can overflow the stack.
+//! that it is malformed. No input can overflow the stack.
 
 use bytes::{Buf, Bytes};
-use prost::encoding::{WireType, decode_key, decode_varint};
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 use crate::grpc::decode::{MALFORMED, malformed};
 use crate::status::ClientError;
@@ -19,6 +20,56 @@ const PROST_RECURSION_LIMIT: usize = 100;
 const TXN_BRANCHES: [u32; 2] = [2, 3];
 /// The field of a `RequestOp` that holds a nested transaction.
 const OP_TXN: u32 = 4;
+
+/// The field of a `TxnRequest` that holds its compares.
+const TXN_COMPARES: u32 = 1;
+
+/// Returns the number of compares and operations in `wire`, or `None` as soon as one list exceeds `max_ops` as
+/// [`convert::txn`](crate::convert::txn) counts it. Decoding an empty operation takes a hundred times its size.
+///
+/// What is malformed or nested too deeply is left uncounted, because the decoder stops there too.
+pub(crate) fn count_operations(wire: &Bytes, max_ops: usize) -> Option<usize> {
+    count_within(wire, max_ops, 0)
+}
+
+fn count_within(txn: &Bytes, max_ops: usize, depth: usize) -> Option<usize> {
+    let mut lists = [0; 3];
+    for (field, _) in fields(txn).filter(|(field, _)| *field == TXN_COMPARES || TXN_BRANCHES.contains(field))
+    {
+        let list = &mut lists[field as usize - 1];
+        *list += 1;
+        if *list > max_ops {
+            return None;
+        }
+    }
+    let (mut count, left) = (lists.iter().sum(), max_ops - lists.into_iter().max().unwrap_or(0));
+    let operations =
+        fields(txn).filter(|(field, _)| depth < PROST_RECURSION_LIMIT && TXN_BRANCHES.contains(field));
+    for (_, operation) in operations {
+        for (_, nested) in fields(&operation).filter(|(field, _)| *field == OP_TXN) {
+            count += count_within(&nested, left, depth + 2)?;
+        }
+    }
+    Some(count)
+}
+
+/// Returns the length-delimited fields of `message`, up to the first malformed byte.
+fn fields(message: &Bytes) -> impl Iterator<Item = (u32, Bytes)> + use<> {
+    let mut rest = message.clone();
+    let all = std::iter::from_fn(move || {
+        if rest.is_empty() {
+            return None;
+        }
+        let (field, wire_type) = decode_key(&mut rest).ok()?;
+        if wire_type == WireType::StartGroup {
+            // The decoder skips an unknown group, so one must not hide what follows it.
+            skip_field(wire_type, field, &mut rest, DecodeContext::default()).ok()?;
+            return Some(None);
+        }
+        Some(take_field(&mut rest, wire_type)?.map(|content| (field, content)))
+    });
+    all.flatten()
+}
 
 /// What the client is told about a transaction that did not decode.
 pub fn explain_undecodable_txn(wire: &Bytes) -> ClientError {
@@ -122,6 +173,24 @@ mod tests {
                 "{levels} levels: {decoded:?}"
             );
         }
+    }
+
+    #[test]
+    fn counting_refuses_what_the_conversion_refuses() {
+        for (levels, max_ops) in (1..8).flat_map(|levels| (0..8).map(move |max_ops| (levels, max_ops))) {
+            let converted = crate::convert::txn(decode(&nested(levels)).unwrap(), max_ops);
+            let counted = count_operations(&nested(levels), max_ops);
+            assert_eq!(counted, converted.ok().map(|_| levels - 1));
+        }
+        for (start, item) in [
+            (&b""[..], b"\x0a\0"),
+            (b"\x7b\x7c", b"\x12\0"),
+            (b"\x78\x01", b"\x1a\0"),
+        ] {
+            let count = |items| count_operations(&[start, &item.repeat(items)].concat().into(), 128);
+            assert_eq!([128, 129].map(count), [Some(128), None]);
+        }
+        assert!(count_operations(&nested(20_000), usize::MAX).is_some());
     }
 
     #[test]

@@ -24,6 +24,7 @@ mod windows;
 mod write;
 
 pub use self::compact::compact;
+pub(crate) use self::deep_txn::count_operations;
 pub use self::deep_txn::explain_undecodable_txn;
 pub use self::delete_range::delete_range;
 pub(crate) use self::delete_range::delete_range_reply;

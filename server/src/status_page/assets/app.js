@@ -12,7 +12,8 @@ const TIMEOUT_MS = 10_000;
 /** The token's name in session storage, which belongs to one tab and origin, and is never sent by itself. */
 const TOKEN = "kelson-token";
 const SECTIONS = [
-  "identity", "health", "tiles", "members", "elections", "crumbs", "keys", "writes", "watchers", "slow", "footer",
+  "identity", "health", "tiles", "members", "elections", "crumbs", "keys", "writes", "clients", "watchers", "slow",
+  "footer",
 ];
 const CHARTS = { rate: views.RATE_CHART, latency: views.LATENCY_CHART };
 

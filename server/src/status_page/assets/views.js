@@ -225,6 +225,23 @@ export function writes({ writes: data, writes_seconds: span, keys_hidden: isHidd
   ];
 }
 
+export function clients({ clients: data }) {
+  if (!data) return [heading("Heaviest clients", "not shown"), empty("This member runs with --fairness=false.")];
+  return [
+    heading("Heaviest clients", `${plural(data.waits, "wait")} and ${plural(data.refusals, "refusal")} since this member started`),
+    data.heaviest.length === 0
+      ? empty("No client has called this member.")
+      : table("records", data.heaviest, [
+          ["Client", "short", (row) => [muted(`#${row.number} `), client(row)].flat()],
+          ["Load", "number", (row) => `${bytes(row.load_bytes_per_second)}/s`, true],
+          ["Waits", "number", (row) => count(row.waits), true],
+          ["Mean wait", "number", (row) => micros(row.waits === 0 ? null : Math.round(row.waited_us / row.waits)), true],
+          ["Refusals", "number", (row) => count(row.refusals), true],
+          ["Closed connections", "number", (row) => count(row.closed_connections), true],
+        ]),
+  ];
+}
+
 export function watchers({ watchers: { total, slow, slowest } }) {
   const state = (watcher) => (watcher.is_blocked ? badge("warning", "client too slow") : badge("neutral", "catching up"));
   return [

@@ -1,7 +1,7 @@
 //! The JSON gateway and the rules for plain HTTP on the client port.
 
 mod access;
-mod client;
+pub mod client;
 mod limits;
 mod streams;
 mod transcript;

@@ -3,8 +3,10 @@
 use serde_json::json;
 
 use super::client::{Connection, base64, json, unbase64};
+use crate::differences::Difference;
 use crate::harness::client::between;
 use crate::harness::{Cluster, eventually};
+use crate::http::exchange;
 
 #[tokio::test]
 async fn a_watch_outlives_its_request_body_and_sends_each_response_as_one_chunk() {
@@ -79,4 +81,64 @@ async fn a_snapshot_is_a_stream_of_blobs() {
     // Whole pages and a SHA-256 digest.
     assert_eq!(file.len() % 4096, 32);
     assert!(String::from_utf8_lossy(&file).contains(&"needle".repeat(100_000)));
+}
+
+#[tokio::test]
+async fn a_lock_or_a_watch_ends_with_its_client_whatever_else_that_has_sent() {
+    if !Difference::GatewayRefusesEarly.applies() {
+        return;
+    }
+    let cluster = Cluster::fresh(1, &[]).await;
+    let client = cluster.client(0);
+    let lock = async || json!({"name": base64("m"), "lease": client.grant(600).await});
+    let mut holder = Connection::open(&cluster).await;
+    holder.call("/v3/lock/lock", lock().await).await;
+    let watchers_are = async |count| {
+        let (_, _, metrics) = exchange(&cluster, 0, "GET", "/metrics").await;
+        let is_so = metrics.contains(&format!("\netcd_debugging_mvcc_watcher_total {count}\n"));
+        is_so.then_some(())
+    };
+    // An open body, one that ends within a chunk, a malformed one, and a pipelined request.
+    for rest in [
+        "",
+        "10\r\n{",
+        "zz\r\n",
+        "0\r\n\r\nGET /version HTTP/1.1\r\nHost: localhost\r\n\r\n",
+    ] {
+        let watch = json!({"create_request": {"key": base64("quiet")}});
+        let mut connections = Vec::new();
+        for (path, request) in [("/v3/watch", watch), ("/v3/lock/lock", lock().await)] {
+            let (mut connection, body) = (Connection::open(&cluster).await, request.to_string());
+            let head = format!("POST {path} HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked");
+            let length = body.len();
+            connection
+                .write(&format!("{head}\r\n\r\n{length:x}\r\n{body}\r\n{rest}"))
+                .await;
+            connections.push(connection);
+        }
+        eventually("the watch and the lock's watcher", || watchers_are(2)).await;
+        drop(connections);
+        eventually(&format!("their end after {rest:?}"), || watchers_are(0)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_request_head_has_limits() {
+    if !Difference::GatewayRefusesEarly.applies() {
+        return;
+    }
+    let cluster = Cluster::single().await;
+    let long = |kib: usize| format!("X-Long: {}", "v".repeat(kib * 1024));
+    for (target_bytes, headers, status) in [
+        (65_534, vec!["X: v".to_owned(); 98], 200),
+        (65_535, Vec::new(), 414),
+        (9, vec!["X: v".to_owned(); 99], 431),
+        (9, vec![long(407)], 200),
+    ] {
+        let mut connection = Connection::open(&cluster).await;
+        let headers: Vec<_> = headers.iter().map(String::as_str).collect();
+        let target = format!("GET /version?{}", "q".repeat(target_bytes - 9));
+        connection.send(&target, &headers, "").await;
+        assert_eq!(connection.head().await.status, status);
+    }
 }

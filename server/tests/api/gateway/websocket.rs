@@ -174,3 +174,14 @@ async fn a_browser_passes_its_token_as_a_subprotocol_or_a_cookie() {
         assert_eq!(is_watching, is_allowed, "{header}: {response}");
     }
 }
+
+#[tokio::test]
+async fn a_clients_close_frame_is_answered() {
+    let cluster = Cluster::single().await;
+    let (mut socket, _) = Socket::open(&cluster, "/v3/watch", &[]).await;
+    socket
+        .exchange(json!({"create_request": {"key": base64("k")}}))
+        .await;
+    socket.send(Message::Close(None)).await;
+    assert!(socket.message().await.is_close());
+}

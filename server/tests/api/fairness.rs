@@ -1,0 +1,287 @@
+//! What one greedy or broken client can cost the others: `docs/fairness.md`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use kelson_proto::etcdserverpb as pb;
+use pb::request_op::Request as Op;
+use serde_json::Value;
+use tokio::io::AsyncReadExt;
+use tokio::task::JoinSet;
+use tokio_util::task::TaskTracker;
+use tonic::Code;
+
+use crate::differences::Difference;
+use crate::gateway::client::{Connection, base64};
+use crate::harness::client::{assert_refused, between, delete_between, put, request_op};
+use crate::harness::{Client, Cluster, eventually};
+use crate::http::exchange;
+
+const TOO_MANY: &str = "etcdserver: too many requests";
+
+async fn clients(cluster: &Cluster) -> Value {
+    let (_, _, report) = exchange(cluster, 0, "GET", "/status/json").await;
+    serde_json::from_str::<Value>(&report).expect("a report")["clients"].take()
+}
+
+async fn metric(cluster: &Cluster, start: &str) -> Option<f64> {
+    let (_, _, page) = exchange(cluster, 0, "GET", "/metrics").await;
+    let line = page.lines().find(|line| line.starts_with(start))?;
+    line.rsplit(' ').next()?.parse().ok()
+}
+
+#[tokio::test]
+async fn a_full_queue_refuses_the_floods_writes_unwritten_and_keeps_a_light_one() {
+    if !Difference::Fairness.applies() {
+        return;
+    }
+    let mut cluster = Cluster::fresh(3, &[]).await;
+    let (greedy, light) = (cluster.client(0), cluster.client(0));
+    light.put("light", "before").await;
+    // Without a quorum nothing leaves the queue.
+    cluster.kill(1);
+    cluster.kill(2);
+    let tasks = TaskTracker::new();
+    let value = Bytes::from(vec![7; 1 << 20]);
+    let flood = (0..140).map(|number| {
+        let request = pb::PutRequest {
+            value: value.clone(),
+            ..put(&format!("flood/{number:03}"), "")
+        };
+        tasks.spawn({
+            let greedy = greedy.clone();
+            async move { greedy.put_request(request).await }
+        })
+    });
+    let flood: Vec<_> = flood.collect();
+    eventually("a refusal", || async {
+        (metric(&cluster, "kelson_fairness_refusals_total").await? > 0.0).then_some(())
+    })
+    .await;
+    let larger = light.put_request(put("light", &"v".repeat(1_200_000)));
+    let (larger, flood) = tokio::join!(larger, async {
+        cluster.start_again(1);
+        join_all(flood).await
+    });
+    // On a slow machine the quorum returns too late, which says nothing about fairness.
+    let has_timed_out = |status: &tonic::Status| status.code() != Code::ResourceExhausted;
+    let flood: Vec<_> = flood
+        .into_iter()
+        .map(|result| result.expect("no panic"))
+        .collect();
+    let is_late = flood
+        .iter()
+        .any(|result| result.as_ref().is_err_and(has_timed_out));
+    assert!(larger.is_ok() || is_late, "{larger:?}");
+    eventually("a quorum", || async {
+        light.put_request(put("light", "after")).await.ok()
+    })
+    .await;
+    let mut refused = 0;
+    for (number, result) in flood.into_iter().enumerate() {
+        let is_written = light.get(&format!("flood/{number:03}")).await.is_some();
+        match result {
+            Ok(_) => assert!(is_written),
+            Err(status) if has_timed_out(&status) => {}
+            result => {
+                assert_refused(result, Code::ResourceExhausted, TOO_MANY);
+                assert!(!is_written);
+                refused += 1;
+            }
+        }
+    }
+    let heaviest = clients(&cluster).await["heaviest"][0].take();
+    assert!(
+        refused > 0 && heaviest["refusals"].as_u64() >= Some(refused),
+        "{heaviest}"
+    );
+    assert!(heaviest["remote"] == "127.0.0.1" && heaviest["waits"].as_u64() > Some(0));
+    let series = format!(
+        "kelson_client_refusals_total{{client=\"{}\",address=\"127.0.0.1\"}}",
+        heaviest["number"]
+    );
+    assert_eq!(metric(&cluster, &series).await, heaviest["refusals"].as_f64());
+}
+
+#[tokio::test]
+async fn lists_are_served_beside_one_hung_connection_and_beside_many() {
+    if !Difference::Fairness.applies() {
+        return;
+    }
+    let cluster = Cluster::fresh(1, &["--response-memory-bytes=67108864"]).await;
+    let other = cluster.client(0);
+    for number in 0..120 {
+        other.put(&format!("k/{number}"), &"v".repeat(100_000)).await;
+    }
+    let hang = |client: Client| async move {
+        let _unread = client.kv().range_stream(between("k/", "k0")).await;
+        std::future::pending::<()>().await;
+    };
+    let closed = async || metric(&cluster, "kelson_fairness_closed_connections_total").await;
+    let has_waiters =
+        async || (metric(&cluster, "kelson_response_memory_waiting_requests").await? > 0.0).then_some(());
+
+    let one = cluster.client(0);
+    let mut hung: JoinSet<()> = (0..40).map(|_| hang(one.clone())).collect();
+    eventually("lists that wait", has_waiters).await;
+    assert_eq!(
+        other.range(between("k/", "k0")).await.expect("a list").kvs.len(),
+        120
+    );
+    assert_eq!(closed().await, Some(0.0));
+
+    for _ in 0..25 {
+        hung.spawn(hang(cluster.client(0)));
+    }
+    eventually("a closed connection", || async {
+        (closed().await? > 0.0).then_some(())
+    })
+    .await;
+    assert_eq!(
+        other.range(between("k/", "k0")).await.expect("a list").kvs.len(),
+        120
+    );
+    assert!(cluster.log(0).contains("closing a connection that does not read"));
+}
+
+#[tokio::test]
+async fn a_client_that_writes_one_key_at_a_time_never_waits_and_the_flag_turns_fairness_off() {
+    if !Difference::Fairness.applies() {
+        return;
+    }
+    for is_on in [true, false] {
+        let cluster = Cluster::fresh(1, &[&format!("--fairness={is_on}")]).await;
+        for bytes in [1, 1_400_000, 1_400_000, 1] {
+            cluster.client(0).put("k", &"v".repeat(bytes)).await;
+        }
+        assert_eq!(metric(&cluster, "kelson_fairness_waits_total").await, Some(0.0));
+        assert_eq!(
+            clients(&cluster).await["heaviest"][0]["remote"].is_string(),
+            is_on
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_long_transaction_is_refused_for_its_longest_list_and_served_if_its_nesting_keeps_the_limit() {
+    let cluster = Cluster::single().await;
+    let client = cluster.client(0);
+    let of = |count, op: pb::RequestOp| pb::TxnRequest {
+        success: vec![op; count],
+        ..Default::default()
+    };
+    let nested = |count, inner| of(count, request_op(Op::RequestTxn(inner)));
+    for refused in [
+        of(200_000, pb::RequestOp::default()),
+        nested(64, nested(65, of(0, Default::default()))),
+    ] {
+        let text = "etcdserver: too many operations in txn request";
+        assert_refused(client.txn(refused).await, Code::InvalidArgument, text);
+    }
+    let many = client.txn(nested(20, nested(30, nested(30, of(0, Default::default())))));
+    let many = tokio::time::timeout(Duration::from_secs(60), many).await;
+    assert_eq!(
+        many.expect("an answer")
+            .expect("within the limit")
+            .responses
+            .len(),
+        20
+    );
+}
+
+#[tokio::test]
+async fn a_connection_that_reads_slowly_or_only_small_responses_stays_open_while_others_wait() {
+    if !Difference::Fairness.applies() {
+        return;
+    }
+    let cluster = Cluster::fresh(1, &["--response-memory-bytes=33554432"]).await;
+    let busy = cluster.client(0);
+    for number in 0..200 {
+        busy.put(&format!("k/{number}"), &"v".repeat(100_000)).await;
+    }
+    let mut slow = Connection::open(&cluster).await;
+    let list = serde_json::json!({"key": base64("k/"), "range_end": base64("k0")});
+    slow.send("POST /v3/kv/range", &[], &list.to_string()).await;
+    slow.head().await;
+    let mut paused = JoinSet::new();
+    for _ in 0..20 {
+        let mut kv = busy.kv();
+        paused.spawn(async move {
+            let _unread = kv.range_stream(between("k/", "k0")).await;
+            std::future::pending::<()>().await;
+        });
+    }
+    let has_waiters =
+        async || (metric(&cluster, "kelson_response_memory_waiting_requests").await? > 0.0).then_some(());
+    eventually("lists that wait", has_waiters).await;
+    for _ in 0..50 {
+        slow.stream
+            .read_exact(&mut [0; 40_000])
+            .await
+            .expect("the connection is open");
+        // A response in headers alone, which needs none of the connection's exhausted flow-control window.
+        busy.range(pb::RangeRequest::default()).await.expect_err("no key");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    assert_eq!(
+        metric(&cluster, "kelson_fairness_closed_connections_total").await,
+        Some(0.0)
+    );
+}
+
+#[tokio::test]
+async fn the_cost_of_a_large_delete_is_capped_so_that_it_gets_its_turn() {
+    if !Difference::Fairness.applies() {
+        return;
+    }
+    let cluster = Cluster::fresh(1, &["--max-txn-ops=4000"]).await;
+    let client = cluster.client(0);
+    for batch in 0..10 {
+        let puts = (0..4000).map(|number| Op::RequestPut(put(&format!("k/{batch}/{number}"), "")));
+        client.run(puts.collect()).await.expect("a transaction");
+    }
+    let compare = pb::Compare {
+        key: "k/".into(),
+        range_end: "k0".into(),
+        ..Default::default()
+    };
+    let scan = pb::TxnRequest {
+        compare: vec![compare; 100],
+        failure: vec![request_op(Op::RequestDeleteRange(delete_between("k/", "k0")))],
+        ..Default::default()
+    };
+    assert!(!client.txn(scan).await.expect("a transaction").succeeded);
+    // A load is at most the sum of all costs: 11 MB for the puts and 4 MiB for the scans, which visit 4 million keys.
+    let load = clients(&cluster).await["heaviest"][0]["load_bytes_per_second"].take();
+    assert!(load.as_u64().is_some_and(|load| load < 16 << 20), "{load}");
+}
+
+#[tokio::test]
+async fn incomplete_requests_of_the_gateway_and_of_streams_are_bounded_too() {
+    if !Difference::Fairness.applies() {
+        return;
+    }
+    const PART_BYTES: usize = 1_400_000;
+    let refuses =
+        async |cluster| (metric(cluster, "kelson_fairness_refusals_total").await? > 0.0).then_some(());
+    let (cluster, mut open) = (Cluster::fresh(1, &[]).await, Vec::new());
+    let head = "POST /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1500000\r\n\r\n";
+    let part = format!("{head}{{\"value\":\"{}", "A".repeat(PART_BYTES));
+    for _ in 0..100 {
+        open.push(Connection::open(&cluster).await);
+        open.last_mut().expect("just added").write(&part).await;
+    }
+    eventually("a refusal of the gateway", || refuses(&cluster)).await;
+
+    let (streams, mut open) = (Cluster::fresh(1, &[]).await, Vec::new());
+    let head =
+        "POST /etcdserverpb.Watch/Watch HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/grpc\r\n";
+    // The prefix announces a message of 1.4 MB.
+    let part = format!("{head}Content-Length: 1500000\r\n\r\n\0\0\x16\0\0");
+    for _ in 0..100 {
+        open.push(Connection::open(&streams).await);
+        open.last_mut().expect("just added").write(&part).await;
+    }
+    eventually("a refusal of a stream", || refuses(&streams)).await;
+}
