@@ -123,7 +123,9 @@ async fn simulate(seed: u64, report: &mut Report) -> Result<(), String> {
             loop {
                 match timeout(patience, greedy.put(put("flood", value.clone()))).await {
                     Ok(Ok(_)) => drop(flooded.fetch_add(1, Ordering::Relaxed)),
-                    Ok(Err(status)) if status.message() == ClientError::TooManyRequests.text() => {}
+                    Ok(Err(status)) if status.message() == ClientError::TooManyRequests.text() => {
+                        sleep(Duration::from_secs(1)).await
+                    }
                     Ok(Err(status)) => panic!("a write of the flood failed: {status}"),
                     Err(_) => sleep(patience).await,
                 }

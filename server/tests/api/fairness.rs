@@ -278,7 +278,7 @@ async fn incomplete_requests_of_the_gateway_and_of_streams_are_bounded_too() {
     let head =
         "POST /etcdserverpb.Watch/Watch HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/grpc\r\n";
     // The prefix announces a message of 1.4 MB.
-    let part = format!("{head}Content-Length: 1500000\r\n\r\n\0\0\x16\0\0");
+    let part = format!("{head}Content-Length: 1500000\r\n\r\n\0\0\x16\0\0first bytes");
     for _ in 0..100 {
         open.push(Connection::open(&streams).await);
         open.last_mut().expect("just added").write(&part).await;
