@@ -20,7 +20,7 @@ use crate::commands::succeed;
 
 const USAGE: &str = "usage: cargo xtask dist [flags]
   --binary PATH     the server to package                                  [a release build of the working tree]
-  --no-pgo          build without profile-guided optimization, in a third of the time
+  --no-pgo          build without profile-guided optimization, which compiles once
   --out DIRECTORY   where to write the packages                            [target/dist]
   --with PATH       add a program to the image, such as etcdctl; repeatable";
 
