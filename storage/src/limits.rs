@@ -23,7 +23,7 @@ pub const UNWRITTEN_BYTES_MAX: usize = 128 * 1024 * 1024;
 
 /// Bytes that a member keeps in memory so as not to read them again, if it is not told otherwise. Less: watchers that are
 /// late, slow followers and reads of what was not written lately cost more. More: memory.
-pub const CACHE_BYTES_DEFAULT: u64 = 96 * 1024 * 1024;
+pub const CACHE_BYTES_DEFAULT: u64 = 32 * 1024 * 1024;
 
 /// How a member's cache is divided, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -199,7 +199,7 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 Uint,
                 "0",
                 Served,
-                "Cache size for database pages, records, events and log entries; 0: 96 MiB. Kelson only.",
+                "Cache size for database pages, records, events and log entries; 0: 32 MiB. Kelson only.",
             ),
             flag(
                 "reclaim-space",
