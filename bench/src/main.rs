@@ -66,8 +66,9 @@ async fn run(subcommand: Subcommand) -> anyhow::Result<()> {
         Subcommand::Build {
             directory,
             falls_back,
+            is_static,
         } => {
-            let server = pgo::build(&directory, falls_back).await?;
+            let server = pgo::build(&directory, falls_back, is_static).await?;
             println!("{}", server.display());
             Ok(())
         }

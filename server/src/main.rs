@@ -45,6 +45,8 @@ const SUBCOMMANDS: &[(&str, Subcommand)] = &[
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args_os().skip(1).map(text).collect();
     turn_size_limits_into_errors();
+    #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+    resolve_names_without_modules();
     // This binary is the image's entrypoint, and etcd's image has none. So `docker run IMAGE etcd --name a` passes
     // the program that it means as the first argument.
     let first = arguments.first().filter(|first| !first.starts_with('-'));
@@ -164,6 +166,18 @@ fn run(settings: Settings, notes: &[Note], arguments: &[String]) -> ExitCode {
 fn turn_size_limits_into_errors() {
     // SAFETY: ignoring a signal runs no code of ours. rustix has no stable API for signal dispositions.
     unsafe { libc::signal(libc::SIGXFSZ, libc::SIG_IGN) };
+}
+
+/// Makes a static binary resolve names by `/etc/hosts` and DNS alone, as etcd's release does. For any other source in
+/// `/etc/nsswitch.conf` glibc would load a module of the host's glibc, which can crash if the versions differ.
+#[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+fn resolve_names_without_modules() {
+    use std::ffi::{c_char, c_int};
+    unsafe extern "C" {
+        fn __nss_configure_lookup(database: *const c_char, sources: *const c_char) -> c_int;
+    }
+    // SAFETY: `<nss.h>` declares the function. Both strings are static, and no other thread runs yet.
+    unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
 }
 
 /// Ends without a server.

@@ -23,6 +23,7 @@ pub enum Subcommand {
     Build {
         directory: PathBuf,
         falls_back: bool,
+        is_static: bool,
     },
     Everything {
         plan: compare::Plan,
@@ -63,6 +64,7 @@ pub fn parse(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> an
         "build" => Subcommand::Build {
             directory: flags.value("dir")?,
             falls_back: flags.value("fall-back")?,
+            is_static: flags.value("static")?,
         },
         "everything" => Subcommand::Everything {
             time: flags.minutes()?,
@@ -136,6 +138,7 @@ fn build_command() -> Command {
             )
             .default_value("false"),
         )
+        .arg(flag("static", "BOOL", "Link the C library statically").default_value("false"))
 }
 
 fn everything_command() -> Command {

@@ -41,18 +41,20 @@ fn build_has_its_own_default_directory() {
     parsed!(
         Subcommand::Build {
             directory,
-            falls_back
+            falls_back,
+            is_static
         } = "build"
     );
-    assert!(!falls_back);
+    assert!(!falls_back && !is_static);
     assert_eq!(directory, Path::new("target/profiled"));
     parsed!(
         Subcommand::Build {
             directory,
-            falls_back
-        } = "build --dir d --fall-back true"
+            falls_back,
+            is_static
+        } = "build --dir d --fall-back true --static true"
     );
-    assert!(falls_back);
+    assert!(falls_back && is_static);
     assert_eq!(directory, Path::new("d"));
 }
 

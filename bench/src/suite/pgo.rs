@@ -1,5 +1,4 @@
-//! `kelson-bench build`: builds the server with profile-guided optimization (PGO), which reduces the CPU time
-//! of a put by 20%.
+//! `kelson-bench build`: builds the server with profile-guided optimization (PGO).
 //!
 //! It builds an instrumented server, runs three members of it under load, with and without TLS and workers, and rebuilds with the resulting
 //! profile. This is not part of `cargo build --release` because it takes two builds and needs
@@ -26,8 +25,8 @@ const TIME: Duration = Duration::from_secs(5);
 /// Lists of each kind, at most.
 const LISTS: u32 = 20;
 
-/// What members do: the work, clients, connections. Each kind that users have should be here, or the compiler takes it for rare:
-/// without lists here, streamed ones took 0.57 times etcd's CPU, where a build without a profile had 0.49.
+/// What members do: the work, clients, connections. Each kind that users have should be here, or the compiler takes it for rare
+/// and makes it slower than a build without a profile.
 const WORKS: [(Work, usize, usize); 9] = [
     (Work::Put, 1000, 10),
     (Work::Txn { puts: 10 }, 64, 8),
@@ -44,16 +43,17 @@ const WORKS: [(Work, usize, usize); 9] = [
 const PUTS: [(usize, Option<f64>); 3] = [(2048, Some(500.0)), (2048, None), (32 * 1024, None)];
 
 /// Builds the server of the workspace in the working directory below `directory`. Returns where it is. With `falls_back`, a
-/// missing `llvm-profdata` gives a warning and a build without a profile.
-pub async fn build(directory: &Path, falls_back: bool) -> anyhow::Result<PathBuf> {
+/// missing `llvm-profdata` gives a warning and a build without a profile. With `is_static`, the result needs no shared library.
+pub async fn build(directory: &Path, falls_back: bool, is_static: bool) -> anyhow::Result<PathBuf> {
     std::fs::create_dir_all(directory)?;
     let directory = std::path::absolute(directory)?;
     let rustc = Rustc::ask()?;
     let result = directory.join("kelson");
+    let linking = Vec::from_iter(is_static.then(|| "-Ctarget-feature=+crt-static".to_owned()));
     let tool = match rustc.profile_tool() {
         Err(error) if falls_back => {
             eprintln!("warning: building without a profile, so the server will take more CPU: {error}");
-            std::fs::copy(rustc.build(&directory, None)?, &result)?;
+            std::fs::copy(rustc.build(&directory, &linking)?, &result)?;
             return Ok(result);
         }
         tool => tool?,
@@ -64,7 +64,10 @@ pub async fn build(directory: &Path, falls_back: bool) -> anyhow::Result<PathBuf
     }
 
     println!("1 of 3: a server that counts what it does");
-    let server = rustc.build(&directory, Some(("generate", &profiles)))?;
+    let server = rustc.build(
+        &directory,
+        &[format!("-Cprofile-generate={}", profiles.display())],
+    )?;
     println!("2 of 3: three members of it at work");
     let production = Setup {
         mutual_tls: true,
@@ -80,7 +83,8 @@ pub async fn build(directory: &Path, falls_back: bool) -> anyhow::Result<PathBuf
         .arg(&profiles));
     merged.context("what the members counted")?;
     println!("3 of 3: the server");
-    std::fs::copy(rustc.build(&directory, Some(("use", &profile)))?, &result)?;
+    let flags = [vec![format!("-Cprofile-use={}", profile.display())], linking].concat();
+    std::fs::copy(rustc.build(&directory, &flags)?, &result)?;
     Ok(result)
 }
 
@@ -179,10 +183,9 @@ impl Rustc {
         })
     }
 
-    /// Builds the server with `-Cprofile-generate` or `-Cprofile-use`. With a target named, what runs while it is built, such
+    /// Builds the server with further `flags` for rustc. With a target named, what runs while it is built, such
     /// as macros, is built without, and only once.
-    fn build(&self, directory: &Path, profile: Option<(&str, &Path)>) -> anyhow::Result<PathBuf> {
-        let flags = Vec::from_iter(profile.map(|(how, path)| format!("-Cprofile-{how}={}", path.display())));
+    fn build(&self, directory: &Path, flags: &[String]) -> anyhow::Result<PathBuf> {
         let status = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
             .args(["build", "--release", "--locked", "--bin", "kelson"])
             .args(["--target", &self.host, "--target-dir"])

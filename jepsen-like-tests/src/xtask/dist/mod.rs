@@ -95,7 +95,7 @@ fn build_profiled(root: &Path) -> Result<PathBuf> {
         .args(["run", "--locked", "--release", "--package", "kelson-bench"]);
     succeed(
         cargo
-            .args(["--", "build", "--fall-back", "true", "--dir"])
+            .args(["--", "build", "--fall-back", "true", "--static", "true", "--dir"])
             .arg(&directory),
     )?;
     Ok(directory.join("kelson"))
