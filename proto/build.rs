@@ -46,8 +46,18 @@ fn compile(directory: &str, files: &[&str]) -> io::Result<FileDescriptorSet> {
     tonic_prost_build::configure()
         .bytes(".")
         .emit_rerun_if_changed(false)
-        .compile_fds(descriptors.clone())?;
+        .compile_fds(without_later_methods(descriptors.clone()))?;
     Ok(descriptors)
+}
+
+/// Removes `Health.List`, for which only the messages are generated: a new method of the released `Health` trait would break
+/// the programs that implement it.
+fn without_later_methods(mut descriptors: FileDescriptorSet) -> FileDescriptorSet {
+    let services = descriptors.file.iter_mut().flat_map(|file| &mut file.service);
+    for service in services.filter(|service| service.name() == "Health") {
+        service.method.retain(|method| method.name() != "List");
+    }
+    descriptors
 }
 
 /// Gives [`ENCODED_FIELDS`] their message types, and removes the comments.

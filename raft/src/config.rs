@@ -83,6 +83,8 @@ pub struct MembershipOptions {
     pub names_by_url: std::collections::BTreeMap<String, String>,
     /// Whether this member records its changes for the archive, beginning with those that startup replays.
     pub archives: bool,
+    /// Whether a process that can connect to the peer port may have itself added as a voter.
+    pub allows_self_add: bool,
 }
 
 impl Default for MembershipOptions {
@@ -98,6 +100,7 @@ impl Default for MembershipOptions {
             adopted_state: None,
             names_by_url: Default::default(),
             archives: false,
+            allows_self_add: false,
         }
     }
 }

@@ -122,6 +122,12 @@ pub enum ChangeError {
     Stopped,
 }
 
+/// Returns `text` as one word of a POSIX shell, for a command that a message suggests. NUL, which no word can hold, is left out.
+pub fn shell_word(text: &str) -> String {
+    let text = text.replace('\0', "");
+    shlex::try_quote(&text).map(Into::into).unwrap_or_default()
+}
+
 /// Returns the instructions for replacing member `id` by a new one, for the end of an error message.
 pub fn replacement_steps(id: u64) -> String {
     format!(

@@ -114,6 +114,7 @@ mod quarantine;
 mod replication;
 pub mod runtime;
 mod state_machine;
+pub mod stopwatch;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod type_config;

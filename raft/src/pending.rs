@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::error::ProposeError;
+use crate::stopwatch::Stopwatch;
 
 /// Maximum number of pending commands per member. Beyond it, clients get "too many requests".
 pub(crate) const OUTSTANDING_COMMANDS_MAX: usize = 64 * 1024;
@@ -33,6 +34,7 @@ struct Slot {
     since: Instant,
     /// See [`PendingProposals::hold`].
     held: Vec<Box<dyn Send>>,
+    stopwatch: Option<Stopwatch>,
 }
 
 /// The pending commands of one incarnation of this member, by sequence number.
@@ -97,6 +99,7 @@ impl PendingProposals {
         bytes: Bytes,
         reads: ResponseReads,
         now: Instant,
+        stopwatch: Option<Stopwatch>,
     ) -> oneshot::Receiver<Result<Outcome, ProposeError>> {
         let (answer, wait) = oneshot::channel();
         self.bytes += plain_bytes(&bytes);
@@ -106,6 +109,7 @@ impl PendingProposals {
             bytes,
             since: now,
             held: Vec::new(),
+            stopwatch,
         });
         wait
     }
@@ -146,9 +150,9 @@ impl PendingProposals {
             .map_or(ResponseReads::Skip, |slot| slot.reads)
     }
 
-    /// Delivers an outcome that this member's apply computed. It is ignored if the command is another
-    /// member's, another incarnation's, or has timed out.
-    pub(crate) fn complete(&mut self, id: CommandId, outcome: Outcome) {
+    /// Delivers an outcome that this member's apply computed, for an entry that it `began` then. It is ignored if the
+    /// command is another member's, another incarnation's, or has timed out.
+    pub(crate) fn complete(&mut self, id: CommandId, outcome: Outcome, began: Instant) {
         if id.origin != self.origin || id.session != self.session || id.seq < self.low {
             return;
         }
@@ -161,6 +165,9 @@ impl PendingProposals {
             self.bytes -= plain_bytes(&slot.bytes);
             slot.bytes = Bytes::new();
             self.progressed = true;
+            if let Some(stopwatch) = &slot.stopwatch {
+                stopwatch.applied(began);
+            }
             // The client may have gone; the command stands.
             let _ = answer.send(Ok(outcome));
         }
@@ -182,6 +189,9 @@ impl PendingProposals {
             if slot.answer.is_some() {
                 total += slot.bytes.len();
                 taken.push(slot.bytes.clone());
+                if let Some(stopwatch) = &slot.stopwatch {
+                    stopwatch.sent();
+                }
             }
         }
         taken
@@ -278,7 +288,7 @@ mod tests {
         let (id, _) = pending.next_id();
         (
             id,
-            pending.push(Bytes::from(id.seq.to_string()), ResponseReads::Inline, now),
+            pending.push(Bytes::from(id.seq.to_string()), ResponseReads::Inline, now, None),
         )
     }
 
@@ -288,10 +298,10 @@ mod tests {
         let mut pending = PendingProposals::new(7, 1);
         let (first, mut first_wait) = propose(&mut pending, now);
         let (second, mut second_wait) = propose(&mut pending, now);
-        pending.complete(second, outcome(3));
+        pending.complete(second, outcome(3), Instant::now());
         assert_eq!(second_wait.try_recv().unwrap(), Ok(outcome(3)));
         assert_eq!(pending.next_id().1, first.seq, "the first one is still open");
-        pending.complete(first, outcome(2));
+        pending.complete(first, outcome(2), Instant::now());
         assert_eq!(first_wait.try_recv().unwrap(), Ok(outcome(2)));
         assert_eq!(pending.next_id().1, 3);
         assert_eq!((pending.len(), pending.bytes), (0, 0));
@@ -304,7 +314,7 @@ mod tests {
         let waits: Vec<_> = (0..4).map(|_| propose(&mut pending, now)).collect();
         assert_eq!(pending.take_unsent(3, 1000), ["1", "2", "3"]);
         assert_eq!(pending.take_unsent(3, 1000), ["4"]);
-        pending.complete(waits[1].0, outcome(2));
+        pending.complete(waits[1].0, outcome(2), Instant::now());
         pending.resend_all();
         assert_eq!(pending.take_unsent(9, 1000), ["1", "3", "4"]);
         assert!(pending.take_unsent(9, 1000).is_empty());
@@ -315,14 +325,14 @@ mod tests {
         let now = Instant::now();
         let mut pending = PendingProposals::new(7, 2);
         let (id, mut wait) = propose(&mut pending, now);
-        pending.complete(CommandId { session: 1, ..id }, outcome(2));
-        pending.complete(CommandId { origin: 8, ..id }, outcome(2));
+        pending.complete(CommandId { session: 1, ..id }, outcome(2), Instant::now());
+        pending.complete(CommandId { origin: 8, ..id }, outcome(2), Instant::now());
         assert!(wait.try_recv().is_err());
         pending.expire(now + Duration::from_secs(7), Duration::from_secs(7), |_| {
             ProposeError::Timeout
         });
         assert_eq!(wait.try_recv().unwrap(), Err(ProposeError::Timeout));
-        pending.complete(id, outcome(2));
+        pending.complete(id, outcome(2), Instant::now());
         assert_eq!(pending.len(), 0);
     }
 
@@ -333,7 +343,7 @@ mod tests {
         let mut pending = PendingProposals::new(7, 1);
         let (_oldest, _wait) = propose(&mut pending, start);
         let (second, _wait) = propose(&mut pending, start);
-        pending.complete(second, outcome(2));
+        pending.complete(second, outcome(2), Instant::now());
         assert!(
             !pending.is_stuck(start + 3 * timeout, timeout),
             "apply has just brought one"
@@ -347,7 +357,7 @@ mod tests {
         let mut pending = PendingProposals::new(7, 2);
         let (id, wait) = propose(&mut pending, Instant::now());
         let (completed, _wait) = propose(&mut pending, Instant::now());
-        pending.complete(completed, outcome(2));
+        pending.complete(completed, outcome(2), Instant::now());
         assert_eq!(pending.response_reads(id), ResponseReads::Inline);
         let (replayed, foreign) = (CommandId { session: 1, ..id }, CommandId { origin: 8, ..id });
         for other in [replayed, foreign, completed, CommandId { seq: 0, ..id }] {

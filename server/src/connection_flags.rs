@@ -23,19 +23,56 @@ pub(crate) const VALUED: [&str; 7] = [
 /// The connection flag that takes none.
 pub(crate) const SKIP_VERIFY: &str = "insecure-skip-tls-verify";
 
+/// The part of a command's help that describes the connection flags, apart from `--endpoints`.
+pub(crate) const USAGE: &str = "  --cacert ''                         CA bundle that verifies the members; by default the system's.
+  --cert '', --key ''                 Client certificate and its key.
+  --insecure-skip-tls-verify 'false'  Accept any certificate from the members.
+  --user ''                           NAME or NAME:PASSWORD. A missing password is read from standard input.
+  --password ''                       Password; --user is then only a name.
+  --command-timeout '10s'             Time limit for each endpoint.
+
+  A flag that is not given is read from etcdctl's variable for it, such as ETCDCTL_ENDPOINTS or ETCDCTL_CACERT.
+";
+
 /// Parses a command line of the connection flags and the `own` flags, which all take a value.
 pub(crate) fn parse(arguments: &[String], own: &[&str]) -> Result<Vec<Given>, GrammarError> {
+    parse_with_switches(arguments, own, &[])
+}
+
+/// As [`parse`], for a command that also has `switches`, which take no value.
+pub(crate) fn parse_with_switches(
+    arguments: &[String],
+    own: &[&str],
+    switches: &[&str],
+) -> Result<Vec<Given>, GrammarError> {
     let arity = |name: &str| match name {
-        SKIP_VERIFY => Some(Arity::Boolean),
+        name if name == SKIP_VERIFY || switches.contains(&name) => Some(Arity::Boolean),
         name => (VALUED.contains(&name) || own.contains(&name)).then_some(Arity::Valued),
     };
     let line = parse::parse(arguments, arity, |_, _| Ok(())).map_err(|error| match error {
         GrammarError::Help => error,
-        _ => GrammarError::Value(error.explain(&[&VALUED[..], own, &[SKIP_VERIFY]].concat())),
+        _ => GrammarError::Value(error.explain(&[&VALUED[..], own, switches, &[SKIP_VERIFY]].concat())),
     })?;
     match line.stray {
         Some(_) => Err(GrammarError::Value("it takes only flags".to_owned())),
         None => Ok(line.flags),
+    }
+}
+
+/// Returns the last value of the flag `name` in `flags`, or else that of etcdctl's variable for it; `None` if it is empty.
+pub(crate) fn value_of(flags: &[Given], name: &str) -> Option<String> {
+    let given =
+        (flags.iter()).rfind(|given| given.name == name || (given.name == "w" && name == "write-out"));
+    let value = given.map(|given| given.value.clone());
+    (value.or_else(|| std::env::var(variable_of(name)).ok())).filter(|text| !text.is_empty())
+}
+
+/// Whether the value of `--write-out` asks for JSON rather than text.
+pub(crate) fn is_json(write_out: Option<String>) -> Result<bool, String> {
+    match write_out.as_deref() {
+        None | Some("simple" | "table") => Ok(false),
+        Some("json") => Ok(true),
+        _ => Err(invalid("write-out")("expected simple or json".to_owned())),
     }
 }
 
@@ -85,17 +122,9 @@ impl ConnectionFlags {
             self_signed: go_value::parse_bool(&or(SKIP_VERIFY, "false")).map_err(invalid(SKIP_VERIFY))?,
             ..TlsSettings::default()
         };
-        let is_secure = tls.key_pair.is_some() || tls.trusted_ca_file.is_some() || tls.self_signed;
-        let url = |endpoint: &str| match endpoint.trim() {
-            url if url.contains("://") || url.starts_with("unix:") || url.starts_with("unixs:") => {
-                Url::parse(url)
-            }
-            address => Url::parse(&format!(
-                "{}://{address}",
-                if is_secure { "https" } else { "http" }
-            )),
-        };
-        let endpoints: Result<_, _> = or("endpoints", "127.0.0.1:2379").split(',').map(url).collect();
+        let url = |endpoint: &str| Url::of_endpoint(endpoint, tls.is_set_for_dialing());
+        let listed = or("endpoints", "127.0.0.1:2379");
+        let endpoints: Result<_, _> = listed.split(',').map(url).collect();
         let timeout = go_value::parse_duration(&or("command-timeout", "10s"));
         Ok(Self {
             endpoints: endpoints.map_err(invalid("endpoints"))?,
@@ -104,6 +133,12 @@ impl ConnectionFlags {
             user: text("user"),
             password: text("password"),
         })
+    }
+
+    /// Reads a missing password now, for a command that connects repeatedly.
+    pub(crate) fn with_password(mut self) -> Result<Self, String> {
+        (self.user, self.password) = self.credentials()?.unzip();
+        Ok(self)
     }
 
     /// Returns the user's name and password, if there is a user. Without a password, reads one from standard input.

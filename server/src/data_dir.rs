@@ -38,7 +38,9 @@ const BBOLT_MAGIC_AT: [usize; 2] = [16, 4096 + 16];
 /// Bytes at the start of a file that identify its format.
 pub(crate) const HEAD_BYTES: u64 = 8192;
 /// What etcd and we put directly into a data directory.
-const KNOWN_ENTRIES: [&str; 4] = ["member", "member.etcd", "proxy", "fixtures"];
+const KNOWN_ENTRIES: [&str; 5] = ["member", "member.etcd", REMOVED, "proxy", "fixtures"];
+/// Where the data of a removed member is kept once a successor uses the directory.
+const REMOVED: &str = "member.removed";
 /// The file in `member` and in the WAL directory that ties the two together.
 const WAL_ID: &str = "wal-id";
 /// The file in `member` that lists the scheduled backups of this directory's data.
@@ -180,6 +182,23 @@ impl DataDir {
         delete().map_err(|error| format!("cannot discard {}: {error}", member.display()))?;
         (self.recorded, self.joined) = (None, false);
         Ok(())
+    }
+
+    /// Renames `member`, with the WAL in it, to `member.removed`, which replaces an earlier one. Returns that path. The member
+    /// must have been removed from its cluster.
+    pub(crate) fn set_aside(self) -> Result<PathBuf, String> {
+        let kept = self.member.with_file_name(REMOVED);
+        let rename = || {
+            match fs::remove_dir_all(&kept) {
+                Err(error) if is_absent(&error) => {}
+                removed => removed?,
+            }
+            fs::rename(&self.member, &kept)?;
+            kept.parent()
+                .map_or(Ok(()), |parent| self.disk.sync_directory(parent))
+        };
+        rename().map_err(|error| format!("cannot move {} aside: {error}", self.member.display()))?;
+        Ok(kept)
     }
 
     /// Who the member is, if that has been decided here before.

@@ -15,16 +15,17 @@ use crate::server::signals::Signals;
 use crate::{descriptors, logging};
 
 const USAGE: &str = "Usage: kelson dev [flags] [-- SERVER FLAGS]
-  Start a throwaway cluster on 127.0.0.1. Ctrl-C stops it and deletes its data.
+  Start a throwaway cluster on this machine. Ctrl-C stops it and deletes its data.
 
   --members '1'        Number of members, from 1 to 9.
   --port ''            Client port of the first member; the others follow it. By default, free ports.
+  --listen '127.0.0.1' IP address for clients; 0.0.0.0 lets a container publish the ports. No credentials are asked for.
   --log-level 'error'  debug, info, warn or error.
 
   Every member gets the flags after --, such as --quota-backend-bytes=1000000. ETCD_* variables are not read.
 ";
 
-const FLAGS: [&str; 3] = ["members", "port", "log-level"];
+const FLAGS: [&str; 4] = ["members", "port", "listen", "log-level"];
 
 /// Exit code of a command line that cannot be read, as the server's.
 const EXIT_SYNTAX: u8 = 2;
@@ -75,6 +76,7 @@ fn read(arguments: &[String]) -> Result<(Builder, LogLevel), GrammarError> {
         match (name.as_str(), value.as_str()) {
             ("members", count) => builder = builder.members(count.parse().map_err(|_| invalid())?),
             ("port", port) => builder = builder.first_client_port(port.parse().map_err(|_| invalid())?),
+            ("listen", address) => builder = builder.listen(address.parse().map_err(|_| invalid())?),
             (_, "debug") => level = LogLevel::Debug,
             (_, "info") => level = LogLevel::Info,
             (_, "warn") => level = LogLevel::Warn,
@@ -127,6 +129,14 @@ async fn all_ended(cluster: &Cluster) {
 fn banner(cluster: &Cluster) -> String {
     let endpoints = cluster.endpoints();
     let mut text = String::from("Kelson is ready. Ctrl-C stops it and deletes its data.\n\n");
+    if !cluster.listens_on().is_loopback() {
+        let address = cluster.listens_on();
+        writeln!(
+            text,
+            "It listens on {address}: any host that can connect can read and change its keys.\n"
+        )
+        .expect("a String takes everything");
+    }
     for (index, endpoint) in endpoints.iter().enumerate() {
         writeln!(text, "  member-{index}     {endpoint}").expect("a String takes everything");
     }

@@ -10,7 +10,7 @@
 //!
 //! | modules | role |
 //! |---|---|
-//! | [`dev`] | `kelson dev`, a throwaway cluster |
+//! | [`dev`], [`doctor`], [`shrink`] | `kelson dev`, a throwaway cluster; `kelson doctor`; `kelson shrink` |
 //! | [`embed`], [`shadow`], [`check_adoption`] | a cluster inside another program, for its tests; the two commands that run beside etcd |
 //! | [`server`], [`offline`] | the process: startup, wiring and shutdown; the offline tools, such as `snapshot` |
 //! | [`net`], [`status_command`], `client` | listeners and connections; `kelson status`; the subcommands' calls to a cluster |
@@ -19,6 +19,7 @@
 //! | [`mod@http`] | `/health`, `/livez`, `/readyz`, `/version` and `/metrics` |
 //! | [`metrics`] | the Prometheus exposition |
 //! | [`services`], [`tls`] | the RPC handlers; TLS for clients and peers |
+//! | `command`, `traces` | the output and exit codes of the subcommands that call a cluster; distributed tracing |
 //! | `activity`, `connection_flags` | request latencies and slow requests, for the status page and the log; etcdctl's flags for the subcommands |
 //! | `archive` | the continuous archive: writing it, and reading a moment from it |
 //! | `auth`, `backup`, `import` | tokens, passwords and the audit log; snapshots and scheduled backups; restores and the adoption of etcd's directory |
@@ -70,12 +71,14 @@ mod auth;
 mod backup;
 pub mod check_adoption;
 mod client;
+mod command;
 pub mod config;
 mod connection_flags;
 pub mod convert;
 pub mod data_dir;
 pub mod descriptors;
 pub mod dev;
+pub mod doctor;
 pub mod embed;
 mod encryption;
 mod envelope;
@@ -96,11 +99,13 @@ pub mod router;
 pub mod server;
 pub mod services;
 pub mod shadow;
+pub mod shrink;
 mod socket;
 pub mod status;
 pub mod status_command;
 mod status_page;
 pub mod tls;
+mod traces;
 pub mod version;
 pub mod watch;
 mod workers;

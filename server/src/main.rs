@@ -11,7 +11,7 @@ use kelson_server::config::{self, Ending, LogSettings, Settings};
 use kelson_server::logging::{self, FATAL};
 use kelson_server::offline;
 use kelson_server::server;
-use kelson_server::{check_adoption, descriptors, dev, shadow, status_command};
+use kelson_server::{check_adoption, descriptors, dev, doctor, shadow, shrink, status_command};
 
 /// What a put leaves is allocated by the thread that applies it and freed by the one that writes the database: the C
 /// library's allocator has them wait for each other.
@@ -33,13 +33,33 @@ const SUBCOMMANDS: &[(&str, Subcommand)] = &[
     }),
     ("db-hash", offline_tool),
     ("dev", |arguments| dev::run(&arguments[1..])),
+    ("doctor", |arguments| doctor::run(&arguments[1..])),
     ("help", help),
     ("reset-root-password", offline_tool),
     ("shadow", |arguments| shadow::run(&arguments[1..])),
+    ("shrink", |arguments| shrink::run(&arguments[1..])),
     ("snapshot", offline_tool),
     ("status", |arguments| status_command::run(&arguments[1..])),
     ("version", version),
     ("wal-dump", offline_tool),
+];
+
+/// The commands of etcdctl that a new user tries here first.
+const ETCDCTL_COMMANDS: &[&str] = &[
+    "alarm",
+    "auth",
+    "compaction",
+    "defrag",
+    "del",
+    "endpoint",
+    "get",
+    "lease",
+    "member",
+    "put",
+    "role",
+    "txn",
+    "user",
+    "watch",
 ];
 
 fn main() -> ExitCode {
@@ -71,13 +91,17 @@ fn environment() -> Vec<(String, String)> {
 
 /// Runs the subcommand that the first argument names, or else the server.
 fn dispatch(arguments: &[String]) -> ExitCode {
-    if let Some(name) = arguments.first().filter(|first| !first.starts_with('-')) {
+    // The settings refuse etcd's two proxies with a message of their own.
+    let is_command =
+        |first: &&String| !first.starts_with('-') && !["gateway", "grpc-proxy"].contains(&first.as_str());
+    if let Some(name) = arguments.first().filter(is_command) {
         if let Some(subcommand) = subcommand(name) {
             return subcommand(arguments);
         }
-        if closest_subcommand(name).is_some() {
-            return unknown_subcommand(name);
-        }
+        return unknown_subcommand(name);
+    }
+    if arguments.first().is_some_and(|first| first == "-V") {
+        return end(Ending::Version);
     }
     match Settings::load(arguments, &environment(), config::default_route_address) {
         Ok((settings, notes)) => run(settings, &notes, arguments),
@@ -96,7 +120,11 @@ fn closest_subcommand(typed: &str) -> Option<&'static str> {
 }
 
 fn unknown_subcommand(name: &str) -> ExitCode {
-    let suggestion = closest_subcommand(name).map(|meant| format!(" (did you mean {meant}?)"));
+    let meant = match name {
+        _ if ETCDCTL_COMMANDS.contains(&name) => Some(format!("etcdctl {name}")),
+        _ => closest_subcommand(name).map(str::to_owned),
+    };
+    let suggestion = meant.map(|meant| format!(" (did you mean {meant}?)"));
     let suggestion = suggestion.unwrap_or_default();
     end(Ending::Syntax(format!("unknown command {name:?}{suggestion}")))
 }

@@ -43,6 +43,7 @@ use crate::log::LogStorage;
 use crate::network::connection::{Connection, PeerContext};
 use crate::network::frame::{Frame, Kind, Purpose};
 use crate::pending::PendingProposals;
+use crate::stopwatch::Stopwatch;
 use crate::type_config::{LogId, log_id};
 use crate::vote_state::VoteState;
 
@@ -145,6 +146,7 @@ impl Forwarder {
         &self,
         command: Command,
         reads: ResponseReads,
+        stopwatch: Option<Stopwatch>,
     ) -> Result<Outcome, ProposeError> {
         let since = Instant::now();
         if !*self.is_open.borrow() {
@@ -181,7 +183,7 @@ impl Forwarder {
             }
             let (id, low) = pending.next_id();
             codec::set_id(&mut bytes, id, low);
-            pending.push(bytes.freeze(), reads, since)
+            pending.push(bytes.freeze(), reads, since, stopwatch)
         };
         self.wake.notify_one();
         wait.await.unwrap_or(Err(ProposeError::Stopped))

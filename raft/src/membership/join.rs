@@ -1,5 +1,5 @@
-//! The requests of a member that has no ids yet: it asks a peer about the cluster, or has it replace a lost
-//! member. [`Standby`] responds to such requests on a member that runs no node yet.
+//! The requests of a member that has no ids yet: it asks a peer about the cluster, or has it add this member or
+//! replace a lost one. [`Standby`] responds to such requests on a member that runs no node yet.
 //!
 //! No request has a timeout of its own, and all may be cancelled.
 
@@ -67,9 +67,70 @@ pub async fn replace(
     id: u64,
     peer_urls: Vec<String>,
 ) -> io::Result<()> {
+    change(
+        transport,
+        url,
+        cluster_id,
+        MemberChange::Replace { old, id, peer_urls },
+    )
+    .await
+}
+
+/// Has the member at `url` add the voter `id` to cluster `cluster_id`.
+///
+/// # Errors
+/// As for [`replace`], or that member does not allow it.
+pub async fn add(
+    transport: &dyn Transport,
+    url: &str,
+    cluster_id: u64,
+    id: u64,
+    peer_urls: Vec<String>,
+) -> io::Result<()> {
+    change(
+        transport,
+        url,
+        cluster_id,
+        MemberChange::AddVoter { id, peer_urls },
+    )
+    .await
+}
+
+/// Tells each [`describe`] that this member has no data and would found the cluster `cluster_id`, until the future is
+/// dropped. No connection lasts longer than `timeout`.
+pub async fn offer_to_found(listener: &mut dyn Listener, cluster_id: u64, member_id: u64, timeout: Duration) {
+    let standby = Standby {
+        cluster_id,
+        member_id,
+        kinds: (Kind::Cluster, Kind::ClusterReply),
+        reply: &offer(cluster_id),
+        timeout,
+    };
+    standby.respond(listener).await;
+}
+
+/// Whether `reply` comes from [`offer_to_found`] for the cluster `cluster_id`.
+pub fn is_offer_to_found(reply: &peer::ClusterReply, cluster_id: u64) -> bool {
+    *reply == offer(cluster_id)
+}
+
+/// No other reply is this empty: a running node has a feature level, and a member that is being forced has a log.
+fn offer(cluster_id: u64) -> peer::ClusterReply {
+    peer::ClusterReply {
+        cluster_id,
+        ..peer::ClusterReply::default()
+    }
+}
+
+async fn change(
+    transport: &dyn Transport,
+    url: &str,
+    cluster_id: u64,
+    change: MemberChange,
+) -> io::Result<()> {
     // The member that is asked applies its own settings.
     let request = Request {
-        change: MemberChange::Replace { old, id, peer_urls },
+        change,
         strict: true,
         max_learners: 0,
         is_repeat: false,

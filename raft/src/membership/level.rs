@@ -42,9 +42,9 @@ impl LevelKeeper {
                 && self.forwarder.read_index().await.is_ok()
                 && let Some(level) = self.wanted()
             {
-                let proposal = self
-                    .forwarder
-                    .propose(Command::SetFeatureLevel { level }, ResponseReads::Skip);
+                let proposal =
+                    self.forwarder
+                        .propose(Command::SetFeatureLevel { level }, ResponseReads::Skip, None);
                 if let Err(error) = proposal.await {
                     tracing::warn!(%error, "failed to update the feature level");
                 }

@@ -56,6 +56,7 @@ use crate::runtime::executor::{Running, Tasks};
 use crate::runtime::fault::FaultSignal;
 use crate::state_machine::Raft;
 use crate::state_machine::storage_thread::StorageThread;
+use crate::stopwatch::Stopwatch;
 
 pub use self::conversion::StorageStatus;
 pub use crate::leader::service::LeaderService;
@@ -195,7 +196,17 @@ impl Node {
         command: Command,
         reads: ResponseReads,
     ) -> Result<Outcome, ProposeError> {
-        self.inner.forwarder.propose(command, reads).await
+        self.propose_timed(command, reads, None).await
+    }
+
+    /// Proposes `command` like [`Node::propose_with`], and records its stages in `stopwatch`.
+    pub fn propose_timed(
+        &self,
+        command: Command,
+        reads: ResponseReads,
+        stopwatch: Option<Stopwatch>,
+    ) -> impl Future<Output = Result<Outcome, ProposeError>> {
+        self.inner.forwarder.propose(command, reads, stopwatch)
     }
 
     /// Drops `guard` once all of this member's pending proposals have an outcome or have failed. A proposal goes on when

@@ -3,9 +3,11 @@
 use std::io;
 
 use kelson_proto::peer;
+use kelson_storage::member::MemberRecord;
 
 use super::PeerService;
 use crate::codec::{invalid, log_id_message};
+use crate::error::ChangeError;
 use crate::membership::MemberChange;
 use crate::membership::join::ClusterReplyExtension;
 use crate::membership::rules::Role;
@@ -65,15 +67,28 @@ impl PeerService {
             let message: peer::ChangeRequest = frame.expect(Kind::Change)?;
             let is_ours = message.cluster_id == self.context.cluster_id;
             let change = request_of(message)?.change;
-            if !is_ours || !matches!(change, MemberChange::Replace { .. }) {
-                return Err(invalid(
-                    "a member without ids can only replace one of this cluster".to_owned(),
-                ));
-            }
-            let changed = self.changes.change(change).await;
+            let changed = match change {
+                MemberChange::Replace { .. } if is_ours => self.changes.change(change).await,
+                MemberChange::AddVoter { .. } if is_ours => self.add_applicant(change).await,
+                _ => {
+                    return Err(invalid(
+                        "a member without ids can only add itself to this cluster, or replace a member"
+                            .to_owned(),
+                    ));
+                }
+            };
             writer.put(Kind::ChangeReply, &response_message(&changed.map(|_| Some(0))));
         }
         writer.flush_within(self.context.reply_timeout).await
+    }
+
+    async fn add_applicant(&self, change: MemberChange) -> Result<Vec<MemberRecord>, ChangeError> {
+        if !self.changes.options.allows_self_add {
+            // The one error that travels with its text.
+            let why = format!("member {:x} runs without --self-add", self.context.id);
+            return Err(ChangeError::FeatureLevel(why));
+        }
+        self.changes.change(change).await
     }
 
     /// Describes the cluster, after a read barrier if a quorum responds. A founding member needs a response

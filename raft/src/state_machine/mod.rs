@@ -145,6 +145,7 @@ impl Memberships {
 struct Sink<'a> {
     feeds: &'a Feeds,
     tally: Tally<'a>,
+    began: Instant,
 }
 
 /// One entry of commands, with all that applying it needs besides the store.
@@ -160,7 +161,11 @@ impl Commands {
     fn apply(self, store: &mut Store, feeds: &Feeds, metrics: &Metrics) -> Result<(), Fault> {
         fail_point!("beforeApplyOneEntryNormal");
         let tally = Tally::of(&self.proposals);
-        let mut sink = Sink { feeds, tally };
+        let mut sink = Sink {
+            feeds,
+            tally,
+            began: self.began,
+        };
         let decoded = self.decoded.unwrap_or_else(|| DecodedBatch::of(&self.proposals));
         store.apply_decoded(self.at, decoded, &mut sink)?;
         metrics.apply.observe(&sink.tally, self.began.elapsed());
@@ -175,7 +180,7 @@ impl ApplySink for Sink<'_> {
 
     fn outcome(&mut self, id: CommandId, outcome: Outcome) {
         self.tally.outcome(id, &outcome);
-        self.feeds.pending.lock().complete(id, outcome);
+        self.feeds.pending.lock().complete(id, outcome, self.began);
     }
 
     fn lease_granted(&mut self, id: i64, ttl: i64) {

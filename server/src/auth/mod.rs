@@ -6,6 +6,7 @@
 //! member's start calls for, among them a [`root_reset`]. [`prompt`] reads a password for the subcommands.
 
 pub(crate) mod audit;
+pub(crate) mod enable;
 mod passwords;
 mod peer;
 pub(crate) mod policy;

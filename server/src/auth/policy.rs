@@ -77,6 +77,7 @@ pub(crate) const POLICY: &[(&str, Requirement)] = &[
     ("/v3electionpb.Election/Observe", Recipe),
     ("/v3electionpb.Election/Resign", Recipe),
     ("/grpc.health.v1.Health/Check", Public),
+    ("/grpc.health.v1.Health/List", Public),
     ("/grpc.health.v1.Health/Watch", Public),
     (
         "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
@@ -91,6 +92,7 @@ pub(crate) const POLICY: &[(&str, Requirement)] = &[
     ("/readyz", Public),
     ("/version", Public),
     ("/metrics", Public),
+    ("/debug/vars", Public),
     ("/status/json", Root),
     ("/status/login", Public),
     ("/status", Public),
@@ -178,6 +180,6 @@ mod tests {
             assert!(is_public_route(route), "{route}");
         }
         assert!(is_public_route("/readyz/data_corruption"));
-        assert!(!is_public_route("/debug/vars") && !is_public_route("/etcdserverpb.KV/Range"));
+        assert!(!is_public_route("/debug/pprof") && !is_public_route("/etcdserverpb.KV/Range"));
     }
 }

@@ -11,16 +11,19 @@ pub(crate) mod archive;
 pub mod auth;
 pub mod bootstrap;
 pub mod diagnostics;
+pub(crate) mod discovery;
 pub mod feature_gates;
 pub mod flags;
 pub mod http;
 pub mod ids;
 mod log;
+pub(crate) mod self_add;
 mod settings;
 #[cfg(test)]
 mod tests;
 pub mod tls;
 pub mod tls_policy;
+pub(crate) mod traces;
 pub mod urls;
 mod validate;
 

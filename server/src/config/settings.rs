@@ -6,7 +6,11 @@ use std::time::Duration;
 
 use super::archive::ArchiveSettings;
 use super::diagnostics::Note;
+use super::discovery::Discovery;
 use super::flags::merge::Values;
+use super::flags::redacted;
+use super::self_add::SelfAdd;
+use super::traces::TraceSettings;
 use super::{Config, Ending, validate};
 use crate::encryption::KeySource;
 
@@ -28,6 +32,13 @@ pub struct Settings {
     pub(crate) archive: ArchiveSettings,
     /// `--fairness`.
     pub(crate) is_fair: bool,
+    pub(crate) discovery: Option<Discovery>,
+    pub(crate) self_add: Option<SelfAdd>,
+    pub(crate) traces: Option<TraceSettings>,
+    /// `--auth-root-password-file`.
+    pub(crate) root_password_file: Option<PathBuf>,
+    /// The command line without the program's name and without credentials.
+    pub(crate) arguments: Vec<String>,
 }
 
 /// How the member stores its data.
@@ -83,11 +94,13 @@ impl Settings {
         }
         let mut values = Values::read(arguments, environment)?;
         let mut notes = values.take_notes();
-        let config = validate::config(&values, &mut notes, default_host).map_err(Ending::Invalid)?;
+        let mut config = validate::config(&values, &mut notes, default_host).map_err(Ending::Invalid)?;
         let leases = validate::leases(&values).map_err(Ending::Invalid)?;
-        let shadow_dir = Some(values.text("shadow-dir"))
-            .filter(|path| !path.is_empty())
-            .map(PathBuf::from);
+        let path = |name| {
+            Some(values.text(name))
+                .filter(|path| !path.is_empty())
+                .map(PathBuf::from)
+        };
         let storage = StorageSettings {
             compresses: values.bool("compression"),
             keys: KeySource::of(|name| values.text(name)).map_err(Ending::Invalid)?,
@@ -97,9 +110,14 @@ impl Settings {
                 storage,
                 archive: ArchiveSettings::of(&values).map_err(Ending::Invalid)?,
                 is_fair: values.bool("fairness"),
+                discovery: Discovery::of(&values, &mut config, &mut notes).map_err(Ending::Invalid)?,
+                self_add: SelfAdd::of(&values, &config).map_err(Ending::Invalid)?,
+                traces: TraceSettings::of(&values, &config.name, &mut notes).map_err(Ending::Invalid)?,
+                root_password_file: path("auth-root-password-file"),
+                shadow_dir: path("shadow-dir"),
+                arguments: redacted(arguments),
                 config,
                 leases,
-                shadow_dir,
             },
             notes,
         ))
@@ -114,15 +132,25 @@ impl Settings {
             storage,
             archive,
             is_fair,
+            discovery,
+            self_add,
+            traces,
+            root_password_file,
+            arguments: _,
         } = self;
         if leases != LeaseSettings::default()
             || shadow_dir.is_some()
             || storage != StorageSettings::default()
             || archive != ArchiveSettings::default()
             || !is_fair
+            || discovery.is_some()
+            || self_add.is_some()
+            || traces.is_some()
+            || root_password_file.is_some()
         {
-            let why = "a Config cannot hold --lease-checkpoint-interval, --shadow-dir, --compression, --fairness, or the \
-                       --encryption and --archive flags; use Settings::load";
+            let why = "a Config cannot hold --lease-checkpoint-interval, --shadow-dir, --compression, --fairness, \
+                       --self-add, --auth-root-password-file, or the --encryption, --archive, --discovery and tracing \
+                       flags; use Settings::load";
             return Err(Ending::Invalid(why.to_owned()));
         }
         Ok(config)
@@ -145,6 +173,11 @@ impl From<Config> for Settings {
             storage: StorageSettings::default(),
             archive: ArchiveSettings::default(),
             is_fair: true,
+            discovery: None,
+            self_add: None,
+            traces: None,
+            root_password_file: None,
+            arguments: Vec::new(),
         }
     }
 }

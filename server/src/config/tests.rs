@@ -225,19 +225,67 @@ fn contradictions_are_refused_in_etcds_words() {
 
 #[test]
 fn what_is_not_served_ends_the_start_and_is_named() {
-    let message = refused("--discovery-token=t --enable-distributed-tracing --cors=*");
-    assert!(
-        message.contains("--discovery-token, --enable-distributed-tracing;"),
-        "{message}"
-    );
-    for line in [
-        "--discovery-token=t",
-        "--discovery-srv example.com",
-        "--discovery-endpoints 127.0.0.1:1",
-        "gateway start",
+    let message = refused("--discovery=https://example.com/t --cors=*");
+    assert!(message.contains("not safe to ignore: --discovery;"), "{message}");
+    assert!(refused("gateway start").contains("not served"));
+}
+
+#[test]
+fn discovery_tracing_and_self_add_refuse_what_cannot_work() {
+    const PEER_TLS: &str = "--peer-cert-file=c --peer-key-file=k --peer-trusted-ca-file=a";
+    for (line, words) in [
+        ("--discovery-token=t", "both --discovery-token and"),
+        ("--discovery-endpoints=a:1", "both --discovery-token and"),
+        (
+            "--discovery-token=t --discovery-endpoints=a:1,",
+            "must not contain empty endpoints",
+        ),
+        (
+            "--discovery-srv=a --initial-cluster=a=http://a:1",
+            "multiple discovery or bootstrap flags",
+        ),
+        (
+            "--enable-distributed-tracing --distributed-tracing-sampling-rate=-1",
+            "must be positive",
+        ),
+        (
+            "--enable-distributed-tracing --distributed-tracing-sampling-rate=1000001",
+            "must be less than 1000000",
+        ),
+        (
+            "--enable-distributed-tracing --distributed-tracing-address=https://a:1",
+            "must be host:port",
+        ),
+        ("--self-add", "needs --self-heal"),
+        ("--self-add-instance=a", "needs --self-add"),
+        (
+            &format!("--self-add --self-heal {PEER_TLS}"),
+            "TLS on all --listen-peer-urls",
+        ),
+        (
+            "--self-add --self-heal --peer-auto-tls --listen-peer-urls=https://127.0.0.1:1",
+            "needs --peer-trusted-ca-file",
+        ),
     ] {
-        assert!(refused(line).contains("not served"), "{line}");
+        let message = refused(line);
+        assert!(message.contains(words), "{line}: {message}");
     }
+}
+
+#[test]
+fn with_self_heal_a_member_that_is_not_listed_only_joins() {
+    let cluster = |name| {
+        loaded(&format!(
+            "--self-heal --name={name} --initial-cluster=a=http://a:1"
+        ))
+        .config
+        .cluster
+    };
+    assert!(!cluster("a").joins_existing && cluster("b").joins_existing);
+    assert_eq!(
+        cluster("b").initial_cluster,
+        "a=http://a:1,b=http://localhost:2380"
+    );
 }
 
 #[test]
@@ -571,7 +619,7 @@ fn a_file_that_cannot_be_used_ends_the_start_and_is_named() {
     for (text, cause) in [
         ("max-txn-ops: many\n", "invalid value \"many\" for max-txn-ops"),
         ("name: [\n", "kelson.yaml: "),
-        ("discovery-srv: example.com\n", "not served"),
+        ("discovery: https://example.com/t\n", "not served"),
         (
             "discovery-config:\n  client:\n    endpoints: [a]\n",
             "--discovery-endpoints",

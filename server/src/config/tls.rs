@@ -40,6 +40,13 @@ pub struct TlsSettings {
     pub skip_client_san_verification: bool,
 }
 
+impl TlsSettings {
+    /// Whether a client was given any TLS setting, which makes TLS the default for its endpoints.
+    pub(crate) fn is_set_for_dialing(&self) -> bool {
+        self.key_pair.is_some() || self.trusted_ca_file.is_some() || self.self_signed
+    }
+}
+
 /// A version of TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[expect(clippy::exhaustive_enums, reason = "released")]

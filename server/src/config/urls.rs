@@ -65,6 +65,18 @@ impl Url {
         })
     }
 
+    /// Reads an endpoint as etcd's client does: a URL, or `host:port`, which has TLS if `is_secure`.
+    pub(crate) fn of_endpoint(endpoint: &str, is_secure: bool) -> Result<Self, String> {
+        let endpoint = endpoint.trim();
+        if endpoint.contains("://") || endpoint.starts_with("unix:") || endpoint.starts_with("unixs:") {
+            return Self::parse(endpoint);
+        }
+        Self::parse(&format!(
+            "{}://{endpoint}",
+            if is_secure { "https" } else { "http" }
+        ))
+    }
+
     /// Reads a comma-separated list: sorted, each URL once, never empty.
     pub fn parse_list(text: &str) -> Result<Vec<Self>, String> {
         let mut urls = text.split(',').map(Self::parse).collect::<Result<Vec<_>, _>>()?;

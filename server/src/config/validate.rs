@@ -320,19 +320,28 @@ fn cluster(values: &Values, name: &str, advertise_peer_urls: Vec<Url>) -> Result
         &values.text("auto-compaction-retention"),
     )?;
     let given = values.text("initial-cluster");
+    let own: Vec<String> = advertise_peer_urls
+        .iter()
+        .map(|url| format!("{name}={url}"))
+        .collect();
+    let is_listed = |entry: &str| {
+        entry
+            .split_once('=')
+            .is_some_and(|(listed, _)| listed.trim() == name)
+    };
+    // The listed members are then only whom to ask, and this one never founds a cluster.
+    let has_only_seeds = values.bool("self-heal") && !given.is_empty() && !given.split(',').any(is_listed);
     let initial_cluster = if given.is_empty() {
-        let own: Vec<String> = advertise_peer_urls
-            .iter()
-            .map(|url| format!("{name}={url}"))
-            .collect();
         own.join(",")
+    } else if has_only_seeds {
+        format!("{given},{}", own.join(","))
     } else {
         given
     };
     Ok(ClusterSettings {
         initial_cluster,
         token: values.text("initial-cluster-token"),
-        joins_existing: values.text("initial-cluster-state") == "existing",
+        joins_existing: has_only_seeds || values.text("initial-cluster-state") == "existing",
         advertise_peer_urls,
         heartbeat: Duration::from_millis(heartbeat_ms),
         election_timeout: Duration::from_millis(election_ms),

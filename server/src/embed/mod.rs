@@ -20,6 +20,7 @@
 mod member;
 mod port;
 
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::mpsc;
 use std::time::Duration;
@@ -90,6 +91,7 @@ impl Error {
 pub struct Builder {
     members: usize,
     first_client_port: Option<u16>,
+    listen: IpAddr,
     flags: Vec<String>,
 }
 
@@ -103,6 +105,12 @@ impl Builder {
     /// Serves clients on consecutive ports from `port` on, instead of on free ports.
     pub fn first_client_port(mut self, port: u16) -> Self {
         self.first_client_port = Some(port);
+        self
+    }
+
+    /// Serves clients on `address` instead of 127.0.0.1. The peer ports stay there.
+    pub(crate) fn listen(mut self, address: IpAddr) -> Self {
+        self.listen = address;
         self
     }
 
@@ -125,9 +133,9 @@ impl Builder {
         let directory = tempfile::Builder::new().prefix("kelson-").tempdir();
         let directory = directory.map_err(Error::io("create a temporary directory"))?;
         // Client ports first, so that no free port is taken from a fixed range.
-        let clients = (0..self.members).map(|index| Port::reserve(self.client_port(index)?));
+        let clients = (0..self.members).map(|index| Port::reserve(self.listen, self.client_port(index)?));
         let clients = clients.collect::<Result<Vec<_>, _>>()?;
-        let peers = (0..self.members).map(|_| Port::reserve(0));
+        let peers = (0..self.members).map(|_| Port::reserve(Ipv4Addr::LOCALHOST.into(), 0));
         let peers = peers.collect::<Result<Vec<_>, _>>()?;
         let members = (0..self.members).map(|index| {
             let config = self.config(index, directory.path(), &clients[index], &peers)?;
@@ -191,7 +199,7 @@ impl Builder {
         let mut arguments = vec![
             format!("--name={}", name(index)),
             format!("--data-dir={}", name(index)),
-            format!("--listen-client-urls={}", client.url()),
+            format!("--listen-client-urls=http://{}", client.address),
             format!("--advertise-client-urls={}", client.url()),
             format!("--listen-peer-urls={}", peers[index].url()),
             format!("--initial-advertise-peer-urls={}", peers[index].url()),
@@ -242,6 +250,7 @@ impl Cluster {
         Builder {
             members: 1,
             first_client_port: None,
+            listen: Ipv4Addr::LOCALHOST.into(),
             flags: Vec::new(),
         }
     }
@@ -249,6 +258,11 @@ impl Cluster {
     /// Returns the client URL of each member, such as `http://127.0.0.1:40613`. A restart does not change them.
     pub fn endpoints(&self) -> Vec<String> {
         self.clients.iter().map(Port::url).collect()
+    }
+
+    /// Returns the address on which the members accept clients.
+    pub(crate) fn listens_on(&self) -> IpAddr {
+        self.clients[0].address.ip()
     }
 
     /// Returns the temporary directory that holds the members' data directories.

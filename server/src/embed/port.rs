@@ -1,29 +1,29 @@
-//! [`Port`]: a loopback port that stays reserved for a member, whether or not the member listens on it.
+//! [`Port`]: a port that stays reserved for a member, whether or not the member listens on it.
 //!
 //! Finding a free port and closing it again races with other tests and with outgoing connections. Instead, a socket
 //! stays bound to the port, with `SO_REUSEADDR` and without listening. Linux then assigns the port to no other
 //! socket, but lets the member, which also sets `SO_REUSEADDR`, listen on it. See socket(7).
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use socket2::{Domain, Socket, Type};
 
 use super::Error;
 
-/// A reserved TCP port of 127.0.0.1.
+/// A reserved TCP port.
 #[derive(Debug)]
 pub(super) struct Port {
-    address: SocketAddr,
+    pub address: SocketAddr,
     _reservation: Socket,
 }
 
 impl Port {
-    /// Reserves `port`, or any free port if it is 0.
-    pub(super) fn reserve(port: u16) -> Result<Self, Error> {
-        let wanted = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    /// Reserves `port` of `host`, or any free port if it is 0.
+    pub(super) fn reserve(host: IpAddr, port: u16) -> Result<Self, Error> {
+        let wanted = SocketAddr::from((host, port));
         let bind = || {
-            let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+            let socket = Socket::new(Domain::for_address(wanted), Type::STREAM, None)?;
             socket.set_reuse_address(true)?;
             socket.bind(&wanted.into())?;
             let address = socket.local_addr()?.as_socket();
@@ -35,8 +35,12 @@ impl Port {
         bind().map_err(Error::io(format!("bind {wanted}")))
     }
 
-    /// Returns `http://127.0.0.1:PORT`.
+    /// Returns the URL to connect to, which has 127.0.0.1 in place of an unspecified address.
     pub(super) fn url(&self) -> String {
-        format!("http://{}", self.address)
+        let mut address = self.address;
+        if address.ip().is_unspecified() {
+            address.set_ip(Ipv4Addr::LOCALHOST.into());
+        }
+        format!("http://{address}")
     }
 }

@@ -83,7 +83,8 @@ impl Member for Running {
     }
 
     fn is_learner(&self) -> bool {
-        self.node.status().is_learner
+        // A rolling update must not take a voter that is still catching up for one that counts towards the quorum.
+        self.node.status().is_learner || self.node.joining_voters().contains(&self.node.id())
     }
 
     fn serializable_read(&self) -> Result<(), String> {

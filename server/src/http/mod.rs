@@ -1,4 +1,4 @@
-//! The plain HTTP endpoints: `/health`, `/livez`, `/readyz`, `/version` and `/metrics`.
+//! The plain HTTP endpoints: `/health`, `/livez`, `/readyz`, `/version`, `/metrics` and `/debug/vars`.
 //!
 //! [`Endpoints`] maps a path to a response. It queries the member through the trait [`member::Member`], so
 //! every response can be tested without a running member. The sockets are in [`crate::net`], and the metric
@@ -12,17 +12,20 @@ pub(crate) mod path;
 pub mod query;
 #[cfg(test)]
 mod tests;
+mod variables;
 
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
+use kelson_raft::node::Node;
 
 use self::counters::Counters;
 use self::health::Probe;
 use self::member::{Member, Starting};
 use self::query::Query;
+use self::variables::Variables;
 use crate::auth::policy;
 use crate::metrics::Services;
 use crate::tls::Certificates;
@@ -56,6 +59,7 @@ pub struct Endpoints {
 struct Shared {
     member: OnceLock<Box<dyn Member>>,
     services: OnceLock<Services>,
+    variables: OnceLock<Variables>,
     counters: Counters,
     certificates: Certificates,
 }
@@ -73,6 +77,7 @@ impl Endpoints {
             shared: Arc::new(Shared {
                 member: OnceLock::new(),
                 services: OnceLock::new(),
+                variables: OnceLock::new(),
                 counters: Counters::default(),
                 certificates: Certificates::default(),
             }),
@@ -88,6 +93,13 @@ impl Endpoints {
     /// Adds the metrics of `services` to `/metrics`. A second call changes nothing.
     pub(crate) fn export_services(&self, services: Services) {
         self.shared.services.get_or_init(|| services);
+    }
+
+    /// Adds the state of `node` and the member's redacted `arguments` to `/debug/vars`. A second call changes nothing.
+    pub(crate) fn export_variables(&self, node: Node, arguments: Vec<String>) {
+        self.shared
+            .variables
+            .get_or_init(|| Variables { node, arguments });
     }
 
     /// Returns the certificate expiries that `/metrics` exports. They are empty until their monitor runs.
@@ -112,6 +124,7 @@ impl Endpoints {
         let route = match path {
             "/health" => Route::Health,
             "/version" if surface == Surface::Client => Route::Version,
+            "/debug/vars" if surface == Surface::Client => Route::Variables,
             _ => match Probe::find(path) {
                 Some(probe) => Route::Probe(probe),
                 None => return not_found(),
@@ -124,6 +137,14 @@ impl Endpoints {
             Route::Health => health::health(self.member(), &query, &self.shared.counters).await,
             Route::Probe(probe) => health::probe(self.member(), &probe, &query, &self.shared.counters).await,
             Route::Version => self.version(),
+            Route::Variables => {
+                let kind = HeaderValue::from_static("application/json; charset=utf-8");
+                reply(
+                    StatusCode::OK,
+                    kind,
+                    variables::document(self.shared.variables.get()),
+                )
+            }
         }
     }
 
@@ -165,6 +186,7 @@ enum Route {
     Health,
     Probe(Probe),
     Version,
+    Variables,
 }
 
 const TEXT_PLAIN: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");

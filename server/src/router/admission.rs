@@ -14,6 +14,7 @@ use crate::fairness::{Connection, Flow};
 use crate::services::ServiceContext;
 use crate::services::access::Caller;
 use crate::status::ClientError;
+use crate::traces::Span;
 
 /// The auth state of one call.
 pub(super) struct Admission {
@@ -24,6 +25,8 @@ pub(super) struct Admission {
     audit: Option<Box<Entry>>,
     /// Set once the call is admitted.
     pub flow: Flow,
+    /// The span of the call, or of its operation once the request is known.
+    pub span: Span,
 }
 
 impl Admission {
@@ -39,6 +42,7 @@ impl Admission {
             requirement,
             peer,
             flow: Flow::NONE,
+            span: Span::default(),
         })
     }
 
@@ -47,8 +51,9 @@ impl Admission {
         self.peer.as_deref().map(Peer::connection)
     }
 
-    /// Tells the audit log what `request` names.
+    /// Tells the audit log and the trace what `request` names.
     pub(crate) fn describe(&mut self, request: &dyn Any) {
+        self.span = self.span.operation(self.rpc, request);
         if let Some(entry) = &mut self.audit {
             entry.describe(request);
         }
@@ -78,7 +83,12 @@ impl Admission {
             caller.flow = context.shared.fairness.flow(connection, user);
             self.flow = caller.flow.clone();
         }
-        if caller.actor.is_some() || caller.credentials.is_some() || !caller.flow.is_none() {
+        caller.span = self.span.clone();
+        if caller.actor.is_some()
+            || caller.credentials.is_some()
+            || !caller.flow.is_none()
+            || self.span.is_recording()
+        {
             *context = context.with_caller(caller);
         }
         Ok(())

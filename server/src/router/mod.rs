@@ -147,6 +147,11 @@ where
     let Some(mut admission) = Admission::begin(&context, parts.uri.path(), peer.clone()) else {
         return failure(&unknown_path(parts.uri.path()));
     };
+    let tracer = context.shared.tracer.get();
+    let span = tracer
+        .map(|tracer| tracer.begin(admission.rpc, &parts.headers))
+        .unwrap_or_default();
+    admission.span = span.clone();
     let meter = context.grpc.begin(parts.uri.path(), &parts.headers);
     let tally = meter.as_ref().map(|meter| meter.tally().clone());
     let expected = context.limits.warning_unary_request_duration;
@@ -166,6 +171,7 @@ where
     {
         admission.flow.add_load(bytes as u64);
     }
+    span.answered(answer.as_ref().err());
     admission.finish(answer.as_ref().err());
     // Streams have only been opened here, whatever they do later.
     trace.outcome = match &answer {
@@ -347,6 +353,7 @@ where
         "/v3electionpb.Election/Resign" => unary!(call, election::resign),
 
         "/grpc.health.v1.Health/Check" => unary!(call, health::check),
+        "/grpc.health.v1.Health/List" => unary!(call, health::list),
         "/grpc.health.v1.Health/Watch" => server_stream!(call, health::watch),
 
         "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"

@@ -1,7 +1,7 @@
 //! The server process: builds, connects, owns and stops every part of a member.
 //!
 //! Startup (`startup.rs`) binds the ports (`listeners.rs`), converts etcd's data directory if it finds one
-//! (`import/adoption/`), claims the data directory, determines the member's ids (`plan.rs`,
+//! (`import/adoption/`), claims the data directory, determines the member's ids (`plan.rs`, `discovery/`,
 //! `join/`), starts the Raft node, the watch hub and the lease keeper, and publishes the member's name and client
 //! URLs (`publish.rs`). The metrics listeners serve before the node starts. Client connections wait in the listen
 //! backlog until publication has been applied; then [`systemd`] is notified and `auto_compaction.rs` starts. A
@@ -12,6 +12,7 @@
 //! what only a whole process may do from what an embedded member does.
 
 mod auto_compaction;
+mod discovery;
 #[cfg(debug_assertions)]
 pub mod fail_points;
 mod host;
@@ -39,10 +40,12 @@ use tokio_util::task::TaskTracker;
 use tracing::{error, info, warn};
 
 pub(crate) use self::host::Host;
+use self::join::Instance;
 use self::signals::Signals;
 use self::startup::{Bound, start_node};
 use crate::archive::member::{ArchiveThread, Options};
 use crate::auth::Authenticator;
+use crate::auth::enable::RootPassword;
 use crate::backup::schedule::Schedule;
 use crate::backup::space::own_directories;
 use crate::config::{Config, Settings, urls};
@@ -61,6 +64,7 @@ use crate::router::Router;
 use crate::services::{Limits, ServiceContext, quota};
 use crate::status_page::StatusPage;
 use crate::tls::peers::PeerTransport;
+use crate::traces::Tracer;
 use crate::version::{KELSON_VERSION, SERVER_VERSION};
 use crate::watch::{WatchHub, WatchOptions};
 use crate::workers::{Pool, Workers};
@@ -111,6 +115,13 @@ pub(crate) async fn run_in(mut host: Host, settings: Settings) -> Exit {
             Ok(Startup::Serving(server)) => return server.serve(&mut host).await,
             Ok(Startup::Ended(exit)) => return exit,
             Ok(Startup::Refused) => is_refused = true,
+            Ok(Startup::Removed) => {
+                match Instance::of(&settings).map(|instance| instance.succeed_removed()) {
+                    Some(Ok(true)) => {}
+                    Some(Err(cause)) => return failed(&ServerError::Start(cause)),
+                    Some(Ok(false)) | None => return Ok(()),
+                }
+            }
             Err(cause) => return failed(&cause),
         }
     }
@@ -119,8 +130,10 @@ pub(crate) async fn run_in(mut host: Host, settings: Settings) -> Exit {
 /// How a startup ended.
 enum Startup {
     Serving(Box<Server>),
-    /// The member was stopped or removed.
+    /// The member was stopped, or has failed.
     Ended(Exit),
+    /// The member has been removed from its cluster, and has released its ports and its directory.
+    Removed,
     /// The cluster refused the member's id while its directory was empty. The directory is discarded, and the
     /// member starts over.
     Refused,
@@ -162,6 +175,7 @@ struct Server {
     faults: mpsc::UnboundedReceiver<Fault>,
     workers: Workers,
     archive: Option<ArchiveThread>,
+    tracer: Option<Tracer>,
 }
 
 /// The client listeners and what they will serve. Connections wait in the listen backlog until they are opened.
@@ -178,13 +192,26 @@ impl Server {
     async fn start(settings: &Settings, host: &mut Host, is_refused: bool) -> Result<Startup, ServerError> {
         let config = Arc::new(settings.config.clone());
         let (bound, transport) = Bound::bind(&config).map_err(ServerError::Start)?;
-        let Some((node, data_dir)) = start_node(settings, &transport, host).await? else {
-            return Ok(Startup::Ended(Ok(())));
+        let root = RootPassword::read(settings).map_err(ServerError::Start)?;
+        let tracer = settings.traces.as_ref().map(Tracer::start).transpose();
+        let tracer = tracer.map_err(ServerError::Start)?;
+        let (node, data_dir) = match start_node(settings, &transport, host).await {
+            Ok(Some(started)) => started,
+            Ok(None) => return Ok(Startup::Ended(Ok(()))),
+            Err(ServerError::Fault(Fault::Removed)) => {
+                log_removal();
+                bound.release().await;
+                return Ok(Startup::Removed);
+            }
+            Err(cause) => return Err(cause),
         };
         let (mut server, context, clients) = Self::assemble(settings, bound, &transport, node, data_dir);
+        if let Some(tracer) = tracer {
+            server.tracer = Some(context.shared.tracer.get_or_init(|| tracer).clone());
+        }
         let mut clients = Some(clients);
         let may_start_over = plan::may_start_over(&config) && !is_refused;
-        match server.join(host, &*transport, &mut clients).await {
+        match server.join(settings, root, host, &*transport, &mut clients).await {
             Ok(true) => join::Known::of(&config).clear().map_err(ServerError::Start)?,
             Ok(false) => return Ok(Startup::Ended(server.end().await)),
             Err(ServerError::Fault(Fault::Removed | Fault::Unusable { .. }))
@@ -192,7 +219,19 @@ impl Server {
             {
                 return server.start_over().await;
             }
-            Err(cause) => return Ok(Startup::Ended(server.fail(cause).await)),
+            Err(cause) => {
+                drop((clients, context));
+                // Only a removal ends without an error.
+                let exit = server.fail(cause).await;
+                return Ok(if exit.is_ok() {
+                    Startup::Removed
+                } else {
+                    Startup::Ended(exit)
+                });
+            }
+        }
+        if let Some(instance) = Instance::of(settings) {
+            instance.record().map_err(ServerError::Start)?;
         }
         server.start_member_tasks(settings, &context);
         info!("ready to serve client requests");
@@ -236,6 +275,7 @@ impl Server {
             backups: context.shared.backups.clone(),
             archive: context.shared.archive.clone(),
         });
+        endpoints.export_variables(node.clone(), settings.arguments.clone());
         endpoints.serve(Running {
             node: node.clone(),
             watch_hub: context.watch_hub.clone(),
@@ -261,6 +301,7 @@ impl Server {
             faults,
             workers: bound.workers,
             archive: None,
+            tracer: None,
         };
         server.spawn_until_drained(monitor);
         let context = Arc::new(context);
@@ -336,6 +377,8 @@ impl Server {
     /// it may open `clients` meanwhile.
     async fn join(
         &mut self,
+        settings: &Settings,
+        root: Option<RootPassword>,
         host: &mut Host,
         transport: &dyn Transport,
         clients: &mut Option<Clients>,
@@ -344,11 +387,14 @@ impl Server {
         let mut publication = std::pin::pin!(async {
             publish::publish(node.clone(), config.clone()).await;
             crate::auth::startup::settle(&node, &config).await;
+            if let Some(root) = &root {
+                root.enable_auth(&node).await;
+            }
         });
         loop {
             tokio::select! {
                 () = &mut publication => return Ok(true),
-                () = plan::founded_in_vain(&config, &node, transport), if !self.data_dir.has_joined() => {
+                () = plan::founded_in_vain(settings, &node, transport), if !self.data_dir.has_joined() => {
                     let what = "the peers run a cluster that this member does not belong to".to_owned();
                     return Err(Fault::Unusable { path: config.data_dir.clone(), what }.into());
                 }
@@ -357,7 +403,7 @@ impl Server {
                     info!(signal, "received signal; shutting down");
                     return Ok(false);
                 }
-                () = without_quorum::may_serve(&node, &config), if clients.is_some() => {
+                () = without_quorum::may_serve(&node, settings), if clients.is_some() => {
                     warn!("no quorum; serving serializable reads, status and snapshots from local data, which may be stale");
                     self.open(clients);
                 }
@@ -385,7 +431,7 @@ impl Server {
             self.config.limits.max_request_bytes,
             self.stop.drain.clone(),
         );
-        let (status_page, sampling) = StatusPage::start(front.clone(), certificates);
+        let (status_page, sampling) = StatusPage::start(front.clone(), certificates, &self.config);
         if self.config.http.status_page {
             self.spawn_until_drained(sampling);
         }
@@ -477,6 +523,9 @@ impl Server {
         }
         // Their tasks keep the database open.
         let _ = tokio::time::timeout(LAST_TASKS_TIMEOUT, self.workers.stop()).await;
+        if let Some(tracer) = self.tracer.take() {
+            tracer.stop().await;
+        }
         info!(name, "data-dir" = data_dir, "closed etcd server");
         Ok(())
     }

@@ -11,9 +11,10 @@ use kelson_raft::offline::was_refused_empty;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::join::{self, Entry, Known, NEVER_FOUNDS, RESOLVE_TIMEOUT};
-use crate::config::Config;
+use super::discovery;
+use super::join::{self, Entry, Instance, Known, NEVER_FOUNDS, RESOLVE_TIMEOUT};
 use crate::config::bootstrap::{Bootstrap, BootstrapError};
+use crate::config::{Config, Settings};
 use crate::data_dir::{DataDir, Identity};
 use crate::import::adoption::adopted;
 
@@ -41,10 +42,11 @@ pub(super) fn discard_refused(config: &Config, data_dir: &mut DataDir) -> Result
 
 /// Resolves if `node` has started as a founder with `--self-heal`, and its peers turn out to run another cluster while
 /// it is still empty.
-pub(super) async fn founded_in_vain(config: &Config, node: &Node, transport: &dyn Transport) {
+pub(super) async fn founded_in_vain(settings: &Settings, node: &Node, transport: &dyn Transport) {
+    let config = &settings.config;
     if config.membership.self_heal
         && node.is_empty()
-        && let Ok(initial) = initial_cluster(config).await
+        && let Ok(initial) = initial_cluster(settings).await
     {
         join::superseded(config, &initial, transport).await;
         if node.is_empty() {
@@ -57,10 +59,11 @@ pub(super) async fn founded_in_vain(config: &Config, node: &Node, transport: &dy
 /// Reads the member's ids from `data_dir`, or else derives them from the flags or learns them from the peers, and
 /// records them.
 pub(super) async fn plan(
-    config: &Config,
+    settings: &Settings,
     data_dir: &mut DataDir,
     transport: &dyn Transport,
 ) -> Result<Plan, String> {
+    let config = &settings.config;
     if may_start_over(config)
         && was_refused_empty(Arc::new(config.disk()), &config.data_dir).map_err(|fault| fault.to_string())?
     {
@@ -69,9 +72,9 @@ pub(super) async fn plan(
     let (identity, bootstrap) = match data_dir.recorded() {
         Some(recorded) if recorded.started => (recorded.identity, Vec::new()),
         unstarted => {
-            let initial = initial_cluster(config).await?;
+            let initial = initial_cluster(settings).await?;
             let entry = if may_start_over(config) {
-                join::find_entry(config, &initial, transport).await?
+                join::find_entry(settings, &initial, transport).await?
             } else if Known::of(config).is_set()? {
                 return Err(format!("{}: {NEVER_FOUNDS}", config.data_dir.display()));
             } else {
@@ -84,6 +87,7 @@ pub(super) async fn plan(
                     if unstarted.is_some() {
                         data_dir.discard()?;
                     }
+                    Instance::of(settings).map_or(Ok(()), |instance| instance.record())?;
                     (identity, Vec::new())
                 }
             };
@@ -105,6 +109,7 @@ pub(super) async fn plan(
     options.adopted_state = adopted.and_then(|(_, state)| state);
     options.force_new_cluster = config.membership.force_new_cluster;
     options.strict_reconfig_check = config.membership.strict_reconfig_check;
+    options.allows_self_add = settings.self_add.is_some();
     options.max_learners = config.membership.max_learners;
     options.advertised_urls = config
         .cluster
@@ -124,11 +129,16 @@ pub(super) async fn plan(
     })
 }
 
-/// Reads `--initial-cluster`, and waits for the names of this member that do not resolve yet.
-async fn initial_cluster(config: &Config) -> Result<Bootstrap, String> {
+/// Reads or discovers `--initial-cluster`, and waits for the names of this member that do not resolve yet.
+async fn initial_cluster(settings: &Settings) -> Result<Bootstrap, String> {
+    let config = &settings.config;
+    let cluster = match &settings.discovery {
+        Some(discovery) => discovery::discover(config, discovery).await?,
+        None => config.cluster.clone(),
+    };
     let deadline = Instant::now() + RESOLVE_TIMEOUT;
     loop {
-        let (name, cluster) = (config.name.clone(), config.cluster.clone());
+        let (name, cluster) = (config.name.clone(), cluster.clone());
         let attempt = tokio::task::spawn_blocking(move || Bootstrap::attempt(&name, &cluster)).await;
         match attempt.map_err(|error| error.to_string())? {
             Err(BootstrapError::Unresolved(_, cause)) if Instant::now() < deadline => warn!(

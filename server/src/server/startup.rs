@@ -13,7 +13,7 @@ use tokio_util::task::TaskTracker;
 use tracing::{info, warn};
 
 use super::listeners::{self, Listeners};
-use super::{Host, ServerError, log_removal, plan};
+use super::{Host, ServerError, plan};
 use crate::auth::Authenticator;
 use crate::config::tls_policy::Policy;
 use crate::config::{Config, Settings};
@@ -76,10 +76,17 @@ impl Bound {
         };
         Ok((bound, Arc::new(transport)))
     }
+
+    /// Closes the ports, so that they can be bound again.
+    pub(super) async fn release(mut self) {
+        self.metrics_site.stop.drain.cancel();
+        self.accepting.shutdown().await;
+        self.workers.stop().await;
+    }
 }
 
 /// Adopts etcd's data if there is any, claims the data directory and starts the node. Returns `None` if a signal came
-/// first or the member was removed.
+/// first. A member that was removed fails with [`Fault::Removed`].
 pub(super) async fn start_node(
     settings: &Settings,
     transport: &Arc<PeerTransport>,
@@ -100,7 +107,7 @@ pub(super) async fn start_node(
         }
     }
     let mut data_dir = DataDir::claim(config).map_err(ServerError::Start)?;
-    let Some(plan) = unless_stopped(host, plan::plan(config, &mut data_dir, &**transport)).await else {
+    let Some(plan) = unless_stopped(host, plan::plan(settings, &mut data_dir, &**transport)).await else {
         return Ok(None);
     };
     let mut plan = plan.map_err(ServerError::Start)?;
@@ -118,10 +125,7 @@ pub(super) async fn start_node(
     };
     let node = match unless_stopped(host, Node::start_with(environment, plan.node, plan.options)).await {
         Some(Ok(node)) => node,
-        Some(Err(Fault::Removed)) => {
-            log_removal();
-            return Ok(None);
-        }
+        Some(Err(Fault::Removed)) => return Err(Fault::Removed.into()),
         Some(Err(fault)) => return Err(ServerError::Start(fault.to_string())),
         None => return Ok(None),
     };

@@ -10,7 +10,7 @@ use kelson_raft::node::Node;
 use kelson_raft::offline::is_restored_between;
 
 use crate::auth::startup;
-use crate::config::Config;
+use crate::config::Settings;
 
 /// Election timeouts without a leader after which the member stops waiting. An election takes less than 2.
 const LEADERLESS_TIMEOUTS: u32 = 3;
@@ -23,7 +23,7 @@ const LEADERLESS_MIN: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Resolves once `node` has been without a leader for a while, and only if its data may be served before it has joined.
-pub(super) async fn may_serve(node: &Node, config: &Config) {
+pub(super) async fn may_serve(node: &Node, settings: &Settings) {
     let leaderless_min = LEADERLESS_MIN.max(LEADERLESS_TIMEOUTS * node.election_timeout());
     // Counted in checks, so that a pause of this process is not taken for time without a leader.
     let mut leaderless = Duration::ZERO;
@@ -34,7 +34,8 @@ pub(super) async fn may_serve(node: &Node, config: &Config) {
             _ => Duration::ZERO,
         };
     }
-    if startup::is_needed(config) {
+    let lacks_auth = settings.root_password_file.is_some() && !node.reader().is_auth_enabled();
+    if lacks_auth || startup::is_needed(&settings.config) {
         std::future::pending().await
     }
     // The applied state could admit clients that an acknowledged change has locked out.

@@ -13,6 +13,7 @@ use super::ServiceContext;
 use crate::auth::{Credentials, Identity};
 use crate::fairness::Flow;
 use crate::status::ClientError;
+use crate::traces::Span;
 
 /// The caller of a request; anonymous by default.
 #[derive(Clone, Default)]
@@ -23,6 +24,8 @@ pub(crate) struct Caller {
     pub credentials: Option<Credentials>,
     /// Whose share of the member its requests use.
     pub flow: Flow,
+    /// The span below which its requests are traced.
+    pub span: Span,
 }
 
 /// Who a caller is, if that could be established, and whether it may go on.
@@ -41,6 +44,7 @@ impl ServiceContext {
     pub(super) fn for_cleanup(&self) -> Arc<Self> {
         self.with_caller(Caller {
             flow: Flow::NONE,
+            span: Span::default(),
             ..self.caller.clone()
         })
     }

@@ -17,7 +17,7 @@ pub async fn member_list(
     request: pb::MemberListRequest,
 ) -> Result<pb::MemberListResponse, ClientError> {
     if request.linearizable {
-        context.node.read_index().await?;
+        context.read_barrier().await?;
     }
     Ok(pb::MemberListResponse {
         header: Some(context.header_without_revision()),

@@ -1,10 +1,11 @@
 //! [`ServiceContext`]: the state that all handlers share, their path to the Raft node, and the caller that they act for.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kelson_proto::etcdserverpb::ResponseHeader;
+use kelson_raft::error::ReadIndexError;
 use kelson_raft::node::Node;
 use kelson_storage::command::Command;
 use kelson_storage::error::Fault;
@@ -30,6 +31,7 @@ use crate::grpc::metrics::GrpcMeters;
 use crate::lease::LeaseKeeper;
 use crate::response_budget::{LONG_READS_MAX, Reservation, ResponseBudget};
 use crate::status::ClientError;
+use crate::traces::Tracer;
 use crate::watch::WatchHub;
 
 /// Backend quota when the flag is 0, in bytes. Source: etcd `DefaultQuotaBytes`.
@@ -99,6 +101,8 @@ pub(crate) struct Shared {
     pub archive: Arc<ArchiveMetrics>,
     /// Shares writes and long reads among clients.
     pub fairness: Arc<Fairness>,
+    /// Set at startup if tracing is enabled.
+    pub tracer: OnceLock<Tracer>,
     /// Whether this member's quota has refused a request since its NOSPACE alarm was last cleared.
     pub(super) quota_used_up: AtomicBool,
     /// Bounds the number of concurrent snapshots.
@@ -145,6 +149,7 @@ impl ServiceContext {
                 activity: Arc::default(),
                 backups: Arc::default(),
                 archive: Arc::default(),
+                tracer: OnceLock::new(),
                 quota_used_up: AtomicBool::new(false),
                 snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
                 ids: Mutex::new(StdRng::seed_from_u64(seed)),
@@ -179,6 +184,7 @@ impl ServiceContext {
 
     /// Reserves memory for a response, waiting up to the request timeout. Refused with ResourceExhausted.
     pub(crate) async fn reserve(&self, bytes: usize) -> Result<Reservation, ClientError> {
+        let _span = self.caller.span.child("response_memory");
         self.budget.reserve(bytes, self.node.request_timeout()).await
     }
 
@@ -224,8 +230,16 @@ impl ServiceContext {
         reads: ResponseReads,
     ) -> Result<(ResponseHeader, Applied), ClientError> {
         let (operation, began) = (command.operation(), Instant::now());
+        let queued = self.caller.span.child("queue");
         let admitted = self.admit_write(&command).await?;
-        let proposed = self.node.propose_with(self.attribute(command), reads).await;
+        drop(queued);
+        let spans = self.caller.span.proposal();
+        let stopwatch = spans.as_ref().map(|spans| spans.stopwatch.clone());
+        let proposed = self
+            .node
+            .propose_timed(self.attribute(command), reads, stopwatch)
+            .await;
+        drop(spans);
         admitted.finish(proposed.is_ok());
         self.requests
             .observe_command(operation, proposed.is_ok(), began.elapsed());
@@ -235,6 +249,12 @@ impl ServiceContext {
             result,
         } = proposed?;
         Ok((self.header(revision, term), result?))
+    }
+
+    /// Waits until a read of the store is linearizable.
+    pub(super) async fn read_barrier(&self) -> Result<(), ReadIndexError> {
+        let _span = self.caller.span.child("read_barrier");
+        self.node.read_index().await
     }
 
     /// Refuses a request of `encoded_bytes` whose command would exceed `--max-request-bytes`.
@@ -292,9 +312,12 @@ impl ServiceContext {
     ) -> Result<T, ClientError> {
         let (reads, flow) = (&self.shared.fairness.long_reads, self.flow());
         flow.add_load(LONG_READ_COST_BYTES);
+        let queued = self.caller.span.child("queue");
         let permit = reads
             .enter(flow, LONG_READ_COST_BYTES, bytes as u64, None)
             .await?;
+        drop(queued);
+        let _span = self.caller.span.child("long_read");
         let reading = kelson_raft::executor::spawn_blocking(move || {
             let _permit = permit;
             read()

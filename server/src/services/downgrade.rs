@@ -25,7 +25,7 @@ pub async fn downgrade(
         DowngradeAction::Cancel => None,
         _ => Some(major_minor(&request.version).ok_or(ClientError::WrongDowngradeVersionFormat)?),
     };
-    context.node.read_index().await?;
+    context.read_barrier().await?;
     let version = context.reader().cluster_version();
     let (major, minor) = version
         .as_deref()

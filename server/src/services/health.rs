@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use kelson_proto::health::health_check_response::ServingStatus;
-use kelson_proto::health::{HealthCheckRequest, HealthCheckResponse};
+use kelson_proto::health::{HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse};
 use kelson_raft::node::Node;
 
 use super::ServiceContext;
@@ -42,6 +42,15 @@ pub async fn check(
     } else {
         Err(ClientError::UnknownService)
     }
+}
+
+/// Lists every service with its status.
+pub(crate) async fn list(
+    context: &ServiceContext,
+    _: HealthListRequest,
+) -> Result<HealthListResponse, ClientError> {
+    let statuses = [(String::new(), reply(status(&context.node)))].into();
+    Ok(HealthListResponse { statuses })
 }
 
 /// Streams whether the named service serves: immediately, and at each change. The stream never ends.

@@ -91,6 +91,7 @@ pub fn keep_alive(
         async move {
             let request = request?;
             let id = request.id;
+            let _span = context.caller.span.operation("", &request);
             if context.reader().is_auth_enabled() {
                 Box::pin(check_renewal(&context, request)).await?;
             }

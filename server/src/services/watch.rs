@@ -95,6 +95,7 @@ async fn hand_over(
 
 /// Verifies the stream's credentials again, and requires READ on the watched range.
 async fn judge_create(context: &ServiceContext, create: &pb::WatchCreateRequest) -> Verdict {
+    let _span = context.caller.span.operation("", create);
     // The hub reads an empty key as the lowest one.
     let key = if create.key.is_empty() {
         &[0][..]

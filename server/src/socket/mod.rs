@@ -1,8 +1,10 @@
 //! TCP and Unix sockets that behave as those of Go's `net` package, for clients and peers alike.
 //!
-//! `listen.rs` binds and accepts, `dial.rs` connects, and `reverse.rs` finds the names of an address.
+//! `listen.rs` binds and accepts, `dial.rs` connects, `reverse.rs` finds the names of an address, and `dns.rs` queries name
+//! servers.
 
 mod dial;
+pub(crate) mod dns;
 mod listen;
 mod reverse;
 

@@ -2,6 +2,7 @@
 //! its cost does not depend on the number of keys or watchers.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 
 use kelson_raft::health::{DiskPart, Election, MemberHealth};
@@ -14,6 +15,8 @@ use super::report::{self, Report, micros, millis};
 use super::{problems, writes};
 use crate::activity::SlowRequest;
 use crate::auth::wall_time;
+use crate::config::Config;
+use crate::config::urls::Url;
 use crate::fairness::ClientLoad;
 use crate::key_text::{self, bounded};
 use crate::services::ServiceContext;
@@ -35,6 +38,7 @@ pub(super) async fn report(
     context: &ServiceContext,
     history: &History,
     certificates: &Certificates,
+    listeners: &[report::Listener],
     prefix: &[u8],
 ) -> Report {
     let slowest = context.watch_hub.slowest().await;
@@ -64,6 +68,7 @@ pub(super) async fn report(
         one_way_links: one_way_links(&context.node),
         elections: Some(context.node.elections().iter().rev().map(election).collect()),
         certificates: certificates.expiries().iter().map(certificate).collect(),
+        listeners: listeners.to_vec(),
         alarms: reader.alarms().into_iter().take(MEMBERS_MAX).map(alarm).collect(),
         database: report::Database {
             in_use_bytes: size.in_use,
@@ -100,6 +105,38 @@ pub(super) async fn report(
     };
     report.problems = problems::find(&report, status.leader != 0);
     report
+}
+
+/// Returns the listeners through which keys can be read or changed.
+pub(super) fn listeners(config: &Config) -> Vec<report::Listener> {
+    let listener = |url: &Url, is_for_peers| {
+        let tls = if is_for_peers {
+            &config.security.peer
+        } else {
+            &config.security.client
+        };
+        let is_loopback = url
+            .host()
+            .parse()
+            .is_ok_and(|address: IpAddr| address.is_loopback());
+        report::Listener {
+            url: bounded(url.as_str()),
+            is_for_peers,
+            is_local: !url.is_tcp() || is_loopback || url.host() == "localhost",
+            has_tls: url.is_tls(),
+            requires_certificate: url.is_tls() && tls.trusted_ca_file.is_some(),
+        }
+    };
+    let gateway = config.listen.client_http.iter().filter(|_| config.http.gateway);
+    let clients = config
+        .listen
+        .client
+        .iter()
+        .chain(gateway)
+        .map(|url| listener(url, false));
+    clients
+        .chain(config.listen.peer.iter().map(|url| listener(url, true)))
+        .collect()
 }
 
 fn members(node: &Node, status: &NodeStatus) -> Vec<report::Member> {

@@ -33,6 +33,7 @@ use serde::Serialize;
 use self::history::History;
 use self::report::{Failure, Login, Session};
 use crate::auth::{Peer, policy};
+use crate::config::Config;
 use crate::http::query::Query;
 use crate::http::{Reply, not_found, reply};
 use crate::key_text;
@@ -96,11 +97,30 @@ pub(crate) fn owns(path: &str) -> bool {
     path == "/status" || path.starts_with("/status/")
 }
 
+/// Responds with the page's file at `path`.
+pub(crate) fn file(path: &str) -> Reply {
+    match FILES.iter().find(|(known, ..)| *known == path) {
+        Some((_, kind, text)) => reply(StatusCode::OK, HeaderValue::from_static(kind), *text),
+        None => not_found(),
+    }
+}
+
+/// Adds the headers that keep other origins and injected markup out.
+pub(crate) fn protect(mut response: Reply) -> Reply {
+    for (name, value) in HEADERS {
+        response
+            .headers_mut()
+            .insert(name, HeaderValue::from_static(value));
+    }
+    response
+}
+
 /// The status page of one member.
 pub(crate) struct StatusPage {
     router: Router,
     history: Arc<History>,
     certificates: Certificates,
+    listeners: Vec<report::Listener>,
 }
 
 impl StatusPage {
@@ -108,6 +128,7 @@ impl StatusPage {
     pub(crate) fn start(
         router: Router,
         certificates: Certificates,
+        config: &Config,
     ) -> (Self, impl Future<Output = ()> + use<>) {
         let history = Arc::new(History::new());
         let sampling = history.clone().sample(router.context().clone());
@@ -115,6 +136,7 @@ impl StatusPage {
             router,
             history,
             certificates,
+            listeners: collect::listeners(config),
         };
         (page, sampling)
     }
@@ -128,7 +150,7 @@ impl StatusPage {
         let (request, body) = request.into_parts();
         let path = request.uri.path();
         let method = if path == LOGIN_PATH { "POST" } else { "GET" };
-        let mut response = match path {
+        let response = match path {
             _ if policy::row(path).is_none() => not_found(),
             _ if request.method != method && (request.method != Method::HEAD || method != "GET") => {
                 let refusal = failure(StatusCode::METHOD_NOT_ALLOWED, "method not allowed");
@@ -141,17 +163,9 @@ impl StatusPage {
                 *redirect.status_mut() = StatusCode::TEMPORARY_REDIRECT;
                 redirect
             }
-            _ => match FILES.iter().find(|(known, ..)| *known == path) {
-                Some((_, kind, text)) => reply(StatusCode::OK, HeaderValue::from_static(kind), *text),
-                None => not_found(),
-            },
+            _ => file(path),
         };
-        for (name, value) in HEADERS {
-            response
-                .headers_mut()
-                .insert(name, HeaderValue::from_static(value));
-        }
-        response
+        protect(response)
     }
 
     async fn report(&self, request: &Parts, serves_keys: bool) -> Reply {
@@ -169,7 +183,14 @@ impl StatusPage {
         match key_text::unescape(query.first("prefix")) {
             Some(prefix) if prefix.len() <= PREFIX_BYTES_MAX => {
                 let context = self.router.context();
-                let mut report = collect::report(context, &self.history, &self.certificates, &prefix).await;
+                let mut report = collect::report(
+                    context,
+                    &self.history,
+                    &self.certificates,
+                    &self.listeners,
+                    &prefix,
+                )
+                .await;
                 if !shows_keys {
                     report.hide_keys();
                 }
@@ -238,7 +259,8 @@ fn refusal(error: &ClientError) -> Reply {
     }
 }
 
-fn failure(status: StatusCode, error: &str) -> Reply {
+/// Responds with a [`Failure`].
+pub(crate) fn failure(status: StatusCode, error: &str) -> Reply {
     json(
         status,
         &Failure {
@@ -247,7 +269,8 @@ fn failure(status: StatusCode, error: &str) -> Reply {
     )
 }
 
-fn json(status: StatusCode, document: &impl Serialize) -> Reply {
+/// Responds with `document`.
+pub(crate) fn json(status: StatusCode, document: &impl Serialize) -> Reply {
     let mut body = serde_json::to_vec(document).expect("the documents have no map and no custom serializer");
     body.push(b'\n');
     reply(status, HeaderValue::from_static("application/json"), body)

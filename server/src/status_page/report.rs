@@ -30,6 +30,9 @@ pub(crate) struct Report {
     /// The earliest expiry first. Release 0.2.0 does not send it.
     #[serde(default)]
     pub certificates: Vec<Certificate>,
+    /// Release 0.2.0 does not send it.
+    #[serde(default)]
+    pub listeners: Vec<Listener>,
     pub alarms: Vec<Alarm>,
     pub database: Database,
     pub backup: Backup,
@@ -144,6 +147,17 @@ pub(crate) struct Certificate {
     pub flag: String,
     pub subject: String,
     pub expiry_ms: u64,
+}
+
+/// A URL on which the reporting member accepts clients or peers.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Listener {
+    pub url: String,
+    pub is_for_peers: bool,
+    /// Whether it is a loopback address or a Unix socket.
+    pub is_local: bool,
+    pub has_tls: bool,
+    pub requires_certificate: bool,
 }
 
 /// An active alarm.

@@ -1,6 +1,8 @@
 //! The standard gRPC health service.
 
-use kelson_proto::health::{HealthCheckRequest, health_check_response::ServingStatus};
+use kelson_proto::health::{
+    HealthCheckRequest, HealthListRequest, HealthListResponse, health_check_response::ServingStatus,
+};
 use tonic::Code;
 
 use crate::harness::replies::Replies;
@@ -43,4 +45,23 @@ async fn watching_answers_at_once() {
         .expect("no failure")
         .expect("no end");
     assert_eq!(reply.status(), ServingStatus::Serving);
+}
+
+#[tokio::test]
+async fn the_list_has_the_server_as_a_whole() {
+    let cluster = Cluster::single().await;
+    let mut grpc = tonic::client::Grpc::new(cluster.client(0).channel());
+    grpc.ready().await.expect("a connection");
+    let path = http::uri::PathAndQuery::from_static("/grpc.health.v1.Health/List");
+    let listing = grpc.unary(
+        tonic::Request::new(HealthListRequest {}),
+        path,
+        tonic_prost::ProstCodec::default(),
+    );
+    let HealthListResponse { statuses } = listing.await.expect("a list").into_inner();
+    let statuses: Vec<_> = statuses
+        .iter()
+        .map(|(name, reply)| (name.as_str(), reply.status()))
+        .collect();
+    assert_eq!(statuses, [("", ServingStatus::Serving)]);
 }

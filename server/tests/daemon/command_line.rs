@@ -8,6 +8,7 @@ async fn the_version_has_etcds_four_lines_and_then_kelsons_own() {
     for arguments in [
         &["--version"][..],
         &["version"],
+        &["-V"],
         &["etcd", "--version"],
         &["/usr/local/bin/etcd", "--version"],
     ] {
@@ -62,6 +63,12 @@ async fn a_mistake_gets_one_line_with_a_suggestion() {
         (&["--name"], "flag needs an argument"),
         (&["---name=x"], "bad flag syntax"),
         (&["verison"], "(did you mean version?)"),
+        (&["stray"], "unknown command \"stray\"; see"),
+        (&["put", "a", "b"], "(did you mean etcdctl put?)"),
+        (&["doctor", "--endpoint=x"], "(did you mean --endpoints?)"),
+        (&["shrink"], "--peer-urls is required"),
+        (&["status", "--port=1"], "--port needs --serve"),
+        (&["dev", "--listen=everywhere"], "invalid value"),
         (&["help", "bogus"], "unknown command \"bogus\""),
         (
             &["db-hash", "--datadir=x"],
@@ -108,12 +115,16 @@ async fn the_entrypoint_runs_etcdctl_if_the_image_has_it() {
 #[tokio::test]
 async fn refused_settings_are_a_warning_as_in_etcd() {
     for (arguments, environment, words) in [
-        (&["stray"][..], &[][..], "\"stray\" is not a valid flag"),
+        (
+            &["--name=a", "stray"][..],
+            &[][..],
+            "\"stray\" is not a valid flag",
+        ),
         (&["--discovery-token=t"], &[], "--discovery-token"),
         (
-            &["--enable-distributed-tracing"],
+            &["--self-heal", "--self-add"],
             &[],
-            "--enable-distributed-tracing",
+            "--self-add needs --peer-trusted-ca-file",
         ),
         (
             &["--heartbeat-interval=0"],

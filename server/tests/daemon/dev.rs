@@ -141,3 +141,20 @@ async fn the_first_screen_of_the_readme_works() {
     assert_eq!(without_ids(&printed), without_ids(&block("json", 1)));
     assert_cleans_up(child, libc::SIGINT, temporary.path()).await;
 }
+
+#[tokio::test]
+async fn only_a_cluster_that_listens_everywhere_is_reached_at_another_address() {
+    for (listen, is_reached) in [("127.0.0.1", false), ("0.0.0.0", true)] {
+        let temporary = tempfile::tempdir().unwrap();
+        let (child, printed, endpoints) =
+            start_with(&["dev", "--listen", listen].map(str::to_owned), temporary.path()).await;
+        let other = endpoints[0].replace("http://127.0.0.1", "127.0.0.2");
+        assert_eq!(tokio::net::TcpStream::connect(&other).await.is_ok(), is_reached);
+        assert_eq!(
+            printed.contains("any host that can connect"),
+            is_reached,
+            "{printed}"
+        );
+        assert_cleans_up(child, libc::SIGINT, temporary.path()).await;
+    }
+}

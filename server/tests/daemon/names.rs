@@ -1,5 +1,5 @@
 //! Members whose peers have host names. They run in network and mount namespaces of their own, with their own
-//! `/etc/hosts`, so no lookup leaves the test.
+//! `/etc/hosts` and name server, so no lookup leaves the test.
 
 use std::fs;
 use std::process::Stdio;
@@ -31,7 +31,12 @@ impl Host {
     async fn new(hosts: &str) -> Option<Self> {
         let scratch = tempfile::tempdir().expect("a scratch directory");
         fs::write(scratch.path().join("hosts"), hosts).expect("writable");
-        let script = "mount --bind hosts /etc/hosts && ip link set lo up && ip address add 10.0.0.1/24 dev lo \
+        fs::write(
+            scratch.path().join("resolv.conf"),
+            "nameserver 127.0.0.1\nsearch test\n",
+        )
+        .expect("writable");
+        let script = "mount --bind hosts /etc/hosts && mount --bind resolv.conf /etc/resolv.conf && ip link set lo up && ip address add 10.0.0.1/24 dev lo \
                       && nsenter --version > /dev/null && echo && exec cat";
         let mut command = Command::new("unshare");
         command.args([if is_root() { "-nm" } else { "-rnm" }, "sh", "-c", script]);
@@ -56,6 +61,17 @@ impl Host {
         std::io::Write::write_all(&mut file.expect("writable"), lines.as_bytes()).expect("writable");
     }
 
+    /// Returns a command that runs `program` on this host.
+    fn command(&self, program: &str) -> Command {
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--target={}", self.holder.id().expect("running")));
+        if !is_root() {
+            command.args(["--user", "--preserve-credentials"]);
+        }
+        command.args(["--net", "--mount", program]);
+        command
+    }
+
     /// Starts member `m<number>`, whose peer port is 238<number>.
     fn start(&self, number: u16, more: &[String]) -> Daemon {
         let ports = Ports {
@@ -63,12 +79,7 @@ impl Host {
             peer: 2380 + number,
             metrics: 2390 + number,
         };
-        let mut command = Command::new("nsenter");
-        command.arg(format!("--target={}", self.holder.id().expect("running")));
-        if !is_root() {
-            command.args(["--user", "--preserve-credentials"]);
-        }
-        command.args(["--net", "--mount", env!("CARGO_BIN_EXE_kelson")]);
+        let mut command = self.command(env!("CARGO_BIN_EXE_kelson"));
         command.args(ports.flags(&self.scratch.path().join(format!("m{number}"))));
         command.arg(format!("--name=m{number}")).args(more);
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ETCD_")) {
@@ -160,4 +171,79 @@ async fn set_member_local_addr_dials_from_the_advertised_address() {
     let names = [2, 3].map(|last| SanType::IpAddress([10, 0, 0, last].into()));
     let gate = "--feature-gates=SetMemberLocalAddr=true";
     host.form_cluster(["10.0.0.2", "10.0.0.3"], names, &[gate]).await;
+}
+
+#[tokio::test]
+async fn members_find_each_other_in_the_srv_records_of_a_real_name_server() {
+    if Command::new("dnsmasq").arg("--version").output().await.is_err() {
+        return skip("dnsmasq");
+    }
+    let Some(host) = Host::new("127.0.0.1 localhost\n").await else {
+        return;
+    };
+    let root = Certificate::root("root", sound);
+    let own = root
+        .leaf(|params| params.subject_alt_names = vec![SanType::DnsName("*.etcd.test".try_into().unwrap())]);
+    let tls = tls_flags(host.scratch.path(), "peer-", &own, &[root]);
+    let start = |number: u16, scheme: &str| {
+        let flags = [
+            format!("--listen-peer-urls={scheme}://10.0.0.1{number}:238{number}"),
+            // A member is recognized by its address.
+            format!("--initial-advertise-peer-urls={scheme}://10.0.0.1{number}:238{number}"),
+            "--peer-skip-client-san-verification".to_owned(),
+            "--initial-cluster=".to_owned(),
+            // The search list completes the domain.
+            "--discovery-srv=etcd".to_owned(),
+            "--discovery-srv-name=blue".to_owned(),
+        ];
+        host.start(number, &[&flags[..], &tls].concat())
+    };
+    let mut early = start(0, "https");
+    early.line("failed to resolve during SRV discovery").await;
+
+    let mut dnsmasq = host.command("dnsmasq");
+    dnsmasq.args([
+        "--no-daemon",
+        "--conf-file=/dev/null",
+        "--no-resolv",
+        "--no-hosts",
+        "--local=/test/",
+    ]);
+    // Member 2 has no address yet, and counts nevertheless.
+    for (number, service) in [
+        (0, "server-ssl-blue"),
+        (1, "server-blue"),
+        (2, "server-blue"),
+        (3, "server-green"),
+    ] {
+        dnsmasq.arg(format!(
+            "--srv-host=_etcd-{service}._tcp.etcd.test,m{number}.etcd.test,238{number}"
+        ));
+        dnsmasq.args((number != 2).then(|| format!("--host-record=m{number}.etcd.test,10.0.0.1{number}")));
+    }
+    let _server = dnsmasq
+        .stderr(Stdio::null())
+        .kill_on_drop(true)
+        .spawn()
+        .expect("a name server");
+    let mut second = start(1, "http");
+    let found = early.line("discovery joined cluster successfully").await;
+    let found = found["cluster"].as_str().expect("a list");
+    assert!(
+        found.starts_with("m0=https://m0.etcd.test:2380,") && found.split(',').count() == 3,
+        "{found}"
+    );
+    early.line(READY).await;
+    second.line(READY).await;
+    let stranger = start(3, "http")
+        .line("failed to resolve during SRV discovery")
+        .await;
+    assert!(
+        stranger["error"]
+            .as_str()
+            .expect("a text")
+            .starts_with("cannot find local etcd member \"m3\" in SRV records")
+    );
+    host.add_hosts("10.0.0.12 m2.etcd.test\n");
+    start(2, "http").line(READY).await;
 }

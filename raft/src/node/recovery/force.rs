@@ -16,6 +16,7 @@ use super::{Opened, unusable};
 use crate::codec::payload_bytes;
 use crate::config::NodeConfig;
 use crate::environment::Environment;
+use crate::error::shell_word;
 use crate::type_config::{Entry, Membership, PeerNode, Vote, log_id};
 
 /// What a forced cluster keeps of this member's log.
@@ -98,7 +99,10 @@ impl Survivor {
             tracing::warn!(
                 "member-peer-urls" = self.node.urls.join(","),
                 "advertise-peer-urls" = advertised,
-                remedy = format!("etcdctl member update {id:x} --peer-urls={advertised}"),
+                remedy = format!(
+                    "etcdctl member update {id:x} --peer-urls={}",
+                    shell_word(&advertised)
+                ),
                 "the forced member's peer URLs are not its own; update them before adding members, or those will dial \
                  the former address"
             );

@@ -250,6 +250,17 @@ impl Values {
         self.is_given(name) && !self.from_file.contains(name)
     }
 
+    /// Returns a note for each of the flags `names` that differs from its default, although `reason` makes it useless.
+    pub(crate) fn unused(&self, names: &[&str], reason: &'static str) -> Vec<Note> {
+        let flags = names.iter().filter_map(|name| flags::find(name));
+        let changed = flags.filter(|flag| self.value(flag.name) != flag.default_value());
+        let note = |flag: &flags::Flag| Note::WithoutEffect {
+            setting: format!("--{}", flag.name),
+            reason,
+        };
+        changed.map(note).collect()
+    }
+
     /// The items of a text flag that the file gave as a list, as they were written.
     pub(crate) fn items(&self, name: &str) -> Option<&[String]> {
         self.lists.get(name).map(Vec::as_slice)

@@ -15,7 +15,13 @@ const COMMANDS: &str = "Usage:
     Start a throwaway cluster on this machine.
 
   kelson status [--endpoints URL]
-    Show the status of a running member.
+    Show the status of a running member, or serve its status page on loopback.
+
+  kelson doctor [--endpoints URL]
+    Check every member of a running cluster, and say what to do.
+
+  kelson shrink --peer-urls URLS [--endpoints URL]
+    Remove members safely, before they are stopped.
 
   kelson check-adoption [flags]
     Report what would stop the move of a running etcd member.
@@ -35,7 +41,7 @@ const COMMANDS: &str = "Usage:
   kelson reset-root-password
     Set a new password for root through a stopped member.
 
-  kelson version | --version
+  kelson version | -V | --version
     Show the version.
 
   kelson help [COMMAND] | -h | --help

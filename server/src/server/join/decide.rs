@@ -1,7 +1,7 @@
 //! [`Applicant::next_step`]: what a member without data does, given a peer's description of the cluster.
 
 use kelson_proto::peer::{ClusterMember, ClusterReply};
-use kelson_raft::error::replacement_steps;
+use kelson_raft::error::{replacement_steps, shell_word};
 use kelson_storage::feature_level::FeatureLevel;
 
 use crate::config::urls::{Unresolved, Url, same_endpoints};
@@ -18,9 +18,20 @@ pub(super) struct Applicant {
     /// Its ids as a founding member, if it may start as one.
     pub(super) founder: Option<Identity>,
     pub(super) self_heal: bool,
+    pub(super) adding: Adding,
     /// Whether a peer has reported that the cluster exists. Only a quorum can then let this member in, because a
     /// single peer may have lost its data too.
     pub(super) is_known: bool,
+}
+
+/// Whether a member adds itself to a cluster that lacks it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Adding {
+    /// It has no `--self-add`.
+    Never,
+    Allowed,
+    /// It has been a member with the same `--self-add-instance`.
+    Spent,
 }
 
 /// The next step of an [`Applicant`].
@@ -32,6 +43,8 @@ pub(super) enum Step {
     Join(u64),
     /// Have the member with this id replaced.
     Replace(u64),
+    /// Have itself added.
+    Add,
     /// Ask again; the text says why.
     Wait(String),
     /// Ask again, because a name that may be this member's does not resolve yet; the text says which.
@@ -63,6 +76,12 @@ impl Applicant {
         };
         let member = match self.find_self(&cluster.members) {
             Ok(Some(member)) => member,
+            Ok(None) if self.adding == Adding::Allowed && cluster.is_current => return Step::Add,
+            Ok(None) if self.adding == Adding::Allowed => {
+                return Step::Wait(
+                    "the cluster has no quorum, so this member cannot add itself yet".to_owned(),
+                );
+            }
             Ok(None) => return objection(self.not_a_member(cluster)),
             Err(cause) => return Step::Resolve(format!("{} ({cause})", self.not_a_member(cluster))),
         };
@@ -119,7 +138,8 @@ impl Applicant {
         let parse = |urls: &[String]| Url::parse_list(&urls.join(",")).unwrap_or_default();
         let own = parse(&self.peer_urls);
         let (mut by_address, mut unresolved) = (Vec::new(), None);
-        for member in members {
+        // Where members come and go, a stale DNS record can give this member's address to another's name.
+        for member in members.iter().filter(|_| self.adding == Adding::Never) {
             match same_endpoints(&own, &parse(&member.urls)) {
                 Ok(true) => by_address.push(member),
                 Ok(false) => {}
@@ -145,8 +165,10 @@ impl Applicant {
         };
         format!(
             "error validating peerURLs of cluster {:x}: {finding}: no member has the peer URLs {urls}; run `etcdctl \
-             member add {} --peer-urls={urls}` first",
-            cluster.cluster_id, self.name
+             member add {} --peer-urls={}` first",
+            cluster.cluster_id,
+            shell_word(&self.name),
+            shell_word(&urls)
         )
     }
 }
@@ -167,6 +189,7 @@ mod tests {
                 cluster_id: 9,
             }),
             self_heal,
+            adding: Adding::Never,
             is_known: false,
         }
     }
@@ -260,6 +283,35 @@ mod tests {
         assert_eq!(
             known.next_step(&cluster(true, 5, URL, false, false)),
             Step::Join(5)
+        );
+    }
+
+    #[test]
+    fn a_member_adds_itself_only_to_a_quorum_and_not_after_its_removal() {
+        let step = |adding, is_current| {
+            let applicant = Applicant {
+                adding,
+                ..applicant(true)
+            };
+            // Another member's URL, which resolves to this one's address.
+            applicant.next_step(&cluster(is_current, 5, "http://127.0.0.1:02", true, false))
+        };
+        assert_eq!(step(Adding::Allowed, true), Step::Add);
+        assert!(matches!(step(Adding::Allowed, false), Step::Wait(_)));
+        assert!(matches!(step(Adding::Spent, true), Step::Wait(_)));
+    }
+
+    #[test]
+    fn the_suggested_command_is_quoted() {
+        let applicant = Applicant {
+            name: "b; reboot".into(),
+            peer_urls: vec!["http://[::1]:2".into()],
+            ..applicant(false)
+        };
+        let text = applicant.not_a_member(&ClusterReply::default());
+        assert!(
+            text.contains("member add 'b; reboot' --peer-urls='http://[::1]:2'`"),
+            "{text}"
         );
     }
 

@@ -1,10 +1,12 @@
 //! How a member without data enters a running cluster. It asks the peers in `--initial-cluster` for its ids
-//! (`--initial-cluster-state=existing`), or has them replace its lost predecessor (`--self-heal`).
+//! (`--initial-cluster-state=existing`), has them replace its lost predecessor (`--self-heal`), or has them add it
+//! (`--self-add`).
 //!
-//! This file does the asking and waiting. `decide.rs` chooses the next step from a peer's response, and `known.rs`
-//! remembers that the cluster exists.
+//! This file does the asking and waiting. `decide.rs` chooses the next step from a peer's response, `known.rs`
+//! remembers that the cluster exists, and `instance.rs` that this member has been in it.
 
 mod decide;
+mod instance;
 mod known;
 
 use std::time::Duration;
@@ -12,15 +14,17 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kelson_proto::peer::ClusterReply;
-use kelson_raft::membership::join::{describe, replace};
+use kelson_raft::membership::join::{add, describe, is_offer_to_found, offer_to_found, replace};
 use kelson_raft::network::transport::Transport;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use self::decide::{Applicant, Step};
+use self::decide::{Adding, Applicant, Step};
+pub(super) use self::instance::Instance;
 pub(super) use self::known::{Known, NEVER_FOUNDS};
-use crate::config::Config;
 use crate::config::bootstrap::Bootstrap;
+use crate::config::{Config, Settings};
 use crate::data_dir::Identity;
 
 /// Time for which a joiner without `--self-heal` keeps asking. Source: etcd's timeout for one peer.
@@ -56,73 +60,133 @@ pub(super) fn founding_identity(initial: &Bootstrap) -> Identity {
 /// as long as that takes, and logs why.
 ///
 /// If no peer responds and none ever has, the cluster may be new, so a member that is not told to join founds it.
-/// Its node takes no part in Raft until a quorum confirms that it is new.
+/// Its node takes no part in Raft until a quorum confirms that it is new. With `--self-add`, silence is not enough: every
+/// listed member must respond.
 pub(super) async fn find_entry(
-    config: &Config,
+    settings: &Settings,
     initial: &Bootstrap,
     transport: &dyn Transport,
 ) -> Result<Entry, String> {
-    let (peers, known) = (peer_urls(initial), Known::of(config));
+    let config = &settings.config;
     let mut applicant = applicant(config, initial);
+    if let Some(instance) = Instance::of(settings) {
+        applicant.adding = if instance.was_member()? {
+            Adding::Spent
+        } else {
+            Adding::Allowed
+        };
+    }
+    let (offers, cluster_exists) = (
+        settings.self_add.is_some() && applicant.founder.is_some() && !Known::of(config).is_set()?,
+        CancellationToken::new(),
+    );
+    let offering = cluster_exists.run_until_cancelled(offer(config, initial, transport));
+    tokio::select! {
+        entry = negotiate(config, initial, transport, applicant, &cluster_exists) => entry,
+        Some(Err(cause)) = offering, if offers => Err(cause),
+    }
+}
+
+/// Tells the peers that ask that this member has no data either, until the future is dropped.
+async fn offer(config: &Config, initial: &Bootstrap, transport: &dyn Transport) -> Result<(), String> {
+    let mut listeners = Vec::new();
+    for address in config.listen.peer_addresses()? {
+        let listener = transport.listen(&address).await;
+        listeners.push(listener.map_err(|error| format!("cannot listen on {address}: {error}"))?);
+    }
+    let (cluster_id, member_id, timeout) = (initial.cluster_id, initial.member_id, request_timeout(config));
+    let listeners = listeners.iter_mut();
+    futures::future::join_all(
+        listeners.map(|listener| offer_to_found(listener.as_mut(), cluster_id, member_id, timeout)),
+    )
+    .await;
+    Ok(())
+}
+
+/// The loop of [`find_entry`]. It cancels `cluster_exists` once a peer has reported that.
+async fn negotiate(
+    config: &Config,
+    initial: &Bootstrap,
+    transport: &dyn Transport,
+    mut applicant: Applicant,
+    cluster_exists: &CancellationToken,
+) -> Result<Entry, String> {
+    let (peers, known) = (peer_urls(initial), Known::of(config));
     let timeout = request_timeout(config);
     let started = Instant::now();
     let mut deadline = started + JOIN_TIMEOUT;
     let mut logged: Option<(String, Instant)> = None;
     loop {
         applicant.is_known = known.is_set()?;
-        let reason = match ask(transport, &peers, timeout).await {
-            Err(_) if applicant.founder.is_some() && !applicant.is_known => return Ok(Entry::Found),
-            Err(errors) if applicant.founder.is_some() => {
-                format!("no peer responds ({errors}), but {NEVER_FOUNDS}")
-            }
-            Err(errors) => format!(
+        let Survey {
+            newest,
+            errors,
+            is_complete,
+        } = ask(transport, &peers, initial.cluster_id, timeout).await;
+        let may_found = is_complete || applicant.adding == Adding::Never;
+        let incomplete =
+            || format!("with --self-add, a new cluster needs every member of --initial-cluster ({errors})");
+        let reason = match newest {
+            None if applicant.founder.is_none() => format!(
                 "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given \
                  URLs ({errors})"
             ),
-            Ok((url, cluster)) => {
-                let (cluster_id, asking) = (cluster.cluster_id, applicant.clone());
+            None if applicant.is_known => format!("no peer responds ({errors}), but {NEVER_FOUNDS}"),
+            None if may_found => return Ok(Entry::Found),
+            None => incomplete(),
+            Some((url, cluster)) => {
+                let (cluster_id, is_current, asking) =
+                    (cluster.cluster_id, cluster.is_current, applicant.clone());
                 // Comparing URLs may resolve names.
                 let deciding = move || (asking.next_step(&cluster), asking.must_not_found(&cluster));
                 let decided = tokio::task::spawn_blocking(deciding).await;
                 let (step, must_not_found) = decided.map_err(|error| error.to_string())?;
                 if must_not_found && !applicant.is_known {
                     known.set()?;
+                    cluster_exists.cancel();
                 }
+                let join = |member_id| {
+                    Ok(Entry::Join(Identity {
+                        member_id,
+                        cluster_id,
+                    }))
+                };
+                let (new_id, urls) = (rand::random_range(1..=u64::MAX), applicant.peer_urls.clone());
                 match step {
-                    Step::Found => return Ok(Entry::Found),
-                    Step::Join(member_id) => {
-                        return Ok(Entry::Join(Identity {
-                            member_id,
-                            cluster_id,
-                        }));
-                    }
+                    Step::Found if may_found || is_current => return Ok(Entry::Found),
+                    Step::Found => incomplete(),
+                    Step::Join(member_id) => return join(member_id),
                     Step::Refuse(reason) => return Err(reason),
                     Step::Wait(reason) => reason,
                     Step::Resolve(reason) => {
                         deadline = started + RESOLVE_TIMEOUT;
                         reason
                     }
+                    Step::Add => match within(
+                        timeout + JOIN_TIMEOUT,
+                        add(transport, url, cluster_id, new_id, urls),
+                    )
+                    .await
+                    {
+                        Ok(()) => {
+                            info!(
+                                "local-member-id" = format_args!("{new_id:x}"),
+                                "added this member to the cluster"
+                            );
+                            return join(new_id);
+                        }
+                        Err(error) => format!("cannot add this member yet: {error}"),
+                    },
                     Step::Replace(old) => {
-                        let member_id = rand::random_range(1..=u64::MAX);
-                        let replacing = replace(
-                            transport,
-                            url,
-                            cluster_id,
-                            old,
-                            member_id,
-                            applicant.peer_urls.clone(),
-                        );
+                        let replacing = replace(transport, url, cluster_id, old, new_id, urls);
                         match within(timeout + JOIN_TIMEOUT, replacing).await {
                             Ok(()) => {
                                 warn!(
                                     "old-member-id" = format_args!("{old:x}"),
-                                    "local-member-id" = format_args!("{member_id:x}"),
+                                    "local-member-id" = format_args!("{new_id:x}"),
                                     "the data directory was empty; replaced the lost member by a new one"
                                 );
-                                return Ok(Entry::Join(Identity {
-                                    member_id,
-                                    cluster_id,
-                                }));
+                                return join(new_id);
                             }
                             Err(error) => format!("cannot replace member {old:x} yet: {error}"),
                         }
@@ -151,8 +215,11 @@ pub(super) async fn superseded(config: &Config, initial: &Bootstrap, transport: 
     // A record that is set already is from a start that crashed before it had discarded the directory.
     while Known::of(config).is_set() != Ok(true) {
         tokio::time::sleep(RETRY_PAUSE).await;
-        let response = ask(transport, &peers, request_timeout(config)).await;
-        if response.is_ok_and(|(_, cluster)| applicant.is_superseded_by(&cluster)) {
+        let survey = ask(transport, &peers, initial.cluster_id, request_timeout(config)).await;
+        if survey
+            .newest
+            .is_some_and(|(_, cluster)| applicant.is_superseded_by(&cluster))
+        {
             return;
         }
     }
@@ -181,6 +248,7 @@ fn applicant(config: &Config, initial: &Bootstrap) -> Applicant {
         listed: initial.members.len(),
         founder: (!config.cluster.joins_existing).then(|| founding_identity(initial)),
         self_heal: config.membership.self_heal,
+        adding: Adding::Never,
         is_known: false,
     }
 }
@@ -191,19 +259,36 @@ fn request_timeout(config: &Config) -> Duration {
     4 * config.cluster.election_timeout + Duration::from_secs(1)
 }
 
-/// Asks all `urls` at once. Returns the first response that a quorum has confirmed, or else the most advanced one.
-/// The error lists why each URL failed.
+/// What the peers have said.
+struct Survey<'u> {
+    /// The first description that a quorum has confirmed, or else the most advanced one, and the URL that it came from.
+    newest: Option<(&'u str, ClusterReply)>,
+    /// Why each other URL gave none.
+    errors: String,
+    /// Whether every URL has described a cluster, or has offered to found the same one as this member.
+    is_complete: bool,
+}
+
+/// Asks all `urls` at once. This member would found the cluster `founding_id`.
 async fn ask<'u>(
     transport: &dyn Transport,
     urls: &[&'u str],
+    founding_id: u64,
     timeout: Duration,
-) -> Result<(&'u str, ClusterReply), String> {
+) -> Survey<'u> {
     let request = async |url: &'u str| (url, within(timeout, describe(transport, url)).await);
     let mut requests: FuturesUnordered<_> = urls.iter().map(|url| request(url)).collect();
-    let (mut responses, mut errors) = (Vec::new(), Vec::new());
+    let (mut responses, mut errors, mut offers) = (Vec::new(), Vec::new(), 0);
     while let Some((url, response)) = requests.next().await {
         match response {
-            Ok(cluster) if cluster.is_current => return Ok((url, cluster)),
+            Ok(cluster) if cluster.is_current => {
+                responses = vec![(url, cluster)];
+                break;
+            }
+            Ok(cluster) if is_offer_to_found(&cluster, founding_id) => {
+                offers += 1;
+                errors.push(format!("{url}: it has no data either"));
+            }
             Ok(cluster) if cluster.members.is_empty() => errors.push(format!("{url}: it is joining too")),
             Ok(cluster) => responses.push((url, cluster)),
             Err(error) => errors.push(format!("{url}: {error}")),
@@ -213,8 +298,11 @@ async fn ask<'u>(
     if urls.is_empty() {
         errors.push("--initial-cluster lists no other member".to_owned());
     }
-    let newest = responses.into_iter().max_by_key(|(_, cluster)| cluster.applied);
-    newest.ok_or_else(|| errors.join("; "))
+    Survey {
+        is_complete: responses.len() + offers == urls.len(),
+        errors: errors.join("; "),
+        newest: responses.into_iter().max_by_key(|(_, cluster)| cluster.applied),
+    }
 }
 
 async fn within<T>(

@@ -10,7 +10,7 @@ use crate::services::ServiceContext;
 use crate::status::ClientError;
 
 async fn newest(context: &ServiceContext) -> Result<Arc<Auth>, ClientError> {
-    context.node.read_index().await?;
+    context.read_barrier().await?;
     Ok(context.reader().auth())
 }
 

@@ -113,7 +113,7 @@ async fn begin_range(context: &ServiceContext, request: pb::RangeRequest) -> Res
     let serializable = request.serializable;
     let range = convert::range(request)?;
     if !serializable {
-        context.node.read_index().await?;
+        context.read_barrier().await?;
     }
     context.reader().count_range();
     Ok(range)

@@ -75,7 +75,7 @@ pub(crate) async fn open_range_stream(
         return Err(ClientError::RangeStreamFilter);
     }
     if !serializable {
-        context.node.read_index().await?;
+        context.read_barrier().await?;
     }
     let (revision, query) = read(&context, &range, |_, _| false, ReadView::query).await?;
     let size = windows::measure(&context, &query).await?;

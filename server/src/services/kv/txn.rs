@@ -74,7 +74,7 @@ async fn run_read_txn<T>(
 ) -> Result<T, ClientError> {
     let began = Instant::now();
     let barrier = match path {
-        ReadPath::ReadIndex => context.node.read_index().await,
+        ReadPath::ReadIndex => context.read_barrier().await,
         _ => Ok(()),
     };
     let answered = match barrier {

@@ -186,6 +186,7 @@ fn requests(own_id: u64, learner: u64, leader: &election::LeaderKey) -> Vec<(&'s
             encoded!(election::ProclaimRequest { leader: leader.clone(), value: "v".into() });
         "/v3electionpb.Election/Resign", Permission, encoded!(election::ResignRequest { leader });
         "/grpc.health.v1.Health/Check", Nothing, Vec::new();
+        "/grpc.health.v1.Health/List", Nothing, Vec::new();
         "/grpc.health.v1.Health/Watch", Nothing, Vec::new();
         "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Nothing, list_services.clone();
         "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Nothing, list_services.clone();

@@ -235,6 +235,27 @@ async fn a_slow_disk_is_named_on_every_member_and_the_page_still_fits_a_phone() 
     report_without(cluster.ports[0], "slow_disk").await;
 }
 
+#[tokio::test]
+async fn the_page_fits_a_phone_while_a_member_is_unreachable() {
+    let Some(mut browser) = Browser::start().await else {
+        return eprintln!("skipped: this test needs chromium in PATH, or KELSON_BROWSER");
+    };
+    let cluster = Cluster::start().await;
+    let url = format!("http://127.0.0.1:{}/status", cluster.ports[0].client);
+    report_when(cluster.ports[0], "a peer's report", |found| found["members"][2]["version"].is_string()).await;
+    cluster.daemons[2].signal(libc::SIGKILL);
+    browser.call("Page.navigate", json!({ "url": url })).await;
+    browser.wait_for("#members", "unreachable for").await;
+    for width in [390, 360, 320] {
+        browser.emulate(width, "light").await;
+        let fits = "[document.documentElement, ...document.querySelectorAll('.card, #members td')]\
+                    .every((box) => box.scrollWidth <= box.clientWidth)";
+        browser.wait_until(fits).await;
+        browser.screenshot(&format!("unreachable-{width}")).await;
+    }
+    browser.close().await;
+}
+
 /// Hangs the fsyncs of a follower's `thread`, which writes the `part` of its data, and then releases them.
 async fn stall_is_reported_until_it_ends(thread: &str, part: &str) {
     let cluster = Cluster::start().await;

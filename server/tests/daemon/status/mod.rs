@@ -3,8 +3,10 @@
 mod access;
 mod browser;
 mod data;
+mod doctor;
 mod faults;
 mod page;
+mod serve;
 
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::auth_client::AuthClient;

@@ -1,0 +1,42 @@
+//! [`SelfAdd`]: the flags with which members add themselves to a cluster.
+
+use super::Config;
+use super::flags::merge::Values;
+use super::urls::Url;
+
+/// Longest `--self-add-instance`, in bytes.
+const INSTANCE_BYTES_MAX: usize = 256;
+
+/// The settings of a member with `--self-add`.
+#[derive(Clone, Debug)]
+pub(crate) struct SelfAdd {
+    /// `--self-add-instance`; may be empty.
+    pub instance: String,
+}
+
+impl SelfAdd {
+    /// Reads the flags; `None` without `--self-add`.
+    pub(super) fn of(values: &Values, config: &Config) -> Result<Option<Self>, String> {
+        let (instance, peer) = (values.text("self-add-instance"), &config.security.peer);
+        let is_on = values.bool("self-add");
+        let checks_peers =
+            peer.trusted_ca_file.is_some() && !peer.self_signed && config.listen.peer.iter().all(Url::is_tls);
+        let refusal = if !is_on && instance.is_empty() {
+            return Ok(None);
+        } else if !is_on {
+            "--self-add-instance needs --self-add"
+        } else if !config.membership.self_heal {
+            "--self-add needs --self-heal"
+        } else if !checks_peers {
+            "--self-add needs --peer-trusted-ca-file and TLS on all --listen-peer-urls, without --peer-auto-tls: \
+             anyone who can connect could otherwise become a member"
+        } else if instance.len() > INSTANCE_BYTES_MAX {
+            "--self-add-instance has at most 256 bytes"
+        } else if !instance.is_empty() && config.wal_dir.is_some() {
+            "--self-add-instance cannot be combined with --wal-dir"
+        } else {
+            return Ok(Some(Self { instance }));
+        };
+        Err(refusal.to_owned())
+    }
+}

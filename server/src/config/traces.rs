@@ -1,0 +1,56 @@
+//! [`TraceSettings`]: the flags of distributed tracing.
+
+use super::diagnostics::Note;
+use super::flags::merge::Values;
+use super::urls::Url;
+
+/// The sampling rate at which every call is traced.
+pub(crate) const RATE_MAX: u32 = 1_000_000;
+
+/// The flags that count only with `--enable-distributed-tracing`.
+const FLAGS: [&str; 4] = [
+    "distributed-tracing-address",
+    "distributed-tracing-service-name",
+    "distributed-tracing-instance-id",
+    "distributed-tracing-sampling-rate",
+];
+
+/// Which calls are traced, and where their spans go.
+#[derive(Clone, Debug)]
+pub(crate) struct TraceSettings {
+    pub collector: Url,
+    pub service_name: String,
+    pub instance_id: String,
+    /// Calls per million that are traced, among those whose client has not decided.
+    pub rate: u32,
+}
+
+impl TraceSettings {
+    /// Reads the flags of the member called `name`; `None` if tracing is off. Error texts are etcd's.
+    pub(super) fn of(values: &Values, name: &str, notes: &mut Vec<Note>) -> Result<Option<Self>, String> {
+        if !values.bool("enable-distributed-tracing") {
+            notes.extend(values.unused(&FLAGS, "--enable-distributed-tracing is not set"));
+            return Ok(None);
+        }
+        let invalid = |why| {
+            format!("distributed tracing configurition is not valid: (tracing sampling rate must be {why})")
+        };
+        let rate = match values.int("distributed-tracing-sampling-rate") {
+            ..0 => Err(invalid("positive".to_owned())),
+            rate => (u32::try_from(rate).ok().filter(|rate| *rate <= RATE_MAX))
+                .ok_or_else(|| invalid(format!("less than {RATE_MAX}"))),
+        };
+        let address = values.text("distributed-tracing-address");
+        let collector = Url::of_endpoint(&address, false).ok();
+        let collector = collector.filter(|url| url.is_tcp() && !url.is_tls() && !url.host().is_empty());
+        let instance_id = Some(values.text("distributed-tracing-instance-id")).filter(|id| !id.is_empty());
+        Ok(Some(Self {
+            collector: collector.ok_or_else(|| {
+                format!("--distributed-tracing-address must be host:port (set to {address:?})")
+            })?,
+            service_name: values.text("distributed-tracing-service-name"),
+            instance_id: instance_id.unwrap_or_else(|| name.to_owned()),
+            rate: rate?,
+        }))
+    }
+}

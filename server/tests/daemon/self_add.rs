@@ -1,0 +1,251 @@
+//! `docs/membership.md`: members that add themselves, and `kelson shrink`.
+
+use std::path::PathBuf;
+
+use kelson_proto::etcdserverpb::cluster_client::ClusterClient;
+use kelson_proto::etcdserverpb::{MemberAddRequest, MemberListRequest};
+
+use crate::embedded::{read, write};
+use crate::pki::{Certificate, sound, tls_flags, use_https};
+use crate::process::{Daemon, Ended, Ports, eventually, run};
+
+const READY: &str = "ready to serve client requests";
+const SELF_ADD: &str = "--self-add";
+
+/// The pods of a StatefulSet, which all have the first `founders` in `--initial-cluster`.
+struct Pods {
+    scratch: tempfile::TempDir,
+    ports: [Ports; 4],
+    founders: usize,
+    tls: Vec<String>,
+}
+
+impl Pods {
+    fn new(founders: usize) -> Self {
+        let (scratch, root) = (
+            tempfile::tempdir().expect("scratch space"),
+            Certificate::root("root", sound),
+        );
+        Self {
+            tls: tls_flags(scratch.path(), "peer-", &root.leaf(sound), &[root]),
+            ports: [(); 4].map(|()| Ports::free()),
+            scratch,
+            founders,
+        }
+    }
+
+    fn volume(&self, pod: usize) -> PathBuf {
+        self.scratch.path().join(pod.to_string())
+    }
+
+    fn client_url(&self, pod: usize) -> String {
+        format!("http://127.0.0.1:{}", self.ports[pod].client)
+    }
+
+    fn peer_url(&self, pod: usize) -> String {
+        format!("https://127.0.0.1:{}", self.ports[pod].peer)
+    }
+
+    fn start(&self, pod: usize, more: &[&str]) -> Daemon {
+        let mut flags = self.ports[pod].flags(&self.volume(pod));
+        use_https(&mut flags, "peer-urls");
+        let founders: Vec<_> = (0..self.founders)
+            .map(|pod| format!("m{pod}={}", self.peer_url(pod)))
+            .collect();
+        flags.extend([
+            format!("--name=m{pod}"),
+            format!("--initial-cluster={}", founders.join(",")),
+            "--self-heal".to_owned(),
+        ]);
+        flags.extend(
+            self.tls
+                .iter()
+                .cloned()
+                .chain(more.iter().map(|flag| (*flag).to_owned())),
+        );
+        Daemon::start(&flags, &[])
+    }
+
+    async fn serving(&self, pod: usize, more: &[&str]) -> Daemon {
+        let mut daemon = self.start(pod, more);
+        daemon.line(READY).await;
+        daemon
+    }
+
+    async fn ids(&self) -> Vec<u64> {
+        let mut cluster = ClusterClient::connect(self.client_url(0))
+            .await
+            .expect("a member");
+        let list = cluster
+            .member_list(MemberListRequest { linearizable: true })
+            .await;
+        list.expect("a list")
+            .into_inner()
+            .members
+            .iter()
+            .map(|member| member.id)
+            .collect()
+    }
+
+    async fn shrink(&self, pods: &[usize], timeout: &str) -> Ended {
+        let urls: Vec<_> = pods.iter().map(|pod| self.peer_url(*pod)).collect();
+        let (endpoint, urls) = (self.client_url(0), urls.join(","));
+        run(
+            &[
+                "shrink",
+                "--endpoints",
+                &endpoint,
+                "--peer-urls",
+                &urls,
+                "--timeout",
+                timeout,
+            ],
+            &[],
+        )
+        .await
+    }
+}
+
+/// Reads the log until the member waits for a reason that has `words`.
+async fn waits_for(daemon: &mut Daemon, words: &str) {
+    for _ in 0..8 {
+        let line = daemon.line("waiting to join the cluster").await;
+        if line["reason"]
+            .as_str()
+            .is_some_and(|reason| reason.contains(words))
+        {
+            return;
+        }
+    }
+    panic!("no {words:?} in {:#?}", daemon.seen);
+}
+
+#[tokio::test]
+async fn a_cluster_grows_shrinks_and_grows_again_on_the_old_volumes() {
+    let pods = Pods::new(1);
+    let _first = pods.serving(0, &[SELF_ADD]).await;
+    write(&pods.client_url(0), "before").await;
+    let mut others = [1, 2].map(|pod| pods.start(pod, &[SELF_ADD, "--self-add-instance=old"]));
+    for other in &mut others {
+        other.line(READY).await;
+    }
+    let ids = pods.ids().await;
+    assert_eq!(ids.len(), 3);
+
+    let everyone = pods.shrink(&[0, 1, 2], "0s").await;
+    assert!(
+        everyone.stderr.contains("no running voter would be left"),
+        "{}",
+        everyone.stderr
+    );
+    // One member learns of its removal while it runs, and one at its next start.
+    let [mut running, stopped] = others;
+    stopped.stop().await;
+    let shrunk = pods.shrink(&[1, 2, 3], "50s").await;
+    assert_eq!(
+        (shrunk.code, shrunk.stdout.matches("removed member").count()),
+        (Some(0), 2),
+        "{}",
+        shrunk.stderr
+    );
+    assert_eq!(running.end().await.code(), Some(0));
+    write(&pods.client_url(0), "after").await;
+
+    for pod in [1, 2] {
+        let restarted = pods
+            .start(pod, &[SELF_ADD, "--self-add-instance=old"])
+            .end()
+            .await;
+        assert_eq!((restarted.code(), pods.ids().await.len()), (Some(0), 1));
+    }
+    let mut successors = Vec::new();
+    for pod in [1, 2] {
+        successors.push(pods.serving(pod, &[SELF_ADD, "--self-add-instance=new"]).await);
+        assert_eq!(read(&pods.client_url(pod)).await.as_deref(), Some("after"));
+        assert!(pods.volume(pod).join("member.removed/identity").is_file());
+    }
+    let new_ids = pods.ids().await;
+    assert_eq!(
+        (
+            new_ids.len(),
+            new_ids.iter().filter(|id| ids.contains(id)).count()
+        ),
+        (3, 1)
+    );
+}
+
+#[tokio::test]
+async fn a_member_is_added_only_with_the_flag_on_both_sides_and_a_trusted_certificate() {
+    let pods = Pods::new(1);
+    let first = pods.serving(0, &[]).await;
+    waits_for(&mut pods.start(1, &[SELF_ADD]), "runs without --self-add").await;
+    first.stop().await;
+    let _first = pods.serving(0, &[SELF_ADD]).await;
+
+    let elsewhere = tempfile::tempdir().unwrap();
+    let foreign = Certificate::root("root", sound);
+    let foreign = tls_flags(elsewhere.path(), "peer-", &foreign.leaf(sound), &[foreign]);
+    waits_for(
+        &mut pods.start(2, &[SELF_ADD, &foreign[0], &foreign[1]]),
+        "cannot fetch cluster info",
+    )
+    .await;
+
+    // Without the flag, --initial-cluster still says whom to ask.
+    let mut invited = pods.start(3, &[]);
+    waits_for(&mut invited, "etcdctl member add m3").await;
+    assert_eq!(pods.ids().await.len(), 1);
+    let cluster = ClusterClient::connect(pods.client_url(0)).await.unwrap();
+    let request = MemberAddRequest {
+        peer_ur_ls: vec![pods.peer_url(3)],
+        is_learner: false,
+    };
+    eventually("an addition", async || {
+        cluster.clone().member_add(request.clone()).await.is_ok()
+    })
+    .await;
+    invited.line(READY).await;
+}
+
+#[tokio::test]
+async fn a_majority_without_data_founds_nothing_while_a_listed_member_is_silent() {
+    let pods = Pods::new(3);
+    let mut members = Vec::from([0, 1].map(|pod| pods.start(pod, &[SELF_ADD])));
+    for member in &mut members {
+        waits_for(member, "it has no data either").await;
+    }
+    members.push(pods.start(2, &[SELF_ADD]));
+    for member in &mut members {
+        member.line(READY).await;
+    }
+    write(&pods.client_url(2), "kept").await;
+
+    drop(members);
+    let mut wiped = [0, 1].map(|pod| {
+        std::fs::remove_dir_all(pods.volume(pod)).unwrap();
+        pods.start(pod, &[SELF_ADD])
+    });
+    for member in &mut wiped {
+        waits_for(member, "it has no data either").await;
+    }
+    let _survivor = pods.start(2, &[SELF_ADD]);
+    for member in &mut wiped {
+        waits_for(member, "has no quorum").await;
+        assert!(
+            member
+                .seen
+                .iter()
+                .all(|line| line["msg"] != "starting local member")
+        );
+    }
+}
+
+#[tokio::test]
+async fn shrink_fails_while_the_cluster_is_down_and_a_surplus_host_exists() {
+    let ended = Pods::new(1).shrink(&[1], "0s").await;
+    assert!(
+        ended.code == Some(1) && ended.stderr.contains("do not stop them"),
+        "{}",
+        ended.stderr
+    );
+}
