@@ -1,0 +1,1 @@
+../../prometheus/kelson.rules.yaml

@@ -1,0 +1,29 @@
+{{- if .Values.networkPolicy.enabled }}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- include "kelson.metadata" (dict "root" . "name" (include "kelson.name" .)) | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "kelson.members" . | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - ports: [{port: 2380}]
+      from:
+        - podSelector:
+            matchLabels:
+              {{- include "kelson.members" . | nindent 14 }}
+    - ports: [{port: 2379}]
+      from:
+        - podSelector:
+            matchLabels:
+              {{- include "kelson.labels" . | nindent 14 }}
+        {{- with .Values.networkPolicy.clients }}{{ toYaml . | nindent 8 }}{{ end }}
+    {{- /* A rule without peers would admit everyone. */}}
+    {{- with .Values.networkPolicy.metrics }}
+    - ports: [{port: 2381}]
+      from:
+        {{- toYaml . | nindent 8 }}
+    {{- end }}
+{{- end }}

@@ -1,0 +1,121 @@
+# docs/helm.md explains these values, and has the procedures.
+
+# The number of members, from 1 to 9. Run 3 or 5. Change it with `helm upgrade`, not with `kubectl scale`.
+replicaCount: 3
+
+image:
+  # Prefix the registry that has the image.
+  repository: kelson
+  # Empty: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# The DNS domain of the Kubernetes cluster. It is part of the peer URLs, so it cannot change later.
+clusterDomain: cluster.local
+
+tls:
+  # Where the certificates come from: chart, certManager or existing. `chart` keeps its certificates by reading them from the
+  # cluster, which `helm template` and Argo CD cannot do; use one of the others there.
+  source: chart
+  # Whether clients need a certificate. Peers always do.
+  clientCertAuth: true
+  # Further DNS names for the server certificate.
+  extraDnsNames: []
+  certManager:
+    # The name, kind and group of an issuer that provides ca.crt. Empty: the chart creates one CA for peers and one for clients.
+    issuerRef: {}
+  # Secrets with tls.crt, tls.key and ca.crt.
+  existing:
+    peerSecret: ""
+    serverSecret: ""
+    clientSecret: ""
+
+auth:
+  # Enables users and roles before the first client is served.
+  enabled: false
+  # A Secret whose key `password` is root's first password.
+  existingSecret: ""
+
+encryption:
+  # A Secret whose key `keys` is the file for --encryption-key-file. Empty: no encryption at rest.
+  existingSecret: ""
+
+archive:
+  # s3://bucket/path, or file:///path on one of extraVolumes. Empty: no continuous backup.
+  url: ""
+  retention: 7d
+  # Public age keys that encrypt the archive.
+  recipients: []
+  # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID.
+  existingSecret: ""
+
+restore:
+  # The revision of the last restore. It selects the StatefulSet and its volumes, so keep it for good.
+  revision: ""
+  # The rest is only for rendering templates/restore.yaml. Give either snapshot.claimName or archive.at.
+  snapshot:
+    claimName: ""
+    path: backup.db
+  archive:
+    # A time, or `latest`.
+    at: ""
+    timeline: ""
+  # A Secret whose key `identity` is the private age key.
+  identitySecret: ""
+
+persistence:
+  size: 10Gi
+  # Empty: the default class.
+  storageClassName: ""
+
+# For about a million keys; see docs/operations.md. A CPU limit would delay heartbeats.
+resources:
+  requests: {cpu: 500m, memory: 1Gi}
+  limits: {memory: 2Gi}
+
+# History to keep. "0" leaves compaction to a client, such as kube-apiserver.
+autoCompactionRetention: 1h
+
+networkPolicy:
+  enabled: true
+  # Who may reach the client port and the metrics port, as lists of NetworkPolicyPeer. The default is this namespace.
+  clients:
+    - podSelector: {}
+  metrics:
+    - podSelector: {}
+
+monitoring:
+  # The first two need the Prometheus operator. Add Prometheus to networkPolicy.metrics if it runs in another namespace.
+  serviceMonitor: {enabled: false, interval: 30s, labels: {}}
+  rules: {enabled: false, labels: {}}
+  # A ConfigMap for Grafana's sidecar.
+  dashboard:
+    enabled: false
+    labels: {grafana_dashboard: "1"}
+
+# `required` keeps members on separate nodes. A cluster with fewer nodes than members needs `preferred`.
+antiAffinity: required
+
+# OpenShift assigns the ids itself; set them to null there.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+
+serviceAccount:
+  # For a cloud identity that may write the archive.
+  annotations: {}
+
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podAnnotations: {}
+# Further server flags, such as --quota-backend-bytes=8589934592.
+extraArgs: []
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
