@@ -1,4 +1,4 @@
-//! `cargo xtask etcd-tests`: etcd's own `tests/common` suite, with Kelson in place of the `etcd` binary.
+//! `cargo xtask etcd-tests`: etcd's own `tests/common` suite and its tests of discovery, with Kelson in place of the `etcd` binary.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,7 +10,7 @@ use crate::commands::{build, succeed};
 const USAGE: &str = "usage: cargo xtask etcd-tests [flags]
   --binary PATH   the server to test                     [a debug build of the working tree]
   --run PATTERN   only the tests that match, as `go test -run`
-It needs Go and ports 20000 to 20050, and builds etcd's tools and tests once, in target/peers.";
+It needs Go and ports 2000 to 3050 and 20000 to 20050, and builds etcd's tools and tests once, in target/peers.";
 
 /// The module of the suite. `.ci/fetch-etcd` chooses its version.
 const MODULE: &str = "go.etcd.io/etcd/tests/v3";
@@ -51,20 +51,33 @@ pub fn run(arguments: Vec<String>) -> Result<()> {
         .current_dir(peers.join("src"))
         .args(["list", "-mod=mod", "-m", "-f", "{{.Dir}}", MODULE])
         .output()?;
-    let directory = Path::new(String::from_utf8(module.stdout)?.trim()).join("common");
-    succeed(
-        Command::new(peers.join("common.test"))
-            .current_dir(directory)
-            .env("E2E_TEST_MINIMAL", "true")
-            .args([
-                "-test.v",
-                "-test.timeout=2h",
-                "-test.skip",
-                SKIPPED,
-                "-test.run",
-                &pattern,
-            ])
-            .arg("-bin-dir")
-            .arg(programs.path()),
-    )
+    let module = PathBuf::from(String::from_utf8(module.stdout)?.trim());
+    let run = |suite: &str, pattern: &str| {
+        succeed(
+            Command::new(peers.join(format!("{suite}.test")))
+                .current_dir(module.join(suite))
+                .env("E2E_TEST_MINIMAL", "true")
+                .args([
+                    "-test.v",
+                    "-test.timeout=2h",
+                    "-test.skip",
+                    SKIPPED,
+                    "-test.run",
+                    pattern,
+                ])
+                .arg("-bin-dir")
+                .arg(programs.path()),
+        )
+    };
+    if pattern.is_empty() || pattern.contains("Discovery") {
+        run(
+            "e2e",
+            if pattern.is_empty() {
+                "UsingV3Discovery"
+            } else {
+                &pattern
+            },
+        )?;
+    }
+    run("common", &pattern)
 }

@@ -6,10 +6,11 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
+use super::architecture::Architecture;
 use super::tree::read;
 use crate::commands::succeed;
 
-/// A server binary that runs on this machine.
+/// A server binary that runs on this machine, if need be under an emulator.
 pub struct Binary {
     pub path: PathBuf,
     /// The file without its debug information. Symbols stay, for backtraces and profiles.
@@ -21,8 +22,7 @@ pub struct Binary {
     pub commit: String,
     /// The version of etcd whose API it serves.
     pub etcd_version: String,
-    /// `amd64` or `arm64`, as Debian and OCI both name them.
-    pub architecture: String,
+    pub architecture: Architecture,
     /// The output of `kelson help`.
     pub help: String,
 }
@@ -33,7 +33,10 @@ impl Binary {
         let path = path
             .canonicalize()
             .with_context(|| format!("no server at {}", path.display()))?;
-        let report = output(Command::new(&path).arg("--version"))?;
+        let architecture = Architecture::of_program(&read(&path)?);
+        let architecture =
+            architecture.with_context(|| format!("{} is no program for amd64 or arm64", path.display()))?;
+        let report = output(architecture.run(&path).arg("--version"))?;
         let field = |prefix: &str| {
             let value = report.lines().find_map(|line| line.strip_prefix(prefix));
             let missing = || format!("{} --version prints no {prefix:?}", path.display());
@@ -43,7 +46,7 @@ impl Binary {
         let scratch = tempfile::tempdir()?;
         let stripped = scratch.path().join("kelson");
         succeed(
-            Command::new("objcopy")
+            Command::new(architecture.tool("objcopy"))
                 .arg("--strip-debug")
                 .arg(&path)
                 .arg(&stripped),
@@ -54,8 +57,8 @@ impl Binary {
             version,
             commit: field("Kelson Commit: ")?,
             etcd_version: field("etcd Version: ")?,
-            architecture: field("Go OS/Arch: linux/")?,
-            help: output(Command::new(&path).arg("--help"))?,
+            architecture,
+            help: output(architecture.run(&path).arg("--help"))?,
             path,
         })
     }
@@ -77,6 +80,18 @@ impl Binary {
     }
 }
 
+/// Returns the copyright notices of the C library and of GCC's runtime, which are linked into the server or copied with it, by
+/// the names of their Debian packages. It is empty on other distributions.
+pub fn notices() -> Vec<(&'static str, Vec<u8>)> {
+    let notice = |package| {
+        Some((
+            package,
+            std::fs::read(format!("/usr/share/doc/{package}/copyright")).ok()?,
+        ))
+    };
+    ["libc6", "libgcc-s1"].into_iter().filter_map(notice).collect()
+}
+
 /// Returns an image tag. kubeadm parses the tag as etcd's semantic version, so Kelson's is a suffix.
 pub fn image_tag(etcd_version: &str, version: &str) -> String {
     format!("{etcd_version}-kelson.{version}")
@@ -87,6 +102,12 @@ pub fn libraries(program: &Path) -> Result<Vec<String>> {
     if !headers(program)?.contains(" NEEDED ") {
         return Ok(Vec::new());
     }
+    let is_native = Architecture::of_program(&read(program)?).is_some_and(Architecture::is_native);
+    ensure!(
+        is_native,
+        "{} is for another architecture, so it must be static",
+        program.display()
+    );
     let listing = output(Command::new("ldd").arg(program))?;
     ensure!(
         !listing.contains("not found"),
@@ -98,7 +119,12 @@ pub fn libraries(program: &Path) -> Result<Vec<String>> {
 }
 
 fn headers(program: &Path) -> Result<String> {
-    output(Command::new("objdump").arg("--private-headers").arg(program))
+    let architecture = Architecture::of_program(&read(program)?);
+    let objdump = architecture.map_or_else(
+        || "objdump".to_owned(),
+        |architecture| architecture.tool("objdump"),
+    );
+    output(Command::new(objdump).arg("--private-headers").arg(program))
 }
 
 fn output(command: &mut Command) -> Result<String> {

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use super::binary::Binary;
+use super::binary::{Binary, notices};
 use super::manual;
 use super::tree::{Tree, gzip, read};
 
@@ -33,6 +33,9 @@ pub fn build(root: &Path, binary: &Binary) -> Result<Vec<u8>> {
         0o644,
         gzip(&source("CHANGELOG.md")?)?,
     );
+    for (package, text) in notices() {
+        data.file(&format!("usr/share/doc/kelson/copyright.{package}"), 0o644, text);
+    }
     data.copy_directory("usr/share/doc/kelson/docs", &root.join("docs"))?;
     let mut conffiles = String::new();
     for name in CONFIGURATION {
@@ -88,7 +91,7 @@ Description: distributed key-value store that serves the etcd v3 API
 ",
         // In Debian, `~` is what sorts a prerelease before its release.
         version = binary.version.replace('-', "~"),
-        architecture = binary.architecture,
+        architecture = binary.architecture.name,
         kibibytes = installed_bytes.div_ceil(1024),
         libraries = libraries.unwrap_or_default(),
     ))

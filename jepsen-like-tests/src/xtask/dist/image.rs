@@ -1,4 +1,4 @@
-//! The container image: a tar archive of an OCI image layout with one layer.
+//! The container image: a tar archive of an OCI image layout, with one layer for each architecture.
 //!
 //! `deploy/docker/Dockerfile` builds an image with the same layout and settings; change both together.
 
@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use super::binary::{Binary, libraries};
+use super::architecture::Architecture;
+use super::binary::{Binary, libraries, notices};
 use super::tree::{Tree, gzip, read, sha256};
 
 /// The unprivileged user that the image may run as, with `--user` or `runAsUser`.
@@ -17,13 +18,43 @@ const NONROOT: u64 = 65532;
 /// Where Debian keeps the public root CAs. The system's bundle would add the private CAs of this machine.
 const PUBLIC_ROOTS: &str = "/usr/share/ca-certificates/mozilla";
 
-/// Returns the archive. `root` is the workspace, and `programs` are added next to the server.
-pub fn build(root: &Path, binary: &Binary, programs: &[PathBuf]) -> Result<Vec<u8>> {
-    let layer = file_system(root, binary, programs)?.tar()?;
-    let platform = json!({"os": "linux", "architecture": binary.architecture});
+const INDEX_TYPE: &str = "application/vnd.oci.image.index.v1+json";
+
+/// The image of one architecture.
+pub struct Image<'b> {
+    binary: &'b Binary,
+    config: Value,
+    /// Compressed.
+    layer: Vec<u8>,
+}
+
+/// Builds an image. `root` is the workspace. The programs of the directory `etcd_tools` are added next to the server, and so are
+/// those of `programs` that run on its architecture.
+pub fn build<'b>(
+    root: &Path,
+    binary: &'b Binary,
+    etcd_tools: Option<&Path>,
+    programs: &[PathBuf],
+) -> Result<Image<'b>> {
+    let tools = etcd_tools
+        .iter()
+        .flat_map(|directory| ["etcdctl", "etcdutl"].map(|name| directory.join(name)));
+    let mut tree = file_system(
+        root,
+        binary,
+        &Vec::from_iter(tools.chain(programs.iter().cloned())),
+    )?;
+    if let Some(directory) = etcd_tools {
+        tree.file(
+            "usr/share/doc/etcd/copyright",
+            0o644,
+            read(&directory.join("LICENSE"))?,
+        );
+    }
+    let layer = tree.tar()?;
     let config = json!({
-        "os": platform["os"],
-        "architecture": platform["architecture"],
+        "os": "linux",
+        "architecture": binary.architecture.name,
         "config": {
             // Root, as in etcd's image: kubeadm's keys and data directory belong to it.
             "User": "0:0",
@@ -39,35 +70,58 @@ pub fn build(root: &Path, binary: &Binary, programs: &[PathBuf]) -> Result<Vec<u
         },
         "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{}", sha256(&layer))]},
     });
+    Ok(Image {
+        binary,
+        config,
+        layer: gzip(&layer)?,
+    })
+}
 
-    let mut archive = Tree::new(binary.modified);
-    let (config_path, config) = blob(&mut archive, "config.v1+json", config.to_string().as_bytes());
-    let (layer_path, layer) = blob(&mut archive, "layer.v1.tar+gzip", &gzip(&layer)?);
-    let manifest = json!({
-        "schemaVersion": 2,
-        "mediaType": "application/vnd.oci.image.manifest.v1+json",
-        "config": config,
-        "layers": [layer],
-    });
-    let (_, mut manifest) = blob(&mut archive, "manifest.v1+json", manifest.to_string().as_bytes());
-    let tag = binary.image_tag();
-    manifest["platform"] = platform;
-    manifest["annotations"] = json!({
+/// Returns the archive of `images` under one tag. Several make a multi-architecture image.
+pub fn archive(images: &[Image<'_>]) -> Result<Vec<u8>> {
+    let binary = images.first().context("there is no image")?.binary;
+    let (mut archive, tag) = (Tree::new(binary.modified), binary.image_tag());
+    let mut manifests = Vec::new();
+    for image in images {
+        let (config_path, config) = blob(
+            &mut archive,
+            "config.v1+json",
+            image.config.to_string().as_bytes(),
+        );
+        let (layer_path, layer) = blob(&mut archive, "layer.v1.tar+gzip", &image.layer);
+        let manifest = json!({
+            "schemaVersion": 2,
+            "mediaType": "application/vnd.oci.image.manifest.v1+json",
+            "config": config,
+            "layers": [layer],
+        });
+        let (_, mut manifest) = blob(&mut archive, "manifest.v1+json", manifest.to_string().as_bytes());
+        manifest["platform"] = json!({"os": "linux", "architecture": image.binary.architecture.name});
+        manifests.push(manifest);
+        // `docker load` reads this file instead of the index, unless Docker uses containerd's image store.
+        if images.len() == 1 {
+            let docker = json!([{"Config": config_path, "RepoTags": [format!("kelson:{tag}")], "Layers": [layer_path]}]);
+            archive.file("manifest.json", 0o644, docker.to_string());
+        }
+    }
+    let index = |manifests: &[Value]| {
+        json!({"schemaVersion": 2, "mediaType": INDEX_TYPE, "manifests": manifests}).to_string()
+    };
+    let mut tagged = match &manifests[..] {
+        [only] => only.clone(),
+        all => blob(&mut archive, "index.v1+json", index(all).as_bytes()).1,
+    };
+    tagged["annotations"] = json!({
         "org.opencontainers.image.ref.name": tag,
         // What Docker and the kubelet expand `kelson:TAG` to.
         "io.containerd.image.name": format!("docker.io/library/kelson:{tag}"),
     });
-    let index = json!({"schemaVersion": 2, "manifests": [manifest]});
-    archive.file("index.json", 0o644, index.to_string());
+    archive.file("index.json", 0o644, index(&[tagged]));
     archive.file(
         "oci-layout",
         0o644,
         json!({"imageLayoutVersion": "1.0.0"}).to_string(),
     );
-    // `docker load` reads this file instead of the index, unless Docker uses containerd's image store.
-    let docker =
-        json!([{"Config": config_path, "RepoTags": [format!("kelson:{tag}")], "Layers": [layer_path]}]);
-    archive.file("manifest.json", 0o644, docker.to_string());
     archive.tar()
 }
 
@@ -89,12 +143,11 @@ fn file_system(root: &Path, binary: &Binary, programs: &[PathBuf]) -> Result<Tre
     let mut needed = libraries(&binary.path)?;
     for program in programs {
         let name = program.file_name().context("--with needs the path of a file")?;
-        tree.file(
-            &format!("usr/local/bin/{}", name.display()),
-            0o755,
-            read(program)?,
-        );
-        needed.extend(libraries(program)?);
+        let contents = read(program)?;
+        if Architecture::of_program(&contents).is_none_or(|its| its == binary.architecture) {
+            tree.file(&format!("usr/local/bin/{}", name.display()), 0o755, contents);
+            needed.extend(libraries(program)?);
+        }
     }
     // glibc resolves names without further libraries from 2.34 on. An older one loads these at run time.
     let libc = needed.iter().find_map(|path| path.strip_suffix("libc.so.6"));
@@ -102,14 +155,9 @@ fn file_system(root: &Path, binary: &Binary, programs: &[PathBuf]) -> Result<Tre
         let resolvers = ["libnss_files.so.2", "libnss_dns.so.2", "libresolv.so.2"];
         let resolvers = resolvers.map(|name| format!("{directory}{name}"));
         needed.extend(resolvers.into_iter().filter(|path| Path::new(path).exists()));
-        for notice in [
-            "/usr/share/doc/libc6/copyright",
-            "/usr/share/doc/libgcc-s1/copyright",
-        ] {
-            if let Ok(text) = fs::read(notice) {
-                tree.file(notice, 0o644, text);
-            }
-        }
+    }
+    for (package, text) in notices() {
+        tree.file(&format!("usr/share/doc/{package}/copyright"), 0o644, text);
     }
     for library in needed {
         tree.file(&library, 0o755, read(Path::new(&library))?);

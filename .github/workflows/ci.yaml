@@ -1,0 +1,73 @@
+# Runs .ci/run on every change. A tag vVERSION also publishes the packages, the image, the chart and their checksums.
+name: CI
+
+on:
+  push:
+    branches: [main]
+    tags: ["v*"]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The upgrade tests build earlier releases.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-go@v5
+        with: {go-version: stable, cache: false}
+      - uses: mamba-org/setup-micromamba@v2
+      - run: rustup update stable && rustup default stable
+      # The tests need root for network namespaces and loop devices.
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run
+
+  release:
+    if: startsWith(github.ref, 'refs/tags/v')
+    needs: test
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    permissions:
+      contents: write
+      packages: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+      # The repository variable REGISTRY is the host of a registry that accepts this workflow's token, such as GitHub's own.
+      REGISTRY: ${{ vars.REGISTRY }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v5
+        with: {go-version: stable, cache: false}
+      - uses: azure/setup-helm@v4
+      - name: Check the tag and the settings
+        run: |
+          test "v$(sed -n 's/^version: //p' deploy/helm/Chart.yaml)" = "$GITHUB_REF_NAME"
+          echo "IMAGE=${REGISTRY:?set the repository variable REGISTRY}/${GITHUB_REPOSITORY,,}" >> "$GITHUB_ENV"
+          echo "TAG=$(sed -n 's/^appVersion: //p' deploy/helm/Chart.yaml)" >> "$GITHUB_ENV"
+      - name: Install the tools
+        run: |
+          sudo apt-get update
+          sudo apt-get install --yes gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user skopeo
+          rustup update stable && rustup default stable
+          rustup component add llvm-tools
+          rustup target add aarch64-unknown-linux-gnu
+      - run: cargo xtask dist --arch amd64 --arch arm64 --etcd-tools required
+      - name: Package the chart
+        run: |
+          sed -i "s|^  repository: kelson$|  repository: $IMAGE|" deploy/helm/values.yaml
+          helm package deploy/helm --destination target/dist
+          cd target/dist && sha256sum kelson-*.tgz >> SHA256SUMS
+      - name: Publish
+        run: |
+          skopeo login --username "$GITHUB_ACTOR" --password-stdin "$REGISTRY" <<< "$GH_TOKEN"
+          skopeo copy --all "oci-archive:target/dist/kelson-${GITHUB_REF_NAME#v}.oci.tar" "docker://$IMAGE:$TAG"
+          helm registry login --username "$GITHUB_ACTOR" --password-stdin "$REGISTRY" <<< "$GH_TOKEN"
+          helm push target/dist/kelson-*.tgz "oci://$IMAGE/charts"
+          gh release create "$GITHUB_REF_NAME" --verify-tag --notes "See CHANGELOG.md." target/dist/*
