@@ -242,7 +242,10 @@ async fn the_page_fits_a_phone_while_a_member_is_unreachable() {
     };
     let cluster = Cluster::start().await;
     let url = format!("http://127.0.0.1:{}/status", cluster.ports[0].client);
-    report_when(cluster.ports[0], "a peer's report", |found| found["members"][2]["version"].is_string()).await;
+    report_when(cluster.ports[0], "a peer's report", |found| {
+        found["members"][2]["version"].is_string()
+    })
+    .await;
     cluster.daemons[2].signal(libc::SIGKILL);
     browser.call("Page.navigate", json!({ "url": url })).await;
     browser.wait_for("#members", "unreachable for").await;
