@@ -178,10 +178,10 @@ def install():
 def scale(kubelet, client):
     certificates, first = kubelet.secret("kelson-peer-tls"), kubelet.named("kelson-0")
     # The second growth finds the volumes of removed members.
-    for size in (5, 3, 5, 1, 3):
+    for size, restarts in ((5, False), (3, False), (5, False), (1, True), (3, True)):
         upgrade(f"replicaCount={size}")
         settle()
-        assert first.has_address or size == 1, "scaling between 3 and 5 has restarted a member"
+        assert first.has_address or restarts, "scaling between 3 and 5 has restarted a member"
         client.check(f"scaled to {size}", size)
         first = kubelet.named("kelson-0")
     assert kubelet.secret("kelson-peer-tls") == certificates
