@@ -60,11 +60,14 @@ pub(crate) fn parse_with_switches(
 }
 
 /// Returns the last value of the flag `name` in `flags`, or else that of etcdctl's variable for it; `None` if it is empty.
+/// A command's own flags have no variable: `ETCDCTL_PEER_URLS`, left from a `member add`, must not select a member to remove.
 pub(crate) fn value_of(flags: &[Given], name: &str) -> Option<String> {
     let given =
         (flags.iter()).rfind(|given| given.name == name || (given.name == "w" && name == "write-out"));
     let value = given.map(|given| given.value.clone());
-    (value.or_else(|| std::env::var(variable_of(name)).ok())).filter(|text| !text.is_empty())
+    let is_inherited = VALUED.contains(&name) || [SKIP_VERIFY, "write-out", "prefix"].contains(&name);
+    let inherited = || std::env::var(variable_of(name)).ok().filter(|_| is_inherited);
+    value.or_else(inherited).filter(|text| !text.is_empty())
 }
 
 /// Whether the value of `--write-out` asks for JSON rather than text.

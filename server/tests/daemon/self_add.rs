@@ -249,3 +249,17 @@ async fn shrink_fails_while_the_cluster_is_down_and_a_surplus_host_exists() {
         ended.stderr
     );
 }
+
+#[tokio::test]
+async fn shrink_takes_no_member_from_the_environment() {
+    let ended = run(
+        &["shrink", "--timeout=0s", "--endpoints=unix:none"],
+        &[("ETCDCTL_PEER_URLS", "https://127.0.0.1:1")],
+    )
+    .await;
+    assert!(
+        ended.stderr.contains("--peer-urls is required"),
+        "{}",
+        ended.stderr
+    );
+}
