@@ -39,7 +39,7 @@ pub(crate) fn parse(arguments: &[String], own: &[&str]) -> Result<Vec<Given>, Gr
     parse_with_switches(arguments, own, &[])
 }
 
-/// As [`parse`], for a command that also has `switches`, which take no value.
+/// As [`parse()`], for a command that also has `switches`, which take no value.
 pub(crate) fn parse_with_switches(
     arguments: &[String],
     own: &[&str],
