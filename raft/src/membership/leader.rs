@@ -14,7 +14,7 @@ use openraft::{ChangeMembers, EntryPayload, Instant as _};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::rules::{Role, Roster};
+use super::rules::{Role, Roster, quorum};
 use super::{MemberChange, Request, Response, level};
 use crate::error::ChangeError;
 use crate::health::ElectionReason;
@@ -90,6 +90,13 @@ impl MemberChanges {
             // The origin has checked too, but another change may have come between.
             if request.strict {
                 roster.check_strictly(change, &roster.connected)?;
+                if roster.removes_running_voter(change) && !self.quorum_keeps_up(&next).await {
+                    return if self.raft.is_leader() {
+                        Err(ChangeError::Unhealthy)
+                    } else {
+                        Ok(None)
+                    };
+                }
             }
             if next.get_node(&self.context.id).is_none() {
                 cover!("removed_leader_handed_over");
@@ -186,27 +193,46 @@ impl MemberChanges {
         if mutant!("M14") {
             return true;
         }
-        let data = self.raft.data_metrics();
-        let (target, began) = (
-            data.borrow_watched().last_log,
-            openraft::alias::InstantOf::<TypeConfig>::now(),
-        );
+        let has_caught_up = self.probe();
         // The next heartbeat leaves up to a fifth of an election timeout from now.
         let deadline = Instant::now() + self.election_timeout * 6 / 5;
         while Instant::now() < deadline {
-            {
-                let data = data.borrow_watched();
-                let Some(matched) = data.replication.as_ref().and_then(|matched| *matched.get(&id)?) else {
-                    return false;
-                };
-                let acked = data.heartbeat.as_ref().and_then(|acks| acks.get(&id)?.as_ref());
-                if Some(matched) >= target && acked.is_some_and(|sent| **sent >= began) {
-                    return true;
-                }
+            match has_caught_up(id) {
+                Some(true) => return true,
+                Some(false) => tokio::time::sleep(POLL_EVERY).await,
+                None => return false,
+            }
+        }
+        false
+    }
+
+    /// Whether a quorum of the voters of `next` catches up within two election timeouts. A membership takes effect when it
+    /// is appended, so one whose quorum needs a connected but stalled member would stop all writes, and could not be undone.
+    async fn quorum_keeps_up(&self, next: &Membership) -> bool {
+        let has_caught_up = self.probe();
+        let keeps_up = |id: &u64| *id == self.context.id || has_caught_up(*id) == Some(true);
+        let deadline = Instant::now() + 2 * self.election_timeout;
+        while Instant::now() < deadline && self.raft.is_leader() {
+            if next.voter_ids().filter(keeps_up).count() >= quorum(next.voter_ids().count()) {
+                return true;
             }
             tokio::time::sleep(POLL_EVERY).await;
         }
         false
+    }
+
+    /// Returns a test of whether a member has acknowledged the log as it is at this call, and a request that was sent
+    /// after it. The test returns `None` for a member that has acknowledged nothing to this leader.
+    fn probe(&self) -> impl Fn(u64) -> Option<bool> + use<> {
+        let data = self.raft.data_metrics();
+        let target = data.borrow_watched().last_log;
+        let began = openraft::alias::InstantOf::<TypeConfig>::now();
+        move |id| {
+            let data = data.borrow_watched();
+            let matched = (*data.replication.as_ref()?.get(&id)?)?;
+            let acked = data.heartbeat.as_ref().and_then(|acks| acks.get(&id)?.as_ref());
+            Some(Some(matched) >= target && acked.is_some_and(|sent| **sent >= began))
+        }
     }
 
     /// Promotes each joining voter that has caught up while this member leads, until the node stops.

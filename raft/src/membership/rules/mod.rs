@@ -52,7 +52,7 @@ pub(crate) struct Roster {
     pub(crate) connected: BTreeSet<u64>,
 }
 
-fn quorum(voters: usize) -> usize {
+pub(super) fn quorum(voters: usize) -> usize {
     voters / 2 + 1
 }
 
@@ -81,6 +81,11 @@ impl Roster {
 
     fn in_role(&self, role: Role) -> BTreeSet<u64> {
         role.members(self.membership.membership())
+    }
+
+    /// Whether `change` removes a connected voter. Removing any other member cannot cost the quorum.
+    pub(super) fn removes_running_voter(&self, change: &MemberChange) -> bool {
+        matches!(change, MemberChange::Remove { id } if self.role(*id) == Some(Role::Voter) && self.connected.contains(id))
     }
 
     /// Makes the checks of `--strict-reconfig-check`: enough of the resulting voters must have started, and must be
@@ -122,8 +127,7 @@ impl Roster {
             MemberChange::Remove { id } | MemberChange::Replace { old: id, .. } if voters.remove(&id) => {
                 let needed = quorum(voters.len());
                 require(&self.started, &voters, needed, ChangeError::NotEnoughStarted)?;
-                // Removing a member that is down cannot cost the quorum.
-                if self.connected.contains(&id) && matches!(change, MemberChange::Remove { .. }) {
+                if self.removes_running_voter(change) {
                     require(healthy, &voters, needed, ChangeError::Unhealthy)?;
                 }
                 Ok(())
