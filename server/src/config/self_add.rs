@@ -7,11 +7,16 @@ use super::urls::Url;
 /// Longest `--self-add-instance`, in bytes.
 const INSTANCE_BYTES_MAX: usize = 256;
 
+/// Most `--self-add-seeds`, which are all asked at once. A cluster has no more members.
+const SEEDS_MAX: usize = 64;
+
 /// The settings of a member with `--self-add`.
 #[derive(Clone, Debug)]
 pub(crate) struct SelfAdd {
     /// `--self-add-instance`; may be empty.
     pub instance: String,
+    /// `--self-add-seeds`, without this member's own URLs.
+    pub seeds: Vec<Url>,
 }
 
 impl SelfAdd {
@@ -21,6 +26,12 @@ impl SelfAdd {
         let is_on = values.bool("self-add");
         let checks_peers =
             peer.trusted_ca_file.is_some() && !peer.self_signed && config.listen.peer.iter().all(Url::is_tls);
+        let mut seeds = match &values.text("self-add-seeds")[..] {
+            "" => Vec::new(),
+            _ if !is_on => return Err("--self-add-seeds needs --self-add".to_owned()),
+            text => Url::parse_list(text).map_err(|cause| format!("invalid --self-add-seeds: {cause}"))?,
+        };
+        seeds.retain(|url| !config.cluster.advertise_peer_urls.contains(url));
         let refusal = if !is_on && instance.is_empty() {
             return Ok(None);
         } else if !is_on {
@@ -34,8 +45,10 @@ impl SelfAdd {
             "--self-add-instance has at most 256 bytes"
         } else if !instance.is_empty() && config.wal_dir.is_some() {
             "--self-add-instance cannot be combined with --wal-dir"
+        } else if seeds.len() > SEEDS_MAX || !seeds.iter().all(Url::is_tls) {
+            "--self-add-seeds takes at most 64 URLs, all with TLS"
         } else {
-            return Ok(Some(Self { instance }));
+            return Ok(Some(Self { instance, seeds }));
         };
         Err(refusal.to_owned())
     }

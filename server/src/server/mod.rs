@@ -40,7 +40,7 @@ use tokio_util::task::TaskTracker;
 use tracing::{error, info, warn};
 
 pub(crate) use self::host::Host;
-use self::join::Instance;
+use self::join::{Instance, Removed};
 use self::signals::Signals;
 use self::startup::{Bound, start_node};
 use crate::archive::member::{ArchiveThread, Options};
@@ -112,7 +112,7 @@ pub(crate) async fn run_in(mut host: Host, settings: Settings) -> Exit {
     let mut is_refused = false;
     loop {
         match Server::start(&settings, &mut host, is_refused).await {
-            Ok(Startup::Serving(server)) => return server.serve(&mut host).await,
+            Ok(Startup::Serving(server)) => return server.serve(&settings, &mut host).await,
             Ok(Startup::Ended(exit)) => return exit,
             Ok(Startup::Refused) => is_refused = true,
             Ok(Startup::Removed) => {
@@ -222,7 +222,7 @@ impl Server {
             Err(cause) => {
                 drop((clients, context));
                 // Only a removal ends without an error.
-                let exit = server.fail(cause).await;
+                let exit = server.fail(settings, cause).await;
                 return Ok(if exit.is_ok() {
                     Startup::Removed
                 } else {
@@ -365,10 +365,11 @@ impl Server {
     }
 
     /// Ends a member that cannot go on: gracefully if it was removed, and otherwise immediately.
-    async fn fail(self, cause: ServerError) -> Exit {
+    async fn fail(self, settings: &Settings, cause: ServerError) -> Exit {
         if !matches!(cause, ServerError::Fault(Fault::Removed)) {
             return failed(&cause);
         }
+        Removed::of(settings).record();
         log_removal();
         self.end().await
     }
@@ -484,10 +485,10 @@ impl Server {
     }
 
     /// Serves until a signal or a failure.
-    async fn serve(mut self, host: &mut Host) -> Exit {
+    async fn serve(mut self, settings: &Settings, host: &mut Host) -> Exit {
         tokio::select! {
             signal = host.stop_signal() => info!(signal, "received signal; shutting down"),
-            cause = first_failure(&self.node, &mut self.vital, &mut self.faults) => return self.fail(cause).await,
+            cause = first_failure(&self.node, &mut self.vital, &mut self.faults) => return self.fail(settings, cause).await,
         }
         self.end().await
     }

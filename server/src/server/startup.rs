@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 use tokio_util::task::TaskTracker;
 use tracing::{info, warn};
 
+use super::join::Removed;
 use super::listeners::{self, Listeners};
 use super::{Host, ServerError, plan};
 use crate::auth::Authenticator;
@@ -107,6 +108,12 @@ pub(super) async fn start_node(
         }
     }
     let mut data_dir = DataDir::claim(config).map_err(ServerError::Start)?;
+    if Removed::of(settings)
+        .forbids_start()
+        .map_err(ServerError::Start)?
+    {
+        return Err(Fault::Removed.into());
+    }
     let Some(plan) = unless_stopped(host, plan::plan(settings, &mut data_dir, &**transport)).await else {
         return Ok(None);
     };

@@ -7,7 +7,7 @@ use kelson_proto::etcdserverpb::{MemberAddRequest, MemberListRequest};
 
 use crate::embedded::{read, write};
 use crate::pki::{Certificate, sound, tls_flags, use_https};
-use crate::process::{Daemon, Ended, Ports, eventually, run};
+use crate::process::{Daemon, Ended, Ports, eventually, get, run};
 
 const READY: &str = "ready to serve client requests";
 const SELF_ADD: &str = "--self-add";
@@ -47,6 +47,10 @@ impl Pods {
     }
 
     fn start(&self, pod: usize, more: &[&str]) -> Daemon {
+        Daemon::start(&self.flags(pod, more), &[])
+    }
+
+    fn flags(&self, pod: usize, more: &[&str]) -> Vec<String> {
         let mut flags = self.ports[pod].flags(&self.volume(pod));
         use_https(&mut flags, "peer-urls");
         let founders: Vec<_> = (0..self.founders)
@@ -63,13 +67,22 @@ impl Pods {
                 .cloned()
                 .chain(more.iter().map(|flag| (*flag).to_owned())),
         );
-        Daemon::start(&flags, &[])
+        flags
     }
 
     async fn serving(&self, pod: usize, more: &[&str]) -> Daemon {
         let mut daemon = self.start(pod, more);
         daemon.line(READY).await;
         daemon
+    }
+
+    /// Starts three members one after the other, so that the first leads.
+    async fn three(&self, more: &[&str]) -> [Daemon; 3] {
+        [
+            self.serving(0, more).await,
+            self.serving(1, more).await,
+            self.serving(2, more).await,
+        ]
     }
 
     async fn ids(&self) -> Vec<u64> {
@@ -104,6 +117,14 @@ impl Pods {
         )
         .await
     }
+}
+
+/// Waits until a member that has added itself is promoted, which its readiness shows.
+async fn votes(ports: Ports) {
+    eventually("a promotion", async || {
+        get(ports.client, "/readyz").await.0 == 200
+    })
+    .await;
 }
 
 /// Reads the log until the member waits for a reason that has `words`.
@@ -262,4 +283,172 @@ async fn shrink_takes_no_member_from_the_environment() {
         "{}",
         ended.stderr
     );
+}
+
+#[tokio::test]
+async fn shrink_also_removes_a_member_that_joins_after_the_last_removal() {
+    let pods = Pods::new(1);
+    let _first = pods.serving(0, &[SELF_ADD]).await;
+    let mut second = pods.serving(1, &[SELF_ADD]).await;
+    let late = async {
+        second.line("data-dir used by this member must be removed").await;
+        pods.start(2, &[SELF_ADD])
+    };
+    let (shrunk, _late) = tokio::join!(pods.shrink(&[1, 2], "40s"), late);
+    assert_eq!(
+        (shrunk.code, shrunk.stdout.matches("removed member").count()),
+        (Some(0), 2),
+        "{}",
+        shrunk.stderr
+    );
+    assert_eq!(pods.ids().await.len(), 1);
+}
+
+#[tokio::test]
+async fn shrink_names_a_surplus_member_without_a_quorum() {
+    let pods = Pods::new(2);
+    let mut members = Vec::from([0, 1].map(|pod| pods.start(pod, &[SELF_ADD])));
+    members[0].line(READY).await;
+    members[1].signal(libc::SIGKILL);
+    members[1].end().await;
+    let refused = pods.shrink(&[1], "0s").await;
+    assert!(refused.stderr.contains("is still a member"), "{}", refused.stderr);
+}
+
+#[tokio::test]
+async fn shrink_refuses_a_release_from_before_a_restore() {
+    let arguments = [
+        "shrink",
+        "--timeout=0s",
+        "--endpoints=unix:none",
+        "--peer-urls=https://127.0.0.1:1",
+    ];
+    for (target, words) in [
+        ("0", "was restored"),
+        ("999", "was restored"),
+        ("1000", "do not stop them"),
+        ("x", "invalid KELSON_TARGET_REVISION"),
+    ] {
+        let ended = run(
+            &arguments,
+            &[
+                ("KELSON_RESTORED_REVISION", "1000"),
+                ("KELSON_TARGET_REVISION", target),
+            ],
+        )
+        .await;
+        assert!(
+            ended.code != Some(0) && ended.stderr.contains(words),
+            "{target}: {}",
+            ended.stderr
+        );
+    }
+}
+
+#[tokio::test]
+async fn shrink_logs_in_with_the_contents_of_the_password_file() {
+    let pods = Pods::new(1);
+    let file = pods.scratch.path().join("password");
+    std::fs::write(&file, "secret\n").unwrap();
+    let _first = pods
+        .serving(0, &[&format!("--auth-root-password-file={}", file.display())])
+        .await;
+    let (endpoint, url) = (pods.client_url(0), pods.peer_url(1));
+    let arguments = [
+        "shrink",
+        "--timeout=0s",
+        "--settle=0s",
+        "--user=root",
+        "--endpoints",
+        &endpoint,
+        "--peer-urls",
+        &url,
+    ];
+    for (password, code) in [("secret\n", 0), ("wrong\n", 1)] {
+        let ended = run(&arguments, &[("ETCDCTL_PASSWORD", password)]).await;
+        assert_eq!(ended.code, Some(code), "{}", ended.stderr);
+    }
+}
+
+#[cfg(debug_assertions)]
+#[tokio::test]
+async fn a_removal_is_refused_if_the_remaining_quorum_needs_a_stalled_disk() {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    let pods = Pods::new(1);
+    let fail_points = format!("127.0.0.1:{}", pods.ports[3].client);
+    let _first = pods.serving(0, &[SELF_ADD]).await;
+    let mut stalled = Daemon::start(
+        &pods.flags(1, &[SELF_ADD]),
+        &[("GOFAIL_HTTP", PathBuf::from(&fail_points))],
+    );
+    stalled.line(READY).await;
+    let _third = pods.serving(2, &[SELF_ADD]).await;
+    votes(pods.ports[2]).await;
+
+    let mut stream = tokio::net::TcpStream::connect(&fail_points).await.unwrap();
+    let request = "PUT /walBeforeSync HTTP/1.0\r\nContent-Length: 13\r\n\r\nsleep(300000)";
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    assert!(response.contains(" 204 "), "{response}");
+    write(&pods.client_url(0), "before").await;
+
+    let refused = pods.shrink(&[2], "0s").await;
+    assert!(refused.stderr.contains("unhealthy cluster"), "{}", refused.stderr);
+    write(&pods.client_url(0), "after").await;
+    let repaired = pods.shrink(&[1], "40s").await;
+    assert_eq!(
+        (repaired.code, pods.ids().await.len()),
+        (Some(0), 2),
+        "{}",
+        repaired.stderr
+    );
+}
+
+#[tokio::test]
+async fn a_founder_without_data_finds_its_cluster_through_a_seed() {
+    let pods = Pods::new(1);
+    let seeds = format!("--self-add-seeds={},{}", pods.peer_url(2), pods.peer_url(3));
+    let [first, _second, _third] = pods.three(&[SELF_ADD, &seeds]).await;
+    votes(pods.ports[2]).await;
+    write(&pods.client_url(0), "kept").await;
+    first.stop().await;
+    std::fs::remove_dir_all(pods.volume(0)).unwrap();
+
+    let mut forced = pods.start(0, &[SELF_ADD, &seeds, "--force-new-cluster"]);
+    waits_for(&mut forced, "joins only without --force-new-cluster").await;
+    forced.stop().await;
+    let _healed = pods.serving(0, &[SELF_ADD, &seeds]).await;
+    assert_eq!(read(&pods.client_url(0)).await.as_deref(), Some("kept"));
+}
+
+/// Returns the pods of a cluster that held "old", has removed the second member, and has then lost the first.
+async fn only_a_removed_volume() -> Pods {
+    let pods = Pods::new(1);
+    let first = pods.serving(0, &[SELF_ADD]).await;
+    write(&pods.client_url(0), "old").await;
+    let mut removed = pods.serving(1, &[SELF_ADD, "--self-add-instance=old"]).await;
+    assert_eq!(pods.shrink(&[1], "40s").await.code, Some(0));
+    removed.end().await;
+    first.stop().await;
+    std::fs::remove_dir_all(pods.volume(0)).expect("a volume");
+    pods
+}
+
+#[tokio::test]
+async fn a_new_cluster_grows_onto_the_volume_of_an_earlier_ones_removed_member() {
+    let pods = only_a_removed_volume().await;
+    let _first = pods.serving(0, &[SELF_ADD]).await;
+    write(&pods.client_url(0), "new").await;
+    let _second = pods.serving(1, &[SELF_ADD, "--self-add-instance=new"]).await;
+    assert_eq!(read(&pods.client_url(1)).await.as_deref(), Some("new"));
+}
+
+#[tokio::test]
+async fn a_removed_member_that_was_forced_keeps_its_data() {
+    let pods = only_a_removed_volume().await;
+    pods.serving(1, &["--force-new-cluster"]).await.stop().await;
+    let _rescued = pods.serving(1, &[SELF_ADD, "--self-add-instance=new"]).await;
+    assert_eq!(read(&pods.client_url(1)).await.as_deref(), Some("old"));
 }

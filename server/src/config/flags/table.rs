@@ -427,6 +427,13 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 "Identifies this pod or machine; a removed member adds itself again only once it changes. Kelson only.",
             ),
             flag(
+                "self-add-seeds",
+                Text,
+                "",
+                Served,
+                "Further peer URLs that a member without data asks for its cluster; they need not exist. Kelson only.",
+            ),
+            flag(
                 "pre-vote",
                 Bool,
                 "true",

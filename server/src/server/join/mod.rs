@@ -3,11 +3,12 @@
 //! (`--self-add`).
 //!
 //! This file does the asking and waiting. `decide.rs` chooses the next step from a peer's response, `known.rs`
-//! remembers that the cluster exists, and `instance.rs` that this member has been in it.
+//! remembers that the cluster exists, `instance.rs` that this member has been in it, and `removed.rs` that it has left.
 
 mod decide;
 mod instance;
 mod known;
+mod removed;
 
 use std::time::Duration;
 
@@ -23,7 +24,9 @@ use tracing::{info, warn};
 use self::decide::{Adding, Applicant, Step};
 pub(super) use self::instance::Instance;
 pub(super) use self::known::{Known, NEVER_FOUNDS};
+pub(super) use self::removed::Removed;
 use crate::config::bootstrap::Bootstrap;
+use crate::config::urls::Url;
 use crate::config::{Config, Settings};
 use crate::data_dir::Identity;
 
@@ -82,7 +85,7 @@ pub(super) async fn find_entry(
     );
     let offering = cluster_exists.run_until_cancelled(offer(config, initial, transport));
     tokio::select! {
-        entry = negotiate(config, initial, transport, applicant, &cluster_exists) => entry,
+        entry = negotiate(settings, initial, transport, applicant, &cluster_exists) => entry,
         Some(Err(cause)) = offering, if offers => Err(cause),
     }
 }
@@ -105,12 +108,17 @@ async fn offer(config: &Config, initial: &Bootstrap, transport: &dyn Transport) 
 
 /// The loop of [`find_entry`]. It cancels `cluster_exists` once a peer has reported that.
 async fn negotiate(
-    config: &Config,
+    settings: &Settings,
     initial: &Bootstrap,
     transport: &dyn Transport,
     mut applicant: Applicant,
     cluster_exists: &CancellationToken,
 ) -> Result<Entry, String> {
+    let config = &settings.config;
+    let seeds = settings
+        .self_add
+        .as_ref()
+        .map_or(&[][..], |self_add| &self_add.seeds);
     let (peers, known) = (peer_urls(initial), Known::of(config));
     let timeout = request_timeout(config);
     let started = Instant::now();
@@ -122,7 +130,7 @@ async fn negotiate(
             newest,
             errors,
             is_complete,
-        } = ask(transport, &peers, initial.cluster_id, timeout).await;
+        } = ask(transport, &peers, seeds, initial.cluster_id, timeout).await;
         let may_found = is_complete || applicant.adding == Adding::Never;
         let incomplete =
             || format!("with --self-add, a new cluster needs every member of --initial-cluster ({errors})");
@@ -161,6 +169,10 @@ async fn negotiate(
                     Step::Resolve(reason) => {
                         deadline = started + RESOLVE_TIMEOUT;
                         reason
+                    }
+                    // It would be added, fail to force a cluster, and keep the next member from being added.
+                    Step::Add | Step::Replace(_) if config.membership.force_new_cluster => {
+                        "this member has no data, and joins only without --force-new-cluster".to_owned()
                     }
                     Step::Add => match within(
                         timeout + JOIN_TIMEOUT,
@@ -215,7 +227,14 @@ pub(super) async fn superseded(config: &Config, initial: &Bootstrap, transport: 
     // A record that is set already is from a start that crashed before it had discarded the directory.
     while Known::of(config).is_set() != Ok(true) {
         tokio::time::sleep(RETRY_PAUSE).await;
-        let survey = ask(transport, &peers, initial.cluster_id, request_timeout(config)).await;
+        let survey = ask(
+            transport,
+            &peers,
+            &[],
+            initial.cluster_id,
+            request_timeout(config),
+        )
+        .await;
         if survey
             .newest
             .is_some_and(|(_, cluster)| applicant.is_superseded_by(&cluster))
@@ -265,19 +284,22 @@ struct Survey<'u> {
     newest: Option<(&'u str, ClusterReply)>,
     /// Why each other URL gave none.
     errors: String,
-    /// Whether every URL has described a cluster, or has offered to found the same one as this member.
+    /// Whether every URL but the seeds has described a cluster, or has offered to found the same one as this member.
     is_complete: bool,
 }
 
-/// Asks all `urls` at once. This member would found the cluster `founding_id`.
+/// Asks all `urls` and `seeds` at once. A seed counts only if it describes a cluster.
+/// This member would found the cluster `founding_id`.
 async fn ask<'u>(
     transport: &dyn Transport,
     urls: &[&'u str],
+    seeds: &'u [Url],
     founding_id: u64,
     timeout: Duration,
 ) -> Survey<'u> {
     let request = async |url: &'u str| (url, within(timeout, describe(transport, url)).await);
-    let mut requests: FuturesUnordered<_> = urls.iter().map(|url| request(url)).collect();
+    let seeds = seeds.iter().map(Url::as_str).filter(|seed| !urls.contains(seed));
+    let mut requests: FuturesUnordered<_> = urls.iter().copied().chain(seeds).map(request).collect();
     let (mut responses, mut errors, mut offers) = (Vec::new(), Vec::new(), 0);
     while let Some((url, response)) = requests.next().await {
         match response {
@@ -285,12 +307,13 @@ async fn ask<'u>(
                 responses = vec![(url, cluster)];
                 break;
             }
+            Ok(cluster) if !cluster.members.is_empty() => responses.push((url, cluster)),
+            _ if !urls.contains(&url) => {}
             Ok(cluster) if is_offer_to_found(&cluster, founding_id) => {
                 offers += 1;
                 errors.push(format!("{url}: it has no data either"));
             }
-            Ok(cluster) if cluster.members.is_empty() => errors.push(format!("{url}: it is joining too")),
-            Ok(cluster) => responses.push((url, cluster)),
+            Ok(_) => errors.push(format!("{url}: it is joining too")),
             Err(error) => errors.push(format!("{url}: {error}")),
         }
     }
@@ -299,7 +322,7 @@ async fn ask<'u>(
         errors.push("--initial-cluster lists no other member".to_owned());
     }
     Survey {
-        is_complete: responses.len() + offers == urls.len(),
+        is_complete: responses.iter().filter(|(url, _)| urls.contains(url)).count() + offers == urls.len(),
         errors: errors.join("; "),
         newest: responses.into_iter().max_by_key(|(_, cluster)| cluster.applied),
     }

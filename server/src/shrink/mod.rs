@@ -3,6 +3,8 @@
 //! The Helm chart runs it around every upgrade. So it succeeds if there is nothing to remove, also while the cluster is down,
 //! because that upgrade may be the repair.
 
+mod release;
+
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -10,6 +12,7 @@ use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::cluster_client::ClusterClient;
 use tokio::time::Instant;
 
+use self::release::Release;
 use crate::client::{Client, cause};
 use crate::command::{self, print};
 use crate::config::flags::go_value::parse_duration;
@@ -24,6 +27,7 @@ const USAGE: &str = "Usage: kelson shrink --peer-urls URLS [flags]
 
   --peer-urls ''                      Peer URLs, separated by commas. Those of no member are ignored.
   --timeout '2m'                      How long to keep trying.
+  --settle '10s'                      While one of the hosts exists, how long none of them must have joined.
   --endpoints '127.0.0.1:2379'        Client URLs of members that stay, separated by commas.
 ";
 
@@ -34,11 +38,14 @@ struct Options {
     connection: ConnectionFlags,
     peer_urls: Vec<Url>,
     timeout: Duration,
+    /// A removal can unblock a member that waits to add itself. It needs 5 s of healthy peers, and then one more attempt.
+    settle: Duration,
+    release: Release,
 }
 
 /// Runs the subcommand with the `arguments` after its name.
 pub fn run(arguments: &[String]) -> ExitCode {
-    let options = connection_flags::parse(arguments, &["peer-urls", "timeout"])
+    let options = connection_flags::parse(arguments, &["peer-urls", "timeout", "settle"])
         .and_then(|flags| read(|name| value_of(&flags, name)).map_err(GrammarError::Value));
     command::run("shrink", USAGE, options, |options| {
         shrink(&options).map(|()| ExitCode::SUCCESS)
@@ -47,11 +54,18 @@ pub fn run(arguments: &[String]) -> ExitCode {
 
 fn read(text: impl Fn(&str) -> Option<String>) -> Result<Options, String> {
     let peer_urls = text("peer-urls").ok_or("--peer-urls is required")?;
-    let timeout = parse_duration(&text("timeout").unwrap_or_else(|| "2m".to_owned()));
+    let duration = |name, default| {
+        let parsed = parse_duration(text(name).as_deref().unwrap_or(default));
+        parsed.map(|duration| duration.length()).map_err(invalid(name))
+    };
+    // The chart passes the contents of `--auth-root-password-file`, whose final line break is not part of the password.
+    let trimmed = |name: &str| Some(text(name)?.trim_end_matches(['\r', '\n']).to_owned());
     Ok(Options {
         peer_urls: Url::parse_list(&peer_urls).map_err(invalid("peer-urls"))?,
-        timeout: timeout.map_err(invalid("timeout"))?.length(),
-        connection: ConnectionFlags::new(text)?.with_password()?,
+        timeout: duration("timeout", "2m")?,
+        settle: duration("settle", "10s")?,
+        release: Release::from_environment()?,
+        connection: ConnectionFlags::new(trimmed)?.with_password()?,
     })
 }
 
@@ -60,9 +74,17 @@ fn read(text: impl Fn(&str) -> Option<String>) -> Result<Options, String> {
     reason = "the command has no runtime between its calls"
 )]
 fn shrink(options: &Options) -> Result<(), String> {
+    options.release.check_restore()?;
+    let lowers_size = options.peer_urls.iter().any(|url| options.release.has_pod(url));
+    let are_absent = || options.peer_urls.iter().all(is_absent);
     let began = Instant::now();
+    // Since when the cluster has listed none of the members, and whether it has ever refused to remove one.
+    let (mut clear_since, mut was_refused) = (None, false);
     loop {
-        let cause = match remove_one(options) {
+        let outcome = remove_one(options);
+        clear_since = clear_since.filter(|_| matches!(outcome, Ok(None)));
+        was_refused |= matches!(outcome, Err(Failure::Refused(_)));
+        let cause = match outcome {
             Ok(Some(removed)) => {
                 print(&format!(
                     "removed member {:x} {}\n",
@@ -71,8 +93,14 @@ fn shrink(options: &Options) -> Result<(), String> {
                 ))?;
                 continue;
             }
-            Ok(None) => return print("no member has these peer URLs\n"),
-            Err(Failure::Unlisted(cause)) if options.peer_urls.iter().all(is_absent) => {
+            Ok(None) => {
+                if clear_since.get_or_insert_with(Instant::now).elapsed() >= options.settle || are_absent() {
+                    return print("no member has these peer URLs\n");
+                }
+                std::thread::sleep(RETRY_PAUSE);
+                continue;
+            }
+            Err(Failure::Unlisted(cause)) if !lowers_size && !was_refused && are_absent() => {
                 return print(&format!(
                     "none of these hosts exists, and the cluster cannot be asked: {}\n",
                     printable(&cause)
@@ -98,14 +126,21 @@ enum Failure {
 fn remove_one(options: &Options) -> Result<Option<pb::Member>, Failure> {
     let client = Client::connect(&options.connection).map_err(Failure::Unlisted)?;
     let mut cluster = ClusterClient::new(client.channel.clone());
-    let list = cluster.member_list(client.request(pb::MemberListRequest { linearizable: true }));
-    let list = client
-        .call(client.timeout, list)
-        .map_err(|status| Failure::Unlisted(cause(&status)))?;
+    let mut list = |linearizable| {
+        let list = cluster.member_list(client.request(pb::MemberListRequest { linearizable }));
+        let list = client.call(client.timeout, list).map_err(|status| cause(&status));
+        list.map(|list| list.into_inner().members)
+    };
     let is_named = |url: &String| options.peer_urls.iter().any(|named| named.as_str() == url);
-    let members = list.into_inner().members.into_iter();
-    let (surplus, staying): (Vec<_>, Vec<_>) =
-        members.partition(|member| member.peer_ur_ls.iter().any(is_named));
+    let is_surplus = |member: &pb::Member| member.peer_ur_ls.iter().any(is_named);
+    let members = list(true).map_err(|cause| match list(false).into_iter().flatten().find(is_surplus) {
+        Some(member) => Failure::Refused(format!(
+            "{:x} is still a member, and there is no quorum: {cause}",
+            member.id
+        )),
+        None => Failure::Unlisted(cause),
+    })?;
+    let (surplus, staying): (Vec<_>, Vec<_>) = members.into_iter().partition(is_surplus);
     if !surplus.is_empty()
         && staying
             .iter()

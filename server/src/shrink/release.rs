@@ -1,0 +1,52 @@
+//! [`Release`]: what the Helm chart's hook knows about the deployed release.
+//!
+//! A rollback renders no template, and Argo CD renders without the cluster, so a template cannot make these checks. The
+//! hook's pod reads the facts from ConfigMaps into its variables instead (`deploy/helm/templates/shrink.yaml`).
+
+use crate::config::urls::Url;
+
+/// The chart's variables. Outside the hook, none is set.
+pub(super) struct Release {
+    /// The peer URLs of the deployed pods, whether or not they run.
+    peer_urls: Vec<Url>,
+    /// The revision of the last restore; 0 if there was none.
+    restored: u64,
+    /// The `restore.revision` that is about to be deployed; 0 if it is empty.
+    target: u64,
+}
+
+impl Release {
+    pub(super) fn from_environment() -> Result<Self, String> {
+        let revision = |text: &str| text.parse::<u64>().map_err(|error| error.to_string());
+        Ok(Self {
+            peer_urls: variable("KELSON_DEPLOYED_PEER_URLS", Url::parse_list)?,
+            restored: variable("KELSON_RESTORED_REVISION", revision)?,
+            target: variable("KELSON_TARGET_REVISION", revision)?,
+        })
+    }
+
+    /// Fails if the release is about to return to the volumes from before a restore, which are outdated or deleted.
+    pub(super) fn check_restore(&self) -> Result<(), String> {
+        if self.target >= self.restored {
+            return Ok(());
+        }
+        Err(format!(
+            "this release was restored: keep restore.revision={}. To leave that data behind, first delete the \
+             ConfigMap whose name ends with -restored",
+            self.restored
+        ))
+    }
+
+    /// Whether `url` is that of a deployed pod. One that is not running has no DNS record, but may be a member.
+    pub(super) fn has_pod(&self, url: &Url) -> bool {
+        self.peer_urls.contains(url)
+    }
+}
+
+/// Parses the variable `name`; the default if it is unset or empty.
+fn variable<T: Default>(name: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<T, String> {
+    match std::env::var_os(name).filter(|text| !text.is_empty()) {
+        Some(text) => parse(&text.to_string_lossy()).map_err(|cause| format!("invalid {name}: {cause}")),
+        None => Ok(T::default()),
+    }
+}
