@@ -2,6 +2,8 @@
 
 # The number of members, from 1 to 9. Run 3 or 5. Change it with `helm upgrade`, not with `kubectl scale`.
 replicaCount: 3
+# How long a scale-down waits for a removal to be safe before the upgrade fails. Keep it below Helm's --timeout.
+shrinkTimeout: 2m
 
 image:
   # Prefix the registry that has the image.

@@ -53,7 +53,7 @@ spec:
       app.kubernetes.io/component: member
       statefulset: kelson
 ---
-# Source: kelson/templates/statefulset.yaml
+# Source: kelson/templates/account.yaml
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -62,7 +62,22 @@ metadata:
   labels:
     app.kubernetes.io/name: kelson
     app.kubernetes.io/instance: "kelson"
+    app.kubernetes.io/managed-by: Helm
+  annotations: {"meta.helm.sh/release-name":"kelson","meta.helm.sh/release-namespace":"kelson"}
 automountServiceAccountToken: false
+---
+# Source: kelson/templates/shrink.yaml
+# Tells the next upgrade's hook whether it lowers the size.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: kelson-deployed
+  namespace: "kelson"
+  labels:
+    app.kubernetes.io/name: kelson
+    app.kubernetes.io/instance: "kelson"
+data:
+  peerUrls: "https://kelson-0.kelson-members.kelson.svc.cluster.local:2380,https://kelson-1.kelson-members.kelson.svc.cluster.local:2380,https://kelson-2.kelson-members.kelson.svc.cluster.local:2380"
 ---
 # Source: kelson/templates/services.yaml
 apiVersion: v1
@@ -181,6 +196,8 @@ spec:
             - --self-heal
             - --self-add
             - --self-add-instance=$(POD_UID)
+            # Every other pod that there can be, so that scaling does not change the list.
+            - --self-add-seeds=https://kelson-3.kelson-members.kelson.svc.cluster.local:2380,https://kelson-4.kelson-members.kelson.svc.cluster.local:2380,https://kelson-5.kelson-members.kelson.svc.cluster.local:2380,https://kelson-6.kelson-members.kelson.svc.cluster.local:2380,https://kelson-7.kelson-members.kelson.svc.cluster.local:2380,https://kelson-8.kelson-members.kelson.svc.cluster.local:2380
             - --peer-cert-file=/etc/kelson/peer/tls.crt
             - --peer-key-file=/etc/kelson/peer/tls.key
             - --peer-trusted-ca-file=/etc/kelson/peer/ca.crt

@@ -59,6 +59,8 @@ spec:
             - --self-heal
             - --self-add
             - --self-add-instance=$(POD_UID)
+            # Every other pod that there can be, so that scaling does not change the list.
+            - --self-add-seeds={{ include "kelson.urls" (dict "root" . "from" (min .Values.replicaCount 3) "to" 9 "port" 2380) }}
             - --peer-cert-file=/etc/kelson/peer/tls.crt
             - --peer-key-file=/etc/kelson/peer/tls.key
             - --peer-trusted-ca-file=/etc/kelson/peer/ca.crt
@@ -156,12 +158,3 @@ spec:
   selector:
     matchLabels:
       {{- include "kelson.selector" . | nindent 6 }}
----
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  {{- include "kelson.metadata" (dict "root" . "name" $name) | nindent 2 }}
-  {{- with .Values.serviceAccount.annotations }}
-  annotations: {{ toJson . }}
-  {{- end }}
-automountServiceAccountToken: false

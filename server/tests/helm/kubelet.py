@@ -51,6 +51,8 @@ class Kubelet:
     def __init__(self, api, binary, scratch):
         self.api, self.binary, self.scratch = api, binary, scratch
         self.pods, self.lock = {}, threading.Lock()
+        # With one node, a pod that requires a node of its own stays Pending, unless it is the first.
+        self.has_one_node = False
         self.hosts = scratch / "hosts"
         self.hosts.write_text("")
         self.publish()
@@ -105,6 +107,8 @@ class Pod:
         self.deleted, self.has_address, self.is_ready, self.volumes = threading.Event(), False, False, {}
 
     def live(self):
+        if self.kubelet.has_one_node and "required" in str(self.spec.get("affinity")) and not self.name.endswith("-0"):
+            return
         binding = {"metadata": {"name": self.name}, "target": {"name": "node"}}
         self.api.call(f"pods/{self.name}/binding", "POST", binding)
         self.volumes = {volume["name"]: self.provide(volume) for volume in self.spec.get("volumes", [])}
@@ -154,6 +158,11 @@ class Pod:
                 value = self.metadata[field["fieldPath"].removeprefix("metadata.")]
             elif key := source.get("secretKeyRef"):
                 value = self.kubelet.secret(key["name"])[key["key"]].decode()
+            elif key := source.get("configMapKeyRef"):
+                if not (found := self.api.call(f"configmaps/{key['name']}")):
+                    assert key["optional"], key
+                    continue
+                value = found["data"][key["key"]]
             else:
                 value = expand(variable["value"], variables)
             variables[variable["name"]] = value

@@ -25,6 +25,7 @@ from kubelet import Api, Kubelet, shell
 
 CHART = Path(__file__).resolve().parents[3] / "deploy/helm"
 NAMESPACE, SERVER, PASSWORD = "kelson", "https://127.0.0.1:6443", secrets.token_hex(8)
+DELETE_PODS = "kubectl delete pod --selector app.kubernetes.io/instance=kelson,app.kubernetes.io/component=member"
 
 
 def run(script, fails=False):
@@ -143,14 +144,17 @@ def settle():
     run("kubectl rollout status statefulset --selector app.kubernetes.io/instance=kelson --timeout=3m")
 
 
-def restore(source):
+def hook_log(kubelet):
+    return ([pod for pod in list(kubelet.pods.values()) if "shrink" in pod.name][-1].directory / "log").read_text()
+
+
+def run_restore_job(source, values="helm get values kelson --output yaml"):
     revision = run("date +%s000000").strip()
-    run(f"""helm get values kelson --output yaml |
+    run(f"""{values} |
               helm template kelson {CHART} --namespace kelson --values - --show-only templates/restore.yaml \
                 --set restore.revision={revision} --set {source} | kubectl create --filename -
             kubectl wait job/restore-{revision} --for condition=complete --timeout=3m
             kubectl delete job/restore-{revision}""")
-    upgrade(f"restore.revision={revision}")
     return int(revision)
 
 
@@ -163,6 +167,8 @@ def install():
         "encryption": {"existingSecret": "kelson-keys"},
         "archive": {"url": "file:///backups/archive"},
         "monitoring": {"dashboard": {"enabled": True}},
+        "serviceAccount": {"annotations": {"role": "archive"}},
+        "shrinkTimeout": "40s",
         "extraArgs": ["--bcrypt-cost=4"],
         "extraVolumes": [{"name": "backups", "persistentVolumeClaim": {"claimName": "backups"}}],
         "extraVolumeMounts": [{"name": "backups", "mountPath": "/backups"}],
@@ -173,6 +179,13 @@ def install():
             kubectl create secret generic kelson-root --from-literal password={PASSWORD}
             kubectl create secret generic kelson-keys --from-literal keys="$(openssl rand -base64 32)"
             helm install kelson {CHART} --values values.json""")
+
+
+def relax_affinity(kubelet):
+    wait("three pods", lambda: len(kubelet.pods) == 3)
+    upgrade("antiAffinity=preferred")
+    run(DELETE_PODS)
+    kubelet.has_one_node = False
 
 
 def scale(kubelet, client):
@@ -187,6 +200,39 @@ def scale(kubelet, client):
     assert kubelet.secret("kelson-peer-tls") == certificates
 
 
+def undo_growth(client):
+    """Rolls back while one new pod has joined, and the other waits for its turn."""
+    upgrade("replicaCount=1")
+    settle()
+    upgrade("replicaCount=3")
+    wait("a second member", lambda: len(client.ready()) >= 2)
+    run("helm rollback kelson")
+    settle()
+    client.check("rolled back a growth", 1)
+    upgrade("replicaCount=3")
+    settle()
+
+
+def shrink_while_down(kubelet, client):
+    run("kubectl scale statefulset kelson --replicas=0")
+    wait("no pods", lambda: not kubelet.running())
+    upgrade("replicaCount=1", fails=True)
+    assert "do not stop them" in hook_log(kubelet)
+    run("kubectl scale statefulset kelson --replicas=3")
+    client.check("refused a scale-down without running pods", 3)
+
+
+def lose_majority(client):
+    client.stop()
+    client.check("before the loss of two volumes", 3)
+    run(f"""kubectl delete pvc data-kelson-0 data-kelson-1 --wait=false; kubectl delete pod kelson-0 kelson-1
+            kubectl set env statefulset/kelson ETCD_FORCE_NEW_CLUSTER=true; {DELETE_PODS}""")
+    client.check("forced the survivor", 1)
+    run(f"kubectl set env statefulset/kelson ETCD_FORCE_NEW_CLUSTER-; {DELETE_PODS}")
+    client.start()
+    client.check("recovered from the loss of two volumes", 3)
+
+
 def lose_volume(client):
     before = client.check("before the loss of a volume", 3)
     run("kubectl delete pvc data-kelson-0 --wait=false; kubectl delete pod kelson-0")
@@ -197,8 +243,10 @@ def restore_twice(kubelet, client):
     client.stop()
     saved = kubelet.named("kelson-1").execute("snapshot", "save", "/backups/backup.db")
     assert saved.returncode == 0, saved.stderr
+    # The refused scale-down is the newest revision, and must not be the one to roll back to.
+    upgrade("replicaCount=3")
 
-    # Without its Job, a restore serves nothing, and can be rolled back.
+    # Without its Job, a restore serves nothing, and can be undone on purpose.
     upgrade("restore.revision=1000")
 
     def logs():
@@ -207,11 +255,17 @@ def restore_twice(kubelet, client):
 
     wait("waiting pods", lambda: sum(log.count("waiting to join") > 1 for log in logs()) == 3)
     assert not client.ready() and not any("starting local member" in log for log in logs())
-    run("helm rollback kelson; kubectl delete configmap kelson-restored")
-    client.check("rolled back a restore without a Job", 3)
+    run("helm rollback kelson", fails=True)
+    assert "this release was restored" in hook_log(kubelet)
+    run("kubectl delete secret --selector owner=helm,name=kelson,status=pending-rollback")
+    run("kubectl delete configmap kelson-restored")
+    upgrade("restore.revision=")
+    wait("the end of the restore's pods", lambda: not logs())
+    client.check("undid a restore without a Job", 3)
 
     def restore_and_write(source):
-        revision = restore(source)
+        revision = run_restore_job(source)
+        upgrade(f"restore.revision={revision}")
         client.start()
         client.check(f"restored with {source}", 3)
         client.stop()
@@ -228,6 +282,23 @@ def restore_twice(kubelet, client):
     assert "this release was restored" in run(f"helm upgrade kelson {CHART} --reset-values --values values.json", fails=True)
 
 
+def reinstall(kubelet, client):
+    saved = client.ready()[0].execute("snapshot", "save", "/backups/last.db")
+    assert saved.returncode == 0, saved.stderr
+    run("helm uninstall kelson; kubectl delete configmap kelson-restored")
+    wait("no pods", lambda: not kubelet.running())
+    again = f"helm install kelson {CHART} --values values.json"
+    assert "data-kelson-3 is left" in run(again, fails=True)
+    run(f"{again} --set replicaCount=5 --dry-run=server; kubectl delete pvc data-kelson-0 data-kelson-1 data-kelson-2")
+    assert "data-kelson-3 is left" in run(f"{again} --set replicaCount=5", fails=True)
+
+    run(f"""helm template kelson {CHART} --namespace kelson --values values.json --show-only templates/account.yaml |
+              kubectl create --filename -""")
+    revision = run_restore_job("restore.snapshot.claimName=backups,restore.snapshot.path=last.db", "cat values.json")
+    run(f"{again} --set restore.revision={revision}")
+    client.check("restored without a release", 3)
+
+
 def main():
     if os.getpid() != 1:
         os.execvp("unshare", ["unshare", "-nmpf", "--mount-proc", "--kill-child", sys.executable, "-uB", __file__])
@@ -236,7 +307,9 @@ def main():
     os.chdir(scratch)
     os.environ.update(KUBECONFIG=str(scratch / "kubeconfig"), HOME=str(scratch), no_proxy="*", NO_PROXY="*")
     kubelet = Kubelet(start_control_plane(binary), binary, scratch)
+    kubelet.has_one_node = True
     install()
+    relax_affinity(kubelet)
     client = Client(kubelet)
     client.start()
     client.check("installed under the restricted level", 3)
@@ -244,8 +317,12 @@ def main():
     doctor = kubelet.named("kelson-0").execute("doctor")
     assert "Checked kelson-0, kelson-1, kelson-2." in doctor.stdout and "any " not in doctor.stdout, doctor
     scale(kubelet, client)
+    undo_growth(client)
     lose_volume(client)
+    shrink_while_down(kubelet, client)
+    lose_majority(client)
     restore_twice(kubelet, client)
+    reinstall(kubelet, client)
     shutil.rmtree(scratch, ignore_errors=True)
 
 
