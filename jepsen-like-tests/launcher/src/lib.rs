@@ -102,8 +102,22 @@ impl Process {
     }
 
     /// Returns the resident memory in bytes (`VmRSS` of proc(5)), or `None` once the process has ended.
+    /// Under qemu-user it leaves out the emulator's translated code, which grows with each path that the server takes.
     pub fn resident_bytes(&self) -> Option<u64> {
-        self.status_bytes("VmRSS:")
+        Some(
+            self.status_bytes("VmRSS:")?
+                .saturating_sub(self.translated_bytes()?),
+        )
+    }
+
+    /// Returns the resident bytes of the mappings that are both writable and executable. A native server has none.
+    fn translated_bytes(&self) -> Option<u64> {
+        let mappings = std::fs::read_to_string(format!("/proc/{}/smaps", self.pid())).ok()?;
+        mappings
+            .split(" rwxp ")
+            .skip(1)
+            .map(|mapping| field_bytes(mapping, "Rss:"))
+            .sum()
     }
 
     /// Returns the peak of the resident memory in bytes (`VmHWM` of proc(5)), or `None` once the process has ended.
@@ -113,9 +127,7 @@ impl Process {
 
     fn status_bytes(&self, field: &str) -> Option<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).ok()?;
-        let line = status.lines().find_map(|line| line.strip_prefix(field))?;
-        let kibibytes: u64 = line.trim().strip_suffix(" kB")?.parse().ok()?;
-        Some(kibibytes << 10)
+        field_bytes(&status, field)
     }
 
     /// Returns the content of the log file.
@@ -136,4 +148,11 @@ impl Drop for Process {
         drop(self.child.kill());
         drop(self.child.wait());
     }
+}
+
+/// Returns the first size called `field` in the text of a file of proc(5), in bytes.
+fn field_bytes(text: &str, field: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(field))?;
+    let kibibytes: u64 = line.trim().strip_suffix(" kB")?.parse().ok()?;
+    Some(kibibytes << 10)
 }
