@@ -18,7 +18,7 @@ import urllib.request
 from pathlib import Path
 
 DASHBOARD = Path(__file__).resolve().parents[3] / "deploy/grafana/kelson.json"
-CLIENT, PEER, PROMETHEUS = 23790, 23793, 23799
+CLIENT, PEER, SECURE, PROMETHEUS = 23790, 23793, 23796, 23799
 # The one query that has no result on a healthy cluster.
 SILENT = "kelson_network_one_way_link"
 
@@ -38,7 +38,9 @@ def start_all(stack):
     for index, peer in enumerate(peers):
         client = f"http://127.0.0.1:{CLIENT + index}"
         start(stack, os.environ["KELSON"], f"--name=m{index}", "--peer-auto-tls", f"--listen-peer-urls={peer}",
-              f"--initial-advertise-peer-urls={peer}", f"--listen-client-urls={client}", f"--advertise-client-urls={client}",
+              f"--initial-advertise-peer-urls={peer}", f"--advertise-client-urls={client}",
+              # No peer verifies the certificate of --peer-auto-tls, so only this one's expiry is reported.
+              "--auto-tls", f"--listen-client-urls={client},https://127.0.0.1:{SECURE + index}",
               "--initial-cluster=" + ",".join(f"m{index}={peer}" for index, peer in enumerate(peers)),
               "--auto-backup-dir=backups", "--auto-backup-interval=10s", "--auto-compaction-retention=5s")
     job = {"job_name": "kelson", "static_configs": [{"targets": [f"127.0.0.1:{CLIENT + index}" for index in range(3)]}]}
