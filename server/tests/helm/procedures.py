@@ -25,12 +25,12 @@ from kubelet import Api, Kubelet, shell
 
 CHART = Path(__file__).resolve().parents[3] / "deploy/helm"
 NAMESPACE, SERVER, PASSWORD = "kelson", "https://127.0.0.1:6443", secrets.token_hex(8)
-DELETE_PODS = "kubectl delete pod --selector app.kubernetes.io/instance=kelson,app.kubernetes.io/component=member"
+ALL_PODS = "--selector app.kubernetes.io/instance=kelson,app.kubernetes.io/component=member"
 
 
 def run(script, fails=False):
     """Runs a shell script, and returns its output."""
-    ended = subprocess.run(["bash", "-eo", "pipefail", "-c", script], capture_output=True, text=True, check=False)
+    ended = subprocess.run(["bash", "-eo", "pipefail", "-c", script], capture_output=True, text=True, check=False, timeout=360)
     assert (ended.returncode != 0) == fails, f"{script}\n{ended.stdout}{ended.stderr}"
     return ended.stdout + (ended.stderr if fails else "")
 
@@ -140,6 +140,14 @@ def upgrade(values, fails=False):
     return run(f"helm upgrade kelson {CHART} --reuse-values --set {values}", fails)
 
 
+def delete_pods(which):
+    """Deletes pods and waits until they are gone. kubectl's own wait can mistake a pod's successor for it, and never end."""
+    uids = "kubectl get pod --output jsonpath='{.items[*].metadata.uid}'"
+    old = set(run(f"kubectl get pod {which} --no-headers --output custom-columns=:.metadata.uid").split())
+    run(f"kubectl delete pod --wait=false {which}")
+    wait("the end of the old pods", lambda: old.isdisjoint(run(uids).split()))
+
+
 def settle():
     run("kubectl rollout status statefulset --selector app.kubernetes.io/instance=kelson --timeout=3m")
 
@@ -184,7 +192,7 @@ def install():
 def relax_affinity(kubelet):
     wait("three pods", lambda: len(kubelet.pods) == 3)
     upgrade("antiAffinity=preferred")
-    run(DELETE_PODS)
+    delete_pods(ALL_PODS)
     kubelet.has_one_node = False
 
 
@@ -225,17 +233,21 @@ def shrink_while_down(kubelet, client):
 def lose_majority(client):
     client.stop()
     client.check("before the loss of two volumes", 3)
-    run(f"""kubectl delete pvc data-kelson-0 data-kelson-1 --wait=false; kubectl delete pod kelson-0 kelson-1
-            kubectl set env statefulset/kelson ETCD_FORCE_NEW_CLUSTER=true; {DELETE_PODS}""")
+    run("kubectl delete pvc data-kelson-0 data-kelson-1 --wait=false")
+    delete_pods("kelson-0 kelson-1")
+    run("kubectl set env statefulset/kelson ETCD_FORCE_NEW_CLUSTER=true")
+    delete_pods(ALL_PODS)
     client.check("forced the survivor", 1)
-    run(f"kubectl set env statefulset/kelson ETCD_FORCE_NEW_CLUSTER-; {DELETE_PODS}")
+    run("kubectl set env statefulset/kelson ETCD_FORCE_NEW_CLUSTER-")
+    delete_pods(ALL_PODS)
     client.start()
     client.check("recovered from the loss of two volumes", 3)
 
 
 def lose_volume(client):
     before = client.check("before the loss of a volume", 3)
-    run("kubectl delete pvc data-kelson-0 --wait=false; kubectl delete pod kelson-0")
+    run("kubectl delete pvc data-kelson-0 --wait=false")
+    delete_pods("kelson-0")
     assert len(client.check("lost the volume of the first pod", 3) & before) == 2
 
 
