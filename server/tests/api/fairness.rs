@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt;
 use futures::future::join_all;
+use futures::stream::FuturesUnordered;
 use kelson_proto::etcdserverpb as pb;
 use pb::request_op::Request as Op;
 use serde_json::Value;
@@ -102,6 +104,40 @@ async fn a_full_queue_refuses_the_floods_writes_unwritten_and_keeps_a_light_one(
         heaviest["number"]
     );
     assert_eq!(metric(&cluster, &series).await, heaviest["refusals"].as_f64());
+}
+
+#[tokio::test]
+async fn a_write_that_waits_in_vain_for_a_leader_is_refused_unwritten_with_no_leader() {
+    if !Difference::Fairness.applies() {
+        return;
+    }
+    let mut cluster = Cluster::fresh(3, &[]).await;
+    // Not the leader, which would keep its role for a while.
+    let survivor = cluster.follower().await;
+    let others = [(survivor + 1) % 3, (survivor + 2) % 3];
+    others.into_iter().for_each(|other| cluster.kill(other));
+    let client = cluster.client(survivor);
+    // Each fills the window, and keeps it for the whole request timeout.
+    let value = "v".repeat(1 << 20);
+    let write = async |key: String| (client.put_request(put(&key, &value)).await, key);
+    let mut writes: FuturesUnordered<_> = (0..8).map(|number| write(format!("k/{number}"))).collect();
+    let was_proposed = |status: &tonic::Status| {
+        status.code() == Code::DeadlineExceeded || status.message().contains("timed out")
+    };
+    let (refused, key) = loop {
+        let (result, key) = writes.next().await.expect("a write that was never proposed");
+        if !result.as_ref().is_err_and(was_proposed) {
+            break (result, key);
+        }
+    };
+    assert_refused(refused, Code::Unavailable, "etcdserver: no leader");
+    drop(writes);
+    cluster.start_again(others[0]);
+    eventually("a quorum", || async {
+        client.put_request(put("after", "")).await.ok()
+    })
+    .await;
+    assert!(client.get(&key).await.is_none());
 }
 
 #[tokio::test]
