@@ -51,7 +51,7 @@ pub struct NodeConfig {
     pub cache_bytes: u64,
     /// Maximum size of an encoded command, in bytes.
     pub max_request_bytes: usize,
-    /// Whether elections start with a pre-vote round.
+    /// Has no effect: every election starts with a pre-vote round.
     pub pre_vote: bool,
     /// Time to apply one log entry above which a warning is logged.
     pub warning_apply_duration: Duration,

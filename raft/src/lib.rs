@@ -22,15 +22,15 @@
 //! | `amnesia` | detection of a member that has lost durable state; the restore of all members from copies |
 //! | `quarantine` | the durable verdict that this member's state has diverged |
 //! | [`health`] | the progress of the disk, the links between members, and the reasons of elections |
-//! | [`network`] | transport, frames, the directory of peers and the outbound handshake |
+//! | [`network`] | transport, frames, the directory of peers, the handshake and the standing connections |
 //! | [`environment`] | the disk, transport and executor that a node runs on |
 //! | `log` | the Raft log: cache, log thread, and the order of log positions |
 //! | `state_machine` | apply, checkpoints and snapshots |
-//! | `election` | election timer, vote lease, heartbeats and leader tracking |
+//! | `election` | election timer, vote lease, stepping down and leader tracking |
 //! | `leader` | batching, read confirmation, leadership transfer, and giving way to a better member |
 //! | `forward` | routing of this member's requests to the leader |
 //! | [`membership`] | membership changes, joining, and the feature level |
-//! | `replication` | outbound Raft RPCs |
+//! | `replication` | outbound Raft RPCs and heartbeats |
 //! | `peer_service` | inbound RPCs |
 //! | [`node`] | the public handle, startup, recovery and maintenance tasks |
 //! | [`import`], [`offline`], `testing` | the log of imported data; access to a stopped member's log; entry points for fuzzers |
@@ -72,6 +72,7 @@
 //! * **A broken connection starts an election early.** Followers wait for the whole election timeout only if
 //!   the leader is silent. Pre-vote (thesis 9.6) and a vote lease (thesis 4.2.3) keep a false alarm from
 //!   deposing the leader.
+//! * **Heartbeats bypass the disk, and votes have no deadline**, so a slow member is not taken for a dead one.
 //! * **A leader gives way** when its disk stalls or is far slower than a follower's, or when another voter has links
 //!   to more members. So a connected quorum keeps serving, which heartbeats alone do not ensure.
 //! * **The origin responds to the client.** The leader returns no outcome. The proposing member computes it

@@ -9,6 +9,7 @@ use crate::codec::{decode_membership, log_id_of, vote_of};
 use crate::membership::wire::{request_of, response_of};
 use crate::network::frame::{Frame, Kind, take_frame};
 use crate::peer_service::validate::{append_request, proposals, vote_request};
+use crate::replication::ConflictExtension;
 use crate::replication::append::append_result;
 
 /// The id of the member that receives the bytes.
@@ -112,7 +113,8 @@ fn read(frame: Frame) -> io::Result<()> {
             append_request(frame, OWN)?;
         }
         Kind::AppendReply => {
-            let _: Result<_, _> = append_result(frame.message()?)?;
+            let (reply, _): (_, ConflictExtension) = frame.extended(Kind::AppendReply)?;
+            let _: Result<_, _> = append_result(reply)?;
         }
         Kind::Vote | Kind::PreVote => {
             vote_request(frame, OWN)?;
@@ -136,7 +138,7 @@ fn read(frame: Frame) -> io::Result<()> {
             decode_membership(begin.membership)?;
         }
         // The image has a target of its own.
-        Kind::SnapshotData | Kind::SnapshotEnd | Kind::SnapshotProgress => {}
+        Kind::SnapshotData | Kind::SnapshotEnd | Kind::SnapshotProgress | Kind::Alive => {}
         Kind::SnapshotReply => {
             frame.message::<peer::SnapshotReply>()?;
         }

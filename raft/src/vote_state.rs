@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use kelson_storage::mutant;
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::type_config::{LogId, StoredMembership, Vote, position};
 
@@ -26,11 +27,13 @@ pub(crate) struct VoteSave {
     pub(crate) vote: Option<Vote>,
     /// Whether the fsync is in progress. openraft's core does nothing else until it completes.
     pub(crate) in_progress: bool,
+    /// When the fsync completed, if that was in this incarnation.
+    pub(crate) saved_at: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Known {
-    /// The newest vote. It is recorded here before its fsync, and peers learn of it only afterwards.
+    /// The newest vote. It is recorded here before its fsync, and granted only afterwards.
     vote: Option<Vote>,
     /// Whether the vote was cast in this incarnation. The leader of an earlier one no longer leads, and may
     /// have reported commits that it did not save.
@@ -57,6 +60,7 @@ impl VoteState {
             saving: watch::Sender::new(VoteSave {
                 vote,
                 in_progress: false,
+                saved_at: None,
             }),
         }
     }
@@ -80,12 +84,16 @@ impl VoteState {
         self.saving.send_replace(VoteSave {
             vote: Some(vote),
             in_progress: true,
+            saved_at: None,
         });
     }
 
     /// Records that the newest vote is durable.
     pub(crate) fn vote_saved(&self) {
-        self.saving.send_modify(|save| save.in_progress = false);
+        self.saving.send_modify(|save| {
+            save.in_progress = false;
+            save.saved_at = Some(Instant::now());
+        });
     }
 
     /// Returns a receiver that wakes when the fsync of a vote begins and when it completes.
@@ -93,9 +101,22 @@ impl VoteState {
         self.saving.subscribe()
     }
 
-    /// Whether `vote` is this member's newest vote.
-    pub(crate) fn is_current(&self, vote: &Vote) -> bool {
-        self.known.lock().vote.as_ref() == Some(vote)
+    /// Returns the newest vote and the state of its fsync.
+    pub(crate) fn newest(&self) -> VoteSave {
+        *self.saving.borrow()
+    }
+
+    /// Checks that this member may follow the leader of `vote`. The error is its own vote, which rules that out.
+    pub(crate) fn admits(&self, vote: &Vote) -> Result<(), Vote> {
+        match self.known.lock().vote {
+            Some(own) if !own.le(vote) => Err(own),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the newest entry that is known to be committed.
+    pub(crate) fn committed(&self) -> Option<LogId> {
+        self.known.lock().committed
     }
 
     /// Returns the vote of the leader that member `id`, which is this one, follows.

@@ -26,7 +26,6 @@ mod file;
 pub(crate) mod restore;
 #[cfg(test)]
 mod tests;
-mod turn;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -42,6 +41,7 @@ use kelson_storage::mutant;
 use kelson_storage::revision::LogPosition;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
 use self::evidence::{
     HISTORY_MAX, Merged, NO_PROGRESS, SIGHTINGS_MAX, Sightings, contradicts, is_beyond, is_void, log_of,
@@ -55,6 +55,10 @@ use crate::runtime::fault::FaultSignal;
 /// Time between two writes of the records while only the peers' progress changes. Each write costs two
 /// fsyncs.
 const SAVE_EVERY: Duration = Duration::from_secs(5);
+
+/// Time before the start of a connection within which a newer sighting may have overtaken its hello. A member that
+/// resumes from a pause reads its open connections before it accepts those that have waited.
+const OVERTAKEN_WITHIN: Duration = Duration::from_secs(1);
 
 /// What [`AmnesiaGuard::open`] needs.
 pub(crate) struct GuardParts {
@@ -90,7 +94,7 @@ pub(crate) struct AmnesiaGuard {
     /// The version of the records that is durable.
     saved: Arc<AtomicU64>,
     /// Held by a write until it completes, even if its caller is cancelled.
-    writing: turn::Turns,
+    writing: Arc<tokio::sync::Mutex<()>>,
     /// Wakes [`Self::run`] when a peer has contradicted this member.
     refused: Notify,
     admitted: watch::Sender<bool>,
@@ -105,6 +109,8 @@ struct Records {
     refusal: String,
     /// By peer: the nonce of the last incarnation whose loss of state was logged.
     logged: BTreeMap<u64, u64>,
+    /// By peer: when this process learned of the incarnation in its sighting.
+    sighted_at: BTreeMap<u64, Instant>,
     /// By connected peer: a position that its log has reached. It is kept only on a restored member.
     logs: BTreeMap<u64, LogPosition>,
     /// Whether a restored member has accepted an entry since.
@@ -165,7 +171,7 @@ impl AmnesiaGuard {
             history: content.own,
             records: Mutex::new(records),
             saved: Arc::default(),
-            writing: turn::Turns::default(),
+            writing: Arc::default(),
             refused: Notify::new(),
             admitted: watch::Sender::new(is_admitted || mutant!("M48")),
             contacts: watch::Sender::default(),
@@ -234,6 +240,7 @@ impl AmnesiaGuard {
             .send_if_modified(|contacts| contacts.remove(&peer).is_some());
         let mut records = self.records.lock();
         records.logged.remove(&peer);
+        records.sighted_at.remove(&peer);
         records.logs.remove(&peer);
         records.version += u64::from(records.sightings.forget(peer));
     }
@@ -259,7 +266,7 @@ impl AmnesiaGuard {
     }
 
     /// Checks `peer` and this member against each other's records, and records the peer durably. `report` is
-    /// `None` for a peer of release 0.1.0.
+    /// `None` for a peer of release 0.1.0. It came on a connection that began at `since`.
     ///
     /// # Errors
     /// The reason why the two must not exchange Raft messages. If this member is the cause, it is stopping.
@@ -267,12 +274,13 @@ impl AmnesiaGuard {
         &self,
         peer: u64,
         report: Option<&peer::IncarnationReport>,
+        since: Instant,
     ) -> Result<(), String> {
         // M48: the records are kept and never checked.
         if let Some(report) = report.filter(|_| !mutant!("M48")) {
             // The peer first: two members that contradict each other belong to different clusters with equal ids, and
             // neither should stop for the other.
-            self.check_peer(peer, report)?;
+            self.check_peer(peer, report, since)?;
             if self.is_contradicted_by(report) {
                 return Err(self.stop(peer));
             }
@@ -299,13 +307,14 @@ impl AmnesiaGuard {
         &self,
         peer: u64,
         report: &peer::IncarnationReport,
+        since: Instant,
         patience: Duration,
     ) -> Result<(), String> {
-        let meeting = tokio::time::timeout(patience, self.meet(peer, Some(report)));
+        let meeting = tokio::time::timeout(patience, self.meet(peer, Some(report), since));
         meeting.await.unwrap_or(Ok(()))
     }
 
-    fn check_peer(&self, peer: u64, report: &peer::IncarnationReport) -> Result<(), String> {
+    fn check_peer(&self, peer: u64, report: &peer::IncarnationReport, since: Instant) -> Result<(), String> {
         if report.own.is_empty() || report.own.len() > HISTORY_MAX || report.sightings.len() > SIGHTINGS_MAX {
             return Err(format!("the incarnation report of member {peer:x} is malformed"));
         }
@@ -314,6 +323,10 @@ impl AmnesiaGuard {
         if sighting.is_some_and(|sighting| !is_void(&sighting, report) && contradicts(&report.own, &sighting))
             || is_empty && (self.parts.has_published)(peer)
         {
+            if self.may_be_delayed(peer, report, since) {
+                kelson_storage::cover!("delayed_report_refused");
+                return Err(format!("this report of member {peer:x} is older than another"));
+            }
             let nonce = report.own.last().map_or(0, |running| running.nonce);
             if self.records.lock().logged.insert(peer, nonce) != Some(nonce) {
                 tracing::error!(
@@ -326,6 +339,19 @@ impl AmnesiaGuard {
             ));
         }
         Ok(())
+    }
+
+    /// Whether an intact `peer` can have sent `report` before the sighting that contradicts it. A member that has lost
+    /// state stops on this member's report either way, so this only decides whether it is accused here too.
+    fn may_be_delayed(&self, peer: u64, report: &peer::IncarnationReport, since: Instant) -> bool {
+        let records = self.records.lock();
+        let (Some(running), Some(sighting)) = (report.own.last(), records.sightings.of(peer)) else {
+            return false;
+        };
+        let is_recent = |at: &Instant| *at + OVERTAKEN_WITHIN >= since;
+        let is_overtaken =
+            running.number < sighting.number && records.sighted_at.get(&peer).is_some_and(is_recent);
+        is_overtaken || (running.number, running.nonce) == (sighting.number, sighting.nonce)
     }
 
     fn is_contradicted_by(&self, report: &peer::IncarnationReport) -> bool {
@@ -363,6 +389,7 @@ impl AmnesiaGuard {
             records.version += u64::from(merged != Merged::Nothing);
             if merged == Merged::Incarnation {
                 records.required = records.version;
+                records.sighted_at.insert(sighting.member, Instant::now());
             }
         }
     }
@@ -436,7 +463,7 @@ impl AmnesiaGuard {
         if is_saved() {
             return Ok(());
         }
-        let writing = self.writing.take().await;
+        let writing = self.writing.clone().lock_owned().await;
         if is_saved() {
             return Ok(());
         }

@@ -49,7 +49,9 @@ fn restore(id: u64, incarnation: u64, last: LogPosition) -> Member {
 impl Member {
     async fn hears(&self, peer: &Member) -> Result<(), String> {
         let report = peer.guard.report_for(self.guard.parts.id);
-        self.guard.meet(peer.guard.parts.id, Some(&report)).await
+        self.guard
+            .meet(peer.guard.parts.id, Some(&report), Instant::now())
+            .await
     }
 }
 
@@ -59,7 +61,11 @@ async fn a_process_that_is_reverted_with_its_memory_stops() {
     let delayed = reverted.guard.report_for(1);
     *reverted.progress.lock() = at(2, 9);
     witness.hears(&reverted).await.unwrap();
-    witness.guard.meet(2, Some(&delayed)).await.unwrap();
+    witness
+        .guard
+        .meet(2, Some(&delayed), Instant::now())
+        .await
+        .unwrap();
     reverted.hears(&witness).await.unwrap();
 
     *reverted.progress.lock() = at(2, 5);
@@ -97,4 +103,18 @@ async fn a_restored_member_leaves_the_election_to_a_connected_voter_with_a_newer
     older.hears(&newer).await.unwrap();
     older.progress.lock().index = 10;
     assert_eq!(older.guard.newer_copy(1..=3), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_report_that_a_restart_has_overtaken_is_refused_without_an_accusation() {
+    let witness = start(1, 1, at(2, 9), None);
+    let (delayed, dialed) = (start(2, 4, at(2, 9), None).guard.report_for(1), Instant::now());
+    witness.hears(&start(2, 5, at(2, 9), None)).await.unwrap();
+    tokio::time::advance(10 * OVERTAKEN_WITHIN).await;
+    witness.guard.meet(2, Some(&delayed), dialed).await.unwrap_err();
+    assert!(witness.guard.records.lock().logged.is_empty());
+
+    let refusal = witness.guard.meet(2, Some(&delayed), Instant::now()).await;
+    assert!(refusal.unwrap_err().contains("outdated data directory"));
+    assert!(witness.guard.records.lock().logged.contains_key(&2));
 }

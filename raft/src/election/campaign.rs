@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
@@ -12,47 +13,34 @@ use tokio::time::Instant;
 use super::evidence::LeaderEvidence;
 use super::timer::{Situation, Timer};
 use super::vote_lease::release_openraft_lease;
-use crate::amnesia::AmnesiaGuard;
-use crate::health::{ElectionReason, Health};
+use crate::health::ElectionReason;
+use crate::network::connection::PeerContext;
 use crate::state_machine::Raft;
-use crate::type_config::Vote;
-use crate::vote_state::VoteState;
+use crate::type_config::{TypeConfig, Vote};
+use crate::vote_state::{VoteSave, VoteState};
 
 /// The task that starts this member's campaigns.
 pub(crate) struct Campaign {
     pub(crate) raft: Raft,
+    pub(crate) context: Arc<PeerContext>,
     pub(crate) evidence: Arc<LeaderEvidence>,
     pub(crate) vote_state: Arc<VoteState>,
-    pub(crate) amnesia: Arc<AmnesiaGuard>,
-    pub(crate) health: Arc<Health>,
     pub(crate) election_timeout: Duration,
-    pub(crate) pre_vote: bool,
-    /// Seeds the randomized timeouts.
+    /// Seeds the random delays.
     pub(crate) seed: u64,
 }
 
 impl Campaign {
     /// Campaigns whenever the timer is due, from the admission of this member until the node stops.
     pub(crate) async fn run(self) {
-        let Self {
-            raft,
-            evidence,
-            vote_state,
-            ..
-        } = &self;
-        let mut metrics = raft.server_metrics();
-        let mut votes = vote_state.watch_vote();
-        let mut timer = Timer::new(
-            self.election_timeout,
-            StdRng::seed_from_u64(self.seed),
-            Instant::now(),
-        );
-        self.amnesia.admitted().await;
-        if votes.borrow().vote.is_none() {
-            let server = metrics.borrow_watched();
-            let is_first = server.membership_config.voter_ids().min() == Some(server.id);
-            timer.bootstrap(is_first, Instant::now());
-        }
+        let mut metrics = self.raft.server_metrics();
+        let mut votes = self.vote_state.watch_vote();
+        self.context.amnesia.admitted().await;
+        // The members of a new cluster start together, so all but the one with the lowest id wait.
+        let lowest = metrics.borrow_watched().membership_config.voter_ids().min();
+        let is_first = votes.borrow().vote.is_none() && lowest == Some(self.context.id);
+        let rng = StdRng::seed_from_u64(self.seed);
+        let mut timer = Timer::new(self.election_timeout, rng, is_first, Instant::now());
         let mut was_saving = false;
         loop {
             let now = Instant::now();
@@ -64,78 +52,65 @@ impl Campaign {
             if std::mem::replace(&mut was_saving, save.in_progress) {
                 timer.vote_saved(now);
             }
-            let (id, situation) = {
-                let server = metrics.borrow_and_update();
-                let voters = || server.membership_config.voter_ids();
-                // A voter whose removal is not committed may have the longest log, so that no other can win. It then
-                // leads until the removal is committed (Raft thesis 4.2.2).
-                let committed = server.committed_membership_config.voter_ids();
-                let is_voter = voters().chain(committed).any(|id| id == server.id);
-                let situation = Situation {
-                    may_stand: !save.in_progress && server.state != ServerState::Leader && is_voter,
-                    alone: voters().eq([server.id]),
-                    leader: save
-                        .vote
-                        .filter(Vote::is_committed)
-                        .map(|vote| vote.leader_id.voted_for),
-                    seen: evidence.seen(),
-                };
-                (server.id, situation)
-            };
+            let situation = self.situation(&metrics.borrow_and_update(), &save);
             let due = timer.due(&situation);
             if due.is_some_and(|due| due <= now) {
-                let newer = self
-                    .amnesia
-                    .newer_copy(metrics.borrow_watched().membership_config.voter_ids());
-                if let Some(newer) = newer {
-                    tracing::info!(
-                        remote_peer_id = format!("{newer:x}"),
-                        "the data directory was restored; leaving the election to a peer with a newer log"
-                    );
-                    tokio::time::sleep(self.election_timeout).await;
-                    continue;
-                }
-                let mut reason = ElectionReason::LeaderSilent;
-                if timer.has_evidence(&situation) {
-                    kelson_storage::cover!("campaign_on_evidence");
-                    reason = ElectionReason::ConnectionLost;
-                } else if !situation.alone {
-                    kelson_storage::cover!("campaign_on_silence");
-                }
-                self.health
-                    .elections
-                    .campaigns(reason, situation.leader.is_some());
-                timer.stood(&situation, now);
-                if let Some(followed) = vote_state.followed(id) {
-                    release_openraft_lease(raft, followed).await;
-                }
-                // A member alone has nobody to ask. An error is the core's end, which others report.
-                if raft
-                    .trigger()
-                    .elect(self.pre_vote && !situation.alone)
-                    .await
-                    .is_err()
-                {
-                    return;
-                }
+                timer.stood(now);
+                self.stand(&situation).await;
                 continue;
             }
             tokio::select! {
                 biased;
                 changed = metrics.changed() => if changed.is_err() { return },
                 _ = votes.changed() => {}
-                () = evidence.connection_lost.notified() => {}
-                () = evidence.in_a_taken_term.notified() => timer.asked_in_a_taken_term(Instant::now()),
-                () = evidence.refused.notified() => timer.refused(Instant::now()),
-                () = until(due) => {}
+                () = self.evidence.connection_lost.notified() => {}
+                () = tokio::time::sleep_until(due.unwrap_or(now)), if due.is_some() => {}
             }
         }
     }
-}
 
-async fn until(due: Option<Instant>) {
-    match due {
-        Some(due) => tokio::time::sleep_until(due).await,
-        None => std::future::pending().await,
+    fn situation(&self, server: &RaftServerMetrics<TypeConfig>, save: &VoteSave) -> Situation {
+        let voters = || server.membership_config.voter_ids();
+        // A voter whose removal is not committed may have the longest log, so that no other can win. It then
+        // leads until the removal is committed (Raft thesis 4.2.2).
+        let committed = server.committed_membership_config.voter_ids();
+        let is_voter = voters().chain(committed).any(|id| id == server.id);
+        let leader = save.vote.filter(Vote::is_committed);
+        let leader = leader.map(|vote| vote.leader_id.voted_for);
+        let goes_first =
+            |id: &u64| *id < server.id && Some(*id) != leader && self.context.links.to(*id).can_lead();
+        Situation {
+            may_stand: !save.in_progress && server.state != ServerState::Leader && is_voter,
+            alone: voters().eq([server.id]),
+            leader,
+            heard: self.evidence.heard(),
+            rank: voters().filter(goes_first).fold(0, |rank, _| rank + 1),
+            round_trip: self.context.health.longest_round_trip(),
+        }
+    }
+
+    async fn stand(&self, situation: &Situation) {
+        let members = self.context.directory.members();
+        if let Some(newer) = self.context.amnesia.newer_copy(members.voter_ids()) {
+            tracing::info!(
+                remote_peer_id = format!("{newer:x}"),
+                "the data directory was restored; leaving the election to a peer with a newer log"
+            );
+            return;
+        }
+        let mut reason = ElectionReason::LeaderSilent;
+        if situation.has_evidence() {
+            kelson_storage::cover!("campaign_on_evidence");
+            reason = ElectionReason::ConnectionLost;
+        } else if !situation.alone {
+            kelson_storage::cover!("campaign_on_silence");
+        }
+        let elections = &self.context.health.elections;
+        elections.campaigns(reason, situation.leader.is_some());
+        if let Some(followed) = self.vote_state.followed(self.context.id) {
+            release_openraft_lease(&self.raft, followed).await;
+        }
+        // A single voter needs no pre-vote. An error is the core's end, which closes its metrics too.
+        drop(self.raft.trigger().elect(!situation.alone).await);
     }
 }

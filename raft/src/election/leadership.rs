@@ -1,20 +1,21 @@
 //! Leader tracking: the leader that this member reports to clients and forwards to.
 //!
 //! openraft keeps reporting a leader for as long as a member is partitioned from it. Here a follower reports
-//! a leader only while it receives its messages, and a leader reports itself only while a quorum responds.
-//! Both expire after two election timeouts.
+//! a leader only while it receives its messages, and for two election timeouts after the last. A leader reports
+//! itself until it decides to step down, even if its disk keeps openraft from doing so.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
-use openraft::{Instant as _, ServerState};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::evidence::LeaderEvidence;
+use super::tenure::Tenure;
 use crate::error::ProposeError;
 use crate::network::connection::PeerContext;
 use crate::state_machine::Raft;
@@ -77,52 +78,22 @@ impl LeadershipHistory {
     }
 }
 
-/// Tells whether a quorum has acknowledged this leader within two election timeouts.
-pub(super) struct QuorumSupport {
-    raft: Raft,
-    timeout: Duration,
-    /// The term of the last call, and the time of the first call in it, which stands for the votes.
-    elected: Option<(u64, Instant)>,
-}
-
-impl QuorumSupport {
-    pub(super) fn new(raft: Raft, election_timeout: Duration) -> Self {
-        Self {
-            raft,
-            timeout: 2 * election_timeout,
-            elected: None,
-        }
-    }
-
-    /// Whether this member, which leads in `term`, has the support.
-    pub(super) fn holds(&mut self, term: u64) -> bool {
-        self.elected.take_if(|(elected, _)| *elected != term);
-        let (_, elected) = self.elected.get_or_insert_with(|| (term, Instant::now()));
-        let data = self.raft.data_metrics();
-        let acked = data
-            .borrow_watched()
-            .last_quorum_acked
-            .as_ref()
-            .map(|at| at.elapsed());
-        acked.unwrap_or_else(|| elected.elapsed()) < self.timeout
-    }
-}
-
 /// Keeps `leadership` and `history` up to date until the node stops.
 pub(crate) async fn watch_leadership(
     raft: Raft,
     evidence: Arc<LeaderEvidence>,
+    tenure: Arc<Tenure>,
     history: Arc<Mutex<LeadershipHistory>>,
     leadership: watch::Sender<Leadership>,
     context: Arc<PeerContext>,
     election_timeout: Duration,
 ) {
     let mut metrics = raft.server_metrics();
-    let mut support = QuorumSupport::new(raft.clone(), election_timeout);
+    let mut step_downs = tenure.watch();
     let mut tick = tokio::time::interval(election_timeout / 4);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let timeout = 2 * election_timeout;
-    let mut named = None;
+    let (mut named, mut named_at) = (None, Instant::now());
     loop {
         let now = Instant::now();
         let seen = {
@@ -130,25 +101,17 @@ pub(crate) async fn watch_leadership(
             let current = saved_leader(&server);
             if current != named {
                 // A new leader's name comes from its own message: that is hearing it.
-                named = current;
-                evidence.heard_now();
+                (named, named_at) = (current, now);
             }
             let term = server.vote.leader_id.term;
-            let alone = server.membership_config.voter_ids().eq([server.id]);
-            let leader = match current {
-                Some(id) if id == server.id => {
-                    let leads = server.state == ServerState::Leader && (alone || support.holds(term));
-                    if leads { id } else { 0 }
+            let is_alive = |leader: &u64| {
+                if *leader == server.id {
+                    return server.state == ServerState::Leader && !tenure.has_ended(term);
                 }
-                Some(id)
-                    if evidence
-                        .heard()
-                        .is_some_and(|at| now.duration_since(at) < timeout) =>
-                {
-                    id
-                }
-                _ => 0,
+                let heard = evidence.heard().filter(|heard| heard.leader == *leader);
+                now - heard.map_or(named_at, |heard| heard.at.max(named_at)) < timeout
             };
+            let leader = current.filter(is_alive).unwrap_or(0);
             Leadership { leader, term }
         };
         let before = *leadership.borrow();
@@ -172,6 +135,7 @@ pub(crate) async fn watch_leadership(
         }
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() { return },
+            _ = step_downs.changed() => {}
             _ = tick.tick() => {}
         }
     }

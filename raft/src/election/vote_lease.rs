@@ -1,10 +1,8 @@
 //! Leader stickiness (Raft thesis 4.2.3): a follower that has recently heard its leader votes for no other
-//! member.
+//! member. A voter gives its candidate the same protection against pre-votes.
 //!
-//! openraft uses one duration for that lease, for the deadline of vote requests, and for the age of a quorum
-//! acknowledgement beyond which the leader refuses writes. The last two need the whole election timeout on
-//! slow disks and long links, while a fast failover needs a short lease. So openraft gets the whole timeout,
-//! and followers enforce the lease here. The lease only prevents needless elections: no read depends on it.
+//! openraft's own lease never expires (`node/core.rs`), so it is released whenever the one here has. The lease only
+//! prevents needless elections: no read depends on it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +10,7 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 
-use super::evidence::LeaderEvidence;
+use super::evidence::{CONNECTED_LEASE_PERCENT, LeaderEvidence};
 use crate::state_machine::Raft;
 use crate::type_config::{TypeConfig, Vote};
 use crate::vote_state::VoteState;
@@ -27,21 +25,31 @@ pub(crate) struct VoteLease {
 }
 
 impl VoteLease {
-    /// Returns a refusal if the leader's lease holds. Otherwise releases openraft's lease and returns `None`,
-    /// so that openraft decides by terms and logs alone.
+    /// Returns a refusal if a lease holds. Otherwise releases openraft's lease and returns `None`, so that openraft
+    /// decides by terms and logs alone.
     pub(crate) async fn refusal(
         &self,
         request: &VoteRequest<TypeConfig>,
+        is_pre_vote: bool,
     ) -> Option<VoteResponse<TypeConfig>> {
-        let followed = self.vote_state.followed(self.id)?;
-        let leader = followed.leader_id.voted_for;
-        // A leader that transfers its leadership or campaigns again has given up its lease.
-        let is_waived = request.leadership_transfer || request.vote.leader_id.voted_for == leader;
-        if !is_waived && self.evidence.lease_holds(leader, self.election_timeout) {
+        let save = self.vote_state.newest();
+        let own = save.vote?;
+        let holder = own.leader_id.voted_for;
+        let holds = if own.is_committed() {
+            self.evidence.lease_holds(holder, self.election_timeout)
+        } else {
+            // The winner's first heartbeat follows the last vote's fsync by a round trip.
+            let lease = self.election_timeout * CONNECTED_LEASE_PERCENT / 100;
+            is_pre_vote && (save.in_progress || save.saved_at.is_some_and(|at| at.elapsed() < lease))
+        };
+        // A leader that transfers its leadership, and a holder that campaigns again, have given up the lease.
+        if holds && !request.leadership_transfer && request.vote.leader_id.voted_for != holder {
             let last = self.raft.data_metrics().borrow_watched().last_log;
-            return Some(VoteResponse::new(followed, last, false));
+            return Some(VoteResponse::new(own, last, false));
         }
-        release_openraft_lease(&self.raft, followed).await;
+        if let Some(followed) = self.vote_state.followed(self.id) {
+            release_openraft_lease(&self.raft, followed).await;
+        }
         None
     }
 }

@@ -43,11 +43,6 @@ impl LeaderCalls {
         wait
     }
 
-    /// Whether no call is open.
-    pub(super) fn is_empty(&self) -> bool {
-        self.open.is_empty()
-    }
-
     /// Returns the token and body of each call that has not been sent to the current leader, and marks it as
     /// sent.
     pub(super) fn take_unsent(&mut self) -> Vec<(u64, Bytes)> {

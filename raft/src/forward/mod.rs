@@ -1,7 +1,7 @@
 //! The client's side of every request: takes this member's commands, reads and calls to the leader.
 //!
 //! One task, [`Forwarder::run`], follows the current leader. If that is this member, it hands requests
-//! directly to [`crate::leader`]. Otherwise it keeps one connection to the leader, which [`watchdog`] checks.
+//! directly to [`crate::leader`]. Otherwise it sends them over the standing connection to the leader.
 //! When the leader changes or the connection breaks, it resends everything that has no outcome; apply drops
 //! duplicate commands. It also enforces the request deadlines.
 //!
@@ -10,7 +10,6 @@
 
 mod calls;
 mod reads;
-mod watchdog;
 
 use std::io;
 use std::sync::Arc;
@@ -32,7 +31,6 @@ use tokio::time::Instant;
 
 use self::calls::LeaderCalls;
 use self::reads::ReadQueue;
-use self::watchdog::{Check, Watchdog};
 use crate::codec::vote_message;
 use crate::election::leadership::{Leadership, LeadershipHistory};
 use crate::error::{LeaderCallError, ProposeError, ReadIndexError};
@@ -40,8 +38,9 @@ use crate::leader::batcher::Batcher;
 use crate::leader::read_index::LeaderReads;
 use crate::leader::service::LeaderServiceSlot;
 use crate::log::LogStorage;
-use crate::network::connection::{Connection, PeerContext};
-use crate::network::frame::{Frame, Kind, Purpose};
+use crate::network::connection::PeerContext;
+use crate::network::frame::{Frame, Kind};
+use crate::network::session::{Session, ended};
 use crate::pending::PendingProposals;
 use crate::stopwatch::Stopwatch;
 use crate::type_config::{LogId, log_id};
@@ -54,17 +53,11 @@ const SWEEP_EVERY: Duration = Duration::from_millis(100);
 /// stepping down. They are not resent while this member has entries to apply, which may hold them.
 const STUCK_AFTER: Duration = Duration::from_secs(1);
 
-/// Pause between two attempts to reach the leader.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
-
 /// Maximum number of commands in one `Forward` frame.
 const FORWARD_COMMANDS_MAX: usize = 1024;
 
 /// Allowance for the bytes of a proposal that are not the command: its id, low mark and framing.
 const PROPOSAL_OVERHEAD_BYTES: usize = 64;
-
-/// Token of a read barrier that only probes the connection. The tokens of real rounds start at 1.
-const PROBE_TOKEN: u64 = 0;
 
 /// The queues of requests for the leader, and the task that sends them.
 pub(crate) struct Forwarder {
@@ -244,7 +237,6 @@ impl Forwarder {
             } else if let Err(error) = self.serve_as_follower(leadership, &mut watched, &mut sweep).await {
                 tracing::debug!(%error, leader = format!("{:x}", leadership.leader), "lost the connection to the leader");
                 watched.history.lock().connection_lost(Instant::now());
-                self.pause(&mut watched, &mut sweep).await;
             }
         }
     }
@@ -262,18 +254,6 @@ impl Forwarder {
                 biased;
                 _ = watched.leadership.changed() => return,
                 _ = watched.applied.changed(), if self.reads.lock().waits_for_apply() => self.on_applied(watched),
-                _ = sweep.tick() => { self.sweep(watched); }
-            }
-        }
-    }
-
-    async fn pause(&self, watched: &mut Watched, sweep: &mut tokio::time::Interval) {
-        let until = Instant::now() + RECONNECT_PAUSE;
-        loop {
-            tokio::select! {
-                biased;
-                _ = watched.leadership.changed() => return,
-                () = tokio::time::sleep_until(until) => return,
                 _ = sweep.tick() => { self.sweep(watched); }
             }
         }
@@ -321,68 +301,46 @@ impl Forwarder {
         watched: &mut Watched,
         sweep: &mut tokio::time::Interval,
     ) -> io::Result<()> {
-        let connecting = Connection::connect(&self.context, leadership.leader, Purpose::Forward);
-        let mut connecting = std::pin::pin!(connecting);
-        let mut connection = loop {
+        let link = self.context.links.to(leadership.leader).forward.clone();
+        let session = loop {
             tokio::select! {
                 biased;
                 _ = watched.leadership.changed() => return Ok(()),
-                connection = &mut connecting => break connection?,
-                _ = sweep.tick() => { self.sweep(watched); }
+                session = link.wait() => break session,
+                _ = watched.applied.changed(), if self.reads.lock().waits_for_apply() => self.on_applied(watched),
+                _ = sweep.tick() => {
+                    watched.history.lock().connection_lost(Instant::now());
+                    self.sweep(watched);
+                }
             }
         };
-        let mut watchdog = Watchdog::new(self.election_timeout, self.context.reply_timeout);
-        loop {
-            self.send_waiting(&mut connection);
-            if let Some(token) = self.reads.lock().start_round(Instant::now()) {
-                let vote = self.vote_for(leadership);
-                connection
-                    .writer
-                    .put(Kind::ReadIndex, &peer::ReadIndexRequest { token, vote });
-            }
-            if connection.writer.pending() > 0 {
-                connection.writer.flush_within(self.context.reply_timeout).await?;
-            }
-            tokio::select! {
-                biased;
-                _ = watched.leadership.changed() => return Ok(()),
-                frame = connection.reader.next() => {
-                    let frame = frame?.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
-                    watchdog.received();
-                    if frame.kind == Kind::VoteCheck {
-                        let peer::VoteCheck { round } = frame.message()?;
-                        let vote = self.vote_for(leadership);
-                        connection.writer
-                            .put(Kind::VoteCheckReply, &peer::VoteCheckReply { round, vote });
-                    } else {
-                        self.on_frame(watched, frame)?;
+        let mut frames = session.subscribe();
+        let forwarding = async {
+            loop {
+                self.send_waiting(&session, leadership)?;
+                tokio::select! {
+                    biased;
+                    _ = watched.leadership.changed() => return Ok(()),
+                    frame = frames.recv() => self.on_frame(watched, &session, leadership, frame.ok_or_else(ended)?)?,
+                    _ = watched.applied.changed(), if self.reads.lock().waits_for_apply() => self.on_applied(watched),
+                    () = self.wake.notified() => {
+                        // Let everything that is ready to be sent share the frame.
+                        tokio::task::yield_now().await;
                     }
-                }
-                _ = watched.applied.changed(), if self.reads.lock().waits_for_apply() => self.on_applied(watched),
-                () = self.wake.notified() => {
-                    // Let everything that is ready to be sent share the frame.
-                    tokio::task::yield_now().await;
-                }
-                _ = sweep.tick() => {
-                    if self.sweep(watched) {
-                        self.pending.lock().resend_all();
-                    }
-                    match watchdog.check(self.is_waiting(), Instant::now()) {
-                        Check::Alive => {}
-                        Check::Probe => {
-                            let probe = peer::ReadIndexRequest { token: PROBE_TOKEN, vote: self.vote_for(leadership) };
-                            connection.writer.put(Kind::ReadIndex, &probe);
+                    () = session.room(), if !session.has_room() => {}
+                    _ = sweep.tick() => {
+                        if link.session().is_none() {
+                            watched.history.lock().connection_lost(Instant::now());
                         }
-                        Check::Dead => return Err(io::Error::new(io::ErrorKind::TimedOut, "the leader did not respond to a probe")),
+                        if self.sweep(watched) {
+                            self.pending.lock().resend_all();
+                        }
                     }
                 }
             }
-        }
-    }
-
-    /// Whether a command, a read barrier or a question depends on the connection to the leader.
-    fn is_waiting(&self) -> bool {
-        self.pending.lock().len() > 0 || self.reads.lock().has_rounds() || !self.calls.lock().is_empty()
+        };
+        // The next attempt must wait for another connection.
+        forwarding.await.inspect_err(|_| session.close())
     }
 
     /// This member's vote, if it is that of the leader that it follows.
@@ -393,8 +351,28 @@ impl Forwarder {
             .map(vote_message)
     }
 
-    fn send_waiting(&self, connection: &mut Connection) {
-        loop {
+    /// Sends the queued reads, calls and commands, as far as `session` has room.
+    fn send_waiting(&self, session: &Session, leadership: Leadership) -> io::Result<()> {
+        if !session.has_room() {
+            return Ok(());
+        }
+        if let Some(token) = self.reads.lock().start_round(Instant::now()) {
+            let vote = self.vote_for(leadership);
+            session.send(Kind::ReadIndex, peer::ReadIndexRequest { token, vote })?;
+        }
+        let calls = self.calls.lock().take_unsent();
+        if !calls.is_empty() {
+            let bytes = calls.iter().map(|(_, body)| body.len()).sum();
+            session.send_with(
+                bytes,
+                Box::new(move |writer| {
+                    for (token, body) in calls {
+                        writer.put(Kind::LeaderRequest, &peer::LeaderRequest { token, body });
+                    }
+                }),
+            )?;
+        }
+        while session.has_room() {
             let proposals = self
                 .pending
                 .lock()
@@ -402,18 +380,25 @@ impl Forwarder {
             if proposals.is_empty() {
                 break;
             }
-            connection.writer.put(Kind::Forward, &peer::Forward { proposals });
+            session.send(Kind::Forward, peer::Forward { proposals })?;
         }
-        let unsent = self.calls.lock().take_unsent();
-        for (token, body) in unsent {
-            connection
-                .writer
-                .put(Kind::LeaderRequest, &peer::LeaderRequest { token, body });
-        }
+        Ok(())
     }
 
-    fn on_frame(&self, watched: &Watched, frame: Frame) -> io::Result<()> {
+    fn on_frame(
+        &self,
+        watched: &Watched,
+        session: &Session,
+        leadership: Leadership,
+        frame: Frame,
+    ) -> io::Result<()> {
         match frame.kind {
+            Kind::VoteCheck => {
+                let peer::VoteCheck { round } = frame.message()?;
+                let vote = self.vote_for(leadership);
+                // Heartbeats confirm the round too, should the connection be full.
+                drop(session.send(Kind::VoteCheckReply, peer::VoteCheckReply { round, vote }));
+            }
             Kind::ReadIndexReply => {
                 let reply: peer::ReadIndexReply = frame.message()?;
                 let index = reply.confirmed.then(|| {

@@ -128,11 +128,6 @@ impl ReadQueue {
         count
     }
 
-    /// Whether a round is waiting for the leader's response.
-    pub(crate) fn has_rounds(&self) -> bool {
-        !self.rounds.is_empty()
-    }
-
     /// Whether a confirmed read is waiting for apply.
     pub(crate) fn waits_for_apply(&self) -> bool {
         !self.applying.is_empty()

@@ -208,16 +208,20 @@ impl Health {
         responsive.map(|(peer, report)| (peer, report.cloned())).collect()
     }
 
-    /// Whether this member and the responsive voters whose WAL makes progress are a quorum.
-    pub(crate) fn reaches_quorum(&self) -> bool {
-        let can_acknowledge =
-            |report: &Report| report.stall().is_none_or(|stall| stall.part != DiskPart::Wal);
-        let responsive = self.responsive_voters();
-        let peers = responsive
-            .iter()
-            .filter(|(_, report)| report.as_ref().is_none_or(can_acknowledge));
-        let voters = self.voters();
-        (peers.count() + usize::from(voters.contains(&self.id))) * 2 > voters.len()
+    /// Returns the longest round trip to a voter that responds.
+    pub(crate) fn longest_round_trip(&self) -> Duration {
+        let (members, links, now) = ((self.members)(), self.links.lock(), Instant::now());
+        let round_trips = members
+            .voter_ids()
+            .filter_map(|peer| links.report_of(peer, now)?.1);
+        round_trips.max().unwrap_or_default()
+    }
+
+    /// Returns the time in which a follower acknowledges an entry if its disk is like this member's: a round trip, the
+    /// fsync in progress and the next one.
+    pub(crate) fn append_time(&self) -> Duration {
+        let fsync = self.disk.state(self.election_timeout, Instant::now()).fsync;
+        self.longest_round_trip() + 2 * fsync.unwrap_or_default()
     }
 
     /// Records whether this leader is about to give way.

@@ -81,7 +81,7 @@ async fn a_member_that_cannot_be_dialed_has_one_way_links_and_no_reach() {
     three.run(5, without(&[])).await;
     three.run(4, |_, to| to != 1).await;
     assert_eq!(three.reaches(), [0, 2, 2]);
-    assert!(three.0[0].reaches_quorum(), "it could still replicate");
+    assert_eq!(three.0[0].longest_round_trip(), Duration::from_millis(3));
     assert_eq!(three.0[1].of(1).unwrap().one_way_links, []);
     three.run(3, |_, to| to != 1).await;
     let seen = three.0[1].of(1).unwrap();
@@ -106,7 +106,7 @@ async fn a_dead_member_is_in_doubt_for_a_moment_and_has_no_one_way_link() {
     three.run(10, without(&[(1, 3), (2, 3)])).await;
     assert_eq!(three.0[0].of(3), None);
     assert_eq!(three.0[0].of(1).unwrap().one_way_links, []);
-    assert!(three.0[0].reaches_quorum() && !three.0[2].reaches_quorum());
+    assert_eq!(three.0[2].longest_round_trip(), Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -50,8 +51,20 @@ pub(crate) struct Batcher {
     /// What was queued since this member became the leader with that vote. None of it is lost while the vote stands.
     accepted: Mutex<Option<(Vote, Accepted)>>,
     arrived: Notify,
+    /// Number of [`Pause`]s.
+    pauses: AtomicUsize,
     store: StoreReader,
     executor: Executor,
+}
+
+/// Holds commands back in the queue until it is dropped.
+pub(super) struct Pause<'a>(&'a Batcher);
+
+impl Drop for Pause<'_> {
+    fn drop(&mut self) {
+        self.0.pauses.fetch_sub(1, Ordering::Relaxed);
+        self.0.arrived.notify_one();
+    }
 }
 
 /// The result of proposing an entry.
@@ -72,6 +85,7 @@ impl Batcher {
             accepted: Mutex::default(),
             queue: Mutex::new(VecDeque::new()),
             arrived: Notify::new(),
+            pauses: AtomicUsize::new(0),
             store,
             executor,
         }
@@ -91,6 +105,12 @@ impl Batcher {
         };
         self.queue.lock().extend(proposals.into_iter().filter(is_new));
         self.arrived.notify_one();
+    }
+
+    /// Stops proposing, so that a follower can catch up with the whole log.
+    pub(super) fn pause(&self) -> Pause<'_> {
+        self.pauses.fetch_add(1, Ordering::Relaxed);
+        Pause(self)
     }
 
     /// Forgets what waits: this node is not the leader any more, and the origins know where to go.
@@ -138,6 +158,7 @@ impl Batcher {
             // Let everything that is ready to propose do so, so that it shares the entry.
             tokio::task::yield_now().await;
             if in_flight.len() < window
+                && self.pauses.load(Ordering::Relaxed) == 0
                 && let Some(batch) = self.take_batch()
             {
                 in_flight.push(propose(raft, batch));

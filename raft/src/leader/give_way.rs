@@ -8,7 +8,7 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::successor::{Candidate, choose};
+use super::successor::{Candidate, Choice, choose};
 use super::transfer::Transfer;
 use crate::health::{EXCHANGE_EVERY, ElectionReason};
 
@@ -28,16 +28,19 @@ impl GiveWay {
         let (mut required, mut next) = (0, (0, Instant::now()));
         loop {
             let now = ticks.tick().await.max(Instant::now());
-            self.transfer.step_down_if_failed().await;
+            self.transfer.step_down_if_failed();
             let own = health.publish();
             if now - next.1 >= self.transfer.election_timeout {
                 (required, next) = (next.0, (self.committed(), now));
             }
             let is_active = self.transfer.leads() && self.transfer.attempt.lock().is_none();
-            let choice = is_active.then(|| self.candidates(required));
-            let choice = choice.and_then(|peers| choose(&own, &peers, self.transfer.election_timeout));
-            health.set_giving_way(choice.is_some_and(|(reason, _)| reason != ElectionReason::DiskSlow));
-            let Some((reason, successor)) = choice else {
+            let mut choice = None;
+            if is_active {
+                let voters = self.transfer.voters().len();
+                choice = choose(&own, &self.candidates(required), voters);
+            }
+            health.set_giving_way(choice.is_some_and(|choice| choice.reason != ElectionReason::DiskSlow));
+            let Some(choice @ Choice { reason, .. }) = choice else {
                 wanted = None;
                 continue;
             };
@@ -47,7 +50,7 @@ impl GiveWay {
             wanted = Some((reason, since));
             if now - since >= self.patience(reason) {
                 wanted = None;
-                self.give_way(successor, reason).await;
+                self.give_way(choice).await;
             }
         }
     }
@@ -66,25 +69,35 @@ impl GiveWay {
         data.borrow_watched().local_committed.map_or(0, |id| id.index())
     }
 
-    /// Returns the responsive voters that have the log up to `required`. A transfer to any other would only stop writes.
+    /// Returns the responsive voters. They have caught up if they have the log up to `required`.
     fn candidates(&self, required: u64) -> Vec<Candidate> {
         let responsive = self.transfer.context.health.responsive_voters();
         let data = self.transfer.raft.data_metrics();
         let data = data.borrow_watched();
         let matched = |id: &u64| Some(data.replication.as_ref()?.get(id)?.as_ref()?.index());
-        let current = responsive
-            .into_iter()
-            .filter(|(id, _)| matched(id) >= Some(required));
-        current.map(|(id, report)| Candidate { id, report }).collect()
+        let candidates = responsive.into_iter().map(|(id, report)| Candidate {
+            id,
+            report,
+            has_caught_up: matched(&id) >= Some(required),
+        });
+        candidates.collect()
     }
 
-    async fn give_way(&self, successor: u64, reason: ElectionReason) {
+    async fn give_way(&self, choice: Choice) {
+        let Choice {
+            reason, successor, ..
+        } = choice;
         tracing::warn!(
             transferee_member_id = format!("{successor:x}"),
             transferee = self.transfer.context.directory.label(successor),
             %reason,
             "giving up the leadership"
         );
-        self.transfer.begin(successor, reason).await;
+        if choice.has_caught_up {
+            self.transfer.begin(successor, reason).await;
+        } else {
+            let term = self.transfer.leadership.borrow().term;
+            self.transfer.tenure.step_down(term, successor);
+        }
     }
 }

@@ -19,36 +19,54 @@ const SLOW_FOR: Duration = Duration::from_secs(3);
 /// Stall of the database after which a successor need not be faster, only not stalled.
 const DATABASE_STALL_MAX: Duration = Duration::from_secs(30);
 
-/// A voter that responds to the leader and has nearly all of its log.
+/// Number of fsyncs in a row that a checkpoint takes at least. A member that has not begun one yet reports no delay.
+const CHECKPOINT_FSYNCS: u64 = 3;
+
+/// A voter that responds to the leader.
 pub(super) struct Candidate {
     pub(super) id: u64,
     /// `None` if its release sends none.
     pub(super) report: Option<Report>,
+    /// Whether it has nearly all of the leader's log. A transfer to any other would only stop writes.
+    pub(super) has_caught_up: bool,
 }
 
-/// Returns why the leader with the report `own` should give way, and the best successor.
-pub(super) fn choose(
-    own: &Report,
-    candidates: &[Candidate],
-    election_timeout: Duration,
-) -> Option<(ElectionReason, u64)> {
+/// Why and to whom a leader gives way.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Choice {
+    pub(super) reason: ElectionReason,
+    pub(super) successor: u64,
+    /// Whether a transfer is possible. Otherwise the leader steps down, and leaves the choice to an election.
+    pub(super) has_caught_up: bool,
+}
+
+/// Returns why the leader with the report `own` should give way, and the best successor. `voters` counts the leader too.
+pub(super) fn choose(own: &Report, candidates: &[Candidate], voters: usize) -> Option<Choice> {
     let micros = Duration::from_micros;
     let silent = Report {
         is_in_quorum: true,
         ..Report::default()
     };
-    // A vote must be durable within the election timeout, or the campaign fails.
-    let can_win = |report: &Report| {
-        report.is_in_quorum && !report.is_in_doubt && micros(report.wal_delay) < election_timeout
-    };
+    // A leader whose WAL has stalled may be unable to read the entries that the others lack.
+    let may_lag = own.wal_stall.is_some();
     let best = |reason, is_better: &dyn Fn(&Report) -> bool| {
-        let reports = candidates
+        let (peer, _) = candidates
             .iter()
-            .map(|peer| (peer.id, peer.report.as_ref().unwrap_or(&silent)));
-        let (id, _) = reports
-            .filter(|(_, report)| can_win(report) && is_better(report))
-            .max_by_key(|(_, report)| (report.reach, std::cmp::Reverse(report.wal_delay)))?;
-        Some((reason, id))
+            .filter(|peer| peer.has_caught_up || may_lag)
+            .map(|peer| (peer, peer.report.as_ref().unwrap_or(&silent)))
+            .filter(|(_, report)| report.is_in_quorum && !report.is_in_doubt && is_better(report))
+            .max_by_key(|(peer, report)| {
+                (
+                    peer.has_caught_up,
+                    report.reach,
+                    std::cmp::Reverse(report.wal_delay),
+                )
+            })?;
+        Some(Choice {
+            reason,
+            successor: peer.id,
+            has_caught_up: peer.has_caught_up,
+        })
     };
     let is_far_below = |delay: u64, own: Duration| micros(delay).saturating_mul(FASTER_FACTOR) <= own;
 
@@ -60,12 +78,20 @@ pub(super) fn choose(
         return best(ElectionReason::DiskStalled, &|peer| match stall.part {
             DiskPart::Wal => is_far_below(peer.wal_delay, stall.duration),
             DiskPart::Database => {
-                is_far_below(peer.database_delay, stall.duration) || stall.duration >= DATABASE_STALL_MAX
+                let checkpoint = peer
+                    .database_delay
+                    .max(peer.wal_delay.saturating_mul(CHECKPOINT_FSYNCS));
+                is_far_below(checkpoint, stall.duration) || stall.duration >= DATABASE_STALL_MAX
             }
         });
     }
     best(ElectionReason::PartialPartition, &|peer| peer.reach > own.reach).or_else(|| {
         let fsync = micros(own.fsync.filter(|_| micros(own.slow_for) >= SLOW_FOR)?);
+        // If commits need this member's disk anyway, another leader would be no faster.
+        let reports = candidates.iter().filter_map(|peer| peer.report.as_ref());
+        if reports.filter(|peer| is_far_below(peer.wal_delay, fsync)).count() * 2 <= voters {
+            return None;
+        }
         best(ElectionReason::DiskSlow, &|peer| {
             peer.reach >= own.reach.max(1) && is_far_below(peer.wal_delay, fsync)
         })
@@ -106,8 +132,9 @@ mod tests {
         let candidates = (2..).zip(peers).map(|(id, report)| Candidate {
             id,
             report: Some(report),
+            has_caught_up: true,
         });
-        choose(own, &candidates.collect::<Vec<_>>(), Duration::from_secs(1))
+        choose(own, &candidates.collect::<Vec<_>>(), 3).map(|choice| (choice.reason, choice.successor))
     }
 
     #[test]
@@ -125,7 +152,20 @@ mod tests {
             among(&own, [slow(1500), slow(600)]),
             Some((ElectionReason::DiskStalled, 3))
         );
-        assert_eq!(among(&own, [slow(1500)]), None);
+        assert_eq!(among(&own, [slow(1500)]), Some((ElectionReason::DiskStalled, 2)));
+    }
+
+    #[test]
+    fn only_a_leader_with_a_stalled_wal_gives_way_to_a_member_that_lags() {
+        let lagging = [2, 3].map(|id| Candidate {
+            id,
+            report: Some(healthy()),
+            has_caught_up: false,
+        });
+        let stalled = with(|own| own.wal_stall = Some(2000 * MS));
+        assert!(!choose(&stalled, &lagging, 3).unwrap().has_caught_up);
+        assert!(choose(&slow(600), &lagging, 3).is_none());
+        assert!(choose(&with(|own| own.reach = 1), &lagging, 3).is_none());
     }
 
     #[test]
@@ -137,6 +177,7 @@ mod tests {
             Some((ElectionReason::DiskStalled, 2))
         );
         assert_eq!(among(&stalled(12_000), [busy()]), None);
+        assert_eq!(among(&stalled(6000), [slow(1200)]), None);
         assert_eq!(
             among(&stalled(30_000), [busy()]),
             Some((ElectionReason::DiskStalled, 2))
@@ -144,18 +185,21 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_leader_gives_way_only_to_a_far_faster_member_with_as_many_links() {
+    fn a_slow_leader_gives_way_only_to_a_far_faster_quorum_with_as_many_links() {
+        assert_eq!(among(&slow(600), [slow(500), healthy()]), None);
+        assert_eq!(among(&slow(600), [healthy()]), None, "one is down");
         assert_eq!(
-            among(&slow(600), [slow(500), healthy()]),
+            among(&slow(600), [slow(100), healthy()]),
             Some((ElectionReason::DiskSlow, 3))
         );
         assert_eq!(among(&slow(600), [slow(200), slow(700)]), None);
-        assert_eq!(among(&slow(600), [with(|peer| peer.reach = 2)]), None);
+        let cut = || with(|peer| peer.reach = 2);
+        assert_eq!(among(&slow(600), [cut(), cut()]), None);
         let briefly = Report {
             slow_for: 1000 * MS,
             ..slow(600)
         };
-        assert_eq!(among(&briefly, [healthy()]), None);
+        assert_eq!(among(&briefly, [healthy(), healthy()]), None);
     }
 
     #[test]
@@ -171,8 +215,12 @@ mod tests {
 
     #[test]
     fn a_release_without_reports_succeeds_only_a_stalled_leader() {
-        let old = [Candidate { id: 2, report: None }];
-        let choice = |own: Report| choose(&own, &old, Duration::from_secs(1));
+        let old = [Candidate {
+            id: 2,
+            report: None,
+            has_caught_up: true,
+        }];
+        let choice = |own: Report| choose(&own, &old, 3).map(|choice| (choice.reason, choice.successor));
         let stalled = with(|own| own.wal_stall = Some(2000 * MS));
         assert_eq!(choice(stalled), Some((ElectionReason::DiskStalled, 2)));
         assert_eq!(choice(slow(600)), None);

@@ -4,27 +4,28 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kelson_storage::revision::LogPosition;
-use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::VoteRequest;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::batcher::Batcher;
 use crate::election::leadership::Leadership;
+use crate::election::tenure::Tenure;
 use crate::error::TransferError;
 use crate::health::ElectionReason;
 use crate::network::connection::PeerContext;
 use crate::state_machine::Raft;
-use crate::type_config::{Vote, log_id};
 
 /// Time for which a handover waits for the leadership transfer. Source: etcd bounds its attempt by its
 /// request timeout.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time after which a transfer has failed, in election timeouts. [`Transfer::to`] asks again before then.
+/// Time after which a transfer has failed, in election timeouts.
 const FAILED_AFTER_TIMEOUTS: f32 = 2.25;
+
+/// Interval at which a transfer checks whether its target has caught up.
+const POLL_EVERY: Duration = Duration::from_millis(2);
 
 /// The newest attempt at a transfer.
 #[derive(Clone, Copy)]
@@ -40,6 +41,8 @@ pub(crate) struct Transfer {
     pub(crate) id: u64,
     pub(crate) context: Arc<PeerContext>,
     pub(crate) raft: Raft,
+    pub(crate) batcher: Arc<Batcher>,
+    pub(crate) tenure: Arc<Tenure>,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) election_timeout: Duration,
     pub(crate) request_timeout: Duration,
@@ -47,8 +50,11 @@ pub(crate) struct Transfer {
 }
 
 impl Transfer {
-    /// Transfers leadership to `target` and waits until this member sees it as the leader.
-    pub(crate) async fn to(&self, target: u64, reason: ElectionReason) -> Result<(), TransferError> {
+    /// Transfers leadership to `target` on request, and waits until this member sees it as the leader.
+    ///
+    /// A transfer cannot be taken back, so it begins only once the target has the whole log. One that is down, or far
+    /// slower than this member, costs a short pause of the writes at most.
+    pub(crate) async fn to(&self, target: u64) -> Result<(), TransferError> {
         if !self.leads() {
             return Err(TransferError::NotLeader);
         }
@@ -58,41 +64,65 @@ impl Transfer {
         if target == self.id {
             return Ok(());
         }
-        let mut leadership = self.leadership.clone();
-        let deadline = Instant::now() + self.request_timeout;
-        loop {
-            if !self.begin(target, reason).await {
-                return Err(TransferError::Timeout);
+        let transferring = async {
+            while self.leads() {
+                self.catch_up(target).await;
+                let pause = self.batcher.pause();
+                let limit = self.election_timeout + self.context.health.append_time();
+                if tokio::time::timeout(limit, self.catch_up(target)).await.is_ok() && self.leads() {
+                    self.begin(target, ElectionReason::Requested).await;
+                    drop(pause);
+                    break;
+                }
             }
-            // A target that was behind refuses; it is asked again once it has had the time to catch up.
-            let attempt = (Instant::now() + 2 * self.election_timeout).min(deadline);
-            let moved = leadership.wait_for(|now| now.leader == target);
-            match tokio::time::timeout_at(attempt, moved).await {
-                Ok(Ok(_)) => return Ok(()),
-                Ok(Err(_)) => return Err(TransferError::Timeout),
-                Err(_) if Instant::now() >= deadline || !self.leads() => return Err(TransferError::Timeout),
-                Err(_) => {}
-            }
+            self.successor().await
+        };
+        match tokio::time::timeout(self.request_timeout, transferring).await {
+            Ok(Some(leader)) if leader == target => Ok(()),
+            _ => Err(TransferError::Timeout),
         }
     }
 
-    /// Stops proposing and asks `target` to campaign. Returns `false` if the node has stopped.
-    pub(super) async fn begin(&self, target: u64, reason: ElectionReason) -> bool {
+    /// Waits until `target` responds and has the log as it is at this call, or until this member no longer leads.
+    async fn catch_up(&self, target: u64) {
+        let data = self.raft.data_metrics();
+        let wanted = data.borrow_watched().last_log;
+        let matched = || *data.borrow_watched().replication.as_ref()?.get(&target)?;
+        while self.leads() && !(matched() >= wanted && self.responds(target)) {
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+    }
+
+    /// Waits for the winner of the election that follows a transfer. Returns `None` if the node stops.
+    async fn successor(&self) -> Option<u64> {
+        let mut leadership = self.leadership.clone();
+        let before = *leadership.borrow();
+        let is_decided =
+            |now: &Leadership| now.leader != 0 && (now.leader != self.id || now.term > before.term);
+        Some(leadership.wait_for(is_decided).await.ok()?.leader)
+    }
+
+    fn responds(&self, peer: u64) -> bool {
+        self.tenure.responds(peer, self.election_timeout) && self.context.links.to(peer).can_lead()
+    }
+
+    /// Stops proposing and asks `target` to campaign.
+    pub(super) async fn begin(&self, target: u64, reason: ElectionReason) {
         self.context.health.elections.set_cause(reason);
         *self.attempt.lock() = Some(Attempt {
             term: self.leadership.borrow().term,
             target,
             began: Instant::now(),
         });
-        self.raft.trigger().transfer_leader(target).await.is_ok()
+        // An error is the core's end, which others report.
+        drop(self.raft.trigger().transfer_leader(target).await);
     }
 
     /// Steps down if a transfer has failed and no election has followed.
     ///
     /// openraft never resumes after a transfer has begun, and never lets a leader campaign. If only this member can win,
-    /// for example because the target's disk hangs, nobody would lead. A vote for the target in the next term makes it a
-    /// follower. That vote elects nobody by itself: the target's own request still has its log checked.
-    pub(super) async fn step_down_if_failed(&self) {
+    /// for example because the target's disk hangs, nobody would lead.
+    pub(super) fn step_down_if_failed(&self) {
         let limit = self.election_timeout.mul_f32(FAILED_AFTER_TIMEOUTS);
         let failed = self
             .attempt
@@ -101,7 +131,12 @@ impl Transfer {
         let Some(Attempt { term, target, .. }) = failed else {
             return;
         };
-        if self.raft.server_metrics().borrow_watched().vote != Vote::new_committed(term, self.id) {
+        if *self.leadership.borrow()
+            != (Leadership {
+                leader: self.id,
+                term,
+            })
+        {
             return;
         }
         kelson_storage::cover!("transfer_failed");
@@ -110,14 +145,7 @@ impl Transfer {
             term,
             "leadership transfer failed; stepping down"
         );
-        let term = term + 1;
-        let request = VoteRequest {
-            vote: Vote::new(term, target),
-            last_log_id: Some(log_id(LogPosition { term, index: 0 })),
-            leadership_transfer: true,
-        };
-        // The response waits for an fsync, and this member's disk may hang.
-        drop(tokio::time::timeout(self.election_timeout, self.raft.vote(request)).await);
+        self.tenure.step_down(term, target);
     }
 
     /// Transfers leadership to the best other voter, if this member leads and there is one. It gives up after
@@ -137,15 +165,21 @@ impl Transfer {
             transferee,
             "leadership transfer starting"
         );
-        match tokio::time::timeout(HANDOVER_TIMEOUT, self.to(target, reason)).await {
-            Ok(Ok(())) => tracing::info!(
+        let transferring = async {
+            self.begin(target, reason).await;
+            self.successor().await
+        };
+        match tokio::time::timeout(HANDOVER_TIMEOUT, transferring).await {
+            Ok(Some(leader)) if leader == target => tracing::info!(
                 transferee_member_id = to,
                 transferee,
                 "leadership transfer finished"
             ),
-            Ok(Err(error)) => {
-                tracing::warn!(transferee_member_id = to, transferee, %error, "leadership transfer failed")
-            }
+            Ok(_) => tracing::warn!(
+                transferee_member_id = to,
+                transferee,
+                "leadership transfer failed: another member was elected"
+            ),
             Err(_) => tracing::warn!(
                 transferee_member_id = to,
                 transferee,
@@ -154,12 +188,13 @@ impl Transfer {
         }
     }
 
-    /// Whether this member is the leader and has a quorum.
+    /// Whether this member is the leader and is not stepping down.
     pub(super) fn leads(&self) -> bool {
         self.leadership.borrow().leader == self.id
     }
 
-    fn voters(&self) -> Vec<u64> {
+    /// Returns the voters of the effective membership.
+    pub(super) fn voters(&self) -> Vec<u64> {
         let server = self.raft.server_metrics();
         server.borrow_watched().membership_config.voter_ids().collect()
     }
@@ -170,14 +205,10 @@ impl Transfer {
         let voters = self.voters();
         let data = self.raft.data_metrics();
         let data = data.borrow_watched();
-        let responds = |id: &u64| {
-            let acked = data.heartbeat.as_ref().and_then(|acks| acks.get(id)?.as_ref());
-            acked.is_some_and(|at| at.elapsed() < self.election_timeout)
-        };
         let replication = data.replication.as_ref()?.iter();
         replication
             .filter(|(id, _)| **id != self.id && voters.contains(id))
-            .max_by_key(|(id, matched)| (responds(id), **matched))
+            .max_by_key(|(id, matched)| (self.responds(**id), **matched))
             .map(|(id, _)| *id)
     }
 }

@@ -243,9 +243,10 @@ impl LogStorage {
     pub(crate) async fn wake_behind_followers(self) {
         loop {
             self.shared.queue.soon.notified().await;
-            let mut has_passed = false;
+            // One pass for the replication tasks, and one for the tasks that write their connections.
+            let mut passes = 0..2;
             std::future::poll_fn(|context| {
-                if std::mem::replace(&mut has_passed, true) {
+                if passes.next().is_none() {
                     return Poll::Ready(());
                 }
                 // Runs after the tasks that are ready. tokio's yield would also wait for new I/O events.
@@ -400,10 +401,18 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         self.shared.vote_state.votes(*vote);
         let (done, wait) = oneshot::channel();
-        self.shared.queue.push(Work::Vote(encode_vote(vote), done));
-        // M02: the candidate hears of a vote that a crash would take back.
-        if !mutant!("M02") {
-            wait.await.map_err(|_| stopped())?;
+        let work = Work::Vote(encode_vote(vote), done);
+        let durable = self.shared.cache.lock().vote;
+        if durable.is_some_and(|durable| durable.leader_id == vote.leader_id) {
+            // openraft saves a vote again once it has won. Raft needs only the term and the candidate, so this record
+            // shares the fsync of the leader's first entry, which saves two fsyncs in a row at every election.
+            self.shared.queue.waiting.lock().work.push_back(work);
+        } else {
+            self.shared.queue.push(work);
+            // M02: the candidate hears of a vote that a crash would take back.
+            if !mutant!("M02") {
+                wait.await.map_err(|_| stopped())?;
+            }
         }
         {
             let mut cache = self.shared.cache.lock();

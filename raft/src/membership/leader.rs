@@ -10,7 +10,7 @@ use kelson_storage::store::StoreReader;
 use kelson_storage::{cover, mutant};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::Precondition;
-use openraft::{ChangeMembers, EntryPayload, Instant as _};
+use openraft::{ChangeMembers, EntryPayload};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -22,7 +22,7 @@ use crate::leader::read_index::LeaderReads;
 use crate::leader::transfer::Transfer;
 use crate::network::connection::PeerContext;
 use crate::state_machine::Raft;
-use crate::type_config::{Membership, StoredMembership, TypeConfig};
+use crate::type_config::{Membership, StoredMembership};
 
 /// Interval at which a change checks a condition that it waits for.
 const POLL_EVERY: Duration = Duration::from_millis(10);
@@ -187,7 +187,7 @@ impl MemberChanges {
     }
 
     /// Whether learner `id` acknowledges this leader's present log, and responds to a new request, within an
-    /// election timeout (Raft thesis 4.2.1). Its vote then delays no commit for longer than that.
+    /// election timeout more than a commit takes anyway (Raft thesis 4.2.1). Its vote then delays none for longer than that.
     async fn catches_up(&self, id: u64) -> bool {
         // M14: a learner votes as soon as it is added.
         if mutant!("M14") {
@@ -195,7 +195,7 @@ impl MemberChanges {
         }
         let has_caught_up = self.probe();
         // The next heartbeat leaves up to a fifth of an election timeout from now.
-        let deadline = Instant::now() + self.election_timeout * 6 / 5;
+        let deadline = Instant::now() + self.election_timeout * 6 / 5 + self.context.health.append_time();
         while Instant::now() < deadline {
             match has_caught_up(id) {
                 Some(true) => return true,
@@ -206,12 +206,12 @@ impl MemberChanges {
         false
     }
 
-    /// Whether a quorum of the voters of `next` catches up within two election timeouts. A membership takes effect when it
+    /// Whether a quorum of the voters of `next` catches up, with two election timeouts to spare. A membership takes effect when it
     /// is appended, so one whose quorum needs a connected but stalled member would stop all writes, and could not be undone.
     async fn quorum_keeps_up(&self, next: &Membership) -> bool {
         let has_caught_up = self.probe();
         let keeps_up = |id: &u64| *id == self.context.id || has_caught_up(*id) == Some(true);
-        let deadline = Instant::now() + 2 * self.election_timeout;
+        let deadline = Instant::now() + 2 * self.election_timeout + self.context.health.append_time();
         while Instant::now() < deadline && self.raft.is_leader() {
             if next.voter_ids().filter(keeps_up).count() >= quorum(next.voter_ids().count()) {
                 return true;
@@ -226,12 +226,11 @@ impl MemberChanges {
     fn probe(&self) -> impl Fn(u64) -> Option<bool> + use<> {
         let data = self.raft.data_metrics();
         let target = data.borrow_watched().last_log;
-        let began = openraft::alias::InstantOf::<TypeConfig>::now();
+        let (tenure, began) = (self.transfer.tenure.clone(), Instant::now());
         move |id| {
             let data = data.borrow_watched();
             let matched = (*data.replication.as_ref()?.get(&id)?)?;
-            let acked = data.heartbeat.as_ref().and_then(|acks| acks.get(&id)?.as_ref());
-            Some(Some(matched) >= target && acked.is_some_and(|sent| **sent >= began))
+            Some(Some(matched) >= target && tenure.has_accepted_since(id, began))
         }
     }
 

@@ -192,9 +192,9 @@ pub struct PeerMetrics {
     pub received_bytes: Counter,
     /// Number of truncated or corrupt frames from the peer.
     pub receive_failures: Counter,
-    /// Number of failed attempts to connect to the peer.
+    /// Number of failed attempts to connect to the peer, or to send it a heartbeat.
     pub send_failures: Counter,
-    /// Number of failed attempts to open a heartbeat connection. `send_failures` includes them.
+    /// Number of heartbeats that were not sent for lack of a connection. `send_failures` includes them.
     pub heartbeat_failures: Counter,
     /// Round-trip time to the peer, measured by the state hash requests.
     pub round_trip: Histogram,

@@ -8,9 +8,11 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kelson_proto::peer;
 use prost::Message;
+use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 use super::directory::{Directory, feature_level_max};
-use super::frame::{Frame, FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
+use super::frame::{FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
+use super::link::Links;
 use super::transport::{Reader, Transport, Writer};
 use crate::amnesia::AmnesiaGuard;
 use crate::codec::invalid;
@@ -29,6 +31,9 @@ pub(crate) struct PeerContext {
     pub(crate) quarantine: Arc<Quarantine>,
     pub(crate) health: Arc<Health>,
     pub(crate) directory: Directory,
+    pub(crate) links: Links,
+    /// The origin of the keepalive ticks.
+    pub(crate) started: Instant,
     /// Whether large frames are read and written on the blocking pool.
     pub(crate) offloads: bool,
     /// Time after which a second connection attempt starts alongside the first. The kernel retransmits a SYN
@@ -38,10 +43,43 @@ pub(crate) struct PeerContext {
     pub(crate) dial_timeout: Duration,
     /// Timeout for the peer's hello.
     pub(crate) hello_timeout: Duration,
-    /// Silence after which a connection that owes a response to a heartbeat or a vote request is not reused.
-    pub(crate) silence_timeout: Duration,
-    /// Timeout for a response, and for a write to the peer.
+    /// Timeout for a response that needs no fsync, and for the write of a response.
     pub(crate) reply_timeout: Duration,
+}
+
+impl PeerContext {
+    /// Returns the ticks at which a standing connection is checked, every half election timeout of at least 1 s. Those of
+    /// all connections coincide, so that an idle member wakes once for them.
+    pub(crate) fn keepalive_ticks(&self) -> Interval {
+        let period = self.health.election_timeout.max(Duration::from_secs(1)) / 2;
+        let mut ticks = tokio::time::interval_at(self.started, period);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        ticks
+    }
+}
+
+/// An optional field of a hello, encoded behind its `HelloExtension`. Releases before 0.4.0 ignore it.
+#[derive(prost::Message)]
+struct KeepaliveExtension {
+    /// Whether the sender knows [`Kind::Alive`].
+    #[prost(bool, tag = "32")]
+    has_keepalives: bool,
+}
+
+/// Buffers the hello of a member that knows [`Kind::Alive`].
+pub(crate) fn put_hello(writer: &mut FrameWriter, hello: &peer::Hello, extension: &peer::HelloExtension) {
+    let keepalives = KeepaliveExtension { has_keepalives: true };
+    let parts = [
+        hello.encode_to_vec(),
+        extension.encode_to_vec(),
+        keepalives.encode_to_vec(),
+    ];
+    writer.put_bytes(Kind::Hello, &parts.concat());
+}
+
+/// Whether the sender of the hello frame with `body` knows [`Kind::Alive`].
+pub(crate) fn has_keepalives(body: &[u8]) -> bool {
+    KeepaliveExtension::decode(body).is_ok_and(|extension| extension.has_keepalives)
 }
 
 /// The error of a connection to a member of another cluster. Start scripts search the log for etcd's exact text.
@@ -53,13 +91,15 @@ pub(crate) struct Connection {
     pub(crate) writer: FrameWriter,
     /// Number of the highest feature level that the peer supports.
     pub(crate) feature_level_max: u32,
+    /// Whether the peer knows [`Kind::Alive`].
+    pub(super) has_keepalives: bool,
     /// Counts it among the connections to the peer.
-    open: Option<OpenConnection>,
+    pub(super) open: Option<OpenConnection>,
 }
 
 impl Connection {
     /// Connects to the first URL of `target` that responds as that member. The next URL is tried when one fails
-    /// or is slow. The URLs are looked up for each connection, because openraft's clients outlive a MemberUpdate.
+    /// or is slow. The URLs are looked up and resolved for each connection.
     pub(crate) async fn connect(context: &PeerContext, target: u64, purpose: Purpose) -> io::Result<Self> {
         let urls = context.directory.urls(target);
         let mut last = io::Error::new(
@@ -84,13 +124,8 @@ impl Connection {
                 () = tokio::time::sleep(context.redial_after), if untried.len() > 0 => {}
             }
         }
-        if urls.is_empty() {
-            return Err(last);
-        }
-        let peer = context.metrics.peer(target);
-        peer.send_failures.add(1);
-        if purpose == Purpose::Heartbeat {
-            peer.heartbeat_failures.add(1);
+        if !urls.is_empty() {
+            context.metrics.peer(target).send_failures.add(1);
         }
         Err(last)
     }
@@ -101,6 +136,7 @@ impl Connection {
                 "this member started empty or was restored, and is not admitted yet",
             ));
         }
+        let began = Instant::now();
         let (reader, writer) = open(context, url).await?;
         let peer = context.metrics.peer(target);
         let mut reader = FrameReader::new(reader);
@@ -121,9 +157,11 @@ impl Connection {
             incarnations: Some(context.amnesia.report_for(target)),
             ..context.directory.introduction()
         };
-        writer.put_extended(Kind::Hello, &hello, &extension);
+        put_hello(&mut writer, &hello, &extension);
         writer.flush_within(context.hello_timeout).await?;
-        let (answer, extension) = reader.require_within(context.hello_timeout).await?.hello()?;
+        let frame = reader.require_within(context.hello_timeout).await?;
+        let has_keepalives = has_keepalives(&frame.body);
+        let (answer, extension) = frame.hello()?;
         if answer.cluster_id == context.cluster_id && extension.removed {
             context.directory.declare_removed();
         }
@@ -133,7 +171,7 @@ impl Connection {
         if is_target && (answer.refusal.is_empty() || report.is_some()) {
             context
                 .amnesia
-                .meet(target, report.as_ref())
+                .meet(target, report.as_ref(), began)
                 .await
                 .map_err(invalid)?;
         }
@@ -149,11 +187,12 @@ impl Connection {
                 answer.from
             )));
         }
-        context.directory.connected(target, &extension);
+        context.directory.connected(target, feature_level_max(&extension));
         Ok(Self {
             reader,
             writer,
             feature_level_max: feature_level_max(&extension),
+            has_keepalives,
             open: Some(OpenConnection::new(peer)),
         })
     }
@@ -164,12 +203,12 @@ impl Connection {
             reader: FrameReader::new(reader),
             writer: FrameWriter::new(writer),
             feature_level_max: 0,
+            has_keepalives: false,
             open: None,
         }
     }
 
-    /// Removes this connection from the count of open ones. Use it for a connection that no task reads
-    /// continuously, whose failure would go unnoticed.
+    /// Removes this connection from the count of open ones. Use it for a connection whose failure would go unnoticed.
     pub(crate) fn stop_counting(&mut self) {
         self.open = None;
     }
@@ -183,21 +222,8 @@ impl Connection {
         timeout: Duration,
     ) -> io::Result<M> {
         self.writer.put(kind, message);
-        self.response(timeout).await?.expect(reply)
-    }
-
-    /// Sends the buffered request and waits up to `timeout` for the next frame.
-    pub(crate) async fn response(&mut self, timeout: Duration) -> io::Result<Frame> {
-        let exchange = async {
-            self.writer.flush().await?;
-            self.reader.require().await
-        };
-        tokio::time::timeout(timeout, exchange).await.unwrap_or_else(|_| {
-            Err(io::Error::new(
-                io::ErrorKind::TimedOut,
-                "timed out waiting for a response",
-            ))
-        })
+        self.writer.flush_within(timeout).await?;
+        self.reader.require_within(timeout).await?.expect(reply)
     }
 }
 

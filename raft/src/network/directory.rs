@@ -144,12 +144,11 @@ impl Directory {
         Ok(())
     }
 
-    /// Records an accepted hello from or to `peer`. Ids that are not members are not recorded.
-    pub(crate) fn connected(&self, peer: u64, hello: &peer::HelloExtension) {
+    /// Records a working connection from or to `peer`. Ids that are not members are not recorded.
+    pub(crate) fn connected(&self, peer: u64, feature_level_max: u32) {
         if self.members().get_node(&peer).is_none() {
             return;
         }
-        let feature_level_max = feature_level_max(hello);
         self.contacts.send_if_modified(|contacts| {
             let known = contacts.get(&peer).copied();
             let since = known.map_or_else(Instant::now, |known| known.since);

@@ -6,13 +6,13 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kelson_proto::peer;
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::Instant;
 
 use super::offload::{OFFLOAD_BYTES_MIN, Offloaded, interrupted};
 use super::transport::{Reader, Writer};
@@ -33,7 +33,7 @@ const READ_AHEAD_BYTES: usize = 64 * 1024;
 /// Free buffer capacity below which a read allocates a new buffer, in bytes. Allocating rarely saves memory,
 /// because log entries keep slices of old buffers alive.
 const READ_CAPACITY_BYTES_MIN: usize = 8 * 1024;
-/// Capacity above which a writer frees its buffer after a flush, in bytes.
+/// Size of a flush above which a writer frees its buffer, in bytes.
 const KEEP_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The purpose of a connection, which its hello declares.
@@ -111,6 +111,8 @@ pub(crate) enum Kind {
     ClusterReply = 27,
     Adoption = 28,
     AdoptionReply = 29,
+    /// An empty keepalive on a standing connection, sent only if both hellos announce it.
+    Alive = 30,
 }
 
 impl Kind {
@@ -147,6 +149,7 @@ impl Kind {
             ClusterReply,
             Adoption,
             AdoptionReply,
+            Alive,
         ]
         .into_iter()
         .find(|kind| *kind as u8 == number)
@@ -194,6 +197,17 @@ impl Frame {
     }
 }
 
+/// The number of bytes that a [`FrameReader`] has received, including those of an incomplete frame.
+#[derive(Clone, Default)]
+pub(crate) struct ReceivedBytes(Arc<AtomicU64>);
+
+impl ReceivedBytes {
+    /// Returns the present count.
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
 /// Reads frames from a connection. Its methods are cancel safe.
 pub(crate) struct FrameReader {
     /// `None` while another thread reads from it.
@@ -204,12 +218,14 @@ pub(crate) struct FrameReader {
     offloads: bool,
     /// Whether the last frame was large, so that the next one probably is.
     was_large: bool,
+    received: ReceivedBytes,
 }
 
 /// The reading half of a connection, and the bytes that are no complete frame yet.
 struct Source {
     reader: Reader,
     buffer: BytesMut,
+    received: ReceivedBytes,
 }
 
 /// The result of [`Source::read`].
@@ -239,6 +255,7 @@ impl Source {
                 self.buffer.reserve(READ_AHEAD_BYTES);
             }
             let read = self.reader.read_buf(&mut self.buffer).await?;
+            self.received.0.fetch_add(read as u64, Ordering::Relaxed);
             if let Some(peer) = peer {
                 peer.received_bytes.add(read as u64);
             }
@@ -257,8 +274,14 @@ impl FrameReader {
     /// Wraps the reading half of a connection.
     pub(crate) fn new(reader: Reader) -> Self {
         let buffer = BytesMut::with_capacity(READ_AHEAD_BYTES);
+        let received = ReceivedBytes::default();
         Self {
-            source: Some(Source { reader, buffer }),
+            received: received.clone(),
+            source: Some(Source {
+                reader,
+                buffer,
+                received,
+            }),
             reading: None,
             peer: None,
             offloads: false,
@@ -269,6 +292,11 @@ impl FrameReader {
     /// Counts all further traffic in the metrics of `peer`.
     pub(crate) fn count_for(&mut self, peer: Arc<PeerMetrics>) {
         self.peer = Some(peer);
+    }
+
+    /// Returns the counter of the received bytes.
+    pub(crate) fn received_bytes(&self) -> ReceivedBytes {
+        self.received.clone()
     }
 
     /// Sets whether large frames are read and verified on the blocking pool.
@@ -334,21 +362,25 @@ impl FrameReader {
 
     /// Returns the next frame, or a timeout error after `bound`.
     pub(crate) async fn require_within(&mut self, bound: Duration) -> io::Result<Frame> {
-        self.require_by(Instant::now() + bound).await
+        let frame = tokio::time::timeout(bound, self.require()).await;
+        frame.unwrap_or_else(|_| Err(read_timed_out()))
     }
 
-    /// Returns the next frame, or a timeout error at `deadline`. Use it in a `select!` loop, where a relative
-    /// timeout would restart with every iteration.
-    pub(crate) async fn require_by(&mut self, deadline: Instant) -> io::Result<Frame> {
-        tokio::time::timeout_at(deadline, self.require())
-            .await
-            .unwrap_or_else(|_| {
-                Err(io::Error::new(
-                    io::ErrorKind::TimedOut,
-                    "timed out reading from the peer",
-                ))
-            })
+    /// Returns the next frame, however long it takes, or a timeout error once no byte has arrived for `bound`.
+    pub(crate) async fn require_unless_silent(&mut self, bound: Duration) -> io::Result<Frame> {
+        loop {
+            let before = self.received.get();
+            match tokio::time::timeout(bound, self.require()).await {
+                Ok(frame) => return frame,
+                Err(_) if self.received.get() == before => return Err(read_timed_out()),
+                Err(_) => {}
+            }
+        }
     }
+}
+
+fn read_timed_out() -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, "timed out reading from the peer")
 }
 
 /// Removes the first frame from `buffer` and verifies it. Returns `None` if it is incomplete.
@@ -375,11 +407,15 @@ pub(crate) fn take_frame(buffer: &mut BytesMut) -> io::Result<Option<Frame>> {
     Ok(Some(Frame { kind, body }))
 }
 
+/// Buffers one frame. Encoding is deferred in this way, so that a large message can be encoded on the blocking pool.
+pub(crate) type Put = Box<dyn FnOnce(&mut FrameWriter) + Send>;
+
 /// Buffers frames, so that several share one write system call.
 pub(crate) struct FrameWriter {
     /// `None` while another thread writes to it, and after that was cancelled.
     writer: Option<Writer>,
     buffer: BytesMut,
+    sent_bytes: u64,
     offloads: bool,
     /// Whom it writes to, once that is known.
     peer: Option<Arc<PeerMetrics>>,
@@ -391,6 +427,7 @@ impl FrameWriter {
         Self {
             writer: Some(writer),
             buffer: BytesMut::new(),
+            sent_bytes: 0,
             offloads: false,
             peer: None,
         }
@@ -401,9 +438,9 @@ impl FrameWriter {
         self.offloads = offloads;
     }
 
-    /// Whether a write on the blocking pool was cancelled, so that the connection is of no further use.
-    pub(crate) fn is_interrupted(&self) -> bool {
-        self.writer.is_none()
+    /// Returns the number of bytes that were written.
+    pub(crate) fn sent_bytes(&self) -> u64 {
+        self.sent_bytes
     }
 
     /// Counts all further traffic in the metrics of `peer`.
@@ -445,54 +482,49 @@ impl FrameWriter {
         header[4..].copy_from_slice(&crc32fast::hash(content).to_le_bytes());
     }
 
-    /// Returns the number of buffered bytes.
-    pub(crate) fn pending(&self) -> usize {
-        self.buffer.len()
-    }
-
     /// Writes the buffered frames, or returns a timeout error if the peer does not accept them within
     /// `bound`.
     pub(crate) async fn flush_within(&mut self, bound: Duration) -> io::Result<()> {
-        write_within(bound, self.flush()).await
+        let flushed = tokio::time::timeout(bound, self.flush()).await;
+        flushed.unwrap_or_else(|_| {
+            Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "timed out writing to the peer",
+            ))
+        })
     }
 
-    /// Writes the buffered frames and `message` as [`FrameWriter::flush_within`] does, and returns their size in bytes.
-    /// A large message is also encoded on the blocking pool.
-    pub(crate) async fn send_within(
-        &mut self,
-        kind: Kind,
-        message: impl Message + 'static,
-        bound: Duration,
-    ) -> io::Result<usize> {
-        if !self.offloads || message.encoded_len() < OFFLOAD_BYTES_MIN {
-            self.put(kind, &message);
-            let bytes = self.pending();
-            return self.flush_within(bound).await.map(|()| bytes);
+    /// Buffers and writes `frames`, which have about `bytes` together.
+    pub(crate) async fn send(&mut self, frames: Vec<Put>, bytes: usize) -> io::Result<()> {
+        let put_all = |this: &mut Self| frames.into_iter().for_each(|put| put(this));
+        if self.offloads && bytes >= OFFLOAD_BYTES_MIN {
+            return self.offload(put_all).await;
         }
-        write_within(bound, self.offload(move |this| this.put(kind, &message))).await
+        put_all(self);
+        self.write_buffer().await
     }
 
-    /// Writes the buffered frames.
+    /// Writes the buffered frames. It is cancel safe, unless they are large enough to be offloaded.
     pub(crate) async fn flush(&mut self) -> io::Result<()> {
-        if self.offloads && self.pending() >= OFFLOAD_BYTES_MIN {
-            return self.offload(|_| {}).await.map(drop);
+        if self.offloads && self.buffer.len() >= OFFLOAD_BYTES_MIN {
+            return self.offload(|_| {}).await;
         }
         self.write_buffer().await
     }
 
-    /// Runs `put` and writes the buffer on the blocking pool. Returns the number of bytes written.
-    async fn offload(&mut self, put: impl FnOnce(&mut Self) + Send + 'static) -> io::Result<usize> {
+    /// Runs `put` and writes the buffer on the blocking pool.
+    async fn offload(&mut self, put: impl FnOnce(&mut Self) + Send + 'static) -> io::Result<()> {
         let mut lent = Self {
             writer: self.writer.take(),
             buffer: std::mem::take(&mut self.buffer),
+            sent_bytes: self.sent_bytes,
             offloads: self.offloads,
             peer: self.peer.clone(),
         };
         let mut writing = Offloaded::start(async move {
             put(&mut lent);
-            let bytes = lent.pending();
             let written = lent.write_buffer().await;
-            (lent, written.map(|()| bytes))
+            (lent, written)
         });
         let (returned, written) = writing.finish().await?;
         *self = returned;
@@ -501,32 +533,27 @@ impl FrameWriter {
 
     async fn write_buffer(&mut self) -> io::Result<()> {
         let writer = self.writer.as_mut().ok_or_else(interrupted)?;
-        writer.write_all(&self.buffer).await?;
+        let bytes = self.buffer.len();
+        writer.write_all_buf(&mut self.buffer).await?;
+        self.sent_bytes += bytes as u64;
         if let Some(peer) = &self.peer {
-            peer.sent_bytes.add(self.buffer.len() as u64);
+            peer.sent_bytes.add(bytes as u64);
         }
-        self.buffer.clear();
-        if self.buffer.capacity() > KEEP_BYTES_MAX {
+        if bytes > KEEP_BYTES_MAX {
             self.buffer = BytesMut::new();
         }
         writer.flush().await
     }
 }
 
-async fn write_within<T>(bound: Duration, write: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    tokio::time::timeout(bound, write).await.unwrap_or_else(|_| {
-        Err(io::Error::new(
-            io::ErrorKind::TimedOut,
-            "timed out writing to the peer",
-        ))
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const LONG: Duration = Duration::from_secs(600);
+    async fn send(writer: &mut FrameWriter, bytes: usize) -> io::Result<()> {
+        let put: Put = Box::new(move |writer| writer.put(Kind::LeaderRequest, &request(bytes)));
+        writer.send(vec![put], bytes).await
+    }
 
     fn request(bytes: usize) -> peer::LeaderRequest {
         peer::LeaderRequest {
@@ -544,10 +571,10 @@ mod tests {
         let sizes = [3, 3 << 20, OFFLOAD_BYTES_MIN, 5, 7, 100_000, 100_001, 0];
         let writing = async move {
             for bytes in sizes {
-                let sent = writer
-                    .send_within(Kind::LeaderRequest, request(bytes), LONG)
-                    .await;
-                assert_eq!(sent.unwrap(), HEADER_BYTES + 1 + request(bytes).encoded_len());
+                let before = writer.sent_bytes();
+                send(&mut writer, bytes).await.unwrap();
+                let sent = (writer.sent_bytes() - before) as usize;
+                assert_eq!(sent, HEADER_BYTES + 1 + request(bytes).encoded_len());
             }
         };
         let reading = async {
@@ -569,10 +596,9 @@ mod tests {
     async fn nothing_is_written_after_an_offloaded_write_was_cancelled() {
         let (mut writer, _unread) = pair();
         writer.set_offloads(true);
-        let stuck = writer.send_within(Kind::LeaderRequest, request(3 << 20), Duration::from_millis(1));
-        assert_eq!(stuck.await.unwrap_err().kind(), io::ErrorKind::TimedOut);
-        assert!(writer.is_interrupted());
-        let next = writer.send_within(Kind::LeaderRequest, request(1), LONG).await;
+        let stuck = tokio::time::timeout(Duration::from_millis(1), send(&mut writer, 3 << 20));
+        stuck.await.unwrap_err();
+        let next = send(&mut writer, 1).await;
         assert_eq!(next.unwrap_err().kind(), io::ErrorKind::BrokenPipe);
     }
 

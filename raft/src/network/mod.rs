@@ -2,12 +2,18 @@
 //! outbound handshake (`connection.rs`). `offload.rs` moves the I/O of large frames to other threads.
 //!
 //! A member opens one connection to a peer for each purpose, so that a large snapshot or a full append
-//! pipeline never delays a heartbeat. The RPCs are in `replication/`, `forward/` and `peer_service/`, and
-//! `docs/internals/peer-protocol.md` describes the protocol.
+//! pipeline never delays a heartbeat. Those for appends, heartbeats, forwarding and reports are standing connections:
+//! `link.rs` lists them, `keeper.rs` holds each open, `session.rs` is its dialing end and `inbound.rs` its accepting
+//! end. The RPCs are in `replication/`, `forward/` and `peer_service/`, and `docs/internals/peer-protocol.md` describes
+//! the protocol.
 
 pub(crate) mod connection;
 pub(crate) mod directory;
 pub(crate) mod frame;
+pub(crate) mod inbound;
+pub(crate) mod keeper;
+pub(crate) mod link;
 mod offload;
 pub(crate) mod peer_status;
+pub(crate) mod session;
 pub mod transport;

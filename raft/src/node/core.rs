@@ -11,26 +11,32 @@ use crate::config::NodeConfig;
 use crate::runtime::fault::FaultSignal;
 use crate::state_machine::Raft;
 
+/// openraft's deadline for a vote request (`spawn_parallel_vote_requests` in its `core/raft_core.rs`). It is an hour, so
+/// that a late vote counts.
+const VOTE_DEADLINE_MILLIS: u64 = 3600 * 1000;
+
+/// openraft's leader lease. A leader refuses writes if no quorum has acknowledged an append for this long
+/// (`ensure_writable_leader_handler`), so it is ten years.
+const LEASE_MILLIS: u64 = 10 * 365 * 24 * 3600 * 1000;
+
 /// Returns openraft's settings for a node with `config`.
 pub(super) fn raft_config(config: &NodeConfig) -> Result<Config, Fault> {
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    // `campaign` decides when to campaign, and `vote_lease` when to refuse a vote.
-    let lease = millis(config.election_timeout).max(4);
     let raft = Config {
         cluster_name: format!("{:x}", config.cluster_id),
-        // The timeout of a heartbeat's response. `election::heartbeat` decides when heartbeats are sent.
-        heartbeat_interval: lease - 2,
+        // `election` and `replication::heartbeat` decide when to campaign, to refuse a vote and to step down.
+        enable_tick: false,
         enable_heartbeat: false,
         enable_elect: false,
-        // The deadline of a vote request, the voter's fsync included, and the age of a quorum acknowledgement beyond
-        // which the leader refuses writes.
-        election_timeout_min: lease - 1,
-        election_timeout_max: lease,
+        // Without heartbeats, this is only the time for which a removed leader waits for its successor.
+        heartbeat_interval: millis(config.election_timeout).clamp(1, VOTE_DEADLINE_MILLIS - 1),
+        election_timeout_min: VOTE_DEADLINE_MILLIS,
+        election_timeout_max: LEASE_MILLIS,
         // The log may be purged only below a durable checkpoint, so `purge` triggers snapshots and purges.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         replication_lag_threshold: u64::MAX,
-        enable_pre_vote: Some(config.pre_vote),
+        enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),
         allow_log_reversion: Some(false),
         // Each commit queues one small command, and the core stops acknowledging appends when the queue is full. That

@@ -2,12 +2,13 @@
 //!
 //! `recovery/` opens the data directory, and `start.rs` builds the layers on it, with `core.rs` and `relay.rs`. This folder also holds the
 //! tasks that use several layers: log purging (`purge.rs`), the state hash comparison (`consistency.rs`), the
-//! contact with every peer (`gossip.rs`), the effects of applied membership changes (`roster.rs`) and of the
+//! contact with every peer (`gossip.rs`, `contact.rs`), the effects of applied membership changes (`roster.rs`) and of the
 //! feature level (`downgrade.rs`), a joiner's progress reports (`catch_up.rs`), the free space (`space.rs`), and the choice of the session in
 //! command ids (`session.rs`).
 
 mod catch_up;
 mod consistency;
+mod contact;
 mod conversion;
 mod core;
 mod downgrade;
@@ -76,7 +77,7 @@ pub struct NodeStatus {
     /// This member's id.
     pub id: u64,
     /// The leader's id, or 0 if none is known. A follower knows a leader for two election timeouts after its
-    /// last message, and a leader knows itself for as long after a quorum's last response.
+    /// last message, and a leader steps down as long after a quorum's last response.
     pub leader: u64,
     /// The newest term that this node has saved.
     pub term: u64,
@@ -436,12 +437,7 @@ impl Node {
     /// # Errors
     /// This node is not the leader, `target` is not a voter, or the transfer did not complete in time.
     pub async fn transfer_leader(&self, target: u64) -> Result<(), TransferError> {
-        self.inner
-            .changes
-            .local
-            .transfer
-            .to(target, ElectionReason::Requested)
-            .await
+        self.inner.changes.local.transfer.to(target).await
     }
 
     /// Transfers leadership to the responsive voter with the longest replicated log, if this node leads a cluster

@@ -37,7 +37,6 @@ use crate::amnesia::{AmnesiaGuard, GuardParts};
 use crate::config::{MembershipOptions, NodeConfig};
 use crate::election::campaign::Campaign;
 use crate::election::evidence::LeaderEvidence;
-use crate::election::heartbeat::send_heartbeats;
 use crate::election::leadership::{Leadership, LeadershipHistory, watch_leadership};
 use crate::election::vote_lease::VoteLease;
 use crate::environment::Environment;
@@ -60,6 +59,7 @@ use crate::peer_service::PeerService;
 use crate::pending::PendingProposals;
 use crate::quarantine::Quarantine;
 use crate::replication::Network;
+use crate::replication::heartbeat::Heartbeats;
 use crate::replication::waiting_peers::WaitingPeers;
 use crate::runtime::executor::{Blocked, Running, Tasks};
 use crate::runtime::fault::FaultSignal;
@@ -387,11 +387,11 @@ fn peer_context(
         quarantine,
         health: Arc::new(health),
         directory,
+        links: Default::default(),
+        started: tokio::time::Instant::now(),
         redial_after: config.election_timeout / 2,
         dial_timeout: 3 * config.election_timeout + DIAL_EXTRA,
         hello_timeout: config.election_timeout + DIAL_EXTRA,
-        // Just below openraft's deadline, so that the first request that it gives up also ends the connection.
-        silence_timeout: config.election_timeout * 95 / 100,
         reply_timeout: 3 * config.election_timeout,
     })
 }
@@ -433,8 +433,8 @@ async fn start_consensus(
         snapshot_receivers: Arc::default(),
         acknowledged: Arc::default(),
         waiting_peers: waiting_peers.clone(),
-        vote_connections: Arc::default(),
-        evidence: evidence.clone(),
+        raft: Arc::default(),
+        tenure: Arc::default(),
         vote_state: vote_state.clone(),
         pending: state.pending.clone(),
         reads: leader_reads.clone(),
@@ -450,6 +450,7 @@ async fn start_consensus(
     .await
     .map_err(|error| unusable(&config.data_dir, format!("consensus did not start: {error}")))?;
     server_metrics.get_or_init(|| raft.server_metrics());
+    network.raft.get_or_init(|| raft.clone());
     if let Some(applied) = state.applied.borrow().0 {
         vote_state.commits(log_id(applied));
     }
@@ -507,6 +508,12 @@ fn start_peer_service(
         hashes: state.hashes.clone(),
         changes: changes.clone(),
         forwarder: forwarder.clone(),
+        heartbeat: watch::Sender::default(),
+        transfer: watch::Sender::default(),
+    });
+    let relays = service.clone();
+    tasks.spawn(async move {
+        tokio::join!(biased; relays.relay_heartbeats(), relays.relay_transfers());
     });
     for listener in listeners {
         tasks.spawn(service.clone().listen(listener, tasks.clone()));
@@ -530,6 +537,7 @@ fn start_election(base: &Base, consensus: &ConsensusLayer) -> ElectionLayer {
     tasks.spawn(watch_leadership(
         raft.clone(),
         consensus.evidence.clone(),
+        consensus.network.tenure.clone(),
         history.clone(),
         leadership_sender,
         context.clone(),
@@ -539,25 +547,25 @@ fn start_election(base: &Base, consensus: &ConsensusLayer) -> ElectionLayer {
         raft: raft.clone(),
         evidence: consensus.evidence.clone(),
         vote_state: consensus.vote_state.clone(),
-        amnesia: context.amnesia.clone(),
-        health: context.health.clone(),
+        context: context.clone(),
         election_timeout: config.election_timeout,
-        pre_vote: config.pre_vote,
         seed: base.environment.executor.random(),
     };
     let gossip = Gossip {
         context: context.clone(),
         raft: raft.clone(),
+        tasks: tasks.clone(),
         election_timeout: config.election_timeout,
+    };
+    let heartbeats = Heartbeats {
+        raft: raft.clone(),
+        network: consensus.network.clone(),
+        interval: config.heartbeat,
     };
     tasks.spawn(campaign.run());
     tasks.spawn(context.amnesia.clone().run());
     tasks.spawn(gossip.run());
-    tasks.spawn(send_heartbeats(
-        raft.clone(),
-        context.health.clone(),
-        config.heartbeat,
-    ));
+    tasks.spawn(heartbeats.run());
     ElectionLayer { leadership, history }
 }
 
@@ -634,6 +642,8 @@ fn start_membership(
             id: config.id,
             context: context.clone(),
             raft: raft.clone(),
+            batcher: consensus.batcher.clone(),
+            tenure: consensus.network.tenure.clone(),
             leadership: election.leadership.clone(),
             election_timeout,
             request_timeout,

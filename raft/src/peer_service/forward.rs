@@ -10,7 +10,8 @@ use super::PeerService;
 use super::validate::proposals;
 use crate::codec::{invalid, log_id_message, vote_of};
 use crate::leader::service::LeaderServiceSlot;
-use crate::network::frame::{FrameReader, FrameWriter, Kind};
+use crate::network::frame::Kind;
+use crate::network::inbound::Inbound;
 use crate::type_config::LogId;
 
 impl PeerService {
@@ -18,12 +19,7 @@ impl PeerService {
     ///
     /// Commands get no response, because their origin learns the outcome from its own apply. Read index
     /// requests and calls are answered as they complete, in any order.
-    pub(super) async fn serve_forward(
-        &self,
-        peer: u64,
-        mut reader: FrameReader,
-        mut writer: FrameWriter,
-    ) -> io::Result<()> {
+    pub(super) async fn serve_forward(&self, peer: u64, mut inbound: Inbound) -> io::Result<()> {
         let mut barriers = FuturesUnordered::new();
         let mut calls = FuturesUnordered::new();
         let mut rounds = self.reads.watch_rounds();
@@ -32,18 +28,18 @@ impl PeerService {
                 biased;
                 Ok(()) = rounds.changed() => {
                     let round = *rounds.borrow_and_update();
-                    writer.put(Kind::VoteCheck, &peer::VoteCheck { round });
-                    writer.flush_within(self.context.reply_timeout).await?;
+                    inbound.writer.put(Kind::VoteCheck, &peer::VoteCheck { round });
+                    inbound.writer.flush_within(self.context.reply_timeout).await?;
                 }
                 Some(reply) = barriers.next() => {
-                    writer.put(Kind::ReadIndexReply, &reply);
-                    writer.flush_within(self.context.reply_timeout).await?;
+                    inbound.writer.put(Kind::ReadIndexReply, &reply);
+                    inbound.writer.flush_within(self.context.reply_timeout).await?;
                 }
                 Some(reply) = calls.next() => {
-                    writer.put(Kind::LeaderReply, &reply);
-                    writer.flush_within(self.context.reply_timeout).await?;
+                    inbound.writer.put(Kind::LeaderReply, &reply);
+                    inbound.writer.flush_within(self.context.reply_timeout).await?;
                 }
-                frame = reader.next() => {
+                frame = inbound.next() => {
                     let Some(frame) = frame? else { return Ok(()) };
                     match frame.kind {
                         Kind::Forward => self.batcher.push(proposals(frame)?),
@@ -52,8 +48,8 @@ impl PeerService {
                             let vote = message.vote.as_ref().map(|vote| vote_of(Some(vote))).transpose()?;
                             match vote.and_then(|vote| self.reads.index_by_vote(peer, vote)) {
                                 Some(index) => {
-                                    writer.put(Kind::ReadIndexReply, &self.barrier_reply(peer, message.token, Some(Some(index))));
-                                    writer.flush_within(self.context.reply_timeout).await?;
+                                    inbound.writer.put(Kind::ReadIndexReply, &self.barrier_reply(peer, message.token, Some(Some(index))));
+                                    inbound.writer.flush_within(self.context.reply_timeout).await?;
                                 }
                                 None => {
                                     let confirmed = self.reads.confirm();

@@ -2,11 +2,12 @@
 //!
 //! Nothing reaches openraft before the hello has passed the checks of cluster id, member id, protocol version,
 //! removal and lost state. The hello's purpose then selects the handler: [`raft`] for appends and votes,
-//! [`snapshot`] for snapshots, [`forward`] for requests to the leader, and [`members`] for membership changes and
+//! [`heartbeat`] for heartbeats, [`snapshot`] for snapshots, [`forward`] for requests to the leader, and [`members`] for membership changes and
 //! joining members. State hashes and incarnation reports are served here. [`validate`] decodes and checks the
 //! requests.
 
 mod forward;
+mod heartbeat;
 mod members;
 mod raft;
 mod snapshot;
@@ -21,6 +22,9 @@ use kelson_storage::disk::Disk;
 use kelson_storage::error::Fault;
 use kelson_storage::feature_level::FeatureLevel;
 use kelson_storage::mutant;
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest};
+use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::codec::invalid;
 use crate::election::evidence::LeaderEvidence;
@@ -32,14 +36,16 @@ use crate::leader::read_index::LeaderReads;
 use crate::leader::service::LeaderServiceSlot;
 use crate::membership::origin::ChangeOrigin;
 use crate::metrics::PeerMetrics;
-use crate::network::connection::{CLUSTER_ID_MISMATCH, PeerContext};
+use crate::network::connection::{CLUSTER_ID_MISMATCH, PeerContext, has_keepalives, put_hello};
+use crate::network::directory::feature_level_max;
 use crate::network::frame::{FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
+use crate::network::inbound::Inbound;
 use crate::network::transport::{Listener, Reader, Writer};
 use crate::replication::waiting_peers::WaitingPeers;
 use crate::runtime::executor::{Executor, Tasks};
 use crate::state_machine::Raft;
 use crate::state_machine::hashes::StateHashes;
-use crate::type_config::{LogId, Vote, position};
+use crate::type_config::{LogId, TypeConfig, Vote, position};
 
 /// The state that the handlers of inbound connections share.
 pub(crate) struct PeerService {
@@ -60,6 +66,10 @@ pub(crate) struct PeerService {
     pub(crate) hashes: Arc<StateHashes>,
     pub(crate) changes: Arc<ChangeOrigin>,
     pub(crate) forwarder: Arc<Forwarder>,
+    /// The newest accepted heartbeat, on its way to openraft.
+    pub(crate) heartbeat: watch::Sender<Option<AppendEntriesRequest<TypeConfig>>>,
+    /// The newest transfer to this member, on its way to openraft.
+    pub(crate) transfer: watch::Sender<Option<TransferLeaderRequest<TypeConfig>>>,
 }
 
 impl PeerService {
@@ -84,6 +94,7 @@ impl PeerService {
     }
 
     async fn serve(&self, reader: Reader, writer: Writer) -> io::Result<()> {
+        let began = Instant::now();
         let mut reader = FrameReader::new(reader);
         let mut writer = FrameWriter::new(writer);
         let hello = tokio::time::timeout(self.context.hello_timeout, reader.require())
@@ -91,12 +102,13 @@ impl PeerService {
             .map_err(|_| {
                 io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for the peer's hello")
             })??;
+        let ticks = has_keepalives(&hello.body).then(|| self.context.keepalive_ticks());
         let (hello, extension) = hello.hello()?;
         let mut own = peer::HelloExtension {
             feature_level_max: FeatureLevel::MAX.number(),
             ..peer::HelloExtension::default()
         };
-        let refusal = self.admit(&hello, &extension, &mut own).await.err();
+        let refusal = self.admit(&hello, &extension, began, &mut own).await.err();
         let answer = peer::Hello {
             cluster_id: self.context.cluster_id,
             from: self.context.id,
@@ -105,7 +117,7 @@ impl PeerService {
             purpose: hello.purpose,
             refusal: refusal.clone().unwrap_or_default(),
         };
-        writer.put_extended(Kind::Hello, &answer, &own);
+        put_hello(&mut writer, &answer, &own);
         writer.flush_within(self.context.reply_timeout).await?;
         if let Some(refusal) = refusal {
             kelson_storage::cover!("peer_refused");
@@ -123,35 +135,32 @@ impl PeerService {
         writer.count_for(peer.clone());
         reader.set_offloads(self.context.offloads);
         writer.set_offloads(self.context.offloads);
-        match Purpose::of(hello.purpose) {
-            Some(purpose @ (Purpose::Append | Purpose::Heartbeat)) => {
-                let mut replicates = false;
-                let ended = self
-                    .serve_raft(hello.from, purpose, reader, writer, &mut replicates)
-                    .await;
-                // The end of a connection that only carried votes says nothing about the leader.
-                if replicates {
-                    self.evidence.connection_lost(hello.from);
+        let (from, purpose) = (hello.from, hello.purpose);
+        let purpose = Purpose::of(purpose)
+            .ok_or_else(|| invalid(format!("connection for unknown purpose {purpose}")))?;
+        let standing = |reader, writer| {
+            self.context.links.redial(from);
+            Inbound::new(reader, writer, ticks)
+        };
+        let serving = async {
+            match purpose {
+                Purpose::Append => self.serve_appends(standing(reader, writer)).await,
+                Purpose::Heartbeat => self.serve_heartbeats(from, standing(reader, writer)).await,
+                Purpose::Forward => self.serve_forward(from, standing(reader, writer)).await,
+                Purpose::Incarnations => {
+                    let inbound = standing(reader, writer);
+                    self.serve_incarnations(from, &extension, began, inbound).await
                 }
-                ended
+                Purpose::Snapshot => self.serve_snapshots(reader, writer, &peer).await,
+                Purpose::Agreement => self.serve_agreement(reader, writer).await,
+                Purpose::Members => self.serve_change(reader, writer).await,
+                Purpose::Join => self.serve_join(reader, writer).await,
             }
-            Some(Purpose::Snapshot) => self.serve_snapshots(reader, writer, &peer).await,
-            Some(Purpose::Forward) => {
-                self.until_removed(hello.from, self.serve_forward(hello.from, reader, writer))
-                    .await
-            }
-            Some(Purpose::Agreement) => self.serve_agreement(reader, writer).await,
-            Some(Purpose::Incarnations) => {
-                let _advertised = self.context.directory.advertises(hello.from, &extension);
-                self.until_removed(hello.from, self.serve_incarnations(hello.from, reader, writer))
-                    .await
-            }
-            Some(Purpose::Members) => self.serve_change(reader, writer).await,
-            Some(Purpose::Join) => self.serve_join(reader, writer).await,
-            None => Err(invalid(format!(
-                "connection for unknown purpose {}",
-                hello.purpose
-            ))),
+        };
+        match purpose {
+            // A member may have asked for its own removal, and a snapshot that has arrived is installed to the end.
+            Purpose::Members | Purpose::Join | Purpose::Snapshot => serving.await,
+            _ => self.until_removed(from, serving).await,
         }
     }
 
@@ -160,6 +169,7 @@ impl PeerService {
         &self,
         hello: &peer::Hello,
         extension: &peer::HelloExtension,
+        began: Instant,
         own: &mut peer::HelloExtension,
     ) -> Result<(), String> {
         let context = &self.context;
@@ -200,9 +210,13 @@ impl PeerService {
             return Ok(());
         }
         let report = extension.incarnations.as_ref();
-        let checked = self.check_incarnations(hello, report).await;
+        let checked = self.check_incarnations(hello, report, began).await;
         own.incarnations = report.map(|_| context.amnesia.report_for(hello.from));
-        checked.inspect(|()| context.directory.connected(hello.from, extension))
+        checked.inspect(|()| {
+            context
+                .directory
+                .connected(hello.from, feature_level_max(extension))
+        })
     }
 
     /// Runs `serving` until it ends or `peer` is removed. The peer learns of its removal when it reconnects.
@@ -233,9 +247,10 @@ impl PeerService {
         &self,
         hello: &peer::Hello,
         report: Option<&peer::IncarnationReport>,
+        began: Instant,
     ) -> Result<(), String> {
         let guard = &self.context.amnesia;
-        guard.meet(hello.from, report).await?;
+        guard.meet(hello.from, report, began).await?;
         if Purpose::of(hello.purpose) == Some(Purpose::Incarnations) {
             return Ok(());
         }
@@ -250,25 +265,32 @@ impl PeerService {
     async fn serve_incarnations(
         &self,
         peer: u64,
-        mut reader: FrameReader,
-        mut writer: FrameWriter,
+        hello: &peer::HelloExtension,
+        began: Instant,
+        mut inbound: Inbound,
     ) -> io::Result<()> {
         let (guard, health) = (&self.context.amnesia, &self.context.health);
-        while let Some(frame) = reader.next().await? {
+        loop {
+            // Renewed with each report, since an abandoned replacement of this connection may have displaced it.
+            let _advertised = self.context.directory.advertises(peer, hello);
+            let Some(frame) = inbound.next().await? else {
+                return Ok(());
+            };
             let (report, extension): (_, ReportExtension) = frame.extended(Kind::IncarnationReport)?;
             let met = guard
-                .meet_again(peer, &report, health.election_timeout / 10)
+                .meet_again(peer, &report, began, health.election_timeout / 10)
                 .await;
             health.requested(peer, extension.health);
             let report = self.context.directory.statuses.describe(guard.report_for(peer));
             let own = ReportExtension {
                 health: Some(health.report()),
             };
-            writer.put_extended(Kind::IncarnationReport, &report, &own);
-            writer.flush_within(self.context.reply_timeout).await?;
+            inbound
+                .writer
+                .put_extended(Kind::IncarnationReport, &report, &own);
+            inbound.writer.flush_within(self.context.reply_timeout).await?;
             met.map_err(invalid)?;
         }
-        Ok(())
     }
 
     /// Stops this member if `ids`, from the log of the leader of `vote`, contradict an entry that it has committed.

@@ -1,15 +1,15 @@
-//! The receiving end of append, heartbeat, vote and leadership transfer RPCs.
+//! The receiving end of an append connection: appends, votes and leadership transfers.
 
 use std::io;
 
 use futures::stream::FuturesOrdered;
-use futures::{FutureExt, StreamExt, TryFutureExt};
+use futures::{FutureExt, StreamExt};
 use kelson_proto::peer;
 use kelson_storage::fail_point;
+use openraft::async_runtime::WatchReceiver;
 use openraft::entry::RaftEntry;
-use openraft::errors::RaftError;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest, VoteRequest,
     VoteResponse,
 };
 use tokio::task::coop::unconstrained;
@@ -18,135 +18,188 @@ use super::PeerService;
 use super::validate::{Append, append_request, vote_request};
 use crate::codec::{invalid, log_id_message, log_id_of, vote_message, vote_of};
 use crate::health::ElectionReason;
-use crate::network::frame::{Frame, FrameReader, FrameWriter, Kind, Purpose};
-use crate::replication::TransferRequest;
-use crate::replication::append::APPENDS_IN_FLIGHT_MAX;
-use crate::state_machine::Raft;
-use crate::type_config::TypeConfig;
+use crate::network::frame::{Frame, FrameWriter, Kind};
+use crate::network::inbound::Inbound;
+use crate::network::session::FRAMES_QUEUED_MAX;
+use crate::replication::{ConflictExtension, FollowerLog, TransferRequest};
+use crate::type_config::{TypeConfig, Vote};
 
-/// Maximum number of appends per connection that openraft has not yet responded to. It exceeds what a leader
-/// keeps in flight.
-const APPEND_QUEUE: usize = 2 * APPENDS_IN_FLIGHT_MAX;
+/// Maximum number of requests per connection without a response. It exceeds what a peer keeps in flight.
+const REQUESTS_MAX: usize = 2 * FRAMES_QUEUED_MAX;
+
+/// A request that has passed its checks.
+enum Request {
+    Append(Append),
+    Vote(VoteRequest<TypeConfig>),
+    PreVote(VoteRequest<TypeConfig>),
+    /// A transfer, which [`PeerService::relay_transfers`] has taken over.
+    Transfer,
+}
+
+enum Reply {
+    Append(StreamAppendResult<TypeConfig>),
+    Vote(VoteResponse<TypeConfig>),
+    Transfer,
+    None,
+}
 
 impl PeerService {
-    /// Serves an append or heartbeat connection until it ends. Sets `replicates` once an append has arrived.
+    /// Serves an append connection until it ends.
     ///
-    /// Appends go to openraft as they arrive, and are acknowledged in that order once they are durable. None
-    /// waits for its predecessors, because appends also carry the commit index, and committed entries can be
-    /// applied while this member's disk stalls. openraft's own pipeline holds at most 64, which a busy leader
-    /// sends in a few milliseconds. Other requests are served one at a time.
-    pub(super) async fn serve_raft(
-        &self,
-        peer: u64,
-        purpose: Purpose,
-        mut reader: FrameReader,
-        mut writer: FrameWriter,
-        replicates: &mut bool,
-    ) -> io::Result<()> {
+    /// Requests go to openraft as they arrive, and get their responses in that order. None waits for its predecessors,
+    /// because appends also carry the commit index, and committed entries can be applied while this member's disk stalls.
+    /// openraft's own pipeline holds at most 64, which a busy leader sends in a few milliseconds.
+    pub(super) async fn serve_appends(&self, mut inbound: Inbound) -> io::Result<()> {
         let mut replies = FuturesOrdered::new();
         loop {
-            let has_room = replies.len() < APPEND_QUEUE;
+            let has_room = replies.len() < REQUESTS_MAX;
             tokio::select! {
                 biased;
                 Some(reply) = replies.next() => {
                     // One sync answers many appends: their replies share a write.
                     let mut next = Some(reply);
-                    let mut is_refused = false;
                     while let Some(reply) = next {
-                        let (result, quiet): (StreamAppendResult<TypeConfig>, bool) = reply?;
-                        if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
-                            self.evidence.append_received();
-                        }
-                        // A heartbeat names only an entry that this member has acknowledged to that leader.
-                        if purpose == Purpose::Heartbeat && matches!(result, Err(StreamAppendError::Conflict(_))) {
-                            self.context.amnesia.stop(peer);
-                        }
-                        if result.is_err() || !quiet {
-                            fail_point!("raftBeforeFollowerSend");
-                            writer.put(Kind::AppendReply, &append_reply(&result));
-                        }
-                        // The appends behind a refused one are refused too. Heartbeats go on until the leader closes
-                        // the connection: if its next one met a reset, it might never read this response.
-                        is_refused = result.is_err() && purpose != Purpose::Heartbeat;
-                        next = if is_refused { None } else { replies.next().now_or_never().flatten() };
+                        self.put_reply(&mut inbound.writer, reply?);
+                        next = replies.next().now_or_never().flatten();
                     }
-                    writer.flush_within(self.context.reply_timeout).await?;
-                    if is_refused {
-                        return Ok(());
-                    }
+                    inbound.writer.flush_within(self.context.reply_timeout).await?;
                 }
-                frame = reader.next(), if has_room => {
+                frame = inbound.next(), if has_room => {
                     let Some(frame) = frame? else { return Ok(()) };
-                    match frame.kind {
-                        Kind::Append => {
-                            let Append { request, quiet } = append_request(frame, self.context.id)?;
-                            let ids = request.entries.iter().map(RaftEntry::log_id);
-                            self.check_history(&request.vote, request.prev_log_id.into_iter().chain(ids))?;
-                            *replicates = true;
-                            self.evidence.leader_committed(request.leader_commit.map_or(0, |id| id.index()));
-                            // The response may wait for a slow fsync, which must not look like a silent leader.
-                            if self.vote_lease.vote_state.followed(self.context.id) == Some(request.vote) {
-                                self.evidence.append_received();
-                            }
-                            // openraft has it once this has been polled, which must happen in order: a future that gives
-                            // way to others would let the next one pass.
-                            let appended = append(&self.raft, request).map_ok(move |result| (result, quiet));
-                            replies.push_back(unconstrained(appended));
-                        }
-                        _ => self.answer_vote(frame, &mut writer).await?,
-                    }
+                    // openraft has it once this has been polled, which must happen in order: a future that gives
+                    // way to others would let the next one pass.
+                    replies.push_back(unconstrained(self.respond(self.take(frame)?)));
                 }
             }
         }
     }
 
-    async fn answer_vote(&self, frame: Frame, writer: &mut FrameWriter) -> io::Result<()> {
-        match frame.kind {
-            kind @ (Kind::Vote | Kind::PreVote) => {
-                let request = vote_request(frame, self.context.id)?;
-                let reply = match self.vote_lease.refusal(&request).await {
-                    Some(refusal) => refusal,
-                    None if kind == Kind::Vote => fatal_only(self.raft.vote(request).await)?,
-                    None => fatal_only(self.raft.pre_vote(request).await)?,
-                };
-                writer.put(Kind::VoteReply, &vote_reply(&reply));
-            }
-            Kind::Transfer => {
-                let message: TransferRequest = frame.message()?;
-                if message.to == self.context.id {
-                    let reason = message
-                        .reason
-                        .map_or(ElectionReason::Requested, ElectionReason::of);
-                    self.context.health.elections.set_cause(reason);
+    fn take(&self, frame: Frame) -> io::Result<Request> {
+        let id = self.context.id;
+        Ok(match frame.kind {
+            Kind::Append => {
+                let append = append_request(frame, id)?;
+                if self.check_leader(&append.request)?.is_ok() {
+                    self.evidence
+                        .append_received(append.request.vote.leader_id.voted_for);
                 }
-                let request = TransferLeaderRequest::new(
-                    vote_of(message.from.as_ref())?,
-                    message.to,
-                    message.last.as_ref().map(log_id_of),
-                );
-                let reply = self.raft.handle_transfer_leader(request).await;
-                writer.put(
-                    Kind::TransferReply,
-                    &transfer_reply(reply.map_err(|f| io::Error::other(f.to_string()))?),
-                );
+                Request::Append(append)
+            }
+            Kind::Vote => Request::Vote(vote_request(frame, id)?),
+            Kind::PreVote => Request::PreVote(vote_request(frame, id)?),
+            Kind::Transfer => {
+                self.take_transfer(&frame.message()?)?;
+                Request::Transfer
             }
             kind => return Err(invalid(format!("{kind:?} frame on a replication connection"))),
+        })
+    }
+
+    /// Checks an append or heartbeat against this member's history and vote, without openraft. The inner error is this
+    /// member's vote, if it is the higher one.
+    pub(super) fn check_leader(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> io::Result<Result<(), Vote>> {
+        let ids = request.entries.iter().map(RaftEntry::log_id);
+        self.check_history(&request.vote, request.prev_log_id.into_iter().chain(ids))?;
+        self.evidence
+            .leader_committed(request.leader_commit.map_or(0, |id| id.index()));
+        Ok(self.vote_lease.vote_state.admits(&request.vote))
+    }
+
+    /// Hands a transfer to [`Self::relay_transfers`] if this member is its target. The other voters need do nothing,
+    /// because the target's vote request waives their leases.
+    fn take_transfer(&self, message: &TransferRequest) -> io::Result<()> {
+        let from = vote_of(message.from.as_ref())?;
+        if message.to == self.context.id {
+            let reason = message
+                .reason
+                .map_or(ElectionReason::Requested, ElectionReason::of);
+            self.context.health.elections.set_cause(reason);
+            let last = message.last.as_ref().map(log_id_of);
+            self.transfer
+                .send_replace(Some(TransferLeaderRequest::new(from, message.to, last)));
         }
-        writer.flush_within(self.context.reply_timeout).await
+        Ok(())
+    }
+
+    /// Passes the newest transfer to openraft, until the node stops. openraft waits until the leader's log is durable here,
+    /// or the vote changes. The appends that bring that log must get their responses meanwhile.
+    pub(crate) async fn relay_transfers(&self) {
+        let mut transfers = self.transfer.subscribe();
+        loop {
+            let request = transfers.borrow_and_update().clone();
+            let relayed = async {
+                if let Some(request) = request {
+                    drop(self.raft.handle_transfer_leader(request).await);
+                }
+                std::future::pending::<()>().await;
+            };
+            tokio::select! {
+                biased;
+                _ = transfers.changed() => {}
+                () = relayed => {}
+            }
+        }
+    }
+
+    async fn respond(&self, request: Request) -> io::Result<Reply> {
+        let reply = match request {
+            Request::Append(Append { request, quiet }) => {
+                let previous = request.prev_log_id;
+                let last = request.entries.last().map(RaftEntry::log_id).or(previous);
+                self.raft.append_entries(request).await.map(|reply| match quiet {
+                    true => Reply::None,
+                    false => Reply::Append(reply.into_stream_result(previous, last)),
+                })
+            }
+            Request::Vote(request) => match self.vote_lease.refusal(&request, false).await {
+                Some(refusal) => Ok(Reply::Vote(refusal)),
+                None => self.raft.vote(request).await.map(Reply::Vote),
+            },
+            Request::PreVote(request) => match self.vote_lease.refusal(&request, true).await {
+                Some(refusal) => Ok(Reply::Vote(refusal)),
+                None => self.raft.pre_vote(request).await.map(Reply::Vote),
+            },
+            Request::Transfer => Ok(Reply::Transfer),
+        };
+        reply.map_err(io::Error::other)
+    }
+
+    fn put_reply(&self, writer: &mut FrameWriter, reply: Reply) {
+        match reply {
+            Reply::Append(result @ Err(StreamAppendError::Conflict(_))) => {
+                writer.put_extended(Kind::AppendReply, &append_reply(&result), &self.conflict_hint());
+            }
+            Reply::Append(result) => {
+                fail_point!("raftBeforeFollowerSend");
+                writer.put(Kind::AppendReply, &append_reply(&result));
+            }
+            Reply::Vote(reply) => writer.put(Kind::VoteReply, &vote_reply(&reply)),
+            Reply::Transfer => {
+                let received = peer::TransferReply {
+                    accepted: true,
+                    ..peer::TransferReply::default()
+                };
+                writer.put(Kind::TransferReply, &received);
+            }
+            Reply::None => {}
+        }
+    }
+
+    fn conflict_hint(&self) -> ConflictExtension {
+        let last = self.raft.data_metrics().borrow_watched().last_log;
+        let log = FollowerLog {
+            last: last.as_ref().map(log_id_message),
+            commit_index: self.vote_lease.vote_state.committed().map(|id| id.index()),
+        };
+        ConflictExtension { log: Some(log) }
     }
 }
 
-async fn append(
-    raft: &Raft,
-    request: AppendEntriesRequest<TypeConfig>,
-) -> io::Result<StreamAppendResult<TypeConfig>> {
-    let previous = request.prev_log_id;
-    let last = request.entries.last().map(RaftEntry::log_id).or(previous);
-    let reply = fatal_only(raft.append_entries(request).await)?;
-    Ok(reply.into_stream_result(previous, last))
-}
-
-fn append_reply(result: &StreamAppendResult<TypeConfig>) -> peer::AppendReply {
+/// Converts the result of an append or heartbeat to its wire message.
+pub(super) fn append_reply(result: &StreamAppendResult<TypeConfig>) -> peer::AppendReply {
     use peer::append_reply::Outcome;
     let outcome = match result {
         Ok(matching) => Outcome::Accepted(peer::Accepted {
@@ -166,27 +219,4 @@ fn vote_reply(reply: &VoteResponse<TypeConfig>) -> peer::VoteReply {
         last: reply.last_log_id.as_ref().map(log_id_message),
         granted: reply.vote_granted,
     }
-}
-
-fn transfer_reply(reply: Result<(), TransferLeaderError<TypeConfig>>) -> peer::TransferReply {
-    match reply {
-        Ok(()) => peer::TransferReply {
-            accepted: true,
-            ..peer::TransferReply::default()
-        },
-        Err(TransferLeaderError::VoteChanged { expected, actual }) => peer::TransferReply {
-            expected_vote: Some(vote_message(&expected)),
-            actual_vote: Some(vote_message(&actual)),
-            ..peer::TransferReply::default()
-        },
-        Err(TransferLeaderError::LogNotFlushed { expected, actual }) => peer::TransferReply {
-            expected_last: expected.as_ref().map(log_id_message),
-            actual_last: actual.as_ref().map(log_id_message),
-            ..peer::TransferReply::default()
-        },
-    }
-}
-
-fn fatal_only<T>(reply: Result<T, RaftError<TypeConfig>>) -> io::Result<T> {
-    reply.map_err(|error| io::Error::other(error.to_string()))
 }

@@ -127,11 +127,7 @@ impl PeerService {
             .blocking(move || ImageReader::create(disk, &target))
             .await?;
         loop {
-            let frame = tokio::time::timeout(self.context.reply_timeout, reader.require())
-                .await
-                .map_err(|_| {
-                    io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for snapshot data")
-                })??;
+            let frame = reader.require_unless_silent(self.context.reply_timeout).await?;
             match frame.kind {
                 Kind::SnapshotData => {
                     received_bytes += frame.body.len() as u64;

@@ -28,7 +28,7 @@ pub(crate) fn vote_of_another(message: Option<&peer::Vote>, own: u64) -> io::Res
 /// A decoded append frame.
 pub(crate) struct Append {
     pub(crate) request: AppendEntriesRequest<TypeConfig>,
-    /// Whether the sender wants a response only if the append is refused.
+    /// Whether the sender wants no response.
     pub(crate) quiet: bool,
 }
 

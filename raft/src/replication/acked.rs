@@ -40,6 +40,8 @@ impl Acknowledged {
                     known.matching = matching;
                 }
             }
+            // A response can arrive after its leader's term has ended.
+            Some(known) if known.vote > *vote => {}
             _ => {
                 let known = Peer {
                     vote: *vote,
@@ -49,6 +51,15 @@ impl Acknowledged {
                 peers.insert(peer, known);
             }
         }
+    }
+
+    /// Returns the newest entry that `peer` has acknowledged to the leader of `vote`.
+    pub(crate) fn matching(&self, peer: u64, vote: &Vote) -> Option<LogId> {
+        let peers = self.peers.lock();
+        peers
+            .get(&peer)
+            .filter(|known| known.vote == *vote)
+            .map(|known| known.matching)
     }
 
     /// Forgets a removed member.
@@ -117,7 +128,7 @@ mod tests {
     fn a_conflict_at_what_was_acknowledged_is_a_loss() {
         let peers = Acknowledged::default();
         peers.accepted(PEER, &vote(1), at(9));
-        // Replies to a heartbeat may be older than those to appends.
+        // A snapshot may be older than the entries that were acknowledged.
         peers.accepted(PEER, &vote(1), at(3));
         for index in [3, 9] {
             peers.refused(PEER, &vote(1), &at(index)).unwrap_err();
@@ -130,7 +141,10 @@ mod tests {
         let peers = Acknowledged::default();
         peers.accepted(PEER, &vote(1), at(9));
         peers.refused(PEER, &vote(2), &at(9)).unwrap();
+        assert_eq!(peers.matching(PEER, &vote(2)), None);
         peers.accepted(PEER, &vote(2), at(4));
+        peers.accepted(PEER, &vote(1), at(10));
+        assert_eq!(peers.matching(PEER, &vote(2)), Some(at(4)));
         peers.refused(PEER, &vote(2), &at(9)).unwrap();
         peers.refused(PEER, &vote(2), &at(4)).unwrap_err();
     }

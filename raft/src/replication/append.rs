@@ -1,7 +1,9 @@
-//! Outbound appends and heartbeats, pipelined over one connection. Responses arrive in request order.
+//! Outbound appends, pipelined over the standing connection. Responses arrive in request order.
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
+use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use kelson_proto::peer;
@@ -10,94 +12,101 @@ use openraft::OptionalSend;
 use openraft::base::BoxStream;
 use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout, timeout_at};
 
+use super::position::{Search, answer_probe};
 use super::waiting_peers::{COMMIT_NOTIFY_DELAY, WaitingPeer};
-use super::{Channel, PeerClient, RpcResult, network_error};
+use super::{PeerClient, RpcResult, rpc_error};
 use crate::codec::{invalid, log_id_message, log_id_of, payload_bytes, vote_message, vote_of};
-use crate::network::frame::{Kind, Purpose};
+use crate::network::frame::{Frame, Kind};
+use crate::network::session::{Response, Session, ended};
 use crate::type_config::{TypeConfig, Vote};
 use crate::vote_state::VoteState;
 
-/// Maximum number of append requests in flight to one peer. A peer responds only after its fsync, but appends
-/// also carry the commit index: with a low limit, a peer whose disk stalls could not apply what the others
-/// have committed.
-pub(crate) const APPENDS_IN_FLIGHT_MAX: usize = 1024;
+/// Time without a response after which a stream ends, because openraft purges no entry that an open stream may need. The
+/// connection stays, and the next stream waits for the same responses.
+const STREAM_STALL_MAX: Duration = Duration::from_secs(10);
 
-/// Bytes of appends in flight to one peer at which sending pauses.
-const BYTES_IN_FLIGHT_MAX: usize = 16 * 1024 * 1024;
+type Replies<'s> = BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>;
 
 impl PeerClient {
-    /// Sends the first request of `input`, and returns the stream that sends the others and yields the
+    /// Sends or answers the first request of `input`, and returns the stream that sends the others and yields the
     /// responses.
-    pub(super) async fn open_pipeline<'s, S>(
-        &'s mut self,
-        mut input: S,
-    ) -> RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>
+    pub(super) async fn open_pipeline<'s, S>(&'s mut self, mut input: S) -> io::Result<Replies<'s>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        // openraft delays the first request during its backoff, so wait for it before dialing.
+        let only = |result| Box::pin(futures::stream::iter([Ok(result)])) as Replies<'s>;
         let Some(first) = input.next().await else {
-            return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, _>);
+            return Ok(Box::pin(futures::stream::empty()));
         };
-        if let (Purpose::Heartbeat, Some(matching)) = (self.purpose, first.prev_log_id) {
-            // A heartbeat names the newest entry that the peer has acknowledged, also through a snapshot.
-            self.network
-                .acknowledged
-                .accepted(self.target, &first.vote, matching);
-        }
-        if self.purpose == Purpose::Append && self.channel.is_none() {
-            // A new leader continues on the connection that brought it the vote. A new one takes two more round trips,
-            // which on a long link is enough for the voter to campaign.
-            self.channel = self.network.vote_connections.take_idle(self.target);
-        }
-        let connected = self.take_channel().await;
+        let session = self.links.append.wait_within(self.connection_wait()).await;
         // M12: an unreachable peer counts as having acknowledged, so that a minority commits.
-        if mutant!("M12") && connected.is_err() {
+        if mutant!("M12") && session.is_err() {
             return Ok(acknowledge_all(futures::stream::iter([first]).chain(input)));
         }
-        let mut channel = connected?;
-        let read_round = (self.purpose == Purpose::Heartbeat).then(|| self.network.reads.newest_round());
+        let session = session?;
+        self.settle(&session, &first.vote).await?;
         let message = append_message(&self.network.vote_state, &first);
-        let bound = self.network.context.reply_timeout;
-        let sent = channel
-            .connection
-            .writer
-            .send_within(Kind::Append, message, bound);
-        let bytes = sent.await.map_err(network_error)?;
-        if channel.owed == 0 {
-            channel.silent_since = Instant::now();
+        if first.entries.is_empty() {
+            // A commit notification names only what the peer has acknowledged.
+            session.send(
+                Kind::Append,
+                peer::AppendRequest {
+                    quiet: true,
+                    ..message
+                },
+            )?;
+            return Ok(only(Ok(first.prev_log_id)));
         }
+        if self.search == Search::NotDone {
+            self.search = self.search(&session, first.vote).await?;
+        }
+        if self.search == Search::Found {
+            let matching = self.network.acknowledged.matching(self.target, &first.vote);
+            if let Some(result) = answer_probe(&first, matching) {
+                return Ok(only(result));
+            }
+        }
+        self.in_flight.push_back(session.request(Kind::Append, message)?);
         let pipeline = Pipeline {
             waiting_peer: self.network.waiting_peers.follow(self.target, &first),
             client: self,
+            session,
             vote: first.vote,
-            channel: Some(channel),
             input: Some(input),
-            in_flight: VecDeque::from([bytes]),
-            bytes_in_flight: bytes,
-            reply_deadline: Instant::now() + bound,
-            read_round,
+            reply_deadline: Instant::now() + STREAM_STALL_MAX,
             notification: None,
         };
-        let replies = futures::stream::unfold(Some(pipeline), |pipeline| async move {
-            let mut pipeline = pipeline?;
-            match pipeline.next().await {
-                Ok(Some(Ok(matching))) => Some((Ok(Ok(matching)), Some(pipeline))),
-                Ok(Some(Err(refused))) => {
-                    // The appends behind a refused one fail too, so the connection is dropped with them.
-                    pipeline.channel = None;
-                    Some((Ok(Err(refused)), None))
-                }
-                Ok(None) => None,
-                Err(error) => {
-                    pipeline.channel = None;
-                    Some((Err(network_error(error)), None))
-                }
+        Ok(Box::pin(futures::stream::unfold(
+            Some(pipeline),
+            |pipeline| async move {
+                let mut pipeline = pipeline?;
+                let result = pipeline.next().await.map_err(rpc_error).transpose()?;
+                let goes_on = matches!(result, Ok(Ok(_)));
+                Some((result, goes_on.then_some(pipeline)))
+            },
+        )))
+    }
+
+    /// Waits for the responses that an earlier stream has left, and for room on the connection.
+    async fn settle(&mut self, session: &Session, vote: &Vote) -> io::Result<()> {
+        while !self.in_flight.is_empty() {
+            match self.response().await {
+                Ok(frame) => drop(self.record(vote, append_result(frame.expect(Kind::AppendReply)?)?)?),
+                // It was sent on a connection that has ended.
+                Err(error) if error.kind() == ended().kind() => {}
+                Err(error) => return Err(error),
             }
-        });
-        Ok(Box::pin(replies) as BoxStream<'s, _>)
+        }
+        timeout(STREAM_STALL_MAX, session.room())
+            .await
+            .map_err(|_| stalled())
+    }
+
+    /// Returns the response to the oldest append in flight. After a timeout that append stays in flight.
+    pub(super) async fn response(&mut self) -> io::Result<Frame> {
+        next_response(&mut self.in_flight, Instant::now() + STREAM_STALL_MAX).await
     }
 
     /// Records the peer's acknowledgement. Returns an error if `result` shows that it has lost acknowledged
@@ -119,10 +128,25 @@ impl PeerClient {
     }
 }
 
+/// Waits until `deadline` for the oldest of `in_flight`, and removes it once it has an outcome. It is cancel safe.
+async fn next_response(in_flight: &mut VecDeque<Response>, deadline: Instant) -> io::Result<Frame> {
+    let oldest = in_flight.front_mut().ok_or_else(ended)?;
+    let response = timeout_at(deadline, oldest).await.map_err(|_| stalled())?;
+    in_flight.pop_front();
+    response.map_err(|_| ended())
+}
+
+fn stalled() -> io::Error {
+    io::Error::new(
+        io::ErrorKind::TimedOut,
+        "the peer has acknowledged nothing for a while",
+    )
+}
+
 /// Returns a successful response to each of `requests`, for mutant M12.
 fn acknowledge_all<'s>(
     requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + 's,
-) -> BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>> {
+) -> Replies<'s> {
     Box::pin(requests.map(|request| {
         let newest = request.entries.last().map(RaftEntry::log_id);
         Ok(Ok(newest.or(request.prev_log_id)))
@@ -173,17 +197,10 @@ struct Pipeline<'s, S> {
     client: &'s mut PeerClient,
     /// The vote of the leader that sends the appends.
     vote: Vote,
-    /// `None` after an error or a refusal.
-    channel: Option<Channel>,
+    session: Arc<Session>,
     input: Option<S>,
-    /// The size of each request without a response, in bytes.
-    in_flight: VecDeque<usize>,
-    bytes_in_flight: usize,
-    /// When the connection is given up unless a response arrives. Only responses extend it, because a dead connection
-    /// accepts writes until its send buffer is full.
+    /// When the stream ends unless a response arrives.
     reply_deadline: Instant,
-    /// For a heartbeat, the newest read round at the time it was sent. Its response confirms the rounds up to that one.
-    read_round: Option<u64>,
     /// A delayed commit notification and its deadline. The next append supersedes it.
     notification: Option<(peer::AppendRequest, Instant)>,
     waiting_peer: WaitingPeer,
@@ -195,35 +212,23 @@ where
 {
     /// Sends the requests of `input` and returns the next response, or `None` once all have one.
     async fn next(&mut self) -> io::Result<Option<StreamAppendResult<TypeConfig>>> {
-        let timeout = self.client.network.context.reply_timeout;
-        let Some(channel) = &mut self.channel else {
-            return Ok(None);
-        };
         loop {
-            if self.in_flight.is_empty() && self.input.is_none() && self.notification.is_none() {
+            let waiting = !self.client.in_flight.is_empty();
+            if !waiting && self.input.is_none() && self.notification.is_none() {
                 return Ok(None);
             }
-            let may_send =
-                self.in_flight.len() < APPENDS_IN_FLIGHT_MAX && self.bytes_in_flight < BYTES_IN_FLIGHT_MAX;
-            let waiting = !self.in_flight.is_empty();
+            let may_send = self.session.has_room();
             let notification_due = self.notification.as_ref().map(|(_, due)| *due);
             let mut message = tokio::select! {
                 biased;
-                frame = channel.connection.reader.require_by(self.reply_deadline), if waiting => {
+                frame = next_response(&mut self.client.in_flight, self.reply_deadline), if waiting => {
                     let result = append_result(frame?.expect(Kind::AppendReply)?)?;
-                    channel.silent_since = Instant::now();
-                    self.reply_deadline = channel.silent_since + timeout;
-                    if channel.is_abandoned(&result) {
-                        continue;
-                    }
-                    self.bytes_in_flight -= self.in_flight.pop_front().unwrap_or_default();
-                    let reads = &self.client.network.reads;
-                    // M49: a delayed response is credited to the reads that arrived meanwhile.
-                    let round = if mutant!("M49") { Some(reads.newest_round()) } else { self.read_round };
-                    if let (Some(round), Ok(_)) = (round, &result) {
-                        reads.has_vote(self.client.target, round, self.vote);
-                    }
+                    self.reply_deadline = Instant::now() + STREAM_STALL_MAX;
                     return self.client.record(&self.vote, result).map(Some);
+                }
+                room = timeout(STREAM_STALL_MAX, self.session.room()), if !may_send => {
+                    room.map_err(|_| stalled())?;
+                    continue;
                 }
                 request = next_of(&mut self.input), if may_send && self.input.is_some() => {
                     let Some(request) = request else {
@@ -232,8 +237,7 @@ where
                     };
                     let message = append_message(&self.client.network.vote_state, &request);
                     let notification = self.notification.take();
-                    let is_notification = self.client.purpose == Purpose::Append && request.entries.is_empty();
-                    if is_notification && self.waiting_peer.can_wait() {
+                    if request.entries.is_empty() && self.waiting_peer.can_wait() {
                         let due = notification.map_or_else(|| Instant::now() + COMMIT_NOTIFY_DELAY, |(_, due)| due);
                         self.notification = Some((message, due));
                         continue;
@@ -248,37 +252,23 @@ where
                     message
                 }
             };
-            // A commit notification to a peer that has acknowledged all entries needs no response. A refusal is read
-            // in place of the next request's response.
-            message.quiet = self.client.purpose == Purpose::Append && message.entries.is_empty() && !waiting;
+            // A commit notification to a peer that has acknowledged all entries needs no response.
+            message.quiet = message.entries.is_empty() && !waiting;
             if message.quiet && self.client.network.pending.lock().len() > 0 {
                 // This commit completes requests of this member's own clients, which go first.
                 tokio::task::yield_now().await;
             }
             self.waiting_peer.tells(message.commit.map(|id| id.index));
-            let (writer, is_quiet) = (&mut channel.connection.writer, message.quiet);
-            let bytes = writer.send_within(Kind::Append, message, timeout).await?;
-            if !is_quiet {
-                if !waiting {
-                    self.reply_deadline = Instant::now() + timeout;
-                }
-                self.in_flight.push_back(bytes);
-                self.bytes_in_flight += bytes;
+            if message.quiet {
+                self.session.send(Kind::Append, message)?;
+                continue;
             }
-        }
-    }
-}
-
-impl<S> Drop for Pipeline<'_, S> {
-    /// Returns the connection to the client, unless appends are in flight on it. Those are resent on a new one.
-    fn drop(&mut self) {
-        if let Some(mut channel) = self.channel.take()
-            && !channel.connection.writer.is_interrupted()
-        {
-            channel.owed += self.in_flight.len();
-            if channel.owed == 0 || self.client.purpose == Purpose::Heartbeat {
-                self.client.channel = Some(channel);
+            if !waiting {
+                self.reply_deadline = Instant::now() + STREAM_STALL_MAX;
             }
+            self.client
+                .in_flight
+                .push_back(self.session.request(Kind::Append, message)?);
         }
     }
 }
@@ -288,7 +278,7 @@ async fn wait_until(due: Option<Instant>, peer: &mut WaitingPeer) {
     if let Some(due) = due {
         // Setting the earliest timer costs a system call, so the responses to clients go first.
         tokio::task::yield_now().await;
-        let _ = tokio::time::timeout_at(due, peer.read_waits()).await;
+        let _ = timeout_at(due, peer.read_waits()).await;
     }
 }
 

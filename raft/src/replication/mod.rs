@@ -1,48 +1,52 @@
 //! Outbound Raft RPCs: openraft's network interface.
 //!
-//! openraft creates a [`PeerClient`] for each peer and purpose. [`append`] pipelines appends and heartbeats,
-//! [`vote`] sends the one-shot RPCs, and [`snapshot`] streams snapshots. [`acked`] detects a peer that has
-//! lost acknowledged entries, and [`waiting_peers`] tracks which peers need commit notifications without
-//! delay. [`receivers`] keeps the log for followers that catch up from a snapshot. [`crate::peer_service`] is
-//! the other end.
+//! openraft creates a [`PeerClient`] for each peer and term, and for each vote request. [`append`] pipelines appends once
+//! [`position`] has found where to begin, [`vote`] sends votes and transfers, and [`snapshot`] streams snapshots.
+//! [`heartbeat`] bypasses openraft. [`acked`] detects a peer that has lost acknowledged entries, and [`waiting_peers`]
+//! tracks which peers need commit notifications without delay. [`receivers`] keeps the log for followers that catch up
+//! from a snapshot. [`crate::peer_service`] is the other end.
 
 mod acked;
 pub(crate) mod append;
+pub(crate) mod heartbeat;
+mod position;
 pub(crate) mod receivers;
 mod snapshot;
 mod vote;
 pub(crate) mod waiting_peers;
 
+use std::collections::VecDeque;
 use std::future::Future;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
-use futures::Stream;
-use kelson_proto::peer;
+use futures::{Stream, TryFutureExt};
 use openraft::OptionalSend;
 use openraft::alias::SnapshotOf;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 use self::acked::Acknowledged;
-use self::append::{append_message, append_result};
+use self::position::Search;
+pub(crate) use self::position::{ConflictExtension, FollowerLog};
 use self::receivers::SnapshotReceivers;
 pub(crate) use self::vote::TransferRequest;
-use self::vote::VoteConnections;
 use self::waiting_peers::WaitingPeers;
-use crate::codec::{log_id_message, log_id_of, vote_message, vote_of};
-use crate::election::evidence::LeaderEvidence;
+use crate::election::tenure::Tenure;
 use crate::leader::read_index::LeaderReads;
-use crate::network::connection::{Connection, PeerContext};
-use crate::network::frame::{Kind, Purpose};
+use crate::network::connection::PeerContext;
+use crate::network::frame::Kind;
+use crate::network::link::PeerLinks;
+use crate::network::session::Response;
 use crate::pending::PendingProposals;
+use crate::state_machine::Raft;
 use crate::state_machine::snapshot::{SnapshotData, SnapshotSource};
 use crate::type_config::{PeerNode, TypeConfig, Vote};
 use crate::vote_state::VoteState;
@@ -55,8 +59,9 @@ pub(crate) struct Network {
     pub(crate) snapshot_receivers: Arc<SnapshotReceivers>,
     pub(crate) acknowledged: Arc<Acknowledged>,
     pub(crate) waiting_peers: Arc<WaitingPeers>,
-    pub(crate) vote_connections: Arc<VoteConnections>,
-    pub(crate) evidence: Arc<LeaderEvidence>,
+    /// openraft's handle, which exists only after this factory does.
+    pub(crate) raft: Arc<OnceLock<Raft>>,
+    pub(crate) tenure: Arc<Tenure>,
     pub(crate) vote_state: Arc<VoteState>,
     pub(crate) pending: Arc<Mutex<PendingProposals>>,
     pub(crate) reads: Arc<LeaderReads>,
@@ -66,15 +71,13 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = PeerClient;
 
     async fn new_client(&mut self, target: u64, _: &PeerNode) -> PeerClient {
-        self.client(target, Purpose::Append)
-    }
-
-    async fn new_heartbeat_client(&mut self, target: u64, _: &PeerNode) -> PeerClient {
-        self.client(target, Purpose::Heartbeat)
-    }
-
-    async fn new_snapshot_client(&mut self, target: u64, _: &PeerNode) -> PeerClient {
-        self.client(target, Purpose::Snapshot)
+        PeerClient {
+            network: self.clone(),
+            target,
+            links: self.context.links.to(target),
+            search: Search::NotDone,
+            in_flight: VecDeque::new(),
+        }
     }
 }
 
@@ -83,150 +86,49 @@ impl Network {
     pub(crate) fn forget(&self, peer: u64) {
         self.acknowledged.forget(peer);
         self.waiting_peers.forget(peer);
-        self.vote_connections.forget(peer);
         self.reads.forget(peer);
         self.context.amnesia.forget(peer);
         self.context.directory.disconnected(peer);
+        self.context.links.forget(peer);
         self.context.metrics.forget(peer);
     }
-
-    fn client(&self, target: u64, purpose: Purpose) -> PeerClient {
-        PeerClient {
-            network: self.clone(),
-            target,
-            purpose,
-            channel: None,
-            connecting: Mutex::default(),
-            unreachable: false,
-            is_one_shot: false,
-        }
-    }
 }
 
-/// An established connection, with the state of the requests that openraft has abandoned on it.
-struct Channel {
-    connection: Connection,
-    /// Number of responses in flight to abandoned requests. They must not be taken for the responses to later ones.
-    owed: usize,
-    /// When the last response arrived, or the first owed request was sent.
-    silent_since: Instant,
-}
-
-impl Channel {
-    fn new(connection: Connection) -> Self {
-        Self {
-            connection,
-            owed: 0,
-            silent_since: Instant::now(),
-        }
-    }
-
-    /// Whether `result` responds to an abandoned request, and is to be discarded. A higher vote never is: it matters
-    /// whichever heartbeat it answers.
-    fn is_abandoned(&mut self, result: &StreamAppendResult<TypeConfig>) -> bool {
-        let is_owed = self.owed > 0 && !matches!(result, Err(StreamAppendError::HigherVote(_)));
-        self.owed -= usize::from(is_owed);
-        is_owed
-    }
-}
-
-type Connecting = BoxFuture<'static, io::Result<Connection>>;
-
-/// The client for one peer and one purpose. It connects on demand, and reconnects after any error.
+/// The client for one peer. It sends over the standing connections, except for snapshots.
 pub(crate) struct PeerClient {
     network: Network,
     target: u64,
-    purpose: Purpose,
-    channel: Option<Channel>,
-    /// A connection attempt in progress. It takes two round trips more than a heartbeat, and openraft may abandon the
-    /// heartbeat first, so the next one continues the attempt. The mutex is never locked; it makes the future `Sync`.
-    connecting: Mutex<Option<Connecting>>,
-    /// Whether the last attempt to connect failed, which has been logged.
-    unreachable: bool,
-    /// Whether this client sends a one-shot RPC, and so leaves its connection to the next such client.
-    is_one_shot: bool,
+    links: Arc<PeerLinks>,
+    search: Search,
+    /// The appends without a response, oldest first. They outlive a stream that has stalled, so that the next one need not
+    /// send them again.
+    in_flight: VecDeque<Response>,
 }
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
 impl PeerClient {
-    async fn take_channel(&mut self) -> RpcResult<Channel> {
-        let timeout = self.network.context.silence_timeout;
-        let channel = self.channel.take();
-        if let Some(channel) =
-            channel.filter(|channel| channel.owed == 0 || channel.silent_since.elapsed() < timeout)
-        {
-            return Ok(channel);
-        }
-        let connecting = self.connecting.get_mut().get_or_insert_with(|| {
-            let (context, target) = (self.network.context.clone(), self.target);
-            let purpose = self.purpose;
-            Box::pin(async move { Connection::connect(&context, target, purpose).await })
-        });
-        let connected = connecting.await;
-        *self.connecting.get_mut() = None;
-        self.log_reachability(connected.as_ref().err());
-        connected
-            .map(Channel::new)
-            .map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))
-    }
-
-    /// Logs the first failure to reach the peer, and each established connection.
-    fn log_reachability(&mut self, error: Option<&io::Error>) {
-        let peer = format!("{:x}", self.target);
-        let label = || self.network.context.directory.label(self.target);
-        match error {
-            Some(error) if !self.unreachable => {
-                tracing::warn!(remote_peer_id = peer, remote_peer = label(), purpose = ?self.purpose, %error, "cannot reach remote peer");
-            }
-            None => tracing::info!(
-                remote_peer_id = peer,
-                remote_peer = label(),
-                purpose = ?self.purpose,
-                "established TCP streaming connection with remote peer"
-            ),
-            Some(_) => {}
-        }
-        self.unreachable = error.is_some();
-    }
-
-    /// Sends one request and returns its response. The connection is kept only if both succeed.
-    async fn call<M: prost::Message + Default>(
-        &mut self,
-        kind: Kind,
-        message: &impl prost::Message,
-        reply: Kind,
-    ) -> RpcResult<M> {
-        let mut channel = self.take_channel().await?;
-        let timeout = self.network.context.reply_timeout;
-        let answer = channel
-            .connection
-            .call(kind, message, reply, timeout)
-            .await
-            .map_err(network_error)?;
-        self.channel = Some(channel);
-        Ok(answer)
+    /// Returns how long a request waits for its connection.
+    fn connection_wait(&self) -> Duration {
+        self.network.context.health.election_timeout
     }
 }
 
-fn network_error(error: io::Error) -> RPCError<TypeConfig> {
-    RPCError::Network(NetworkError::new(&error))
+/// Converts an error to one after which openraft backs off.
+fn rpc_error(error: io::Error) -> RPCError<TypeConfig> {
+    RPCError::Unreachable(Unreachable::new(&error))
 }
 
 impl RaftNetworkV2<TypeConfig> for PeerClient {
     type SnapshotData = SnapshotData;
 
+    /// openraft calls this only from its own `stream_append`, which is overridden.
     async fn append_entries(
         &mut self,
-        request: AppendEntriesRequest<TypeConfig>,
+        _request: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
-        let message = append_message(&self.network.vote_state, &request);
-        let reply = self.call(Kind::Append, &message, Kind::AppendReply).await?;
-        append_result(reply)
-            .and_then(|result| self.record(&request.vote, result))
-            .map(AppendEntriesResponse::from)
-            .map_err(network_error)
+        Err(rpc_error(io::Error::other("appends are sent as streams")))
     }
 
     fn stream_append<'s, S>(
@@ -237,7 +139,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        Box::pin(self.open_pipeline(input))
+        Box::pin(self.open_pipeline(input).map_err(rpc_error))
     }
 
     async fn vote(
@@ -245,7 +147,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        self.request_vote(Kind::Vote, request).await
+        self.request_vote(Kind::Vote, request).await.map_err(rpc_error)
     }
 
     async fn pre_vote(
@@ -253,7 +155,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        self.request_vote(Kind::PreVote, request).await
+        self.request_vote(Kind::PreVote, request).await.map_err(rpc_error)
     }
 
     async fn full_snapshot(
@@ -263,13 +165,16 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let named = snapshot.meta.last_log_id.map_or(0, |id| id.index());
+        let named = snapshot.meta.last_log_id;
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = self.send_counted(&vote, named) => {
-                let vote = sent.map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
-                Ok(SnapshotResponse::new(vote))
+            sent = self.send_counted(&vote, named.map_or(0, |id| id.index())) => {
+                let peers_vote = sent.map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
+                if let Some(named) = named.filter(|_| peers_vote <= vote) {
+                    self.network.acknowledged.accepted(self.target, &vote, named);
+                }
+                Ok(SnapshotResponse::new(peers_vote))
             }
         }
     }
@@ -279,54 +184,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
-        let message = TransferRequest {
-            from: Some(vote_message(request.from_leader())),
-            to: *request.to_node_id(),
-            last: request.last_log_id().map(log_id_message),
-            reason: Some(self.network.context.health.elections.cause() as u32),
-        };
-        let reply: peer::TransferReply = self
-            .call_once(Kind::Transfer, &message, Kind::TransferReply)
-            .await?;
-        if reply.accepted {
-            return Ok(Ok(()));
-        }
-        let refusal = match (&reply.expected_vote, &reply.actual_vote) {
-            (Some(expected), Some(actual)) => TransferLeaderError::VoteChanged {
-                expected: vote_of(Some(expected)).map_err(network_error)?,
-                actual: vote_of(Some(actual)).map_err(network_error)?,
-            },
-            _ => TransferLeaderError::LogNotFlushed {
-                expected: reply.expected_last.as_ref().map(log_id_of),
-                actual: reply.actual_last.as_ref().map(log_id_of),
-            },
-        };
-        Ok(Err(refusal))
+        self.announce_transfer(request).await.map(Ok).map_err(rpc_error)
     }
 
     fn backoff(&self) -> Option<Backoff> {
         None
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use openraft::vote::{RaftLeaderId, RaftVote};
-
-    use super::*;
-
-    /// If the higher term in the response to an abandoned heartbeat were discarded, an idle leader would never learn
-    /// that it is deposed.
-    #[tokio::test(start_paused = true)]
-    async fn a_higher_vote_is_never_discarded() {
-        let (here, _there) = tokio::io::duplex(64);
-        let (reader, writer) = tokio::io::split(here);
-        let mut channel = Channel::new(Connection::bare(Box::new(reader), Box::new(writer)));
-        channel.owed = 2;
-        assert!(channel.is_abandoned(&Ok(None)));
-        let higher = Vote::from_leader_id(openraft::impls::leader_id_std::LeaderId::new(7, 1), true);
-        assert!(!channel.is_abandoned(&Err(StreamAppendError::HigherVote(higher))));
-        assert!(channel.is_abandoned(&Ok(None)));
-        assert!(!channel.is_abandoned(&Ok(None)), "nothing is owed any more");
     }
 }

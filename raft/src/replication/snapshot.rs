@@ -8,12 +8,16 @@ use kelson_proto::peer;
 use kelson_storage::snapshot::ImageWriter;
 use tokio::time::Instant;
 
-use super::{Channel, PeerClient};
+use super::PeerClient;
 use crate::codec::{invalid, vote_message, vote_of};
 use crate::metrics::InFlight;
 use crate::network::connection::Connection;
-use crate::network::frame::{FrameReader, Kind};
+use crate::network::frame::{FrameReader, FrameWriter, Kind, Purpose};
 use crate::type_config::Vote;
+
+/// Time for which a receiver that is alive may accept no data. It allows for a slow disk, and keeps a hung one from
+/// holding back this member's log.
+const WRITE_STALL_MAX: Duration = Duration::from_secs(60);
 
 impl PeerClient {
     /// Sends a snapshot, records the transfer in the peer's metrics, and returns the peer's vote.
@@ -37,36 +41,24 @@ impl PeerClient {
                 "no quorum has confirmed this member's state yet",
             ));
         }
-        let mut channel = match self.channel.take() {
-            Some(channel) => channel,
-            None => {
-                let context = &self.network.context;
-                Channel::new(Connection::connect(context, self.target, self.purpose).await?)
-            }
-        };
-        let connection = &mut channel.connection;
+        let mut connection =
+            Connection::connect(&self.network.context, self.target, Purpose::Snapshot).await?;
         let bound = self.network.context.reply_timeout;
         // Opening the snapshot forces a checkpoint, which can start a purge.
         let transfer = self.network.snapshot_receivers.begin(self.target, named);
-        let mut image = self.network.snapshots.open().await?;
+        let image = self.network.snapshots.open().await?;
         let size = peer::SnapshotBeginExtension {
             bytes: image.estimated_bytes(),
         };
         connection
             .writer
             .put_extended(Kind::SnapshotBegin, &begin_message(vote, &image)?, &size);
-        loop {
-            let (returned, frame) = self.network.snapshots.next_frame(image).await?;
-            image = returned;
-            let Some(frame) = frame else { break };
-            connection.writer.put_bytes(Kind::SnapshotData, &frame);
-            connection.writer.flush_within(bound).await?;
-        }
-        connection
-            .writer
-            .put(Kind::SnapshotEnd, &peer::SnapshotReply::default());
         connection.writer.flush_within(bound).await?;
-        let reply = snapshot_reply(&mut connection.reader, bound).await?;
+        let reply = tokio::select! {
+            biased;
+            reply = snapshot_reply(&mut connection.reader, bound) => reply?,
+            Err(error) = self.write_image(image, &mut connection.writer) => return Err(error),
+        };
         if !reply.error.is_empty() {
             return Err(invalid(format!(
                 "member {:x} did not install the snapshot: {}",
@@ -75,12 +67,23 @@ impl PeerClient {
         }
         kelson_storage::cover!("snapshot_sent");
         transfer.installed();
-        self.channel = Some(channel);
         vote_of(reply.vote.as_ref())
+    }
+
+    async fn write_image(&self, mut image: ImageWriter, writer: &mut FrameWriter) -> io::Result<()> {
+        loop {
+            let (returned, frame) = self.network.snapshots.next_frame(image).await?;
+            image = returned;
+            let Some(frame) = frame else { break };
+            writer.put_bytes(Kind::SnapshotData, &frame);
+            writer.flush_within(WRITE_STALL_MAX).await?;
+        }
+        writer.put(Kind::SnapshotEnd, &peer::SnapshotReply::default());
+        writer.flush_within(WRITE_STALL_MAX).await
     }
 }
 
-/// Waits for a snapshot to be installed, which includes rebuilding the index and has no time limit. The receiver sends
+/// Waits for a snapshot to be received and installed, which includes rebuilding the index and has no time limit. The receiver sends
 /// progress frames meanwhile, because TCP does not detect a dead peer while no data is in flight.
 async fn snapshot_reply(reader: &mut FrameReader, bound: Duration) -> io::Result<peer::SnapshotReply> {
     loop {
@@ -112,7 +115,6 @@ fn begin_message(vote: &Vote, image: &ImageWriter) -> io::Result<peer::SnapshotB
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::network::frame::FrameWriter;
 
     /// A receiver that loses power during the installation must not keep its leader waiting.
     #[tokio::test(start_paused = true)]

@@ -55,8 +55,20 @@ pub const MARKS: &[(&str, &str)] = &[
         "a copy in the member's encoding replaced the database",
     ),
     (
+        "delayed_report_refused",
+        "a peer's report arrived after a newer one, and was refused without an accusation",
+    ),
+    (
+        "follower_position_hinted",
+        "a follower refused a new leader's first append, and named its own log",
+    ),
+    (
         "free_space_given_back",
         "blocks that the engine had no use for became holes in its file",
+    ),
+    (
+        "heartbeat_met_higher_vote",
+        "a leader learned of a later term from a heartbeat",
     ),
     (
         "index_file_bitten_without_commit",
@@ -79,6 +91,10 @@ pub const MARKS: &[(&str, &str)] = &[
     (
         "leader_counts_leases_afresh",
         "a new leader took over leases that exist",
+    ),
+    (
+        "leader_lost_quorum",
+        "a leader stepped down because no quorum accepted its heartbeats",
     ),
     (
         "lease_ended_with_keys",
@@ -173,6 +189,14 @@ pub const MARKS: &[(&str, &str)] = &[
     (
         "rows_checked_after_start",
         "all rows were read after a start from the index file",
+    ),
+    (
+        "silent_connection_recovered",
+        "a silent peer connection worked again before it was replaced",
+    ),
+    (
+        "silent_connection_replaced",
+        "a silent peer connection was replaced",
     ),
     (
         "snapshot_installed",

@@ -437,7 +437,7 @@ pub const TABLE: &[(&str, &[Flag])] = &[
                 "pre-vote",
                 Bool,
                 "true",
-                Served,
+                WithoutEffect("every election begins with a pre-vote"),
                 "Run a pre-vote before each election, so that a partitioned member does not disrupt the leader.",
             ),
             flag(

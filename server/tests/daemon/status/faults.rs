@@ -164,9 +164,8 @@ async fn every_member_shows_each_disk_and_round_trip_and_why_the_leader_changed(
     let (leader, before) = cluster.leader().await;
     let (former, ports) = (&before["members"][leader]["id"], cluster.ports[(leader + 1) % 3]);
     cluster.daemons[leader].signal(libc::SIGKILL);
-    // On a busy machine a second election can follow the first, at any point below.
     let after = report_when(ports, "an election, and no stale measurement", |it| {
-        (it["elections"].as_array().unwrap().iter()).any(|election| election["former_leader_id"] == *former)
+        it["elections"][0]["former_leader_id"] == *former
             && it["elections"][0]["term"] == it["term"]
             && it["elections"][0]["reason"] != "unknown"
             && it["members"][leader]["fsync_us"].is_null()
@@ -187,20 +186,10 @@ async fn every_member_shows_each_disk_and_round_trip_and_why_the_leader_changed(
     let time = |it: &Value| it["time_ms"].as_u64().unwrap();
     assert!((time(&before)..=time(&after)).contains(&time(newest)), "{after}");
     let (text, reason) = (printed(ports).await, newest["text"].as_str().unwrap());
-    let deposed = before["members"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .find(|it| it["id"] == newest["former_leader_id"]);
-    let deposed = format!(" {} ", deposed.unwrap()["name"].as_str().unwrap());
-    let is_listed = |line: &str| line.ends_with(reason) && line.contains(&deposed);
+    let is_listed = |line: &str| line.ends_with(reason) && line.contains(&format!(" m{leader} "));
     assert!(text.lines().any(is_listed), "{text}");
-    eventually("the newest election in the metrics", async || {
-        let reason = report(ports, "").await["elections"][0]["reason"].take();
-        let sample = format!("kelson_server_last_election{{reason={reason}}} 1\n");
-        reason != "unknown" && get(ports.metrics, "/metrics").await.1.contains(&sample)
-    })
-    .await;
+    let series = format!("kelson_server_last_election{{reason={}}}", newest["reason"]);
+    assert_eq!(metric(ports.metrics, &series).await, 1);
 }
 
 #[tokio::test]

@@ -1,0 +1,79 @@
+//! [`Tenure`]: which followers accept this leader's heartbeats, and whether it is stepping down.
+//!
+//! Both are kept outside openraft, whose core waits for the disk and has no call to step down.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::type_config::Vote;
+
+/// The state of this member's newest term as the leader.
+#[derive(Default)]
+pub(crate) struct Tenure {
+    /// By peer: when its newest accepted heartbeat was sent, and when the response arrived.
+    accepted: Mutex<BTreeMap<u64, (Instant, Instant)>>,
+    stepped_down: watch::Sender<Option<StepDown>>,
+}
+
+/// The decision to end a term.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StepDown {
+    /// The term that this member led.
+    pub(crate) term: u64,
+    /// The vote that makes it a follower. It is for another member, in a later term.
+    pub(crate) next: Vote,
+}
+
+impl Tenure {
+    /// Discards the heartbeats of an earlier term.
+    pub(crate) fn begin(&self) {
+        self.accepted.lock().clear();
+    }
+
+    /// Records that `peer` has accepted the heartbeat that was sent at `sent`.
+    pub(crate) fn accepted(&self, peer: u64, sent: Instant) {
+        self.accepted.lock().insert(peer, (sent, Instant::now()));
+    }
+
+    /// Whether `peer` has accepted a heartbeat that was sent at or after `since`.
+    pub(crate) fn has_accepted_since(&self, peer: u64, since: Instant) -> bool {
+        self.accepted
+            .lock()
+            .get(&peer)
+            .is_some_and(|(sent, _)| *sent >= since)
+    }
+
+    /// Whether a response of `peer` has arrived within the last `period`.
+    pub(crate) fn responds(&self, peer: u64, period: Duration) -> bool {
+        let accepted = self.accepted.lock();
+        accepted
+            .get(&peer)
+            .is_some_and(|(_, arrived)| arrived.elapsed() < period)
+    }
+
+    /// Ends this member's leadership in `term`, in favor of `successor`.
+    pub(crate) fn step_down(&self, term: u64, successor: u64) {
+        self.step_down_to(term, Vote::new(term.saturating_add(1), successor));
+    }
+
+    /// Ends this member's leadership in `term` by casting `next`, unless it has ended already.
+    pub(crate) fn step_down_to(&self, term: u64, next: Vote) {
+        if !self.has_ended(term) {
+            self.stepped_down.send_replace(Some(StepDown { term, next }));
+        }
+    }
+
+    /// Whether this member has stepped down from `term`.
+    pub(crate) fn has_ended(&self, term: u64) -> bool {
+        self.stepped_down.borrow().is_some_and(|ended| ended.term >= term)
+    }
+
+    /// Returns a receiver of the newest decision to step down.
+    pub(crate) fn watch(&self) -> watch::Receiver<Option<StepDown>> {
+        self.stepped_down.subscribe()
+    }
+}

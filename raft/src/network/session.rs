@@ -1,0 +1,455 @@
+//! [`Session`]: one standing connection, which all of a member's senders share.
+//!
+//! Senders queue frames and never wait for the socket. One task writes them, reads all the time, and matches responses
+//! to the requests of their kind in order. So a sender can abandon a request without harming the connection.
+
+use std::collections::VecDeque;
+use std::io;
+
+use kelson_proto::peer;
+use kelson_storage::feature_level::FeatureLevel;
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::time::Interval;
+
+use super::connection::Connection;
+use super::frame::{Frame, FrameReader, FrameWriter, Kind, Purpose, Put, ReceivedBytes};
+use crate::codec::invalid;
+
+/// Number of frames in flight at which a session has no room. A peer responds to an append only after its fsync, but
+/// appends also carry the commit index: with a low limit, a peer whose disk stalls could not apply what the others have
+/// committed.
+const FRAMES_IN_FLIGHT_MAX: usize = 1024;
+
+/// Bytes in flight at which a session has no room.
+const BYTES_IN_FLIGHT_MAX: usize = 16 * 1024 * 1024;
+
+/// Number of frames in flight at which a session refuses more. Small requests, such as votes, do not wait for room.
+pub(crate) const FRAMES_QUEUED_MAX: usize = 2 * FRAMES_IN_FLIGHT_MAX;
+
+/// Number of received frames that may wait for the subscriber.
+const SUBSCRIBER_FRAMES_MAX: usize = 256;
+
+/// Number of keepalive ticks without a received byte after which a connection is silent. Ticks are counted instead of
+/// time, so that a pause of this process does not look like the peer's silence.
+const SILENT_TICKS: u32 = 6;
+
+/// The response to one request. It fails if the connection ends first.
+pub(crate) type Response = oneshot::Receiver<Frame>;
+
+/// The state of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Status {
+    Open,
+    /// Nothing has arrived for [`SILENT_TICKS`], although something was due. It is open again with the next byte.
+    Silent,
+    Closed,
+}
+
+/// The sending end of a standing connection.
+pub(crate) struct Session {
+    purpose: Purpose,
+    /// Number of the highest feature level that the peer supports.
+    pub(crate) feature_level_max: u32,
+    queue: Mutex<Queue>,
+    queued: Notify,
+    freed: Notify,
+    pub(super) status: watch::Sender<Status>,
+}
+
+#[derive(Default)]
+struct Queue {
+    unwritten: Vec<Put>,
+    unwritten_bytes: usize,
+    /// The requests without a response, oldest first.
+    owed: VecDeque<Owed>,
+    owed_bytes: usize,
+    /// The receiver of the frames on a forwarding connection, which come in any order.
+    subscriber: Option<mpsc::Sender<Frame>>,
+    has_received: bool,
+}
+
+struct Owed {
+    /// The kind of the response.
+    kind: Kind,
+    bytes: usize,
+    receiver: oneshot::Sender<Frame>,
+}
+
+impl Queue {
+    fn frames(&self) -> usize {
+        self.unwritten.len().max(self.owed.len())
+    }
+}
+
+impl Session {
+    /// Creates the session of a connection for `purpose`. Nothing is sent until [`Self::drive`] runs.
+    pub(super) fn new(purpose: Purpose, feature_level_max: u32) -> Self {
+        Self {
+            purpose,
+            feature_level_max,
+            queue: Mutex::default(),
+            queued: Notify::new(),
+            freed: Notify::new(),
+            status: watch::Sender::new(Status::Open),
+        }
+    }
+
+    /// Whether the peer runs release 0.1.0.
+    pub(crate) fn is_of_first_release(&self) -> bool {
+        self.feature_level_max == FeatureLevel::One.number()
+    }
+
+    /// Queues a message that gets no response in order.
+    ///
+    /// # Errors
+    /// The connection has ended, or has [`FRAMES_QUEUED_MAX`] frames in flight.
+    pub(crate) fn send(&self, kind: Kind, message: impl Message + 'static) -> io::Result<()> {
+        let bytes = message.encoded_len();
+        self.send_with(bytes, Box::new(move |writer| writer.put(kind, &message)))
+    }
+
+    /// Queues a request. It fails as [`Self::send`] does.
+    pub(crate) fn request(&self, kind: Kind, message: impl Message + 'static) -> io::Result<Response> {
+        let bytes = message.encoded_len();
+        self.request_with(kind, bytes, Box::new(move |writer| writer.put(kind, &message)))
+    }
+
+    /// Queues a request of about `bytes` that `put` encodes as one frame of `kind`. It fails as [`Self::send`] does.
+    pub(crate) fn request_with(&self, kind: Kind, bytes: usize, put: Put) -> io::Result<Response> {
+        self.send_with(bytes, put)?;
+        let kind = match kind {
+            Kind::Append => Kind::AppendReply,
+            Kind::Vote | Kind::PreVote => Kind::VoteReply,
+            Kind::Transfer => Kind::TransferReply,
+            same => same,
+        };
+        let (receiver, response) = oneshot::channel();
+        let mut queue = self.queue.lock();
+        queue.owed.push_back(Owed {
+            kind,
+            bytes,
+            receiver,
+        });
+        queue.owed_bytes += bytes;
+        Ok(response)
+    }
+
+    /// Queues frames of about `bytes` that `put` encodes, and that get no response in order. It fails as [`Self::send`] does.
+    pub(crate) fn send_with(&self, bytes: usize, put: Put) -> io::Result<()> {
+        if self.is_closed() {
+            return Err(ended());
+        }
+        let mut queue = self.queue.lock();
+        if queue.frames() >= FRAMES_QUEUED_MAX {
+            return Err(io::Error::other("too many frames are in flight to the peer"));
+        }
+        queue.unwritten.push(put);
+        queue.unwritten_bytes += bytes;
+        self.queued.notify_one();
+        Ok(())
+    }
+
+    /// Whether a sender of many or large frames may queue another.
+    pub(crate) fn has_room(&self) -> bool {
+        let queue = self.queue.lock();
+        queue.frames() < FRAMES_IN_FLIGHT_MAX
+            && queue.unwritten_bytes.max(queue.owed_bytes) < BYTES_IN_FLIGHT_MAX
+    }
+
+    /// Resolves once [`Self::has_room`] holds, which it does after the connection has ended.
+    pub(crate) async fn room(&self) {
+        loop {
+            let freed = self.freed.notified();
+            if self.has_room() {
+                return;
+            }
+            freed.await;
+        }
+    }
+
+    /// Returns the receiver of all further frames of a forwarding connection. Without one they are discarded.
+    pub(crate) fn subscribe(&self) -> mpsc::Receiver<Frame> {
+        let (sender, frames) = mpsc::channel(SUBSCRIBER_FRAMES_MAX);
+        if !self.is_closed() {
+            self.queue.lock().subscriber = Some(sender);
+        }
+        frames
+    }
+
+    /// Ends the connection, and fails the requests in flight.
+    pub(crate) fn close(&self) {
+        self.status.send_replace(Status::Closed);
+        let mut queue = self.queue.lock();
+        *queue = Queue {
+            has_received: queue.has_received,
+            ..Queue::default()
+        };
+        self.freed.notify_waiters();
+    }
+
+    /// Whether the connection has ended.
+    pub(crate) fn is_closed(&self) -> bool {
+        *self.status.borrow() == Status::Closed
+    }
+
+    /// Resolves when the connection has ended.
+    pub(crate) async fn closed(&self) {
+        self.until(Status::Closed).await;
+    }
+
+    /// Resolves when the connection has `status`.
+    pub(super) async fn until(&self, status: Status) {
+        // The sender is a field of `self`, so the channel stays open.
+        drop(self.status.subscribe().wait_for(|now| *now == status).await);
+    }
+
+    /// Whether the peer has sent a frame after its hello.
+    pub(super) fn has_received(&self) -> bool {
+        self.queue.lock().has_received
+    }
+
+    /// Performs the I/O of `connection`, with a keepalive check at each of `ticks`. Returns why it has ended.
+    pub(super) async fn drive(&self, mut connection: Connection, ticks: Interval) -> io::Error {
+        let received = connection.reader.received_bytes();
+        let Err(error) = tokio::select! {
+            biased;
+            ended = self.write(&mut connection.writer) => ended,
+            ended = self.read(&mut connection.reader) => ended,
+            ended = self.keep_alive(ticks, received, connection.has_keepalives) => ended,
+            () = self.closed() => Err(ended()),
+        };
+        error
+    }
+
+    async fn write(&self, writer: &mut FrameWriter) -> io::Result<std::convert::Infallible> {
+        loop {
+            self.queued.notified().await;
+            let (frames, bytes) = {
+                let mut queue = self.queue.lock();
+                let bytes = std::mem::take(&mut queue.unwritten_bytes);
+                (std::mem::take(&mut queue.unwritten), bytes)
+            };
+            self.freed.notify_waiters();
+            writer.send(frames, bytes).await?;
+        }
+    }
+
+    async fn read(&self, reader: &mut FrameReader) -> io::Result<std::convert::Infallible> {
+        loop {
+            let frame = reader.require().await?;
+            self.queue.lock().has_received = true;
+            self.set_silent(false);
+            if frame.kind == Kind::Alive {
+                continue;
+            }
+            if self.purpose == Purpose::Forward {
+                let subscriber = self.queue.lock().subscriber.clone();
+                if let Some(subscriber) = subscriber {
+                    // It may have stopped following this peer.
+                    drop(subscriber.send(frame).await);
+                }
+                continue;
+            }
+            let mut queue = self.queue.lock();
+            // A release before 0.4.0 lets the response to a vote or a transfer overtake those to appends.
+            let oldest = queue.owed.iter().position(|owed| owed.kind == frame.kind);
+            let Some(Owed { bytes, receiver, .. }) = oldest.and_then(|at| queue.owed.remove(at)) else {
+                return Err(invalid(format!("unexpected {:?} frame", frame.kind)));
+            };
+            queue.owed_bytes -= bytes;
+            self.freed.notify_waiters();
+            // The request may have been abandoned.
+            drop(receiver.send(frame));
+        }
+    }
+
+    async fn keep_alive(
+        &self,
+        mut ticks: Interval,
+        received: ReceivedBytes,
+        has_keepalives: bool,
+    ) -> io::Result<std::convert::Infallible> {
+        let (mut seen, mut quiet_ticks) = (0, 0_u32);
+        loop {
+            ticks.tick().await;
+            let is_quiet = std::mem::replace(&mut seen, received.get()) == seen;
+            quiet_ticks = if is_quiet && self.probe(has_keepalives) {
+                quiet_ticks.saturating_add(1)
+            } else {
+                0
+            };
+            self.set_silent(quiet_ticks >= SILENT_TICKS);
+        }
+    }
+
+    /// Asks the peer for a sign of life, and returns whether one is due.
+    ///
+    /// A release before 0.4.0 knows no `Alive` frame. It responds to a read index request, whose token 0 belongs to no
+    /// round. On its other connections only a pending response is due.
+    fn probe(&self, has_keepalives: bool) -> bool {
+        if !has_keepalives && self.purpose != Purpose::Forward {
+            return !self.queue.lock().owed.is_empty();
+        }
+        // The frames that fill the queue are probes enough.
+        if self.has_room() {
+            drop(match has_keepalives {
+                true => self.send(Kind::Alive, ()),
+                false => self.send(Kind::ReadIndex, peer::ReadIndexRequest::default()),
+            });
+        }
+        true
+    }
+
+    fn set_silent(&self, is_silent: bool) {
+        let (from, to) = match is_silent {
+            true => (Status::Open, Status::Silent),
+            false => (Status::Silent, Status::Open),
+        };
+        if *self.status.borrow() == from {
+            self.status.send_replace(to);
+        }
+    }
+}
+
+/// Returns the error of a request whose connection has ended.
+pub(crate) fn ended() -> io::Error {
+    io::Error::new(io::ErrorKind::BrokenPipe, "the connection to the peer has ended")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures::FutureExt;
+    use tokio::time::{interval, sleep};
+
+    use super::*;
+    use crate::network::inbound::Inbound;
+
+    const TICK: Duration = Duration::from_millis(500);
+
+    /// Runs `test` on the two ends of a connection.
+    async fn connected(has_keepalives: bool, test: impl AsyncFnOnce(&Session, Inbound)) {
+        let (near, far) = tokio::io::duplex(4096);
+        let [near, far] = [near, far].map(|stream| {
+            let (reader, writer) = tokio::io::split(stream);
+            Connection::bare(Box::new(reader), Box::new(writer))
+        });
+        let near = Connection {
+            has_keepalives,
+            ..near
+        };
+        let inbound = Inbound::new(far.reader, far.writer, has_keepalives.then(|| interval(TICK)));
+        let session = Session::new(Purpose::Append, 0);
+        let driven = async {
+            session.drive(near, interval(TICK)).await;
+            session.close();
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = driven => {}
+            () = test(&session, inbound) => {}
+        }
+    }
+
+    fn check(round: u64) -> peer::VoteCheck {
+        peer::VoteCheck { round }
+    }
+
+    fn status(session: &Session) -> Status {
+        *session.status.borrow()
+    }
+
+    async fn echo(inbound: &mut Inbound) {
+        let frame = inbound.next().await.unwrap().unwrap();
+        inbound.writer.put_bytes(frame.kind, &frame.body);
+        inbound.writer.flush().await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_response_to_an_abandoned_request_is_not_taken_for_the_next() {
+        connected(true, async |session, mut inbound| {
+            drop(session.request(Kind::VoteCheck, check(1)).unwrap());
+            let second = session.request(Kind::VoteCheck, check(2)).unwrap();
+            echo(&mut inbound).await;
+            echo(&mut inbound).await;
+            assert_eq!(
+                second.await.unwrap().message::<peer::VoteCheck>().unwrap(),
+                check(2)
+            );
+        })
+        .await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_vote_that_overtakes_an_append_reaches_its_own_request() {
+        connected(false, async |session, mut inbound| {
+            let append = session.request(Kind::Append, ()).unwrap();
+            let vote = session.request(Kind::PreVote, ()).unwrap();
+            inbound.writer.put(Kind::VoteReply, &());
+            inbound.writer.put(Kind::AppendReply, &());
+            inbound.writer.flush().await.unwrap();
+            assert_eq!(vote.await.unwrap().kind, Kind::VoteReply);
+            assert_eq!(append.await.unwrap().kind, Kind::AppendReply);
+        })
+        .await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_peer_that_reads_is_not_silent_however_late_it_responds() {
+        connected(true, async |session, mut inbound| {
+            let _response = session.request(Kind::VoteCheck, check(1)).unwrap();
+            inbound.next().await.unwrap();
+            tokio::select! {
+                frame = inbound.next() => panic!("{frame:?}"),
+                () = session.until(Status::Silent) => panic!("silent"),
+                () = sleep(100 * TICK) => {}
+            }
+        })
+        .await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_paused_peer_is_silent_and_keeps_its_connection() {
+        connected(true, async |session, mut inbound| {
+            sleep(100 * TICK).await;
+            assert_eq!(status(session), Status::Silent);
+            let response = session.request(Kind::VoteCheck, check(1)).unwrap();
+            echo(&mut inbound).await;
+            response.await.unwrap();
+            assert_eq!(status(session), Status::Open);
+        })
+        .await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_older_release_gets_no_keepalive_and_is_silent_only_if_it_owes_a_response() {
+        connected(false, async |session, mut inbound| {
+            sleep(100 * TICK).await;
+            assert_eq!(status(session), Status::Open);
+            assert!(inbound.next().now_or_never().is_none());
+            assert_eq!(inbound.reader.received_bytes().get(), 0);
+            let _response = session.request(Kind::VoteCheck, check(1)).unwrap();
+            sleep(TICK * (SILENT_TICKS + 1)).await;
+            assert_eq!(status(session), Status::Silent);
+        })
+        .await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn frames_in_flight_are_bounded_and_fail_with_the_connection() {
+        connected(true, async |session, inbound| {
+            let requests = std::iter::from_fn(|| session.request(Kind::VoteCheck, check(1)).ok());
+            let mut responses: Vec<Response> = requests.take(10 * FRAMES_QUEUED_MAX).collect();
+            assert_eq!(responses.len(), FRAMES_QUEUED_MAX);
+            assert!(!session.has_room());
+            drop(inbound);
+            session.room().await;
+            assert!(responses.pop().unwrap().await.is_err());
+            assert!(session.send(Kind::VoteCheck, check(1)).is_err());
+        })
+        .await;
+    }
+}

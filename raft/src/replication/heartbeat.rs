@@ -1,0 +1,264 @@
+//! [`Heartbeats`]: the task that sends this leader's heartbeats, and ends its term when it has no quorum.
+//!
+//! openraft's heartbeats wait for its core and for the follower's fsync, so a slow disk would look like a dead member.
+//! These are built and accepted from memory. They confirm reads, and never count towards a commit.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use kelson_proto::peer;
+use kelson_storage::revision::LogPosition;
+use kelson_storage::{cover, mutant};
+use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::{StreamAppendError, VoteRequest};
+use tokio::time::{Instant, MissedTickBehavior};
+
+use super::Network;
+use super::append::append_result;
+use crate::codec::{log_id_message, vote_message};
+use crate::election::tenure::StepDown;
+use crate::network::frame::{Frame, Kind};
+use crate::network::session::Response;
+use crate::state_machine::Raft;
+use crate::type_config::{Vote, log_id};
+
+/// Time without a quorum after which a leader steps down, in election timeouts. It must not keep the followers that it
+/// still reaches from voting (Raft thesis 6.2).
+const QUORUM_TIMEOUTS: u32 = 2;
+
+/// Sends heartbeats whenever this member leads.
+pub(crate) struct Heartbeats {
+    pub(crate) raft: Raft,
+    pub(crate) network: Network,
+    pub(crate) interval: Duration,
+}
+
+/// A heartbeat in flight.
+struct Sent {
+    peer: u64,
+    at: Instant,
+    /// The newest read round at that time. The response confirms the rounds up to it.
+    read_round: u64,
+}
+
+impl Heartbeats {
+    /// Runs until the node stops.
+    pub(crate) async fn run(self) {
+        let mut metrics = self.raft.server_metrics();
+        let mut votes = self.network.vote_state.watch_vote();
+        let mut step_downs = self.network.tenure.watch();
+        loop {
+            votes.mark_unchanged();
+            let is_leader = metrics.borrow_and_update().state == ServerState::Leader;
+            let vote = self.network.vote_state.vote_for(self.network.context.id);
+            let Some(vote) = vote.filter(|_| is_leader) else {
+                if metrics.changed().await.is_err() {
+                    return;
+                }
+                continue;
+            };
+            let is_of_this_term = |decided: &Option<StepDown>| {
+                decided.is_some_and(|decided| decided.term == vote.leader_id.term)
+            };
+            let decided = tokio::select! {
+                biased;
+                _ = votes.wait_for(|save| save.vote != Some(vote)) => None,
+                decided = step_downs.wait_for(is_of_this_term) => decided.ok().and_then(|decided| *decided),
+                () = self.lead(vote) => None,
+            };
+            if let Some(decided) = decided
+                && self.cast(decided.next).await.is_err()
+            {
+                return;
+            }
+        }
+    }
+
+    /// Makes openraft a follower by a vote for another member, which bypasses its leases and the check of the log
+    /// (`handle_vote_req` in openraft's `engine/engine_impl.rs`). The vote elects nobody by itself: a request of that
+    /// member still has its log checked. It fails only if the core has stopped.
+    async fn cast(&self, vote: Vote) -> io::Result<()> {
+        let term = vote.leader_id.term;
+        let request = VoteRequest {
+            vote,
+            last_log_id: Some(log_id(LogPosition { term, index: 0 })),
+            leadership_transfer: true,
+        };
+        self.raft.vote(request).await.map(drop).map_err(io::Error::other)
+    }
+
+    /// Sends the heartbeats of `vote` for as long as openraft leads.
+    async fn lead(&self, vote: Vote) {
+        let context = &self.network.context;
+        let interval = self.interval.max(Duration::from_millis(1));
+        let mut ticks = tokio::time::interval(interval);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let timeout = QUORUM_TIMEOUTS * context.health.election_timeout;
+        let mut support = Support::new(timeout.div_duration_f64(interval).ceil() as u64);
+        let mut in_flight = FuturesUnordered::new();
+        let metrics = self.raft.server_metrics();
+        self.network.tenure.begin();
+        loop {
+            tokio::select! {
+                biased;
+                Some((sent, response)) = in_flight.next() => {
+                    let Sent { peer, .. } = sent;
+                    if let Ok(frame) = response
+                        && self.is_accepted(&vote, sent, frame)
+                        && context.links.to(peer).can_lead()
+                    {
+                        support.accepted(peer);
+                    }
+                    continue;
+                }
+                _ = ticks.tick() => support.tick(),
+            }
+            let members = {
+                let server = metrics.borrow_watched();
+                if server.state != ServerState::Leader {
+                    return;
+                }
+                server.membership_config.clone()
+            };
+            // M56: a leader without a quorum keeps sending heartbeats.
+            if let Some(successor) = support
+                .successor(context.id, members.voter_ids())
+                .filter(|_| !mutant!("M56"))
+            {
+                cover!("leader_lost_quorum");
+                let term = vote.leader_id.term;
+                tracing::warn!(term, "stepped down since quorum is not active");
+                return self.network.tenure.step_down(term, successor);
+            }
+            for (&peer, _) in members.nodes().filter(|(id, _)| **id != context.id) {
+                let sent = Sent {
+                    peer,
+                    at: Instant::now(),
+                    read_round: self.network.reads.newest_round(),
+                };
+                match self.send(&vote, peer) {
+                    Some(response) => in_flight.push(async move { (sent, response.await) }),
+                    None => {
+                        let metrics = context.metrics.peer(peer);
+                        metrics.heartbeat_failures.add(1);
+                        metrics.send_failures.add(1);
+                    }
+                }
+            }
+        }
+    }
+
+    fn send(&self, vote: &Vote, peer: u64) -> Option<Response> {
+        let session = self.network.context.links.to(peer).heartbeat.session()?;
+        // A follower that lacks this entry has lost data and stops, so it must be one that it acknowledged in this term.
+        let previous = self.network.acknowledged.matching(peer, vote);
+        let heartbeat = peer::AppendRequest {
+            vote: Some(vote_message(vote)),
+            previous: previous.as_ref().map(log_id_message),
+            commit: self.network.vote_state.committed().as_ref().map(log_id_message),
+            ..peer::AppendRequest::default()
+        };
+        session.request(Kind::Append, heartbeat).ok()
+    }
+
+    /// Acts on the response to a heartbeat, and returns whether the peer follows this leader.
+    fn is_accepted(&self, vote: &Vote, sent: Sent, response: Frame) -> bool {
+        let Network { reads, tenure, .. } = &self.network;
+        match response.expect(Kind::AppendReply).and_then(append_result) {
+            Ok(Ok(_)) => {
+                // M49: a delayed response is credited to the reads that arrived meanwhile.
+                let round = if mutant!("M49") {
+                    reads.newest_round()
+                } else {
+                    sent.read_round
+                };
+                reads.has_vote(sent.peer, round, *vote);
+                tenure.accepted(sent.peer, sent.at);
+                return true;
+            }
+            Ok(Err(StreamAppendError::HigherVote(higher))) => {
+                cover!("heartbeat_met_higher_vote");
+                let (term, mut candidate) = (higher.leader_id.term, higher.leader_id.voted_for);
+                if candidate == self.network.context.id {
+                    candidate = sent.peer;
+                }
+                let own = vote.leader_id.term;
+                tenure.step_down_to(own, Vote::new(term.max(own.saturating_add(1)), candidate));
+            }
+            // Only a release before 0.4.0 checks its log first. This logs its loss.
+            Ok(Err(StreamAppendError::Conflict(conflict))) => {
+                drop(self.network.acknowledged.refused(sent.peer, vote, &conflict));
+            }
+            Err(error) => tracing::debug!(%error, "invalid response to a heartbeat"),
+        }
+        false
+    }
+}
+
+/// Which peers have accepted a heartbeat recently. It counts heartbeat intervals instead of time, so that a pause of the
+/// leader's own process does not count against its followers.
+struct Support {
+    /// Number of ticks for which an accepted heartbeat counts.
+    ticks_max: u64,
+    tick: u64,
+    /// By peer: the tick of its newest response. The votes count as responses of all peers at tick 0.
+    accepted: BTreeMap<u64, u64>,
+}
+
+impl Support {
+    fn new(ticks_max: u64) -> Self {
+        Self {
+            ticks_max,
+            tick: 0,
+            accepted: BTreeMap::new(),
+        }
+    }
+
+    fn tick(&mut self) {
+        self.tick += 1;
+    }
+
+    fn accepted(&mut self, peer: u64) {
+        self.accepted.insert(peer, self.tick);
+    }
+
+    /// Returns `None` while leader `id` has a quorum of `voters`, and otherwise the other voter that responded last.
+    fn successor(&self, id: u64, voters: impl Iterator<Item = u64>) -> Option<u64> {
+        let voters: Vec<u64> = voters.collect();
+        let newest = |peer: u64| self.accepted.get(&peer).copied().unwrap_or(0);
+        let supports = |voter: &&u64| **voter == id || self.tick - newest(**voter) <= self.ticks_max;
+        if voters.iter().filter(supports).count() * 2 > voters.len() {
+            return None;
+        }
+        voters
+            .into_iter()
+            .filter(|voter| *voter != id)
+            .max_by_key(|voter| newest(*voter))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_needs_a_quorum_of_voters_within_the_timeout() {
+        let mut support = Support::new(20);
+        let mut run = |ticks: u64, responding: &[u64]| {
+            for _ in 0..ticks {
+                responding.iter().for_each(|peer| support.accepted(*peer));
+                support.tick();
+            }
+            [1, 3, 5].map(|voters| support.successor(1, 1..=voters))
+        };
+        assert_eq!(run(20, &[]), [None; 3], "it was just elected");
+        assert_eq!(run(100, &[2, 4]), [None; 3]);
+        assert_eq!(run(19, &[2, 9]), [None; 3]);
+        assert_eq!(run(1, &[2, 9]), [None, None, Some(2)], "9 is a learner");
+        assert_eq!(run(20, &[4]), [None, Some(2), Some(4)]);
+    }
+}
