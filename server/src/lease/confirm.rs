@@ -68,7 +68,7 @@ async fn round<H: Host>(host: &H) -> Confirmation {
 }
 
 /// Returns the term and the commit index if a quorum confirms that this member leads.
-async fn leadership<H: Host>(host: &H) -> Option<(u64, u64)> {
+pub(super) async fn leadership<H: Host>(host: &H) -> Option<(u64, u64)> {
     // M39: a deposed leader serves keepalives without a quorum's confirmation.
     if mutant!("M39") {
         let status = host.status();

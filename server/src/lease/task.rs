@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{debug, info};
 
+use super::confirm::leadership;
 use super::host::Host;
 use super::keeper::Shared;
 
@@ -42,6 +43,11 @@ const SLICE_CHANGES: usize = 1024;
 /// One proposed expiry: the lease, the leader's term, and the outcome.
 type Proposed = (i64, u64, Result<Outcome, ProposeError>);
 
+/// A term, and a time at which a quorum still followed this member in it. Only leases that had ended by then expire.
+/// An expiry that entered the log without a quorum would commit later, although no client could have renewed the lease.
+/// Source: etcd's `ensureLeadership`.
+type Confirmed = (u64, Instant);
+
 /// The task that expires leases. It runs on every member, but has deadlines to track only on the leader.
 pub(crate) struct ExpiryTask<H> {
     shared: Arc<Shared<H>>,
@@ -49,6 +55,10 @@ pub(crate) struct ExpiryTask<H> {
     proposals: FuturesUnordered<BoxFuture<'static, Proposed>>,
     /// When leases were expired last.
     expired_at: Instant,
+    /// The quorum round in flight, if there is one.
+    confirming: FuturesUnordered<BoxFuture<'static, Option<Confirmed>>>,
+    /// The newest round that has succeeded.
+    confirmed: Option<Confirmed>,
 }
 
 impl<H: Host> ExpiryTask<H> {
@@ -59,6 +69,8 @@ impl<H: Host> ExpiryTask<H> {
             shared,
             proposals: FuturesUnordered::new(),
             expired_at: Instant::now(),
+            confirming: FuturesUnordered::new(),
+            confirmed: None,
         }
     }
 
@@ -79,6 +91,10 @@ impl<H: Host> ExpiryTask<H> {
                     return;
                 },
                 Some(proposed) = self.proposals.next() => self.on_proposed(proposed),
+                Some(confirmed) = self.confirming.next() => {
+                    self.confirmed = confirmed;
+                    self.expired_at = Instant::now();
+                }
                 () = sleep_until(wake) => {}
             }
         }
@@ -87,8 +103,8 @@ impl<H: Host> ExpiryTask<H> {
     /// Starts or stops tracking deadlines after an election. Returns whether this member leads but has not applied an entry
     /// of its own term. Until then it renews leases and expires none, and every TTL starts afterwards.
     ///
-    /// Tracking continues for the whole term, even without a quorum. No other member can lead in this term, and
-    /// resetting the deadlines could renew a lease whose expiry is in flight.
+    /// Tracking continues for the whole term, because resetting the deadlines could renew a lease whose expiry is in
+    /// flight. A leader without a quorum ends its term, and the next one restarts every lease.
     fn follow_elections(&mut self) -> bool {
         self.leader.borrow_and_update();
         let status = self.shared.host.status();
@@ -99,6 +115,7 @@ impl<H: Host> ExpiryTask<H> {
             state.wake_all();
             // Should one of them still get into the log, its term makes apply reject it.
             self.proposals.clear();
+            self.confirming.clear();
         }
         if !status.is_leader() || state.expiry.term().is_some() {
             return false;
@@ -174,6 +191,17 @@ impl<H: Host> ExpiryTask<H> {
             self.expired_at = now;
             return;
         }
+        let confirmed = self.confirmed.filter(|(led, at)| *led == term && *at >= due);
+        let Some((_, confirmed_at)) = confirmed else {
+            // A round that is refused at once must not be repeated at once.
+            let is_paused = self.confirmed.is_none() && now < self.expired_at + EXPIRY_PERIOD;
+            if self.confirming.is_empty() && !is_paused {
+                let host = host.clone();
+                let confirming = async move { leadership(&host).await.map(|(term, _)| (term, now)) };
+                self.confirming.push(confirming.boxed());
+            }
+            return;
+        };
         // A lease may have been revoked and granted again; its old deadline must not end the new one. Such a
         // revocation is either in the refreshed view of the log or among the changes.
         if host.refresh(term).await.is_none() {
@@ -184,7 +212,12 @@ impl<H: Host> ExpiryTask<H> {
             return;
         }
         let is_contested = |id| host.has_revocation(id);
-        let ids = self.shared.state.lock().expiry.due(now, room, is_contested);
+        let ids = self
+            .shared
+            .state
+            .lock()
+            .expiry
+            .due(confirmed_at, room, is_contested);
         if ids.is_empty() {
             return;
         }
@@ -235,8 +268,8 @@ impl<H: Host> ExpiryTask<H> {
         if in_doubt {
             return Some(Instant::now() + OWN_TERM_POLL);
         }
-        // At the limit, the next outcome wakes the task.
-        if self.proposals.len() >= PROPOSALS_MAX {
+        // The next outcome or the end of the round wakes the task.
+        if self.proposals.len() >= PROPOSALS_MAX || !self.confirming.is_empty() {
             return None;
         }
         let due = self.shared.state.lock().expiry.next_due()?;
