@@ -1,7 +1,7 @@
 //! TLS for client listeners ([`Acceptor`]) and for connections between members ([`peers`]).
 //!
 //! Key pairs, CA bundles and revocation lists are reloaded when their files change (`reload.rs`), so they can be
-//! rotated under load.
+//! rotated under load. `recheck.rs` applies such a change to open peer connections.
 //!
 //! Every handshake verifies the whole chain at the current time. `trust.rs` decides: it gives webpki the copies
 //! that `normalize.rs` makes, and adds the checks of `issuer.rs`, `constraints.rs` and `revocation.rs`. `san.rs`
@@ -17,6 +17,7 @@ mod key_pair;
 mod name;
 mod normalize;
 pub mod peers;
+mod recheck;
 mod refusal;
 mod rejections;
 mod reload;

@@ -18,6 +18,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::expiry::{InUse, Validity};
 use super::key_pair::ReloadedPair;
+use super::recheck::{PeerTrust, Presented};
 use super::reload::Reloaded;
 use super::verifiers::ServerVerifier;
 use super::{Acceptor, Endpoint, Rejections, Trusting, in_plain_words};
@@ -33,6 +34,7 @@ pub struct PeerTransport {
     /// What `dialing` presents.
     dialing_pair: Option<Arc<ReloadedPair>>,
     site: Option<Arc<PeerSite>>,
+    trust: PeerTrust,
     /// Addresses to listen on under TLS.
     secure: HashSet<String>,
     reuse_port: bool,
@@ -84,11 +86,13 @@ impl PeerTransport {
         let (pair, settings, policy) = (pair.transpose()?, settings.clone(), policy.clone());
         let bundle = settings.trusted_ca_file.iter().cloned().collect();
         let dialing_pair = pair.clone();
+        let trust = PeerTrust::open(&settings, &policy)?;
         let load = move || client_config(&settings, &policy, pair.clone(), protocol);
         Ok(Self {
             dialing: Reloaded::open("CA bundle", bundle, load)?,
             dialing_pair,
             site,
+            trust,
             secure,
             reuse_port: false,
             source: None,
@@ -153,9 +157,17 @@ impl Transport for PeerTransport {
                 return Ok(halves(socket));
             }
             let connector = TlsConnector::from(self.dialing.current().config.clone());
-            let stream = connector.connect(server_name(&url)?, socket).await;
-            let (reader, writer) = tokio::io::split(stream.map_err(in_plain_words)?);
-            Ok((Box::new(reader) as Reader, Box::new(writer) as Writer))
+            let name = server_name(&url)?;
+            let stream = connector
+                .connect(name.clone(), socket)
+                .await
+                .map_err(in_plain_words)?;
+            let peer = Presented::new(stream.get_ref().1.peer_certificates(), Some(name));
+            let (reader, writer) = tokio::io::split(stream);
+            Ok((
+                self.trust.guard(Box::new(reader), peer),
+                Box::new(writer) as Writer,
+            ))
         })
     }
 
@@ -168,6 +180,7 @@ impl Transport for PeerTransport {
                 Some(site) => Box::new(SecureListener {
                     socket,
                     site,
+                    trust: self.trust.clone(),
                     handshakes: JoinSet::new(),
                 }),
             })
@@ -192,6 +205,7 @@ impl Listener for ClearListener {
 struct SecureListener {
     socket: PeerListener,
     site: Arc<PeerSite>,
+    trust: PeerTrust,
     /// Each holds a slot of the peer pool, which bounds their number.
     handshakes: JoinSet<Option<(TlsStream<Socket>, Arc<Slot>)>>,
 }
@@ -204,8 +218,9 @@ impl Listener for SecureListener {
                     biased;
                     Some(shaken) = self.handshakes.join_next() => {
                         if let Ok(Some((stream, slot))) = shaken {
+                            let peer = Presented::new(stream.get_ref().1.peer_certificates(), None);
                             let (reader, writer) = tokio::io::split(stream);
-                            return Ok(slot.attach(reader, writer));
+                            return Ok(slot.attach(self.trust.guard(Box::new(reader), peer), writer));
                         }
                     }
                     connection = self.socket.accept() => {

@@ -13,6 +13,7 @@ mod gateway;
 mod kubeadm;
 mod life;
 mod names;
+mod open_peers;
 mod openssl;
 mod pki;
 mod process;

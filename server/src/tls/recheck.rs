@@ -1,0 +1,156 @@
+//! Verifies the chain of an open peer connection again when the CA bundle or the revocation list changes.
+//!
+//! Peer connections last for as long as both members run, so a revocation would otherwise never reach them. Expiry closes
+//! nothing: no new connection could replace one that it closed, and the cluster would stop.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use kelson_raft::network::transport::Reader;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio::io::{AsyncRead, ReadBuf};
+use tokio::time::Instant;
+
+use super::in_plain_words;
+use super::reload::Reloaded;
+use super::revocation::CrlFile;
+use super::verifiers::{ClientVerifier, ServerVerifier};
+use crate::config::tls::TlsSettings;
+use crate::config::tls_policy::Policy;
+
+/// Shortest time between two checks of the files by one connection.
+const CHECK_EVERY: Duration = Duration::from_secs(5);
+
+/// The verifiers of both directions, as the files were at one time.
+struct Verifiers {
+    /// `None` if dialers need no certificate.
+    client: Option<ClientVerifier>,
+    server: ServerVerifier,
+}
+
+impl Verifiers {
+    /// Returns `None` if a file is unusable, as in the middle of a rotation. That closes no connection.
+    fn load(settings: &TlsSettings, policy: &Policy) -> Option<Self> {
+        if let Some(file) = &settings.revoked_file {
+            CrlFile::new(file.clone()).current().ok()?;
+        }
+        let bundle = settings.trusted_ca_file.as_deref();
+        let client = bundle.map(|bundle| ClientVerifier::new(bundle, settings, policy));
+        Some(Self {
+            client: client.transpose().ok()?,
+            server: ServerVerifier::new(settings, policy).ok()?,
+        })
+    }
+
+    fn verify(&self, peer: &Presented, now: UnixTime) -> Result<(), rustls::Error> {
+        let Some((leaf, intermediates)) = peer.chain.split_first() else {
+            return Ok(());
+        };
+        match (&peer.dialed, &self.client) {
+            (Some(name), _) => self
+                .server
+                .verify_server_cert(leaf, intermediates, name, &[], now)
+                .map(drop),
+            (None, Some(client)) => client.verify_client_cert(leaf, intermediates, now).map(drop),
+            (None, None) => Ok(()),
+        }
+    }
+}
+
+/// What a peer presented in its handshake.
+pub(super) struct Presented {
+    chain: Vec<CertificateDer<'static>>,
+    /// The name that this member dialed; `None` if the peer dialed.
+    dialed: Option<ServerName<'static>>,
+    at: UnixTime,
+}
+
+impl Presented {
+    /// Records the `chain` of a handshake that has just completed.
+    pub(super) fn new(
+        chain: Option<&[CertificateDer<'static>]>,
+        dialed: Option<ServerName<'static>>,
+    ) -> Self {
+        Self {
+            chain: chain.unwrap_or_default().to_vec(),
+            dialed,
+            at: UnixTime::now(),
+        }
+    }
+}
+
+/// The CA bundle and the revocation list of the peers, which all connections share.
+#[derive(Clone)]
+pub(super) struct PeerTrust(Arc<Reloaded<Option<Verifiers>>>);
+
+impl PeerTrust {
+    pub(super) fn open(settings: &TlsSettings, policy: &Policy) -> Result<Self, String> {
+        let files = settings.trusted_ca_file.iter().chain(&settings.revoked_file);
+        let (files, settings, policy) = (files.cloned().collect(), settings.clone(), policy.clone());
+        let load = move || Ok(Verifiers::load(&settings, &policy));
+        Reloaded::open("trust of open peer connections", files, load).map(|trust| Self(Arc::new(trust)))
+    }
+
+    /// Returns `reader`, which fails once `peer` is no longer trusted.
+    pub(super) fn guard(&self, reader: Reader, peer: Presented) -> Reader {
+        Box::new(Guarded {
+            reader,
+            peer,
+            trust: self.clone(),
+            passed: None,
+            checked_at: Instant::now(),
+        })
+    }
+}
+
+/// The reading half of a peer connection. It needs no timer, since an untrusted peer matters only when it sends.
+struct Guarded {
+    reader: Reader,
+    peer: Presented,
+    trust: PeerTrust,
+    /// The verifiers that have accepted the peer last.
+    passed: Option<Arc<Option<Verifiers>>>,
+    checked_at: Instant,
+}
+
+impl Guarded {
+    fn check(&mut self) -> io::Result<()> {
+        let current = self.trust.0.current();
+        let has_passed = self
+            .passed
+            .as_ref()
+            .is_some_and(|passed| Arc::ptr_eq(passed, &current));
+        if let Some(verifiers) = current.as_ref().as_ref().filter(|_| !has_passed) {
+            // The chain may have expired since the handshake, and a renewed CA may have become valid since.
+            let verified = verifiers.verify(&self.peer, self.peer.at);
+            if let Err(error) =
+                verified.or_else(|first| verifiers.verify(&self.peer, UnixTime::now()).map_err(|_| first))
+            {
+                let error = in_plain_words(io::Error::new(io::ErrorKind::PermissionDenied, error));
+                tracing::warn!(%error, "closing a peer connection whose certificate is no longer trusted");
+                return Err(error);
+            }
+        }
+        self.passed = Some(current);
+        self.checked_at = Instant::now();
+        Ok(())
+    }
+}
+
+impl AsyncRead for Guarded {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.checked_at.elapsed() >= CHECK_EVERY {
+            self.check()?;
+        }
+        Pin::new(&mut self.reader).poll_read(cx, buffer)
+    }
+}
