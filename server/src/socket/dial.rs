@@ -8,6 +8,8 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::net::{TcpSocket, TcpStream};
 
+use super::lookup::lookup;
+
 /// Time after which the next address is tried alongside the earlier ones. Shorter: more redundant connections on
 /// long links. Source: the lowest value that RFC 8305 recommends.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(100);
@@ -19,8 +21,8 @@ const ADDRESSES_MAX: usize = 16;
 /// the time.
 pub(crate) async fn dial(authority: &str, source: Option<IpAddr>) -> io::Result<TcpStream> {
     // A URL writes the `%` before an IPv6 zone as `%25`.
-    let addresses = tokio::net::lookup_host(authority.replacen("%25", "%", 1)).await?;
-    race(alternate_families(addresses.collect()), source).await
+    let addresses = lookup(authority.replacen("%25", "%", 1)).await?;
+    race(alternate_families(addresses), source).await
 }
 
 /// Returns the first connection that is established, or else the error of the attempt that failed first.

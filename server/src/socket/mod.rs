@@ -6,6 +6,7 @@
 mod dial;
 pub(crate) mod dns;
 mod listen;
+mod lookup;
 mod reverse;
 
 use std::io::{self, IoSlice};
