@@ -38,6 +38,8 @@ enum Action {
     Simulation,
     /// The tests of adoptions and shadows, with each older release of etcd.
     OldEtcd,
+    /// `jepsen-like-tests/outages/suite.py` on seeds 1 to 60.
+    Outages,
     /// `cargo xtask mutants`.
     Mutants,
     /// `cargo xtask power-cut` at its default size, with the control.
@@ -115,6 +117,11 @@ const STEPS: &[Step] = &[
             // Each plan twice, so that the test's minimum coverage does not depend on one episode's luck.
             settings: &[("KELSON_EPISODES", "18"), ("KELSON_REQUIRE_ALL", "1")],
         },
+    },
+    Step {
+        name: "outages",
+        help: "write gaps and leases in 60 situations, compared with etcd (needs root and Go)",
+        action: Action::Outages,
     },
     Step {
         name: "power-cut",
@@ -234,6 +241,7 @@ impl Runner {
             Action::Test { targets, settings } => vec![cargo_test(targets, settings)],
             Action::Simulation => vec![self.simulation()],
             Action::OldEtcd => self.old_etcd(),
+            Action::Outages => self.outages(),
             Action::Mutants => vec![self.xtask(&["mutants"])],
             Action::PowerCut => self.power_cut(),
             Action::Semver => vec![self.semver()],
@@ -257,6 +265,18 @@ impl Runner {
             test
         });
         std::iter::once(fetch).chain(tests).collect()
+    }
+
+    /// Returns the commands that fetch the reference, build the server and run the outage suite.
+    fn outages(&self) -> Vec<Command> {
+        let mut fetch = Command::new("bash");
+        fetch.args([".ci/fetch-etcd", "reference"]);
+        // Building one of the server's integration tests also builds the server, next to this program.
+        let build = cargo_test(&["--test", "daemon", "--no-run"], &[]);
+        let mut suite = Command::new("python3");
+        suite.args(["jepsen-like-tests/outages/suite.py", "--seeds", "1..60"]);
+        suite.arg("--kelson").arg(self.xtask.with_file_name("kelson"));
+        vec![fetch, build, suite]
     }
 
     fn semver(&self) -> Command {

@@ -1,0 +1,62 @@
+"""JSON over HTTP/1.1, as the gateways of both servers and kube-apiserver speak it."""
+
+import http.client
+import json
+import time
+from collections import deque
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+Result = TypeVar("Result")
+Json = dict[str, Any]
+
+
+class CallError(Exception):
+    """A call failed or timed out. It may still take effect."""
+
+
+class Endpoint:
+    """One server. Any number of threads may call it; each call has a connection to itself, and leaves it for a later one."""
+
+    def __init__(self, connect: Callable[[], http.client.HTTPConnection], headers: dict[str, str] | None = None) -> None:
+        self._connect = connect
+        self._headers = {"Content-Type": "application/json", **(headers or {})}
+        self._idle: deque[http.client.HTTPConnection] = deque()
+
+    def call(self, path: str, body: Json | None, timeout_seconds: float) -> Json:
+        """Posts `body`, or gets `path` if there is none."""
+        try:
+            connection = self._idle.pop()
+        except IndexError:
+            connection = self._connect()
+        connection.timeout = timeout_seconds
+        try:
+            if connection.sock:
+                connection.sock.settimeout(timeout_seconds)
+            method, content = ("GET", None) if body is None else ("POST", json.dumps(body).encode())
+            connection.request(method, path, content, self._headers)
+            response = connection.getresponse()
+            text = response.read().decode()
+        except (OSError, http.client.HTTPException) as error:
+            connection.close()
+            raise CallError(f"{path}: {error!r}") from error
+        self._idle.append(connection)
+        if response.status >= 300:
+            raise CallError(f"{path}: {response.status} {' '.join(text.split())[:200]}")
+        try:
+            answer: Json = json.loads(text)
+        except ValueError as error:
+            raise CallError(f"{path}: not JSON: {text[:200]!r}") from error
+        return answer
+
+
+def retry(function: Callable[[], Result], seconds: float) -> Result:
+    """Calls a function until it raises no `CallError`, and raises the last one after `seconds`."""
+    deadline = time.monotonic() + seconds
+    while True:
+        try:
+            return function()
+        except CallError:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.2)

@@ -1,0 +1,64 @@
+"""The network between peers. It delays and drops IP packets, so handshakes and retransmissions cost what they really do.
+
+It needs no netem in the kernel. Clients' packets do not pass through it.
+"""
+
+import os
+import random
+import select
+import socket
+import time
+from collections import deque
+
+from hosts import Host
+from sandbox import background
+
+TCP_SYN, TCP_ACK = 0x02, 0x10
+
+
+def is_dial(packet: bytes) -> bool:
+    """Whether an IPv4 packet opens a TCP connection."""
+    tcp = (packet[0] & 0x0F) * 4
+    return packet[9] == socket.IPPROTO_TCP and packet[tcp + 13] & (TCP_SYN | TCP_ACK) == TCP_SYN
+
+
+class Router:
+    """Assigning to a public attribute takes effect with the next packet."""
+
+    def __init__(self, hosts: list[Host]) -> None:
+        self.round_trip_seconds = 0.0
+        self.loss = 0.0
+        # Pairs of a sender and a receiver.
+        self.cut: set[tuple[int, int]] = set()
+        # Members that receive no new connections.
+        self.undialable: set[int] = set()
+        # The longest time by which this thread woke late, which shows an overloaded machine.
+        self.lag_seconds = 0.0
+        self._tuns = [host.tun for host in hosts]
+        self._members = {socket.inet_aton(host.peer_address): member for member, host in enumerate(hosts)}
+        # TCP's windows bound it.
+        self._in_flight: deque[tuple[float, int, bytes]] = deque()
+        background(self._forward)
+
+    def heal(self) -> None:
+        self.round_trip_seconds, self.loss, self.cut, self.undialable = 0, 0, set(), set()
+
+    def _forward(self) -> None:
+        while True:
+            now = time.monotonic()
+            timeout = max(0, self._in_flight[0][0] - now) if self._in_flight else 0.1
+            readable, _, _ = select.select(self._tuns, [], [], timeout)
+            self.lag_seconds = max(self.lag_seconds, time.monotonic() - now - timeout)
+            for tun in readable:
+                self._accept(self._tuns.index(tun), os.read(tun, 65536))
+            while self._in_flight and self._in_flight[0][0] <= time.monotonic():
+                _, receiver, packet = self._in_flight.popleft()
+                os.write(self._tuns[receiver], packet)
+
+    def _accept(self, sender: int, packet: bytes) -> None:
+        receiver = self._members.get(packet[16:20]) if packet[0] >> 4 == 4 else None
+        if receiver is None or (sender, receiver) in self.cut or random.random() < self.loss:
+            return
+        if receiver in self.undialable and is_dial(packet):
+            return
+        self._in_flight.append((time.monotonic() + self.round_trip_seconds / 2, receiver, packet))

@@ -1,0 +1,184 @@
+"""Takes one server through one situation, inside a sandbox, and measures the outcome."""
+
+import signal
+import sys
+import time
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+from typing import assert_never
+
+from certificates import DAY_SECONDS
+from cluster import Cluster
+from gateway import CallError, retry
+from load import LEASE_KEY, PREFIX, Writer, hold_lease, longest_gap, put, read_keys
+from outcomes import Outcome
+from sandbox import RunError
+from situations import Situation, Step
+
+# The measurement lasts from this long before the first step until at least this long after the last.
+BEFORE_SECONDS, AFTER_SECONDS = 3, 10
+# Its least length if there is no event, because a slow disk alone takes a while to depose a leader.
+UNEVENTFUL_SECONDS = 22
+# The lifetime of certificates that are to expire. The cluster must be prepared within it.
+SHORT_CERTIFICATE_SECONDS = 18
+RECOVERY_SECONDS = 30
+NOTABLE_LAG_SECONDS = 0.3
+
+
+@dataclass(frozen=True)
+class Trial:
+    binary: Path
+    situation: Situation
+    # The length at which a gap is no longer waited out.
+    patience_seconds: float
+
+
+def log(message: str) -> None:
+    """Writes to `run.log`, with the clock of the members' logs."""
+    print(datetime.now(UTC).isoformat(timespec="milliseconds"), message, file=sys.stderr)
+
+
+def perform(step: Step, cluster: Cluster) -> None:
+    """Raises `CallError` if the server refuses the step."""
+    members, router = [cluster.members[number] for number in step.members], cluster.router
+    outgoing = {(sender, receiver) for sender in step.members for receiver in range(len(cluster.members))}
+    match step.action:
+        case "kill" | "terminate":
+            for member in members:
+                member.stop(signal.SIGKILL if step.action == "kill" else signal.SIGTERM)
+        case "start":
+            for member in members:
+                member.start()
+        case "pause" | "resume":
+            for member in members:
+                member.set_paused(step.action == "pause")
+        case "move-leader":
+            cluster.move_leader(step.members[0])
+        case "isolate":
+            router.cut = outgoing | {(receiver, sender) for sender, receiver in outgoing}
+        case "drop-sent":
+            router.cut = outgoing
+        case "cut-link":
+            router.cut = {(sender, receiver) for sender, receiver in outgoing if receiver in step.members}
+        case "restore-links":
+            router.cut = set()
+        case "block-dials":
+            router.undialable = set(step.members)
+        case "dns-fails":
+            cluster.name_server.state = "failing"
+        case "dns-times-out":
+            cluster.name_server.state = "silent"
+        case "await-expiry":
+            assert cluster.certificates
+            time.sleep(max(0, cluster.certificates.expiry - time.time()))
+        case _:
+            assert_never(step.action)
+
+
+def play(steps: tuple[Step, ...], cluster: Cluster) -> list[str]:
+    """Performs the steps, and returns notes on what did not go as planned."""
+    notes = []
+    if steps and (leader := cluster.leader()) != 0:
+        notes.append(f"{'nobody' if leader is None else f'm{leader}'} led before the event")
+    for step in steps:
+        log(f"{step.action} {list(step.members)}")
+        try:
+            perform(step, cluster)
+        except CallError as error:
+            log(str(error))
+            notes.append(f"{step.action} failed")
+        time.sleep(step.wait_seconds)
+    return notes
+
+
+def await_writes(writers: list[Writer], start: float, sent_after: float, patience_seconds: float) -> bool:
+    """Waits for one more write of each writer, which ends its current gap. Returns false if a gap outlasts the patience."""
+    now = time.monotonic()
+    while waiting := [writer for writer in writers if not writer.has_written(sent_after, now)]:
+        latest = min(max([start, *(write.acknowledged for write in writer.writes)]) for writer in waiting)
+        if time.monotonic() - latest > patience_seconds:
+            return False
+        time.sleep(0.1)
+    return True
+
+
+def audit(cluster: Cluster, acknowledged: set[str]) -> tuple[bool, list[str]]:
+    """Reads through every running member of a healed cluster. Returns whether the lease exists, and the violations."""
+    has_kept_lease, violations = True, []
+    deadline = time.monotonic() + RECOVERY_SECONDS
+    for member in cluster.members:
+        if not member.should_run:
+            continue
+        try:
+            keys = retry(partial(read_keys, member.endpoint), deadline - time.monotonic())
+        except CallError as error:
+            log(f"{member.name}: {error}")
+            violations.append(f"{member.name} serves no read {RECOVERY_SECONDS} s after all faults ended")
+            continue
+        has_kept_lease &= LEASE_KEY in keys
+        if missing := acknowledged - keys:
+            violations.append(f"{member.name} lacks {len(missing)} acknowledged writes, such as {min(missing)}")
+    return has_kept_lease, violations
+
+
+def run(trial: Trial) -> Outcome:
+    """Raises an exception if the situation could not be brought about."""
+    is_expiring = any(step.action == "await-expiry" for step in trial.situation.event.steps)
+    lifetime_seconds = SHORT_CERTIFICATE_SECONDS if is_expiring else DAY_SECONDS
+    cluster = Cluster(trial.binary, trial.situation.environment, lifetime_seconds)
+    try:
+        return measure(trial, cluster)
+    except (CallError, RunError) as error:
+        # A void run is repeated, which must not hide a crash.
+        if violations := cluster.violations():
+            return Outcome(0, 0, False, True, violations, [f"nothing was measured: {error}"])
+        raise
+
+
+def measure(trial: Trial, cluster: Cluster) -> Outcome:
+    situation, steps = trial.situation, trial.situation.event.steps
+    cluster.prepare()
+    if cluster.certificates and time.time() > cluster.certificates.expiry:
+        raise RunError("the certificates expired before the cluster was prepared")
+    hold_lease([cluster.members[number].endpoint for number in situation.witnesses])
+    writers = {
+        number: Writer(f"{PREFIX}m{number}/", partial(put, cluster.members[number].endpoint))
+        for number in situation.environment.running
+    }
+    witnesses = [writers[number] for number in situation.witnesses]
+    # The first write's latency is no gap.
+    if not await_writes(witnesses, time.monotonic(), 0, RECOVERY_SECONDS):
+        raise RunError("no write succeeded before the measurement")
+
+    log(f"measuring: {situation}")
+    start, cluster.router.lag_seconds = time.monotonic(), 0
+    cluster.slow_down_disks()
+    time.sleep(BEFORE_SECONDS)
+    notes = play(steps, cluster)
+    last_step = time.monotonic()
+    time.sleep(AFTER_SECONDS if steps else UNEVENTFUL_SECONDS - BEFORE_SECONDS)
+    has_resumed = await_writes(witnesses, start, last_step, trial.patience_seconds)
+    end = time.monotonic()
+
+    gaps = {number: longest_gap([writer], start, end) for number, writer in writers.items()}
+    for number, (length, beginning) in gaps.items():
+        log(f"m{number}: longest gap {length:.2f} s, from {beginning - start:.2f} s into the measurement")
+    if cluster.router.lag_seconds > NOTABLE_LAG_SECONDS:
+        notes.append(f"the machine stalled for {cluster.router.lag_seconds:.1f} s")
+    if not all(disk.delayed_calls for disk in cluster.disks):
+        raise RunError("a member with a slow disk called no fsync")
+
+    for writer in writers.values():
+        writer.stopped.set()
+    cluster.heal()
+    has_kept_lease, violations = audit(cluster, {write.key for writer in writers.values() for write in writer.writes})
+    return Outcome(
+        cluster_gap_seconds=round(longest_gap(witnesses, start, end)[0], 3),
+        member_gap_seconds=round(max(gaps[number][0] for number in situation.witnesses), 3),
+        has_resumed=has_resumed,
+        has_kept_lease=has_kept_lease,
+        violations=cluster.violations() + violations,
+        notes=notes,
+    )
