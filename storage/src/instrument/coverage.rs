@@ -316,7 +316,13 @@ pub const fn place_of(name: &str) -> usize {
 }
 
 #[cfg(debug_assertions)]
-pub use counting::{counts, hit};
+pub use counting::{counts, hit, hits_on_this_thread};
+
+/// Returns 0: builds without debug assertions count nothing.
+#[cfg(not(debug_assertions))]
+pub fn hits_on_this_thread(_place: usize) -> u64 {
+    0
+}
 
 /// No marks: builds without debug assertions count nothing.
 #[cfg(not(debug_assertions))]
@@ -326,6 +332,7 @@ pub fn counts() -> impl Iterator<Item = (&'static str, u64)> {
 
 #[cfg(debug_assertions)]
 mod counting {
+    use std::cell::Cell;
     use std::fs::File;
     use std::io::Write;
     use std::sync::OnceLock;
@@ -340,8 +347,19 @@ mod counting {
 
     static COUNTS: [AtomicU64; MARKS.len()] = [const { AtomicU64::new(0) }; MARKS.len()];
 
+    thread_local! {
+        static THREAD_COUNTS: [Cell<u64>; MARKS.len()] = const { [const { Cell::new(0) }; MARKS.len()] };
+    }
+
+    /// Returns how often the calling thread has hit the point at `place` (see [`place_of`](super::place_of)). This tells
+    /// apart simulations that run in one process, each on its own thread.
+    pub fn hits_on_this_thread(place: usize) -> u64 {
+        THREAD_COUNTS.with(|counts| counts[place].get())
+    }
+
     /// What [`cover!`](crate::cover!) does.
     pub fn hit(place: usize) {
+        THREAD_COUNTS.with(|counts| counts[place].set(counts[place].get() + 1));
         let before = COUNTS[place].fetch_add(1, Ordering::Relaxed);
         if before < LINES_MAX
             && let Some(file) = file()
