@@ -329,6 +329,7 @@ impl AmnesiaGuard {
             }
             let nonce = report.own.last().map_or(0, |running| running.nonce);
             if self.records.lock().logged.insert(peer, nonce) != Some(nonce) {
+                kelson_storage::cover!("peer_accused");
                 tracing::error!(
                     remote_peer_id = format!("{peer:x}"),
                     "the log of a remote peer went back: it runs on an empty or outdated data directory, and is refused"

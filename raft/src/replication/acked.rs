@@ -83,6 +83,7 @@ impl Acknowledged {
         }
         if !known.is_logged {
             known.is_logged = true;
+            kelson_storage::cover!("peer_accused");
             tracing::error!(
                 remote_peer_id = format!("{peer:x}"),
                 acknowledged_index = known.matching.index,

@@ -138,6 +138,7 @@ pub const MARKS: &[(&str, &str)] = &[
         "outcome_unknown",
         "a client was told that the fate of its command is unknown",
     ),
+    ("peer_accused", "a member logged that a peer has lost data"),
     (
         "peer_refused",
         "a peer of another cluster, member or version was turned away",
