@@ -19,6 +19,8 @@ use super::network::{Accepted, DialBlock, End, Pipe, Segment, SimNetwork, WINDOW
 
 /// Pause between two attempts to reach a machine that does not answer. Source: TCP's first repetition of a SYN.
 const SYN_AGAIN: Duration = Duration::from_secs(1);
+/// Round trips before a new connection carries the hello: TCP's handshake, and at most two for TLS.
+const DIAL_ROUND_TRIPS: u32 = 3;
 
 /// One half of one end: it reads or it writes.
 pub(super) struct Half {
@@ -188,8 +190,8 @@ impl MemberTransport {
             }
             tokio::time::sleep(SYN_AGAIN).await;
         }
-        let there_and_back = network.delay(self.me.member, to) + network.delay(to, self.me.member);
-        tokio::time::sleep(there_and_back).await;
+        let round_trip = |_| network.delay(self.me.member, to) + network.delay(to, self.me.member);
+        tokio::time::sleep((0..DIAL_ROUND_TRIPS).map(round_trip).sum()).await;
         match network.dial_block(self.me.member, to) {
             Some(DialBlock::Reject) => return Err(io::ErrorKind::ConnectionRefused.into()),
             // The block began during the handshake.
