@@ -229,10 +229,19 @@ fn record_condition(cluster: &Cluster) {
         let pairs = pairs(cluster).filter(|(from, to)| has(*from, *to));
         pairs.map(|(from, to)| (from as u32, to as u32)).collect()
     };
-    let has_bad_disk = |stalls: Stalls| !stalls.wal_fsync.is_zero() || !stalls.database_fsync.is_zero();
+    let fsync = |member| {
+        let stalls = cluster.stalls(member);
+        stalls.wal_fsync.max(stalls.database_fsync)
+    };
+    let is_slow =
+        |member| cluster.inner.plan.has_usual_log() && !fsync(member).is_zero() && fsync(member) < HUNG;
+    let slow_disks = cluster.members().filter(|member| is_slow(*member));
     cluster.inner.recorder.condition(Condition {
         down: members(&|member| !cluster.is_alive(member)),
-        bad_disks: members(&|member| has_bad_disk(cluster.stalls(member))),
+        bad_disks: members(&|member| !fsync(member).is_zero() && !is_slow(member)),
+        slow_disks: slow_disks
+            .map(|member| (member as u32, fsync(member).as_nanos() as u64))
+            .collect(),
         busy: members(&|member| !cluster.stalls(member).call.is_zero()),
         cut: links(&|from, to| network.is_cut(from, to)),
         undialable: links(&|from, to| network.dial_block(from, to).is_some()),

@@ -210,6 +210,7 @@ async fn simulate(plan: Plan, print: bool) -> Report {
     let run = Run {
         voters: (1..=plan.members as u32).collect(),
         pre_vote: plan.pre_vote,
+        round_trip: plan.round_trip().as_nanos() as u64,
         conditions: recorder.conditions(),
         end: recorder.now(),
     };

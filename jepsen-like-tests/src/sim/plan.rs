@@ -18,6 +18,12 @@ pub const SLOW_FSYNC: Duration = Duration::from_millis(400);
 /// One-way delay of every link in a plan with long links. etcd serves writes over such links with its default timers.
 pub const LONG_LINK_DELAY: Duration = Duration::from_millis(175);
 
+/// Size of a WAL segment that a run with little load fills at most a few times.
+const USUAL_SEGMENT_BYTES: u64 = 1024 * 1024;
+
+/// Entries between two purges, and entries kept for slow followers. Source: etcd `DefaultSnapshotCatchUpEntries`.
+const USUAL_LOG_ENTRIES: u64 = 5000;
+
 /// What can be done to a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
@@ -353,6 +359,18 @@ impl Plan {
         self.election_timeout = Duration::from_secs(1);
         self.clock_rates.fill(100);
         self
+    }
+
+    /// Returns the longest round trip between two members when nothing is wrong and no packet is lost.
+    pub fn round_trip(&self) -> Duration {
+        2 * (self.links.delay + self.links.jitter)
+    }
+
+    /// Whether the log is rolled and purged as rarely as on a real member. A tiny one takes several fsyncs for each
+    /// write, and snapshots in place of entries, so no bound in fsyncs holds for it.
+    pub fn has_usual_log(&self) -> bool {
+        self.wal_segment_bytes >= USUAL_SEGMENT_BYTES
+            && self.snapshot_count.min(self.catchup_entries) >= USUAL_LOG_ENTRIES
     }
 
     /// Whether the membership changes during the run.

@@ -1,6 +1,6 @@
 //! [`Condition`]: what is wrong with a cluster at one moment, and whose clients must be served in spite of it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A set of members, by their index in the history.
 pub type Members = BTreeSet<u32>;
@@ -10,13 +10,15 @@ pub type Members = BTreeSet<u32>;
 pub struct Condition {
     /// Members that do not run.
     pub down: Members,
-    /// Members whose disk hangs or is slow.
+    /// Members whose disk hangs, or cannot keep up with their load.
     pub bad_disks: Members,
+    /// Members whose disk is slow, with the duration of each fsync in nanoseconds.
+    pub slow_disks: BTreeMap<u32, u64>,
     /// Members whose apply is slow. They count as healthy, but their own clients' writes and reads wait for it.
     pub busy: Members,
     /// Links (from, to) that carry no packet.
     pub cut: BTreeSet<(u32, u32)>,
-    /// Pairs (from, to) where the connections that `from` opens fail.
+    /// Pairs (from, to) where `from` cannot dial `to`, and cannot have kept an earlier connection either.
     pub undialable: BTreeSet<(u32, u32)>,
 }
 
@@ -25,12 +27,23 @@ impl Condition {
     pub(super) fn add(&mut self, other: &Self) {
         self.down.extend(&other.down);
         self.bad_disks.extend(&other.bad_disks);
+        self.slow_disks.extend(&other.slow_disks);
         self.busy.extend(&other.busy);
         self.cut.extend(&other.cut);
         self.undialable.extend(&other.undialable);
     }
 
-    /// Whether `member` runs on a healthy disk.
+    /// Returns this condition with the disks whose fsyncs take more than `fsync` nanoseconds counted as bad.
+    pub(super) fn tolerating(&self, fsync: u64) -> Self {
+        let mut condition = self.clone();
+        for (member, _) in self.slow_disks.iter().filter(|(_, own)| **own > fsync) {
+            condition.slow_disks.remove(member);
+            condition.bad_disks.insert(*member);
+        }
+        condition
+    }
+
+    /// Whether `member` runs on a disk that is not bad.
     pub(super) fn is_healthy(&self, member: u32) -> bool {
         !self.down.contains(&member) && !self.bad_disks.contains(&member)
     }
@@ -50,6 +63,13 @@ impl Condition {
             .filter(|member| self.is_healthy(*member))
             .collect();
         self.has_clique(&healthy, voters.len() / 2 + 1)
+    }
+
+    /// Whether no member can exchange packets with a quorum of `voters`, so that no one can be served.
+    pub(super) fn has_lost_quorum(&self, voters: &Members) -> bool {
+        let running = || voters.difference(&self.down).copied();
+        let is_cut = |one, other| self.cut.contains(&(one, other)) || self.cut.contains(&(other, one));
+        running().all(|one| running().filter(|other| !is_cut(one, *other)).count() <= voters.len() / 2)
     }
 
     /// Whether `size` of `members` are all linked to each other.

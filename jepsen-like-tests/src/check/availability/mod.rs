@@ -2,7 +2,11 @@
 //!
 //! In each period of [`BOUND`] throughout which a quorum of voters has healthy disks and links to each other, each of
 //! those members must serve a put, a linearizable read and a lease renewal. A lease that is renewed on time through one
-//! of them must not expire. The checker assumes that every member receives such calls all the time.
+//! of them must not expire, and time in which no one has a quorum does not count against it. The checker assumes that
+//! every member receives such calls all the time.
+//!
+//! A slow disk is not a dead one. The run is checked once with all slow disks counted as bad, and again for each duration
+//! of an fsync, with the disks up to that duration counted as healthy and the period extended by [`slow_allowance`].
 //!
 //! There are three limits, as in etcd:
 //!
@@ -15,7 +19,7 @@ mod condition;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::condition::{Condition, Members};
 use crate::check::{Verdict, seconds};
@@ -27,6 +31,18 @@ const SECOND: u64 = 1_000_000_000;
 /// Longest time for which a member of a connected quorum may serve nothing, in nanoseconds.
 pub const BOUND: u64 = 10 * SECOND;
 
+/// Fsyncs in a row that an outage on slow disks may last: one in progress, the candidate's vote, the voter's, the
+/// committed vote on the leader and on the follower, the first entry, and two each for a probe and for catching up.
+const OUTAGE_FSYNCS: u64 = 10;
+
+/// Round trips that an outage on slow disks may last: those of a failover, and two for a forwarded probe.
+const OUTAGE_ROUND_TRIPS: u64 = 10;
+
+/// Returns what is added to [`BOUND`] where the quorum needs slow disks. All times are in nanoseconds.
+pub fn slow_allowance(fsync: u64, round_trip: u64) -> u64 {
+    OUTAGE_FSYNCS * fsync + OUTAGE_ROUND_TRIPS * round_trip
+}
+
 /// What happened to a cluster whose voters did not change.
 #[derive(Clone, Debug)]
 pub struct Run {
@@ -34,6 +50,8 @@ pub struct Run {
     pub voters: Members,
     /// Whether elections begin with a pre-vote.
     pub pre_vote: bool,
+    /// Longest round trip between two members, in nanoseconds.
+    pub round_trip: u64,
     /// Each condition with its start in nanoseconds, in order. Nothing is required before the first.
     pub conditions: Vec<(u64, Condition)>,
     /// When the clients stopped, in nanoseconds.
@@ -56,8 +74,18 @@ struct Obligation {
 }
 
 impl Run {
-    /// Returns what the period from `from` to `until` requires, if anything.
-    fn obligation(&self, from: u64, until: u64) -> Option<Obligation> {
+    /// Returns the run with the disks whose fsyncs take more than `fsync` nanoseconds counted as bad.
+    fn tolerating(&self, fsync: u64) -> Self {
+        let mut run = self.clone();
+        for (_, condition) in &mut run.conditions {
+            *condition = condition.tolerating(fsync);
+        }
+        run
+    }
+
+    /// Returns what the period from `from` to `until` requires, if anything. Only the conditions that `counts` accepts
+    /// are considered.
+    fn obligation(&self, from: u64, until: u64, counts: impl Fn(&Condition) -> bool) -> Option<Obligation> {
         let first = self
             .conditions
             .partition_point(|(start, _)| *start <= from)
@@ -67,6 +95,7 @@ impl Run {
             conditions
                 .take_while(|(start, _)| *start < until)
                 .map(|(_, condition)| condition)
+                .filter(|condition| counts(condition))
         };
         let mut faults = Condition::default();
         during().for_each(|condition| faults.add(condition));
@@ -103,32 +132,48 @@ pub fn check(operations: &[Operation], run: &Run) -> (Verdict, u64) {
             served.entry((member, service)).or_default().push(operation);
         }
     }
-    let (mut findings, mut checked) = (Vec::new(), 0);
-    let mut from = 0;
-    while from + BOUND <= run.end {
-        let obligation = run.obligation(from, from + BOUND);
-        let outage = obligation
-            .as_ref()
-            .and_then(|obligation| outage(&served, obligation, from));
-        checked += u64::from(obligation.is_some_and(|obligation| obligation.faults != Condition::default()));
-        from += if outage.is_some() { BOUND } else { SECOND };
-        findings.extend(outage);
+    let conditions = run.conditions.iter();
+    let fsyncs = conditions.flat_map(|(_, condition)| condition.slow_disks.values().copied());
+    let (mut findings, mut lost, mut checked) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
+    for fsync in fsyncs.chain([0]).collect::<BTreeSet<u64>>() {
+        let run = run.tolerating(fsync);
+        let bound = match fsync {
+            0 => BOUND,
+            _ => BOUND + slow_allowance(fsync, run.round_trip),
+        };
+        let mut from = 0;
+        while from + bound <= run.end {
+            // A period without a slow disk is checked against the shortest bound only.
+            let obligation = run
+                .obligation(from, from + bound, |_| true)
+                .filter(|obligation| fsync == 0 || !obligation.faults.slow_disks.is_empty());
+            let outage = obligation
+                .as_ref()
+                .and_then(|obligation| outage(&served, obligation, from, from + bound));
+            if obligation.is_some_and(|obligation| obligation.faults != Condition::default()) {
+                checked.insert(from);
+            }
+            from += if outage.is_some() { bound } else { SECOND };
+            findings.extend(outage);
+        }
+        lost.extend(lost_leases(operations, &run));
     }
-    findings.extend(lost_leases(operations, run));
-    (Verdict::from_findings(&findings), checked)
+    findings.extend(lost.into_values());
+    (Verdict::from_findings(&findings), checked.len() as u64)
 }
 
-/// Describes what was not served in the period that starts at `from`, for the choice that comes closest.
+/// Describes what was not served from `from` to `until`, for the choice that comes closest.
 fn outage(
     served: &BTreeMap<(u32, Service), Vec<&Operation>>,
     obligation: &Obligation,
     from: u64,
+    until: u64,
 ) -> Option<String> {
     let is_met = |(member, service): &(u32, Service)| {
         let calls = served.get(&(*member, *service)).map_or(&[][..], Vec::as_slice);
         let later = &calls[calls.partition_point(|operation| operation.call < from)..];
         let is_excused = *service != Service::Renewal && obligation.faults.busy.contains(member);
-        is_excused || later.iter().any(|operation| operation.ret <= from + BOUND)
+        is_excused || later.iter().any(|operation| operation.ret <= until)
     };
     let missing = |members: &Members| -> Vec<(u32, Service)> {
         let services = [Service::Write, Service::LinearizableRead, Service::Renewal];
@@ -142,14 +187,15 @@ fn outage(
         format!(
             "from {} to {} a quorum was connected, but these members served no such call: {missing:?}; {:?}",
             seconds(from),
-            seconds(from + BOUND),
+            seconds(until),
             obligation.faults
         )
     })
 }
 
-/// Describes each lease that expired although it was renewed on time through a member that had to serve.
-fn lost_leases(operations: &[Operation], run: &Run) -> Vec<String> {
+/// Describes, by id, each lease that expired although it was renewed on time through a member that had to serve whenever
+/// there was a quorum.
+fn lost_leases(operations: &[Operation], run: &Run) -> BTreeMap<i64, String> {
     let mut renewals: BTreeMap<(i64, u32), Vec<&Operation>> = BTreeMap::new();
     let mut revoked = Vec::new();
     for operation in operations {
@@ -175,15 +221,17 @@ fn lost_leases(operations: &[Operation], run: &Run) -> Vec<String> {
         let is_on_time = calls
             .windows(2)
             .all(|pair| pair[1].call - pair[0].call <= interval);
-        let obligation = run.obligation(renewed.call, gone.ret)?;
+        let has_quorum = |condition: &Condition| !condition.has_lost_quorum(&run.voters);
+        let obligation = run.obligation(renewed.call, gone.ret, has_quorum)?;
         let had_to_serve = obligation.choices.iter().all(|members| members.contains(&member));
         (is_on_time && had_to_serve && !revoked.contains(&id)).then(|| {
-            format!(
+            let finding = format!(
                 "lease {id} was renewed on time through member {member}, last with success at {}, and was gone at {}; {:?}",
                 seconds(renewed.call),
                 seconds(gone.ret),
                 obligation.faults
-            )
+            );
+            (id, finding)
         })
     };
     renewals.into_iter().filter_map(lost).collect()

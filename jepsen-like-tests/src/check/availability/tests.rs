@@ -10,6 +10,7 @@ fn run(voters: u32, fault: Condition) -> Run {
     Run {
         voters: (1..=voters).collect(),
         pre_vote: true,
+        round_trip: 0,
         conditions: vec![(0, Condition::default()), (10 * SECOND, fault)],
         end: 60 * SECOND,
     }
@@ -18,6 +19,13 @@ fn run(voters: u32, fault: Condition) -> Run {
 fn bad_disks(members: &[u32]) -> Condition {
     Condition {
         bad_disks: members.iter().copied().collect(),
+        ..Condition::default()
+    }
+}
+
+fn slow_disks(members: &[u32], fsync: u64) -> Condition {
+    Condition {
+        slow_disks: members.iter().map(|member| (*member, fsync)).collect(),
         ..Condition::default()
     }
 }
@@ -163,6 +171,30 @@ fn nothing_is_required_without_a_connected_quorum() {
 }
 
 #[test]
+fn a_quorum_that_needs_slow_disks_has_a_bound_in_fsyncs_and_round_trips() {
+    let mut one_down = slow_disks(&[2], SECOND);
+    one_down.down.insert(1);
+    for fault in [slow_disks(&[1, 2, 3], SECOND), one_down] {
+        let mut run = run(3, fault);
+        run.round_trip = SECOND / 5;
+        for (until, passes) in [(31, true), (32, false)] {
+            let operations = probes(&run, |_, _, second| (10..until).contains(&second));
+            assert_eq!(check(&operations, &run).0.is_pass(), passes, "{run:?}");
+        }
+    }
+}
+
+#[test]
+fn a_slow_disk_extends_the_bound_for_no_quorum_of_fast_ones() {
+    let run = run(3, slow_disks(&[1], SECOND));
+    for (failing, passes) in [(1, true), (2, false)] {
+        let fails = |member, _, second| member == failing && (10..25).contains(&second);
+        assert_eq!(check(&probes(&run, fails), &run).0.is_pass(), passes);
+    }
+    assert!(!passes_without(&run, &[1]));
+}
+
+#[test]
 fn the_bound_starts_again_when_the_quorum_returns() {
     let mut run = run(3, bad_disks(&[1]));
     run.conditions
@@ -255,5 +287,24 @@ fn a_lease_renewed_on_time_through_the_quorum_must_survive() {
     interrupted
         .conditions
         .extend([(21 * SECOND, bad_disks(&[1, 3])), (26 * SECOND, bad_disks(&[1]))]);
-    assert!(check(&lost, &interrupted).0.is_pass(), "there was no quorum");
+    assert!(check(&lost, &interrupted).0.is_pass(), "the quorum's disks hung");
+}
+
+#[test]
+fn a_lease_must_survive_while_no_one_has_a_quorum() {
+    let down = Condition {
+        down: [1, 3].into(),
+        ..Condition::default()
+    };
+    for (fault, passes) in [
+        (down, false),
+        (cut(&[(1, 2), (1, 3), (2, 3)]), false),
+        // The other two have a quorum, and rightly let the lease expire.
+        (cut(&[(1, 2), (2, 3)]), true),
+    ] {
+        let mut run = run(3, Condition::default());
+        run.conditions
+            .extend([(20 * SECOND, fault), (27 * SECOND, Condition::default())]);
+        assert_eq!(check(&lose_lease(&run, 2), &run).0.is_pass(), passes, "{run:?}");
+    }
 }
