@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -92,6 +92,7 @@ pub(super) struct Inner {
     read_delays: Mutex<Random>,
     power_cuts: mpsc::UnboundedSender<u64>,
     deaths: AtomicU64,
+    has_replaced_a_disk: AtomicBool,
     healed: watch::Sender<bool>,
 }
 
@@ -183,6 +184,7 @@ impl Cluster {
                 plan,
                 power_cuts,
                 deaths: AtomicU64::new(0),
+                has_replaced_a_disk: AtomicBool::new(false),
                 healed: watch::Sender::new(false),
             }),
         };
@@ -556,9 +558,15 @@ impl Cluster {
     pub(super) fn replace_disk(&self, member: u64, disk: FaultyDisk) {
         self.end(member, Death::Kill);
         self.inner.trace.event("replace disk", &[member]);
+        self.inner.has_replaced_a_disk.store(true, Ordering::Relaxed);
         let mut slot = self.slot(member).lock();
         slot.own_disk = Some(std::mem::replace(&mut slot.disk, disk));
         slot.has_refused = false;
+    }
+
+    /// Whether [`Self::replace_disk`] has been called.
+    pub(super) fn has_replaced_a_disk(&self) -> bool {
+        self.inner.has_replaced_a_disk.load(Ordering::Relaxed)
     }
 
     /// Restarts the member on its own disk, if that was replaced.

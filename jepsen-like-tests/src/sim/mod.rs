@@ -14,6 +14,7 @@
 //! Outside of it: HTTP/2 and TLS, the server's side of joining, corruption of what a disk holds. Other suites have those. A clock of
 //! another rate is one of election and heartbeat timers only.
 
+mod accusations;
 mod api;
 pub mod archive;
 mod blocking;
@@ -52,6 +53,7 @@ use tokio::time::Instant;
 use crate::check::availability::{self, Run};
 use crate::check::coverage::Tally;
 use crate::history::{Blob, History, Outcome, Phase, Range, Request};
+use accusations::Accusations;
 use clients::Client;
 use cluster::Cluster;
 use invariants::Invariants;
@@ -167,7 +169,7 @@ async fn simulate(plan: Plan, print: bool) -> Report {
         recorder.clone(),
         trace.clone(),
     );
-    let counts = nemesis::Counts::default();
+    let (counts, accusations) = (nemesis::Counts::default(), Accusations::new());
     for member in 1..plan.members {
         cluster.start(member);
     }
@@ -205,6 +207,7 @@ async fn simulate(plan: Plan, print: bool) -> Report {
     let end = start + plan.duration;
     while Instant::now() < end && invariants.violation().is_none() && panicked().is_none() {
         tokio::time::sleep(Duration::from_millis(200)).await;
+        accusations.check(&cluster);
     }
     load.abort_all();
     let run = Run {
@@ -235,6 +238,7 @@ async fn simulate(plan: Plan, print: bool) -> Report {
         }
         // Streams have as long to show everything.
         tokio::time::sleep(LAST_EVENTS).await;
+        accusations.check(&cluster);
         violation = violation.or_else(|| invariants.violation());
     }
     watching.abort_all();
