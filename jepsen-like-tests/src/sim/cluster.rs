@@ -124,6 +124,8 @@ struct Present {
     router: Option<Router>,
     /// Whether it may die of a fault: one was planned for its disk.
     excused: bool,
+    /// Whether its process is stopped, as by SIGSTOP.
+    is_stopped: bool,
     /// Closed with the life.
     _alive: watch::Sender<()>,
     gone: Gone,
@@ -317,6 +319,7 @@ impl Cluster {
             context: None,
             router: None,
             excused: false,
+            is_stopped: false,
             _alive: alive,
             gone: gone.clone(),
         });
@@ -623,20 +626,25 @@ impl Cluster {
 
     /// Stops a member's process.
     pub fn stop(&self, member: u64) {
-        if let Some(present) = &self.slot(member).lock().present {
+        if let Some(present) = &mut self.slot(member).lock().present {
             self.inner.trace.event("stop", &[member]);
+            present.is_stopped = true;
             present.life.stop();
         }
     }
 
+    /// Whether the member's process is stopped.
+    pub(super) fn is_stopped(&self, member: u64) -> bool {
+        let slot = self.slot(member).lock();
+        slot.present.as_ref().is_some_and(|present| present.is_stopped)
+    }
+
     /// Lets a stopped process go on.
     pub fn go_on(&self, member: u64) {
-        let life = self
-            .slot(member)
-            .lock()
-            .present
-            .as_ref()
-            .map(|present| present.life.clone());
+        let life = self.slot(member).lock().present.as_mut().map(|present| {
+            present.is_stopped = false;
+            present.life.clone()
+        });
         if let Some(life) = life {
             self.inner.trace.event("go on", &[member]);
             life.go_on();

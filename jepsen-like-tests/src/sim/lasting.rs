@@ -13,6 +13,7 @@ use tokio::time::sleep;
 
 use super::blocking::{HUNG, Stalls};
 use super::cluster::{Cluster, Death};
+use super::incidents;
 use super::nemesis::{self, Counts, millis};
 use super::network::DialBlock;
 use super::operator::{change_appended, on_member};
@@ -22,7 +23,7 @@ use crate::check::availability::Condition;
 
 /// How long a fault lasts after the last restart within it, in milliseconds: the bound on an outage, a lease's TTL
 /// and a margin.
-const HOLD_MILLIS: std::ops::Range<u64> = 15_000..30_000;
+pub(super) const HOLD_MILLIS: std::ops::Range<u64> = 15_000..30_000;
 /// Pause before each fault, in milliseconds.
 const PAUSE_MILLIS: std::ops::Range<u64> = 2_000..5_000;
 
@@ -46,21 +47,26 @@ pub async fn run(cluster: Cluster, counts: Counts) {
         cluster.inner.trace.event("fault", &[kind as u64]);
         cluster.inner.trace.note(|| kind.to_string());
         let number = recorder.fault_begins(&kind.to_string());
-        begin(&cluster, kind, random).await;
-        record_condition(&cluster);
-        while kind != FaultKind::LostMemberChange && random.chance(1, 2) {
-            restart(&cluster, random).await;
+        if kind.is_incident() {
+            incidents::run(&cluster, kind, random).await;
+        } else {
+            begin(&cluster, kind, random).await;
+            record_condition(&cluster);
+            while kind != FaultKind::LostMemberChange && random.chance(1, 2) {
+                restart(&cluster, random).await;
+            }
+            sleep_within(random, HOLD_MILLIS).await;
         }
-        sleep_within(random, HOLD_MILLIS).await;
         cluster.inner.network.mend_all();
         for member in cluster.members() {
             cluster.set_stalls(member, Stalls::default());
+            cluster.start(member);
         }
         recorder.fault_ends(number);
     }
 }
 
-async fn sleep_within(random: &mut Random, millis: std::ops::Range<u64>) {
+pub(super) async fn sleep_within(random: &mut Random, millis: std::ops::Range<u64>) {
     sleep(Duration::from_millis(
         millis.start + random.below(millis.end - millis.start),
     ))
@@ -108,14 +114,18 @@ async fn begin(cluster: &Cluster, kind: FaultKind, random: &mut Random) {
 }
 
 fn stall_disk(cluster: &Cluster, member: u64, fsync: Duration, random: &mut Random) {
+    cluster.set_stalls(member, disk_stalls(fsync, random));
+}
+
+/// Draws whether the fsyncs of the WAL, of the database or of both take `fsync`.
+pub(super) fn disk_stalls(fsync: Duration, random: &mut Random) -> Stalls {
     let none = Duration::ZERO;
     let (wal_fsync, database_fsync) = [(fsync, none), (none, fsync), (fsync, fsync)][random.place(3)];
-    let stalls = Stalls {
+    Stalls {
         wal_fsync,
         database_fsync,
         call: none,
-    };
-    cluster.set_stalls(member, stalls);
+    }
 }
 
 /// Draws the directed links to cut. Most draws leave a connected quorum that `victim` is not part of.
@@ -146,7 +156,7 @@ fn partition(cluster: &Cluster, victim: u64, random: &mut Random) -> BTreeSet<(u
 }
 
 /// Returns every ordered pair of two members.
-fn pairs(cluster: &Cluster) -> impl Iterator<Item = (u64, u64)> {
+pub(super) fn pairs(cluster: &Cluster) -> impl Iterator<Item = (u64, u64)> {
     let all = cluster
         .members()
         .flat_map(|from| cluster.members().map(move |to| (from, to)));
@@ -216,7 +226,7 @@ async fn lose_member_change(cluster: &Cluster, random: &mut Random) {
 }
 
 /// Records what is wrong with the cluster from now on.
-fn record_condition(cluster: &Cluster) {
+pub(super) fn record_condition(cluster: &Cluster) {
     let network = &cluster.inner.network;
     let members = |has: &dyn Fn(u64) -> bool| {
         cluster
@@ -237,13 +247,13 @@ fn record_condition(cluster: &Cluster) {
         |member| cluster.inner.plan.has_usual_log() && !fsync(member).is_zero() && fsync(member) < HUNG;
     let slow_disks = cluster.members().filter(|member| is_slow(*member));
     cluster.inner.recorder.condition(Condition {
-        down: members(&|member| !cluster.is_alive(member)),
+        down: members(&|member| !cluster.is_alive(member) || cluster.is_stopped(member)),
         bad_disks: members(&|member| !fsync(member).is_zero() && !is_slow(member)),
         slow_disks: slow_disks
             .map(|member| (member as u32, fsync(member).as_nanos() as u64))
             .collect(),
         busy: members(&|member| !cluster.stalls(member).call.is_zero()),
         cut: links(&|from, to| network.is_cut(from, to)),
-        undialable: links(&|from, to| network.dial_block(from, to).is_some()),
+        undialable: links(&|from, to| !network.can_be_connected(from, to)),
     });
 }

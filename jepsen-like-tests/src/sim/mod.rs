@@ -23,6 +23,7 @@ mod cluster;
 mod disk;
 pub mod flood;
 mod held_responses;
+mod incidents;
 mod invariants;
 mod judge;
 mod lasting;

@@ -129,7 +129,15 @@ async fn fault(cluster: &Cluster, kind: FaultKind, mut random: Random) {
         | FaultKind::PartialPartition
         | FaultKind::BlockedDialing
         | FaultKind::SlowBlocking
-        | FaultKind::LostMemberChange => unreachable!("a plan with lasting faults has its own nemesis"),
+        | FaultKind::LostMemberChange
+        | FaultKind::SlowFsyncOnSome
+        | FaultKind::SlowFsyncOnQuorum
+        | FaultKind::SlowFsyncOnAll
+        | FaultKind::QuorumLoss
+        | FaultKind::DialsFail
+        | FaultKind::ListenerStuck
+        | FaultKind::LeaderKill
+        | FaultKind::PauseThenRestart => unreachable!("a plan with lasting faults has its own nemesis"),
     }
 }
 

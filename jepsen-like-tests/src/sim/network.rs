@@ -38,12 +38,12 @@ pub struct LinkQuality {
     pub loss: u64,
 }
 
-/// What a firewall does to the connections that one member opens to another.
+/// What happens to the dials from one member to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DialBlock {
-    /// Open connections are reset, and new ones refused.
+    /// They fail, as with a firewall that rejects, no DNS or an expired certificate.
     Reject,
-    /// All their packets are dropped.
+    /// They get no response, as with a firewall that drops or a listener that accepts nothing.
     Drop,
 }
 
@@ -63,6 +63,8 @@ pub(super) struct Net {
     cut: BTreeMap<(u64, u64), u64>,
     /// By (dialer, listener).
     dial_blocks: BTreeMap<(u64, u64), DialBlock>,
+    /// The (dialer, listener) of each block that left the open connections alone.
+    spared: Vec<(End, End)>,
     pub(super) hosts: BTreeMap<u64, Host>,
     pipes: Vec<Weak<Mutex<Pipe>>>,
     next_connection: u64,
@@ -141,6 +143,7 @@ impl SimNetwork {
                 slow: BTreeMap::new(),
                 cut: BTreeMap::new(),
                 dial_blocks: BTreeMap::new(),
+                spared: Vec::new(),
                 hosts: BTreeMap::new(),
                 pipes: Vec::new(),
                 next_connection: 0,
@@ -193,6 +196,7 @@ impl SimNetwork {
         let mut net = self.net.lock();
         net.slow.clear();
         net.dial_blocks.clear();
+        net.spared.clear();
         let cut = std::mem::take(&mut net.cut);
         for (from, to) in cut.into_keys() {
             net.release(from, to);
@@ -242,6 +246,26 @@ impl SimNetwork {
                 DialBlock::Drop => pipe.silent = true,
             }
         });
+    }
+
+    /// Blocks new connections from `dialer` to `listener`, until [`Self::mend_all`]. The open ones keep working.
+    pub(super) fn block_new_dials(&self, dialer: u64, listener: u64, block: DialBlock) {
+        let ends = (self.end_of(dialer), self.end_of(listener));
+        let mut net = self.net.lock();
+        net.dial_blocks.insert((dialer, listener), block);
+        net.spared.push(ends);
+    }
+
+    /// Whether `dialer` can dial `listener`, or can have kept a connection from before the block: neither has restarted.
+    /// It does not matter whether it has one, because a member must keep connections to all of its peers.
+    pub(super) fn can_be_connected(&self, dialer: u64, listener: u64) -> bool {
+        let ends = (self.end_of(dialer), self.end_of(listener));
+        self.dial_block(dialer, listener).is_none() || self.net.lock().spared.contains(&ends)
+    }
+
+    fn end_of(&self, member: u64) -> End {
+        let life = self.life(member);
+        End { member, life }
     }
 
     /// Returns what blocks the connections from `dialer` to `listener`.

@@ -18,6 +18,9 @@ pub const SLOW_FSYNC: Duration = Duration::from_millis(400);
 /// One-way delay of every link in a plan with long links. etcd serves writes over such links with its default timers.
 pub const LONG_LINK_DELAY: Duration = Duration::from_millis(175);
 
+/// One-way delay of the links between regions, which a third of the plans with incidents have.
+pub const REGION_LINK_DELAY: Duration = Duration::from_millis(100);
+
 /// Size of a WAL segment that a run with little load fills at most a few times.
 const USUAL_SEGMENT_BYTES: u64 = 1024 * 1024;
 
@@ -79,11 +82,27 @@ pub enum FaultKind {
     SlowBlocking,
     /// Lasting: a leader is cut off with a membership entry that only it has, catches up and leads again.
     LostMemberChange,
+    /// Incident: the fsyncs of any subset of the members take up to 2 s, and a member may restart.
+    SlowFsyncOnSome,
+    /// Incident: the same, while so many members are down that the quorum needs every slow one.
+    SlowFsyncOnQuorum,
+    /// Incident: all disks are equally slow, and nothing else is wrong. There must be no election.
+    SlowFsyncOnAll,
+    /// Incident: no one has a quorum for longer than a lease's TTL.
+    QuorumLoss,
+    /// Incident: no member can open a connection, as without DNS. Then the leader dies or hands over.
+    DialsFail,
+    /// Incident: one member accepts no new connection. Then it is made the leader, or the leader dies.
+    ListenerStuck,
+    /// Incident: the leader of a healthy cluster is killed. The failover must take one term, and a few round trips.
+    LeaderKill,
+    /// Incident: a member is paused during a leader change, and restarted before the next.
+    PauseThenRestart,
 }
 
 impl FaultKind {
     /// All of them.
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 34] = [
         Self::PowerCut,
         Self::PowerCutInCall,
         Self::PowerCutAll,
@@ -110,6 +129,14 @@ impl FaultKind {
         Self::BlockedDialing,
         Self::SlowBlocking,
         Self::LostMemberChange,
+        Self::SlowFsyncOnSome,
+        Self::SlowFsyncOnQuorum,
+        Self::SlowFsyncOnAll,
+        Self::QuorumLoss,
+        Self::DialsFail,
+        Self::ListenerStuck,
+        Self::LeaderKill,
+        Self::PauseThenRestart,
     ];
 
     /// Whether this lasts so long that availability is checked during it.
@@ -122,6 +149,21 @@ impl FaultKind {
                 | Self::BlockedDialing
                 | Self::SlowBlocking
                 | Self::LostMemberChange
+        ) || self.is_incident()
+    }
+
+    /// Whether this is a lasting fault whose bounds assume the default settings, as in [`Plan::with_incidents`].
+    pub fn is_incident(self) -> bool {
+        matches!(
+            self,
+            Self::SlowFsyncOnSome
+                | Self::SlowFsyncOnQuorum
+                | Self::SlowFsyncOnAll
+                | Self::QuorumLoss
+                | Self::DialsFail
+                | Self::ListenerStuck
+                | Self::LeaderKill
+                | Self::PauseThenRestart
         )
     }
 
@@ -229,6 +271,7 @@ impl Plan {
             0 => Self::with_short_faults(seed, duration).with_slow_disks(),
             1 => Self::with_short_faults(seed, duration).with_long_links(),
             2..7 => Self::lasting(seed, duration),
+            13.. => Self::with_incidents(seed, duration),
             _ => Self::with_short_faults(seed, duration),
         }
     }
@@ -236,6 +279,38 @@ impl Plan {
     /// What `seed` draws for a run with lasting faults in place of short ones, on hardware that is otherwise healthy.
     pub fn lasting(seed: u64, duration: Duration) -> Self {
         Self::with_short_faults(seed, duration).with_lasting_faults()
+    }
+
+    /// What `seed` draws for a run with incidents: lasting faults under the default timers, with a log of the usual size.
+    pub fn with_incidents(seed: u64, duration: Duration) -> Self {
+        let mut plan = Self::lasting(seed, duration).with_default_timers();
+        let mut random = chance(seed, "incidents");
+        let kinds: Vec<_> = FaultKind::ALL
+            .into_iter()
+            .filter(|kind| kind.is_incident())
+            .collect();
+        plan.faults.retain(|kind| !kind.is_lasting());
+        plan.faults
+            .extend((0..2).map(|_| kinds[random.place(kinds.len())]));
+        if random.chance(1, 3) {
+            plan.links.delay = REGION_LINK_DELAY;
+        }
+        plan.pre_vote = true;
+        (plan.snapshot_count, plan.catchup_entries) = (USUAL_LOG_ENTRIES, USUAL_LOG_ENTRIES);
+        (plan.wal_segment_bytes, plan.max_wals) = (USUAL_SEGMENT_BYTES, 0);
+        plan.value_bytes = plan.value_bytes.min(200);
+        plan
+    }
+
+    /// What `seed` draws for a run whose only fault is `kind`, which is a lasting one.
+    pub fn with_only(kind: FaultKind, seed: u64, duration: Duration) -> Self {
+        let mut plan = if kind.is_incident() {
+            Self::with_incidents(seed, duration)
+        } else {
+            Self::lasting(seed, duration)
+        };
+        plan.faults = BTreeSet::from([kind]);
+        plan
     }
 
     pub(super) fn with_short_faults(seed: u64, duration: Duration) -> Self {
@@ -315,7 +390,7 @@ impl Plan {
         let mut random = chance(self.seed, "lasting-faults");
         let kinds: Vec<_> = FaultKind::ALL
             .into_iter()
-            .filter(|kind| kind.is_lasting())
+            .filter(|kind| kind.is_lasting() && !kind.is_incident())
             .collect();
         self.faults.retain(|kind| *kind == FaultKind::PermissionChange);
         self.faults

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use kelson_jepsen::check::coverage::{self, Demand, Tally};
 use kelson_jepsen::history;
-use kelson_jepsen::sim::plan::{FaultKind, Plan};
+use kelson_jepsen::sim::plan::{FaultKind, Plan, chance};
 use kelson_jepsen::sim::{self, Report};
 use kelson_storage::reached;
 use tokio::time::Instant;
@@ -20,8 +20,8 @@ use tokio::time::Instant;
 use crate::ledger::{self, Line};
 
 /// One line of help.
-pub const HELP: &str = "run seeds of the simulation: --seed N [--count K] [--seconds S] [--without A,B] [--lasting] [--shrink] \
-                        [--twice] [--jobs N] [--trace] [--history FILE] [--demand] [--ledger]";
+pub const HELP: &str = "run seeds of the simulation: --seed N [--count K] [--seconds S] [--without A,B] [--lasting] [--only KIND] \
+                        [--shrink] [--twice] [--jobs N] [--trace] [--history FILE] [--demand] [--ledger]";
 
 /// Marks on paths that the simulation has not: it damages no data, forces no new cluster, has no quota, and its values
 /// and streams are small.
@@ -46,6 +46,8 @@ struct Flags {
     without: BTreeSet<FaultKind>,
     /// Whether every seed gets lasting faults.
     lasting: bool,
+    /// The one lasting fault that every seed gets.
+    only: Option<FaultKind>,
     shrink: bool,
     twice: bool,
     trace: bool,
@@ -65,6 +67,7 @@ impl Flags {
             duration: Duration::from_secs(60),
             without: BTreeSet::new(),
             lasting: false,
+            only: None,
             shrink: false,
             twice: false,
             trace: false,
@@ -88,6 +91,14 @@ impl Flags {
                 "--jobs" => flags.jobs = value()?.parse()?,
                 "--history" => flags.history = Some(value()?),
                 "--lasting" => flags.lasting = true,
+                "--only" => {
+                    let kind: FaultKind = value()?.parse().map_err(anyhow::Error::msg)?;
+                    ensure!(
+                        kind.is_lasting(),
+                        "--only takes a lasting fault, and {kind} is not one"
+                    );
+                    flags.only = Some(kind);
+                }
                 "--shrink" => flags.shrink = true,
                 "--twice" => flags.twice = true,
                 "--trace" => flags.trace = true,
@@ -100,10 +111,11 @@ impl Flags {
     }
 
     fn plan(&self, seed: u64) -> Plan {
-        let plan = if self.lasting {
-            Plan::lasting(seed, self.duration)
-        } else {
-            Plan::of(seed, self.duration)
+        let plan = match self.only {
+            Some(kind) => Plan::with_only(kind, seed, self.duration),
+            None if !self.lasting => Plan::of(seed, self.duration),
+            None if chance(seed, "lasting-or-incidents").chance(1, 2) => Plan::lasting(seed, self.duration),
+            None => Plan::with_incidents(seed, self.duration),
         };
         plan.without(&self.without)
     }
@@ -130,6 +142,9 @@ impl Flags {
         );
         if self.lasting {
             command += " --lasting";
+        }
+        if let Some(kind) = self.only {
+            command += &format!(" --only {kind}");
         }
         if !without.is_empty() {
             let kinds: Vec<String> = without.iter().map(ToString::to_string).collect();
