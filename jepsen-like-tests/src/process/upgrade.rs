@@ -1,6 +1,8 @@
 //! The plan of a rolling upgrade and its rollback.
 
-use super::fault::{Change, Fault, Target, Upset};
+use kelson_storage::feature_level::FeatureLevel;
+
+use super::fault::{Change, Fault, Shape, Target, Upset};
 use super::plan::{Plan, Step, Track};
 
 const MEMBERS: usize = 3;
@@ -9,11 +11,12 @@ const MEMBERS: usize = 3;
 ///
 /// 1. Two members are upgraded. If the old release has feature level 1, an addition is refused because of the third.
 ///    Both are rolled back.
-/// 2. All three are upgraded, which raises the feature level. A fourth member is added, and removed again.
-/// 3. A downgrade to `old_level` is enabled, and all three are rolled back.
+/// 2. All three are upgraded, which raises the feature level to the newest. A fourth member is added, and removed again.
+/// 3. All three are rolled back, after a downgrade if `old_level` is not the newest.
 ///
-/// After each replacement, leadership is transferred and the leader is killed, so that every mix of releases holds
-/// elections. A member stays down long enough for the log to be purged past it, so that snapshots cross releases too.
+/// After each replacement, leadership is transferred, and the leader is partitioned from its peers and later killed, so
+/// that every mix of releases holds elections. A member stays down long enough for the log to be purged past it, so that
+/// snapshots cross releases too.
 /// The seed decides the order of the members and which of them are stopped gracefully.
 #[must_use]
 pub fn plan(seed: u64, old_level: u32) -> Plan {
@@ -30,6 +33,8 @@ pub fn plan(seed: u64, old_level: u32) -> Plan {
             [
                 step(Fault::Swap { target, graceful }, 2_000),
                 step(Fault::Transfer(target), 0),
+                // Longer than three election timeouts, after which a silent connection is closed.
+                step(Fault::Cut(Shape::PeersOnly(Target::Leader)), 4_000),
                 step(Fault::Kill(Target::Leader), 2_000),
             ]
         })
@@ -45,7 +50,11 @@ pub fn plan(seed: u64, old_level: u32) -> Plan {
         .chain(swaps(6..9))
         .chain(change(Change::Join(MEMBERS, Upset::None)))
         .chain(change(Change::Remove(MEMBERS)))
-        .chain(change(Change::Downgrade(old_level)))
+        .chain(
+            change(Change::Downgrade(old_level))
+                .into_iter()
+                .filter(|_| old_level < FeatureLevel::MAX.number()),
+        )
         .chain(swaps(9..12))
         .collect();
     Plan {
@@ -68,6 +77,14 @@ pub fn plan(seed: u64, old_level: u32) -> Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_lower_level_needs_a_downgrade() {
+        for level in 1..=FeatureLevel::MAX.number() {
+            let downgrades = plan(1, level).any(|fault| matches!(fault, Fault::Change(Change::Downgrade(_))));
+            assert_eq!(downgrades, level < FeatureLevel::MAX.number());
+        }
+    }
 
     #[test]
     fn the_level_can_rise_only_once_and_falls_before_the_rollback() {

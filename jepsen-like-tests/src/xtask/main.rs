@@ -77,7 +77,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     },
     Subcommand {
         name: "upgrade",
-        help: "upgrade three members from a release under load, and roll them back: --from VERSION",
+        help: "upgrade three members from a release under load, and roll them back: --from VERSION | --from-binary PATH",
         run: upgrade::run,
     },
 ];

@@ -6,15 +6,20 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 use kelson_jepsen::process::campaign::Campaign;
 use kelson_jepsen::process::server::Server;
-use kelson_jepsen::process::upgrade;
+use kelson_jepsen::process::{network, upgrade};
 
 use crate::commands::{build, succeed};
 
-const USAGE: &str = "usage: cargo xtask upgrade --from VERSION [flags]
-  --from VERSION  the release, or commit, to start on and to return to; built once, and kept in target/upgrade
-  --binary PATH   the server to upgrade to                          [a debug build of the working tree]
-  --seed N        order of the members, and the clients' requests   [1]
-  --keep          keep data and logs if the run passes, too";
+const USAGE: &str = "usage: cargo xtask upgrade (--from VERSION | --from-binary PATH) [flags]
+  --from VERSION      the release, or commit, to start on and to return to; built once, and kept in target/upgrade
+  --from-binary PATH  the server of a release, in place of building it
+  --binary PATH       the server to upgrade to                          [a debug build of the working tree]
+  --seed N            order of the members, and the clients' requests   [1]
+  --keep              keep data and logs if the run passes, too
+Partitions need root, and are left out without it.";
+
+/// The first release of each feature level, from level 1 on.
+const FIRST_RELEASES: [&str; 3] = ["0.1.0", "0.2.0", "0.3.0"];
 
 /// Runs the subcommand; see [`USAGE`].
 ///
@@ -22,42 +27,81 @@ const USAGE: &str = "usage: cargo xtask upgrade --from VERSION [flags]
 ///
 /// If a flag is wrong, a build fails, or a checker does.
 pub fn run(arguments: Vec<String>) -> Result<()> {
-    let (mut from, mut binary, mut seed, mut keep) = (None, None, 1, false);
+    let (mut from, mut from_binary, mut binary, mut seed, mut keep) = (None, None, None, 1, false);
     let mut arguments = arguments.into_iter();
     while let Some(flag) = arguments.next() {
         let mut value = || arguments.next().with_context(|| format!("{flag} needs a value"));
         match flag.as_str() {
             "--from" => from = Some(value()?),
+            "--from-binary" => from_binary = Some(value()?),
             "--binary" => binary = Some(PathBuf::from(value()?)),
             "--seed" => seed = value()?.parse()?,
             "--keep" => keep = true,
             _ => bail!("{USAGE}"),
         }
     }
-    let from = from.context(USAGE)?;
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize()?;
     let directory = root.join("target/upgrade");
-    let commit = crate::release::commit_of(&root, &from)?;
-    let old = Server::of(&build_commit(&root, &commit, &directory)?)?;
+    let (old, old_level, source) = match (from, from_binary) {
+        (Some(from), None) => {
+            let commit = crate::release::commit_of(&root, &from)?;
+            let old = Server::of(&build_commit(&root, &commit, &directory)?)?;
+            (old, level_of_commit(&root, &commit)?, format!("--from {from}"))
+        }
+        (None, Some(path)) => {
+            let old = Server::of(Path::new(&path))?;
+            let level =
+                level_of_release(&old.version).with_context(|| format!("{path} is no release of Kelson"))?;
+            (old, level, format!("--from-binary {path}"))
+        }
+        _ => bail!("{USAGE}"),
+    };
     let new = Server::of(&binary.map_or_else(|| build(&root), Ok)?)?;
     println!(
-        "from {} to {} and back",
+        "from {} (feature level {old_level}) to {} and back",
         old.binary.display(),
         new.binary.display()
     );
-    println!("again: cargo xtask upgrade --from {from} --seed {seed}");
-    let mut campaign = Campaign::new(old, &directory, false, keep)?.with_other_binary(new.binary);
-    let mut descends = Command::new("git");
-    descends
-        .current_dir(&root)
-        .args(["merge-base", "--is-ancestor", "--end-of-options"]);
-    let has_level_2 = descends
-        .args([&crate::release::commit_of(&root, "0.2.0")?, &commit])
-        .status()?
-        .success();
-    let reasons = campaign.run(&upgrade::plan(seed, if has_level_2 { 2 } else { 1 }))?;
+    println!("again: cargo xtask upgrade {source} --seed {seed}");
+    // After the builds, which may download, and before any other thread starts.
+    let with_network = network::enter_or_say();
+    let mut campaign = Campaign::new(old, &directory, with_network, keep)?.with_other_binary(new.binary);
+    let reasons = campaign.run(&upgrade::plan(seed, old_level))?;
     ensure!(reasons.is_empty(), "{}", reasons.join("\n"));
     Ok(())
+}
+
+/// Returns the feature level of the newest release that `commit` descends from.
+fn level_of_commit(root: &Path, commit: &str) -> Result<u32> {
+    let mut level = 1;
+    for release in &FIRST_RELEASES[1..] {
+        let mut descends = Command::new("git");
+        descends
+            .current_dir(root)
+            .args(["merge-base", "--is-ancestor", "--end-of-options"])
+            .args([&crate::release::commit_of(root, release)?, commit]);
+        match descends.status()?.code() {
+            Some(0) => level += 1,
+            Some(1) => {}
+            _ => bail!("CHANGELOG.md names no commit of this repository for release {release}"),
+        }
+    }
+    Ok(level)
+}
+
+/// Returns the feature level of the release whose `--version` prints `version`.
+fn level_of_release(version: &str) -> Option<u32> {
+    let numbers = |version: &str| -> Vec<u32> {
+        version
+            .split(['.', '-'])
+            .map_while(|part| part.parse().ok())
+            .collect()
+    };
+    let own = numbers(version.split_once("kelson-")?.1);
+    let reached = (1..)
+        .zip(FIRST_RELEASES)
+        .filter(|(_, first)| numbers(first) <= own);
+    reached.map(|(level, _)| level).max()
 }
 
 /// Returns the server of `commit`, and builds it below `directory` unless an earlier run has.
