@@ -213,7 +213,6 @@ async fn simulate(plan: Plan, print: bool) -> Report {
     load.abort_all();
     let run = Run {
         voters: (1..=plan.members as u32).collect(),
-        pre_vote: plan.pre_vote,
         round_trip: plan.round_trip().as_nanos() as u64,
         conditions: recorder.conditions(),
         end: recorder.now(),

@@ -219,7 +219,7 @@ pub struct Plan {
     pub late_start: Duration,
     /// Shortest election timeout; the heartbeat is a tenth.
     pub election_timeout: Duration,
-    /// Whether elections begin with a pre-vote.
+    /// The value of `--pre-vote`, which must have no effect.
     pub pre_vote: bool,
     /// Entries between two purges of the log.
     pub snapshot_count: u64,
@@ -378,8 +378,7 @@ impl Plan {
             leases: random.chance(1, 2),
             watchers: number(&mut random, &[0, 1, 2, 4]),
             clock_rates: {
-                // Without pre-votes hasty members that cannot win keep a slow one that can from standing, as in any Raft.
-                let apart = random.chance(1, 4) && pre_vote;
+                let apart = random.chance(1, 4);
                 let rates = (0..members).map(|_| if apart { 50 + random.below(151) } else { 100 });
                 rates.collect()
             },

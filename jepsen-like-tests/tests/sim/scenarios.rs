@@ -89,13 +89,12 @@ fn slow_disks_elect_a_leader_after_each_crash() {
     }
 }
 
-/// Without pre-vote, five members whose campaigns start within one fsync of each other all vote for themselves.
+/// The campaigns of five members start within one fsync of each other.
 #[test]
 fn slow_disks_break_split_votes_among_five() {
     let reports = run(FaultKind::PowerCutAll, Duration::from_secs(15), |plan| Plan {
         members: 5,
         clock_rates: vec![100; 5],
-        pre_vote: false,
         ..plan.with_slow_disks()
     });
     assert!(elections(&reports) > SEEDS, "no power cut took effect");
@@ -109,17 +108,10 @@ fn long_links_serve_reads_and_writes_under_one_leader() {
                 members,
                 clock_rates: vec![100; members as usize],
                 duration: Duration::from_secs(40),
-                // The default. Without it, a member whose connections are still being established may depose the leader.
-                pre_vote: true,
                 ..calm(delayed(one_way, 5))
             };
             let report = sim::run(&plan, false);
             assert_eq!(report.violation, None, "{members} members, {one_way} ms");
-            // Five members at a round trip of 800 ms stay correct and converge, but have no bound on write
-            // gaps: see "Slow disks and long links" in docs/operations.md.
-            if (members, one_way) == (5, 400) {
-                continue;
-            }
             let gap = longest_write_gap(&report);
             assert!(
                 gap < Duration::from_secs(15),

@@ -98,18 +98,4 @@ impl Condition {
             .filter(|linked| linked.len() > voters.len() / 2)
             .collect()
     }
-
-    /// Whether a member may miss a leader's heartbeats and still reach that leader or one of its followers. Without
-    /// pre-vote, its campaigns then depose the leader again and again (Raft thesis 9.6).
-    pub(super) fn allows_disruption(&self, voters: &Members) -> bool {
-        let running = || voters.difference(&self.down).copied();
-        running().any(|one| {
-            running()
-                .filter(|other| !self.are_linked(one, *other))
-                .any(|other| {
-                    !self.cut.contains(&(one, other))
-                        || running().any(|third| self.are_linked(one, third) && self.are_linked(third, other))
-                })
-        })
-    }
 }

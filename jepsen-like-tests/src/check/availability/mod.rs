@@ -8,12 +8,11 @@
 //! A slow disk is not a dead one. The run is checked once with all slow disks counted as bad, and again for each duration
 //! of an fsync, with the disks up to that duration counted as healthy and the period extended by [`slow_allowance`].
 //!
-//! There are three limits, as in etcd:
+//! There are two limits, as in etcd:
 //!
 //! * Members do not relay for each other. Where a partial partition leaves several members that can lead, it is enough
 //!   that one of them and all healthy members linked to it are served.
 //! * A member whose apply is slow must serve only renewals.
-//! * Without pre-vote, nothing is required while a member can disrupt the leader.
 
 mod condition;
 #[cfg(test)]
@@ -48,8 +47,6 @@ pub fn slow_allowance(fsync: u64, round_trip: u64) -> u64 {
 pub struct Run {
     /// The voters.
     pub voters: Members,
-    /// Whether elections begin with a pre-vote.
-    pub pre_vote: bool,
     /// Longest round trip between two members, in nanoseconds.
     pub round_trip: u64,
     /// Each condition with its start in nanoseconds, in order. Nothing is required before the first.
@@ -99,9 +96,7 @@ impl Run {
         };
         let mut faults = Condition::default();
         during().for_each(|condition| faults.add(condition));
-        let is_disrupted =
-            !self.pre_vote && during().any(|condition| condition.allows_disruption(&self.voters));
-        if until > self.end || is_disrupted || !faults.has_connected_quorum(&self.voters) {
+        if until > self.end || !faults.has_connected_quorum(&self.voters) {
             return None;
         }
         let mut choices: Vec<Members> = during()

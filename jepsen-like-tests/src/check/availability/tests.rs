@@ -9,7 +9,6 @@ const SERVICES: [Service; 3] = [Service::Write, Service::LinearizableRead, Servi
 fn run(voters: u32, fault: Condition) -> Run {
     Run {
         voters: (1..=voters).collect(),
-        pre_vote: true,
         round_trip: 0,
         conditions: vec![(0, Condition::default()), (10 * SECOND, fault)],
         end: 60 * SECOND,
@@ -226,25 +225,6 @@ fn a_busy_member_must_still_serve_renewals() {
     let fails = |member, service, second| member == 1 && service != Service::Renewal && second >= 10;
     assert!(check(&probes(&run, fails), &run).0.is_pass());
     assert!(!passes_without(&run, &[1]));
-}
-
-#[test]
-fn without_pre_vote_only_a_possible_disruption_excuses_an_outage() {
-    let deaf = Condition {
-        cut: [(2, 1), (3, 1)].into(),
-        ..Condition::default()
-    };
-    for (fault, is_excused) in [
-        (deaf, true),
-        (cut(&[(1, 3)]), true),
-        (cut(&[(1, 2), (1, 3)]), false),
-        (bad_disks(&[1]), false),
-    ] {
-        let mut run = run(3, fault);
-        assert!(!passes_without(&run, &[1, 2, 3]), "{run:?}");
-        run.pre_vote = false;
-        assert_eq!(passes_without(&run, &[1, 2, 3]), is_excused, "{run:?}");
-    }
 }
 
 /// Renewals through `member` fail from second 20, and report from second 27 on that the lease is gone.
