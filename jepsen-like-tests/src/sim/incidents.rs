@@ -16,7 +16,7 @@ use tokio::time::{Instant, interval, sleep, timeout};
 use super::blocking::Stalls;
 use super::clients::ask;
 use super::cluster::{Cluster, Death};
-use super::lasting::{HOLD_MILLIS, disk_stalls, pairs, record_condition, sleep_within};
+use super::lasting::{HOLD_MILLIS, pairs, record_condition, sleep_within};
 use super::nemesis::{millis, transfer};
 use super::network::{DialBlock, LinkQuality};
 use super::operator::on_member;
@@ -55,7 +55,7 @@ pub(super) async fn run(cluster: &Cluster, kind: FaultKind, random: &mut Random)
     let Some(leader) = cluster.leader() else { return };
     match kind {
         FaultKind::SlowFsyncOnSome => slow_some(cluster, random).await,
-        FaultKind::SlowFsyncOnQuorum => slow_quorum(cluster, random).await,
+        FaultKind::SlowFsyncOnQuorum => slow_quorum(cluster, leader, random).await,
         FaultKind::SlowFsyncOnAll => slow_all(cluster, random).await,
         FaultKind::QuorumLoss => lose_quorum(cluster, leader, random).await,
         FaultKind::DialsFail => fail_dials(cluster, leader, random).await,
@@ -106,12 +106,22 @@ fn slow_hold(cluster: &Cluster, fsync: Duration) -> Duration {
     Duration::from_millis(HOLD_MILLIS.start) + Duration::from_nanos(allowance)
 }
 
-/// Slows the disks of a subset of `members` that is not empty.
+/// Slows the WAL, and often the database, of all `members` or of a subset that is not empty.
 fn slow_subset(cluster: &Cluster, members: &[u64], fsync: Duration, random: &mut Random) {
-    let subset = 1 + random.below((1 << members.len()) - 1);
+    let all = (1 << members.len()) - 1;
+    let subset = if random.chance(1, 3) {
+        all
+    } else {
+        1 + random.below(all)
+    };
     for (place, member) in members.iter().enumerate() {
         if subset & (1 << place) != 0 {
-            cluster.set_stalls(*member, disk_stalls(fsync, random));
+            let stalls = Stalls {
+                wal_fsync: fsync,
+                database_fsync: [Duration::ZERO, fsync][random.place(2)],
+                call: Duration::ZERO,
+            };
+            cluster.set_stalls(*member, stalls);
         }
     }
     record_condition(cluster);
@@ -137,9 +147,9 @@ async fn slow_some(cluster: &Cluster, random: &mut Random) {
     sleep(slow_hold(cluster, fsync)).await;
 }
 
-async fn slow_quorum(cluster: &Cluster, random: &mut Random) {
-    let mut members: Vec<u64> = cluster.members().collect();
-    members.sort_by_cached_key(|_| random.number());
+async fn slow_quorum(cluster: &Cluster, leader: u64, random: &mut Random) {
+    let mut members = followers(cluster, leader, random);
+    members.insert(if random.chance(1, 3) { 0 } else { members.len() }, leader);
     let (quorum, others) = members.split_at(members.len() / 2 + 1);
     let (fsync, is_slow_first) = (slow_fsync(random), random.chance(1, 2));
     if is_slow_first {

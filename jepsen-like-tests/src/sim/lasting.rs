@@ -114,18 +114,14 @@ async fn begin(cluster: &Cluster, kind: FaultKind, random: &mut Random) {
 }
 
 fn stall_disk(cluster: &Cluster, member: u64, fsync: Duration, random: &mut Random) {
-    cluster.set_stalls(member, disk_stalls(fsync, random));
-}
-
-/// Draws whether the fsyncs of the WAL, of the database or of both take `fsync`.
-pub(super) fn disk_stalls(fsync: Duration, random: &mut Random) -> Stalls {
     let none = Duration::ZERO;
     let (wal_fsync, database_fsync) = [(fsync, none), (none, fsync), (fsync, fsync)][random.place(3)];
-    Stalls {
+    let stalls = Stalls {
         wal_fsync,
         database_fsync,
         call: none,
-    }
+    };
+    cluster.set_stalls(member, stalls);
 }
 
 /// Draws the directed links to cut. Most draws leave a connected quorum that `victim` is not part of.
