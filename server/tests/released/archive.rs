@@ -18,12 +18,12 @@ const ARCHIVE: &str = concat!(
     "/tests/released/level-3/archive.tar.gz"
 );
 
-/// What the commands print, which includes the hash of an export.
-fn read(root: &Path, flags: &[&str]) -> String {
+/// What the commands of `binary` print for `root/archive`, which includes the hash of an export.
+pub fn read(binary: &str, root: &Path, flags: &[&str]) -> String {
     let scratch = tempfile::tempdir().expect("a directory");
     let url = format!("file://{}", root.join("archive").display());
     let run = |words: &[&str], flags: &[&str]| {
-        let output = Command::new(BINARY)
+        let output = Command::new(binary)
             .current_dir(scratch.path())
             .args(words)
             .args(flags)
@@ -42,7 +42,8 @@ fn read(root: &Path, flags: &[&str]) -> String {
     printed.concat() + &run(&["snapshot", "status", "x.db"], &[])
 }
 
-async fn wait_for(member: &Member, text: &str) {
+/// Waits until `member` has logged `text`.
+pub async fn wait_for(member: &Member, text: &str) {
     let logged = async {
         while !member.log().contains(text) {
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -57,7 +58,7 @@ async fn the_first_archive_is_read_and_its_member_opens_whole() {
     let expected = |name| std::fs::read_to_string(fixtures.path(name)).unwrap();
     let key = fixtures.path("key").display().to_string();
     assert_same(
-        &read(&fixtures.path(""), &["--identity", &key]),
+        &read(BINARY, &fixtures.path(""), &["--identity", &key]),
         &expected("archive.txt"),
     );
     // However old it looks, the newest timeline may be a running cluster's.
@@ -118,7 +119,7 @@ async fn write_fixture() {
     member.kill();
     std::fs::write(
         output.join("archive.txt"),
-        read(&output, &["--identity", &key_file]),
+        read(BINARY, &output, &["--identity", &key_file]),
     )
     .unwrap();
 }

@@ -9,6 +9,7 @@ mod level_3;
 mod member;
 mod report;
 mod v0_2_0;
+mod v0_3_0;
 mod write;
 
 use std::path::Path;
