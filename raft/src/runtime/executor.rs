@@ -332,7 +332,11 @@ impl Tasks {
         while set.try_join_next().is_some() {}
         match &self.process {
             None => set.spawn(task),
-            Some(process) => set.spawn(process.clone().scope(task)),
+            Some(process) => {
+                let task = set.spawn(process.clone().scope(task));
+                process.own(task.clone());
+                task
+            }
         }
     }
 

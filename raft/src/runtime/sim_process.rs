@@ -157,14 +157,18 @@ impl SimProcess {
     {
         #[expect(clippy::disallowed_methods, reason = "the simulated process owns the task")]
         let task = tokio::spawn(self.clone().scope(future));
+        self.own(task.abort_handle());
+        task
+    }
+
+    /// Has `task` aborted when this process is killed, which closes its connections as the kernel would.
+    pub(crate) fn own(&self, task: AbortHandle) {
         let mut state = self.state.lock();
         if state.tasks.len() >= state.tidy_at {
             state.tasks.retain(|task| !task.is_finished());
             state.tidy_at = (2 * state.tasks.len()).max(TASKS_MIN);
         }
-        state.tasks.push(task.abort_handle());
-        drop(state);
-        task
+        state.tasks.push(task);
     }
 
     /// Runs `work` as a call on the blocking pool. As there, it continues if the handle is dropped.
