@@ -12,13 +12,16 @@ use std::time::Duration;
 use kelson_raft::network::transport::Reader;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::server::danger::ClientCertVerifier;
+use rustls::{CertificateError, OtherError};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::Instant;
 
+use super::certificate::parse;
 use super::in_plain_words;
+use super::refusal::{Defect, Refusal};
 use super::reload::Reloaded;
-use super::revocation::CrlFile;
+use super::revocation::{CrlFile, Lists};
 use super::verifiers::{ClientVerifier, ServerVerifier};
 use crate::config::tls::TlsSettings;
 use crate::config::tls_policy::Policy;
@@ -31,35 +34,66 @@ struct Verifiers {
     /// `None` if dialers need no certificate.
     client: Option<ClientVerifier>,
     server: ServerVerifier,
+    revoked: Option<Arc<Lists>>,
 }
 
 impl Verifiers {
     /// Returns `None` if a file is unusable, as in the middle of a rotation. That closes no connection.
     fn load(settings: &TlsSettings, policy: &Policy) -> Option<Self> {
-        if let Some(file) = &settings.revoked_file {
-            CrlFile::new(file.clone()).current().ok()?;
-        }
+        let revoked = settings
+            .revoked_file
+            .clone()
+            .map(|file| CrlFile::new(file).current());
         let bundle = settings.trusted_ca_file.as_deref();
         let client = bundle.map(|bundle| ClientVerifier::new(bundle, settings, policy));
         Some(Self {
             client: client.transpose().ok()?,
             server: ServerVerifier::new(settings, policy).ok()?,
+            revoked: revoked.transpose().ok()?,
         })
     }
 
-    fn verify(&self, peer: &Presented, now: UnixTime) -> Result<(), rustls::Error> {
+    /// Verifies the chain of `peer` as of its handshake. A CA that has been renewed since was not valid then, which is no
+    /// reason to distrust what its key has signed.
+    fn verify(&self, peer: &Presented) -> Result<(), rustls::Error> {
         let Some((leaf, intermediates)) = peer.chain.split_first() else {
             return Ok(());
         };
-        match (&peer.dialed, &self.client) {
+        // First, because the verifiers stop at such a CA.
+        if let Some(revoked) = &self.revoked {
+            for certificate in &peer.chain {
+                revoked.check_presented(&parse(certificate)?)?;
+            }
+        }
+        let verified = match (&peer.dialed, &self.client) {
             (Some(name), _) => self
                 .server
-                .verify_server_cert(leaf, intermediates, name, &[], now)
+                .verify_server_cert(leaf, intermediates, name, &[], peer.at)
                 .map(drop),
-            (None, Some(client)) => client.verify_client_cert(leaf, intermediates, now).map(drop),
+            (None, Some(client)) => client.verify_client_cert(leaf, intermediates, peer.at).map(drop),
             (None, None) => Ok(()),
-        }
+        };
+        verified.or_else(|error| {
+            if is_about_a_cas_dates(&error) {
+                Ok(())
+            } else {
+                Err(error)
+            }
+        })
     }
+}
+
+fn is_about_a_cas_dates(error: &rustls::Error) -> bool {
+    let rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(reason))) = error else {
+        return false;
+    };
+    matches!(
+        reason.downcast_ref(),
+        Some(Refusal::Issuer {
+            defect: Defect::OutsideValidity { .. },
+            ..
+        })
+    )
 }
 
 /// What a peer presented in its handshake.
@@ -125,16 +159,13 @@ impl Guarded {
             .passed
             .as_ref()
             .is_some_and(|passed| Arc::ptr_eq(passed, &current));
-        if let Some(verifiers) = current.as_ref().as_ref().filter(|_| !has_passed) {
-            // The chain may have expired since the handshake, and a renewed CA may have become valid since.
-            let verified = verifiers.verify(&self.peer, self.peer.at);
-            if let Err(error) =
-                verified.or_else(|first| verifiers.verify(&self.peer, UnixTime::now()).map_err(|_| first))
-            {
-                let error = in_plain_words(io::Error::new(io::ErrorKind::PermissionDenied, error));
-                tracing::warn!(%error, "closing a peer connection whose certificate is no longer trusted");
-                return Err(error);
-            }
+        if !has_passed
+            && let Some(verifiers) = &*current
+            && let Err(error) = verifiers.verify(&self.peer)
+        {
+            let error = in_plain_words(io::Error::new(io::ErrorKind::PermissionDenied, error));
+            tracing::warn!(%error, "closing a peer connection whose certificate is no longer trusted");
+            return Err(error);
         }
         self.passed = Some(current);
         self.checked_at = Instant::now();

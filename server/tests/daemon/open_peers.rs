@@ -117,16 +117,21 @@ async fn expiry_and_harmless_or_unfinished_changes_leave_a_connection_open() {
         }
     };
     let both = pem_bundle(&[Certificate::root("next", sound), open.root.clone()]);
+    let now = time::OffsetDateTime::UNIX_EPOCH + Duration::from_secs(UnixTime::now().as_secs());
+    let renewed = pem_bundle(&[open.root.reissued(|params| params.not_before = now)]);
     let changes = [
         ("crl", open.root.list(&[1, 2]).der().to_vec()),
         ("crl", b"half a list".to_vec()),
         ("crl", open.root.list(&[3]).der().to_vec()),
         ("trusted-ca-file", Vec::new()),
         ("trusted-ca-file", both.into_bytes()),
+        ("trusted-ca-file", renewed.into_bytes()),
     ];
     for (at, (file, content)) in changes.into_iter().enumerate() {
         replace(&open.file(file), content);
         let received = open.exchange().await;
         assert!(received.iter().all(Result::is_ok), "change {at}: {received:?}");
     }
+    open.root.revoke(&[SERIAL], &open.file("crl"));
+    assert!(open.exchange().await.iter().all(Result::is_err));
 }
