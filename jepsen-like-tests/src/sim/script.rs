@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kelson_raft::error::ChangeError;
+use kelson_raft::error::{ChangeError, TransferError};
 use kelson_raft::membership::MemberChange;
 use kelson_raft::node::{Node, NodeStatus};
 use tokio::time::{sleep, timeout};
 
+use super::blocking::Stalls;
 use super::clients::ask;
 use super::cluster::{Cluster, Death};
 use super::invariants::Invariants;
@@ -148,6 +149,16 @@ impl Script {
         }
     }
 
+    /// Makes each fsync of the WAL of `member` take `fsync`.
+    pub fn slow_down(&self, member: u64, fsync: Duration) {
+        let stalls = Stalls {
+            wal_fsync: fsync,
+            database_fsync: Duration::ZERO,
+            call: Duration::ZERO,
+        };
+        self.cluster.set_stalls(member, stalls);
+    }
+
     /// Restores all links.
     pub fn heal(&self) {
         self.cluster.inner.network.mend_all();
@@ -222,6 +233,19 @@ impl Script {
     /// Promotes `learner` through `member`.
     pub async fn promote(&self, member: u64, learner: u64) -> Result<(), ChangeError> {
         self.change(member, MemberChange::Promote { id: learner }).await
+    }
+
+    /// Removes `removed` through `member`.
+    pub async fn remove(&self, member: u64, removed: u64) -> Result<(), ChangeError> {
+        self.change(member, MemberChange::Remove { id: removed }).await
+    }
+
+    /// Transfers the leadership from `leader` to `target`.
+    pub async fn move_leader(&self, leader: u64, target: u64) -> Result<(), TransferError> {
+        let transfer = async move |node: Node| node.transfer_leader(target).await;
+        on_member(&self.cluster, leader, transfer)
+            .await
+            .expect("the member runs")
     }
 
     async fn change(&self, member: u64, change: MemberChange) -> Result<(), ChangeError> {

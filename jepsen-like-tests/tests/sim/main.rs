@@ -16,6 +16,7 @@ use kelson_jepsen::sim::plan::{FaultKind, Plan};
 mod archive;
 mod availability;
 mod flood;
+mod handovers;
 mod incidents;
 mod regressions;
 mod scenarios;
