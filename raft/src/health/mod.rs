@@ -208,6 +208,17 @@ impl Health {
         responsive.map(|(peer, report)| (peer, report.cloned())).collect()
     }
 
+    /// Returns a peer whose WAL has stalled, if the responsive voters are no quorum without such peers.
+    pub(crate) fn stalled_quorum_member(&self) -> Option<u64> {
+        let (stalled, working): (Vec<_>, Vec<_>) = self
+            .responsive_voters()
+            .into_iter()
+            .partition(|(_, report)| report.as_ref().is_some_and(|report| report.wal_stall.is_some()));
+        let voters = self.voters();
+        let has_quorum = (working.len() + usize::from(voters.contains(&self.id))) * 2 > voters.len();
+        stalled.first().filter(|_| !has_quorum).map(|(peer, _)| *peer)
+    }
+
     /// Returns the longest round trip to a voter that responds.
     pub(crate) fn longest_round_trip(&self) -> Duration {
         let (members, links, now) = ((self.members)(), self.links.lock(), Instant::now());

@@ -26,10 +26,12 @@ impl GiveWay {
         let mut wanted: Option<(ElectionReason, Instant)> = None;
         // The commit index of about an election timeout ago, and a newer one. A successor must have the older.
         let (mut required, mut next) = (0, (0, Instant::now()));
+        let mut awaited = None;
         loop {
             let now = ticks.tick().await.max(Instant::now());
             self.transfer.step_down_if_failed();
             let own = health.publish();
+            awaited = self.log_stalled_quorum(awaited);
             if now - next.1 >= self.transfer.election_timeout {
                 (required, next) = (next.0, (self.committed(), now));
             }
@@ -53,6 +55,23 @@ impl GiveWay {
                 self.give_way(choice).await;
             }
         }
+    }
+
+    /// Returns the stalled peer that this leader's commits wait for, and logs it unless that is `logged`.
+    fn log_stalled_quorum(&self, logged: Option<u64>) -> Option<u64> {
+        let context = &self.transfer.context;
+        let peer = self
+            .transfer
+            .leads()
+            .then(|| context.health.stalled_quorum_member())??;
+        if logged != Some(peer) {
+            tracing::warn!(
+                remote_peer_id = format!("{peer:x}"),
+                remote_peer = context.directory.label(peer),
+                "writes are waiting: the quorum needs a member whose WAL makes no progress"
+            );
+        }
+        Some(peer)
     }
 
     /// Returns for how long `reason` must hold. A stall has lasted already, and needs only a fresh report from the

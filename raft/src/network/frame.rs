@@ -650,6 +650,30 @@ mod tests {
         }
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_frame_may_arrive_slowly_but_not_stop() {
+        let (mut writer, _reader) = pair();
+        writer.put_bytes(Kind::SnapshotData, b"content");
+        let (bound, bytes) = (Duration::from_secs(3), writer.buffer.clone());
+        let (near, mut far) = tokio::io::duplex(64);
+        let mut reader = FrameReader::new(Box::new(near));
+        let trickle = async {
+            for byte in bytes.iter().chain(&bytes[..5]) {
+                tokio::time::sleep(bound / 2).await;
+                far.write_u8(*byte).await.unwrap();
+            }
+        };
+        let reading = async {
+            assert_eq!(
+                reader.require_unless_silent(bound).await.unwrap().body,
+                b"content"[..]
+            );
+            let cut = reader.require_unless_silent(bound).await;
+            assert_eq!(cut.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        };
+        tokio::join!(trickle, reading);
+    }
+
     #[tokio::test]
     async fn every_flipped_bit_is_noticed() {
         let (mut writer, _reader) = pair();

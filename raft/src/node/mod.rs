@@ -306,6 +306,12 @@ impl Node {
         self.inner.health.of(member)
     }
 
+    /// Returns a peer whose WAL has stalled, if no write can commit without such a peer. The leader stays meanwhile, and
+    /// serves reads and lease renewals.
+    pub fn stalled_quorum_member(&self) -> Option<u64> {
+        self.inner.health.stalled_quorum_member()
+    }
+
     /// Sets when this member's first certificate expires, in seconds since the Unix epoch, for [`Node::health`] on all
     /// members.
     pub fn report_certificate_expiry(&self, expiry: Option<i64>) {

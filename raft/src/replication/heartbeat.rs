@@ -187,6 +187,12 @@ impl Heartbeats {
                     candidate = sent.peer;
                 }
                 let own = vote.leader_id.term;
+                let remote_peer_id = format!("{:x}", sent.peer);
+                tracing::info!(
+                    remote_peer_id,
+                    term = own,
+                    "stepped down since a peer has a later term"
+                );
                 tenure.step_down_to(own, Vote::new(term.max(own.saturating_add(1)), candidate));
             }
             // Only a release before 0.4.0 checks its log first. This logs its loss.

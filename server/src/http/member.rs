@@ -113,10 +113,15 @@ impl Member for Running {
     }
 }
 
-/// Fails while the member's WAL or database makes no progress.
+/// Fails while the member's WAL or database makes no progress, or the WAL of a peer that the quorum needs.
 fn disk_progress(node: &Node) -> Result<(), String> {
     let Some(stall) = node.health(node.id()).and_then(|health| health.stall) else {
-        return Ok(());
+        return match node.stalled_quorum_member() {
+            Some(peer) => Err(format!(
+                "disk stalled: the quorum needs member {peer:x}, whose WAL makes no progress"
+            )),
+            None => Ok(()),
+        };
     };
     let part = if stall.part == DiskPart::Wal {
         "WAL"

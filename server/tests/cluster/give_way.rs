@@ -65,7 +65,7 @@ async fn a_leader_whose_wal_or_database_hangs_gives_way() {
 }
 
 #[tokio::test]
-async fn a_slow_leader_gives_way_unless_all_are_slow() {
+async fn a_slow_leader_gives_way_only_to_a_faster_quorum() {
     let cluster = Members::start_light(&kelson(), &[]).await;
     let old = cluster.leader(0, None).await;
     let fast = (old + 1) % MEMBERS;
@@ -74,18 +74,19 @@ async fn a_slow_leader_gives_way_unless_all_are_slow() {
     }
     let before = term(&cluster, old).await;
     let client = cluster.client(fast);
-    let writing = async {
-        loop {
-            client.put("k", "v").await;
-        }
-    };
-    drop(tokio::time::timeout(SETTLED, writing).await);
-    assert_eq!(term(&cluster, old).await, before);
-
-    arm(&cluster, fast, "walBeforeSync", "off").await;
-    assert_eq!(
+    for repaired in [fast, (old + 2) % MEMBERS] {
+        let writing = async {
+            loop {
+                client.put("k", "v").await;
+            }
+        };
+        drop(tokio::time::timeout(SETTLED, writing).await);
+        assert_eq!(term(&cluster, old).await, before);
+        arm(&cluster, repaired, "walBeforeSync", "off").await;
+    }
+    assert_ne!(
         successor(&cluster, fast, old, "the leader's disk was slow").await,
-        fast
+        old
     );
 }
 
@@ -215,7 +216,7 @@ async fn a_leader_whose_successor_hangs_leads_again() {
     cluster.networks().block_dialing(apart, old);
     wait_for("a failed transfer", || async {
         let log = cluster.log(old);
-        log.contains("leadership transfer failed; stepping down")
+        log.contains("stepped down since a peer has a later term")
             .then_some(())
     })
     .await;

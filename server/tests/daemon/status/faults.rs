@@ -259,6 +259,32 @@ async fn the_page_fits_a_phone_while_a_member_is_unreachable() {
     browser.close().await;
 }
 
+#[tokio::test]
+async fn a_leader_is_unready_only_while_its_quorum_needs_a_stalled_wal() {
+    let mut cluster = Cluster::start().await;
+    let (leader, _) = cluster.leader().await;
+    let (ports, stalled, other) = (cluster.ports[leader], (leader + 1) % 3, (leader + 2) % 3);
+    let Some(tracer) = delay_fsyncs(&cluster.daemons[stalled], "kelson-wal", "600s").await else {
+        return;
+    };
+    let _writer = keep_writing(ports).await;
+    report_with(ports, "stalled_disk", "WAL", true).await;
+    assert_eq!(get(ports.metrics, "/readyz").await.0, 200);
+
+    cluster.daemons[other].signal(libc::SIGKILL);
+    let warning = "writes are waiting: the quorum needs a member whose WAL makes no progress";
+    cluster.daemons[leader].line(warning).await;
+    for path in ["/readyz", "/health"] {
+        let (code, body) = get(ports.metrics, path).await;
+        assert!(
+            code == 503 && body.contains("the quorum needs member"),
+            "{path}: {body}"
+        );
+    }
+    drop(tracer);
+    eventually("readiness", async || get(ports.metrics, "/readyz").await.0 == 200).await;
+}
+
 /// Hangs the fsyncs of a follower's `thread`, which writes the `part` of its data, and then releases them.
 async fn stall_is_reported_until_it_ends(thread: &str, part: &str) {
     let cluster = Cluster::start().await;

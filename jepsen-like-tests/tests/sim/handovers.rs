@@ -1,0 +1,83 @@
+//! Leader changes on slow disks: a failover, transfers, and the removal of the leader.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use kelson_jepsen::sim::script::Script;
+use kelson_raft::error::TransferError;
+use tokio::time::{Instant, sleep};
+
+/// Runs `action` while a client writes through `member`. Returns its result and the duration of the slowest put.
+async fn while_writing<T>(cluster: &Script, member: u64, action: impl Future<Output = T>) -> (T, Duration) {
+    let (is_done, slowest) = (Cell::new(false), Cell::new(Duration::ZERO));
+    let writing = async {
+        while !is_done.get() {
+            let began = Instant::now();
+            cluster.put(member, "value").await;
+            slowest.set(slowest.get().max(began.elapsed()));
+        }
+    };
+    let acting = async {
+        // Long enough for the members to measure their disks.
+        sleep(Duration::from_secs(15)).await;
+        let result = action.await;
+        is_done.set(true);
+        result
+    };
+    let (result, ()) = tokio::join!(biased; acting, writing);
+    (result, slowest.get())
+}
+
+/// The candidate's vote, the voter's, the leader's first entry and the write.
+#[test]
+fn the_first_write_after_a_kill_waits_for_four_fsyncs() {
+    Script::run(async |cluster| {
+        let (leader, fsync) = (cluster.leader().await, Duration::from_secs(1));
+        (1..=3).for_each(|member| cluster.slow_down(member, fsync));
+        cluster.kill(leader);
+        let killed = Instant::now();
+        cluster.put(leader % 3 + 1, "value").await;
+        assert!(
+            killed.elapsed() < 4 * fsync + Duration::from_millis(500),
+            "{:?}",
+            killed.elapsed()
+        );
+    });
+}
+
+#[test]
+fn a_transfer_to_a_dead_member_stops_no_write() {
+    Script::run(async |cluster| {
+        let leader = cluster.leader().await;
+        let (target, term) = (leader % 3 + 1, cluster.status(leader).term);
+        cluster.kill(target);
+        let (moved, slowest) = while_writing(cluster, leader, cluster.move_leader(leader, target)).await;
+        assert_eq!(moved, Err(TransferError::Timeout));
+        assert!(slowest < Duration::from_millis(100), "{slowest:?}");
+        assert_eq!(cluster.status(leader).term, term);
+    });
+}
+
+#[test]
+fn a_transfer_to_a_far_slower_member_pauses_writes_briefly() {
+    Script::run(async |cluster| {
+        let leader = cluster.leader().await;
+        let (target, term) = (leader % 3 + 1, cluster.status(leader).term);
+        cluster.slow_down(target, Duration::from_millis(1800));
+        let (moved, slowest) = while_writing(cluster, leader, cluster.move_leader(leader, target)).await;
+        assert_eq!(moved, Err(TransferError::Timeout));
+        assert!(slowest < Duration::from_millis(1200), "{slowest:?}");
+        assert_eq!(cluster.status(leader).term, term);
+    });
+}
+
+#[test]
+fn the_leader_is_removed_within_the_request_timeout_while_all_disks_are_slow() {
+    Script::run(async |cluster| {
+        let leader = cluster.leader().await;
+        let follower = leader % 3 + 1;
+        (1..=3).for_each(|member| cluster.slow_down(member, Duration::from_millis(1200)));
+        let (removed, _) = while_writing(cluster, follower, cluster.remove(follower, leader)).await;
+        assert!(removed.is_ok(), "{removed:?}");
+    });
+}
