@@ -12,16 +12,13 @@ use std::time::Duration;
 use kelson_raft::network::transport::Reader;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::{CertificateError, OtherError};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::Instant;
 
-use super::certificate::parse;
 use super::in_plain_words;
-use super::refusal::{Defect, Refusal};
 use super::reload::Reloaded;
-use super::revocation::{CrlFile, Lists};
+use super::revocation::CrlFile;
 use super::verifiers::{ClientVerifier, ServerVerifier};
 use crate::config::tls::TlsSettings;
 use crate::config::tls_policy::Policy;
@@ -34,66 +31,37 @@ struct Verifiers {
     /// `None` if dialers need no certificate.
     client: Option<ClientVerifier>,
     server: ServerVerifier,
-    revoked: Option<Arc<Lists>>,
 }
 
 impl Verifiers {
     /// Returns `None` if a file is unusable, as in the middle of a rotation. That closes no connection.
     fn load(settings: &TlsSettings, policy: &Policy) -> Option<Self> {
-        let revoked = settings
-            .revoked_file
-            .clone()
-            .map(|file| CrlFile::new(file).current());
+        if let Some(file) = &settings.revoked_file {
+            CrlFile::new(file.clone()).current().ok()?;
+        }
         let bundle = settings.trusted_ca_file.as_deref();
         let client = bundle.map(|bundle| ClientVerifier::new(bundle, settings, policy));
+        // A CA that has been renewed since a handshake was not valid then.
         Some(Self {
-            client: client.transpose().ok()?,
-            server: ServerVerifier::new(settings, policy).ok()?,
-            revoked: revoked.transpose().ok()?,
+            client: client.transpose().ok()?.map(ClientVerifier::ignoring_ca_dates),
+            server: ServerVerifier::new(settings, policy).ok()?.ignoring_ca_dates(),
         })
     }
 
-    /// Verifies the chain of `peer` as of its handshake. A CA that has been renewed since was not valid then, which is no
-    /// reason to distrust what its key has signed.
+    /// Verifies the chain of `peer` as of its handshake.
     fn verify(&self, peer: &Presented) -> Result<(), rustls::Error> {
         let Some((leaf, intermediates)) = peer.chain.split_first() else {
             return Ok(());
         };
-        // First, because the verifiers stop at such a CA.
-        if let Some(revoked) = &self.revoked {
-            for certificate in &peer.chain {
-                revoked.check_presented(&parse(certificate)?)?;
-            }
-        }
-        let verified = match (&peer.dialed, &self.client) {
+        match (&peer.dialed, &self.client) {
             (Some(name), _) => self
                 .server
                 .verify_server_cert(leaf, intermediates, name, &[], peer.at)
                 .map(drop),
             (None, Some(client)) => client.verify_client_cert(leaf, intermediates, peer.at).map(drop),
             (None, None) => Ok(()),
-        };
-        verified.or_else(|error| {
-            if is_about_a_cas_dates(&error) {
-                Ok(())
-            } else {
-                Err(error)
-            }
-        })
+        }
     }
-}
-
-fn is_about_a_cas_dates(error: &rustls::Error) -> bool {
-    let rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(reason))) = error else {
-        return false;
-    };
-    matches!(
-        reason.downcast_ref(),
-        Some(Refusal::Issuer {
-            defect: Defect::OutsideValidity { .. },
-            ..
-        })
-    )
 }
 
 /// What a peer presented in its handshake.

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::iter::once;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::{CertificateError, Error, OtherError};
@@ -27,6 +28,8 @@ pub(super) struct Trust {
     algorithms: WebPkiSupportedAlgorithms,
     revoked: Option<CrlFile>,
     allowed: Allowed,
+    /// Whether the CAs of the bundle count outside their validity periods.
+    pub(super) ignores_ca_dates: bool,
 }
 
 /// A chain as the other side presented it.
@@ -44,6 +47,7 @@ impl Trust {
             algorithms,
             revoked: settings.revoked_file.clone().map(CrlFile::new),
             allowed: Allowed::new(settings),
+            ignores_ca_dates: false,
         }
     }
 
@@ -100,7 +104,7 @@ impl Trust {
         // The callback can return only webpki's errors, so the reason is kept here.
         let refusal = Cell::new(None);
         let check = |path: &VerifiedPath<'_>| {
-            check_chain(bundle, path, &chain, revoked, presented).map_err(|reason| {
+            check_chain(bundle, path, &chain, revoked, presented, self.ignores_ca_dates).map_err(|reason| {
                 refusal.set(Some(reason));
                 webpki::Error::UnknownIssuer
             })
@@ -127,7 +131,10 @@ fn check_chain(
     chain: &VerifiedPath<'_>,
     copies: &[Normalized<'_>],
     revoked: Option<&Lists>,
-    Presented { leaf, role, now, .. }: Presented<'_>,
+    Presented {
+        leaf, role, mut now, ..
+    }: Presented<'_>,
+    ignores_ca_dates: bool,
 ) -> Result<(), Refusal> {
     let mut below = vec![parse(leaf)?];
     for intermediate in chain.intermediate_certificates() {
@@ -145,6 +152,10 @@ fn check_chain(
         .find(|(anchor, _)| std::ptr::eq(*anchor, chain.anchor()))
         .ok_or_else(|| Refusal::unreadable("its CA is not in the bundle"))?;
     let anchor = parse(der)?;
+    if ignores_ca_dates {
+        let first_second = u64::try_from(anchor.validity().not_before.timestamp()).unwrap_or(0);
+        now = UnixTime::since_unix_epoch(Duration::from_secs(first_second));
+    }
     issuer::check_anchor(&anchor, chain.intermediate_certificates().count(), role, now)
         .and_then(|()| constraints::check(&anchor, &below))
         .map_err(|defect| blame(&anchor, defect))?;

@@ -36,6 +36,12 @@ impl ClientVerifier {
         })
     }
 
+    /// Accepts the CAs of the bundle outside their validity periods.
+    pub(super) fn ignoring_ca_dates(mut self) -> Self {
+        self.trust.ignores_ca_dates = true;
+        self
+    }
+
     /// Returns the certificates of the CA bundle.
     pub(super) fn trusted(&self) -> &[CertificateDer<'static>] {
         &self.bundle.certificates
@@ -112,6 +118,14 @@ impl ServerVerifier {
             bundle: bundle.map(Bundle::read).transpose()?,
             algorithms,
         })
+    }
+
+    /// Accepts the CAs of the bundle outside their validity periods.
+    pub(super) fn ignoring_ca_dates(mut self) -> Self {
+        if let Some(trust) = &mut self.trust {
+            trust.ignores_ca_dates = true;
+        }
+        self
     }
 
     /// Returns the certificates of the CA bundle; none if the system's root CAs are used.

@@ -17,11 +17,14 @@ use crate::pki::{Certificate, Change, pem_bundle, sound, tls_flags};
 use crate::process::{Ports, eventually, replace};
 
 const SERIAL: u64 = 7;
+const ISSUER_SERIAL: u64 = 9;
 
 /// Both ends of a connection, which have the same certificate and files.
 struct Open {
     ends: [(Reader, Writer); 2],
     root: Certificate,
+    /// The intermediate CA that is in the bundle, and is not presented.
+    issuer: Certificate,
     scratch: TempDir,
 }
 
@@ -32,11 +35,14 @@ impl Open {
             tempfile::tempdir().expect("a directory"),
             Certificate::root("root", sound),
         );
-        let leaf = root.leaf(|params| {
+        let issuer = root.intermediate("issuer", |params| {
+            params.serial_number = Some(ISSUER_SERIAL.into())
+        });
+        let leaf = issuer.leaf(|params| {
             params.serial_number = Some(SERIAL.into());
             change(params);
         });
-        tls_flags(scratch.path(), "", &leaf, std::slice::from_ref(&root));
+        tls_flags(scratch.path(), "", &leaf, std::slice::from_ref(&issuer));
         let file = |name: &str| scratch.path().join(name);
         root.revoke(&[1], &file("crl"));
         let settings = TlsSettings {
@@ -64,7 +70,12 @@ impl Open {
             .ok()?
             .ok()?
             .into();
-        Some(Self { ends, root, scratch })
+        Some(Self {
+            ends,
+            root,
+            issuer,
+            scratch,
+        })
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -116,9 +127,9 @@ async fn expiry_and_harmless_or_unfinished_changes_leave_a_connection_open() {
             break open;
         }
     };
-    let both = pem_bundle(&[Certificate::root("next", sound), open.root.clone()]);
+    let both = pem_bundle(&[Certificate::root("next", sound), open.issuer.clone()]);
     let now = time::OffsetDateTime::UNIX_EPOCH + Duration::from_secs(UnixTime::now().as_secs());
-    let renewed = pem_bundle(&[open.root.reissued(|params| params.not_before = now)]);
+    let renewed = pem_bundle(&[open.root.reissue(&open.issuer, |params| params.not_before = now)]);
     let changes = [
         ("crl", open.root.list(&[1, 2]).der().to_vec()),
         ("crl", b"half a list".to_vec()),
@@ -132,6 +143,6 @@ async fn expiry_and_harmless_or_unfinished_changes_leave_a_connection_open() {
         let received = open.exchange().await;
         assert!(received.iter().all(Result::is_ok), "change {at}: {received:?}");
     }
-    open.root.revoke(&[SERIAL], &open.file("crl"));
+    open.root.revoke(&[ISSUER_SERIAL], &open.file("crl"));
     assert!(open.exchange().await.iter().all(Result::is_err));
 }

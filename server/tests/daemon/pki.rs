@@ -75,6 +75,13 @@ impl Certificate {
         Self::sign(params, self.key.clone(), None)
     }
 
+    /// Another copy of the intermediate CA `other`, with the same name and key.
+    pub fn reissue(&self, other: &Self, change: impl Change) -> Self {
+        let mut params = other.params.clone();
+        change(&mut params);
+        Self::sign(params, other.key.clone(), Some(self))
+    }
+
     /// An intermediate CA issued by this one.
     pub fn intermediate(&self, name: &str, change: impl Change) -> Self {
         Self::sign(ca_params(name, change), new_key(), Some(self))
