@@ -1,10 +1,10 @@
-//! Leader changes on slow disks: a failover, transfers, and the removal of the leader.
+//! Leader changes on slow disks: a failover and transfers. And a removal that must wait for such a disk.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use kelson_jepsen::sim::script::Script;
-use kelson_raft::error::TransferError;
+use kelson_raft::error::{ChangeError, TransferError};
 use tokio::time::{Instant, sleep};
 
 /// Runs `action` while a client writes through `member`. Returns its result and the duration of the slowest put.
@@ -71,13 +71,22 @@ fn a_transfer_to_a_far_slower_member_pauses_writes_briefly() {
     });
 }
 
+/// The hung member has every committed entry and accepts heartbeats. Only the write in flight gives it away.
 #[test]
-fn the_leader_is_removed_within_the_request_timeout_while_all_disks_are_slow() {
+fn a_removal_is_refused_if_the_remaining_quorum_needs_a_disk_that_has_just_hung() {
     Script::run(async |cluster| {
         let leader = cluster.leader().await;
-        let follower = leader % 3 + 1;
-        (1..=3).for_each(|member| cluster.slow_down(member, Duration::from_millis(1200)));
-        let (removed, _) = while_writing(cluster, follower, cluster.remove(follower, leader)).await;
-        assert!(removed.is_ok(), "{removed:?}");
+        let (hung, slow) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        // Members must have been connected for a while.
+        sleep(Duration::from_secs(5)).await;
+        cluster.slow_down(hung, Duration::from_secs(600));
+        cluster.slow_down(slow, Duration::from_millis(1200));
+        let removing = async {
+            sleep(Duration::from_millis(300)).await;
+            cluster.remove(leader, slow).await
+        };
+        let ((), removed) = tokio::join!(biased; cluster.put(leader, "in flight"), removing);
+        assert!(matches!(removed, Err(ChangeError::Unhealthy)), "{removed:?}");
+        cluster.put(leader, "later").await;
     });
 }

@@ -22,7 +22,7 @@ use crate::leader::read_index::LeaderReads;
 use crate::leader::transfer::Transfer;
 use crate::network::connection::PeerContext;
 use crate::state_machine::Raft;
-use crate::type_config::{LogId, Membership, StoredMembership};
+use crate::type_config::{Membership, StoredMembership};
 
 /// Interval at which a change checks a condition that it waits for.
 const POLL_EVERY: Duration = Duration::from_millis(10);
@@ -193,8 +193,7 @@ impl MemberChanges {
         if mutant!("M14") {
             return true;
         }
-        let last = self.raft.data_metrics().borrow_watched().last_log;
-        let has_caught_up = self.probe(last);
+        let has_caught_up = self.probe();
         // The next heartbeat leaves up to a fifth of an election timeout from now.
         let deadline = Instant::now() + self.election_timeout * 6 / 5 + self.context.health.append_time();
         while Instant::now() < deadline {
@@ -210,9 +209,7 @@ impl MemberChanges {
     /// Whether a quorum of the voters of `next` catches up, with two election timeouts to spare. A membership takes effect when it
     /// is appended, so one whose quorum needs a connected but stalled member would stop all writes, and could not be undone.
     async fn quorum_keeps_up(&self, next: &Membership) -> bool {
-        // Waiting for the entries in flight would add two fsyncs to a request that must fit its timeout on slow disks.
-        let committed = self.raft.data_metrics().borrow_watched().local_committed;
-        let has_caught_up = self.probe(committed);
+        let has_caught_up = self.probe();
         let keeps_up = |id: &u64| *id == self.context.id || has_caught_up(*id) == Some(true);
         let deadline = Instant::now() + 2 * self.election_timeout + self.context.health.append_time();
         while Instant::now() < deadline && self.raft.is_leader() {
@@ -224,10 +221,11 @@ impl MemberChanges {
         false
     }
 
-    /// Returns a test of whether a member has acknowledged the log up to `target`, and a heartbeat that was sent
-    /// after this call. The test returns `None` for a member that has acknowledged nothing to this leader.
-    fn probe(&self, target: Option<LogId>) -> impl Fn(u64) -> Option<bool> + use<> {
+    /// Returns a test of whether a member has acknowledged the log as it is at this call, and a request that was sent
+    /// after it. The test returns `None` for a member that has acknowledged nothing to this leader.
+    fn probe(&self) -> impl Fn(u64) -> Option<bool> + use<> {
         let data = self.raft.data_metrics();
+        let target = data.borrow_watched().last_log;
         let (tenure, began) = (self.transfer.tenure.clone(), Instant::now());
         move |id| {
             let data = data.borrow_watched();
