@@ -349,8 +349,9 @@ mod tests {
             std::future::pending().await
         };
         tokio::select! {
-            () = driven => {}
+            biased;
             () = test(&session, inbound) => {}
+            () = driven => {}
         }
     }
 

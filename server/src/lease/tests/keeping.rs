@@ -137,10 +137,7 @@ async fn former_leader_neither_renews_nor_expires() {
     let asking = keep_alive(&cluster, 1, 1);
     let learning = async {
         sleep(5 * SECOND).await;
-        assert!(
-            cluster.stale_expiries() > 0,
-            "the log rejected what it counted out"
-        );
+        assert_eq!(cluster.stale_expiries(), 0, "no quorum has confirmed it");
         cluster.enlighten();
     };
     let (answer, ()) = tokio::join!(asking, learning);
