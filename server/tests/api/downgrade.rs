@@ -26,6 +26,11 @@ async fn only_the_previous_minor_version_is_a_target() {
     let cluster = Cluster::fresh(1, &[]).await;
     let client = cluster.client(0);
     all_report(&cluster, "", "3.7.0").await;
+    // As in etcd, a new member serves before the cluster version is decided.
+    eventually("a cluster version", || async {
+        client.downgrade(Validate, "3.6").await.ok()
+    })
+    .await;
     for version in ["3.6", "3.6.0", "3.6.5"] {
         let response = client.downgrade(Validate, version).await.expect("a valid target");
         assert_eq!(response.version, "3.7");

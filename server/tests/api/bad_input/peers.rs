@@ -105,7 +105,7 @@ impl Inside {
         self.append_heard(previous, entries, false)
     }
 
-    /// An append to which, if `quiet`, only a refusal is an answer.
+    /// An append that gets no response if it is `quiet`.
     fn append_heard(&self, previous: u64, entries: Vec<peer::Entry>, quiet: bool) -> Vec<u8> {
         frame(
             APPEND,
@@ -347,7 +347,7 @@ async fn strangers_and_broken_members_reach_neither_state_nor_core() {
 
 /// A leader that tells what is committed need not hear that it was heard: two of eight messages that a lone put cost.
 #[tokio::test]
-async fn a_quiet_append_is_answered_only_if_it_is_refused() {
+async fn a_quiet_append_is_never_answered_and_a_refusal_closes_nothing() {
     if !wanted(42) || !Difference::PeerProtocol.applies() {
         return;
     }
@@ -360,16 +360,28 @@ async fn a_quiet_append_is_answered_only_if_it_is_refused() {
     let outcomes = loop {
         let inside = Inside::of(&cluster, member).await;
         let (known, far) = (inside.last, inside.last + 1_000_000);
-        let appends = [(known, true), (known, false), (known, true), (far, true)];
+        let appends = [
+            (known, true),
+            (far, true),
+            (known, false),
+            (far, false),
+            (known, false),
+        ];
         let appends = appends.map(|(previous, quiet)| inside.append_heard(previous, vec![], quiet));
         let hello = frame(HELLO, &inside.hello(FOR_APPENDS));
         let mut stream = TcpStream::connect(endpoint).await.expect("the port is open");
         let written = stream.write_all(&[hello, appends.concat()].concat()).await;
         written.expect("a member reads");
-        // It hangs up after a refusal.
         let mut reply = Vec::new();
-        let read = in_time("the end of the connection", stream.read_to_end(&mut reply)).await;
-        read.expect("a member answers");
+        // The hello and three responses.
+        for _ in 0..4 {
+            let length = in_time("a frame", stream.read_u32_le())
+                .await
+                .expect("a member answers");
+            let mut rest = vec![0; 4 + length as usize];
+            stream.read_exact(&mut rest).await.expect("a whole frame");
+            reply.extend(length.to_le_bytes().into_iter().chain(rest));
+        }
         // On a busy machine terms end by themselves, and with them the right to append.
         if Inside::of(&cluster, member).await.term == inside.term {
             let replies = frames(&reply)
@@ -383,7 +395,11 @@ async fn a_quiet_append_is_answered_only_if_it_is_refused() {
     assert!(
         matches!(
             outcomes[..],
-            [Some(Outcome::Accepted(_)), Some(Outcome::Conflict(_))]
+            [
+                Some(Outcome::Accepted(_)),
+                Some(Outcome::Conflict(_)),
+                Some(Outcome::Accepted(_))
+            ]
         ),
         "{outcomes:?}"
     );
