@@ -87,6 +87,8 @@ pub(super) struct Inner {
     pub(super) tasks: Tasks,
     /// Set before the first start, if the members archive.
     pub(super) archiving: OnceLock<Archiving>,
+    /// The members' `--strict-reconfig-check`.
+    pub(super) is_strict: AtomicBool,
     slots: Vec<Mutex<Slot>>,
     random: Mutex<Random>,
     read_delays: Mutex<Random>,
@@ -180,6 +182,7 @@ impl Cluster {
                 recorder,
                 tasks: Executor::default().tasks(),
                 archiving: OnceLock::new(),
+                is_strict: AtomicBool::new(chance(plan.seed, "strict").chance(1, 3)),
                 slots: slots.collect(),
                 random: Mutex::new(chance(plan.seed, "cluster")),
                 read_delays: Mutex::new(chance(plan.seed, "read delays")),
@@ -372,7 +375,7 @@ impl Cluster {
         let mut options = MembershipOptions::default();
         options.advertised_urls = self.config(member).listen_peer;
         options.joined = member > self.inner.plan.members;
-        options.strict_reconfig_check = chance(self.inner.plan.seed, "strict").chance(1, 3);
+        options.strict_reconfig_check = self.inner.is_strict.load(Ordering::Relaxed);
         options.archives = self.inner.archiving.get().is_some();
         let fault = match Node::start_with(environment, self.config(member), options).await {
             Ok(node) => {

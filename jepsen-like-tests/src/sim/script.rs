@@ -1,6 +1,7 @@
 //! [`Script`]: a simulated cluster that a test directs step by step, and that prints its messages and states.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kelson_raft::error::{ChangeError, TransferError};
@@ -22,7 +23,7 @@ use crate::history::{Outcome, Put, Range, Request, Response};
 /// Simulated time after which a step has failed.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Three members on links of 5 ms, with the default timers and no fault but those that the test injects.
+/// Three members on links of 5 ms, with the default timers and checks, and no fault but those that the test injects.
 pub struct Script {
     cluster: Cluster,
 }
@@ -56,6 +57,7 @@ impl Script {
             let script = Self {
                 cluster: Cluster::new(plan, network, invariants.clone(), recorder, trace.clone()),
             };
+            script.cluster.inner.is_strict.store(true, Ordering::Relaxed);
             (1..=3).for_each(|member| script.cluster.start(member));
             // The members publish their names and raise the feature level, which is not worth reading.
             sleep(Duration::from_secs(5)).await;

@@ -57,6 +57,8 @@ fn a_promotion() {
     Script::run(async |cluster| {
         let leader = cluster.leader().await;
         cluster.put(leader, "value").await;
+        // As in etcd, the membership changes only after the members have been connected for 5 s.
+        tokio::time::sleep(std::time::Duration::from_secs(5)).await;
 
         cluster.say("member 4 is added as a learner, which does not count toward the quorum");
         cluster.add_learner(leader, 4).await.unwrap();
