@@ -21,16 +21,20 @@ async fn all_report(cluster: &Cluster, target_version: &str, storage_version: &s
     }
 }
 
+/// As in etcd, a new member serves before the cluster version is decided.
+async fn await_cluster_version(cluster: &Cluster, member: usize) {
+    eventually("a cluster version", || async {
+        cluster.client(member).downgrade(Validate, "3.6").await.ok()
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn only_the_previous_minor_version_is_a_target() {
     let cluster = Cluster::fresh(1, &[]).await;
     let client = cluster.client(0);
     all_report(&cluster, "", "3.7.0").await;
-    // As in etcd, a new member serves before the cluster version is decided.
-    eventually("a cluster version", || async {
-        client.downgrade(Validate, "3.6").await.ok()
-    })
-    .await;
+    await_cluster_version(&cluster, 0).await;
     for version in ["3.6", "3.6.0", "3.6.5"] {
         let response = client.downgrade(Validate, version).await.expect("a valid target");
         assert_eq!(response.version, "3.7");
@@ -61,8 +65,10 @@ async fn only_the_previous_minor_version_is_a_target() {
 #[tokio::test]
 async fn a_downgrade_is_enabled_and_cancelled_through_a_follower() {
     let cluster = Cluster::fresh(3, &[]).await;
-    let client = cluster.client(cluster.follower().await);
+    let follower = cluster.follower().await;
+    let client = cluster.client(follower);
     all_report(&cluster, "", "3.7.0").await;
+    await_cluster_version(&cluster, follower).await;
     assert_eq!(
         client
             .downgrade(Enable, "3.6")

@@ -165,7 +165,8 @@ fn the_size_is_that_of_the_file_and_the_estimates_stay_within_the_pages_that_red
     for value in [10, 290, 1500, 2100, 5000, 16_500, 30_000] {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("db");
-        let tables = Tables::open(Arc::new(RealDisk::without_sync()), &path, 1 << 20).unwrap();
+        // With fsyncs, because a file system may add blocks of its own when it writes the file back.
+        let tables = Tables::open(Arc::new(RealDisk::new()), &path, 1 << 20).unwrap();
         let count = 30_000_000 / (value as u64 + 500);
         let check = |what: &str| {
             tables.write(&WriteBatch::default(), true).unwrap();
