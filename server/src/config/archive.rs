@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::flags::go_value;
 use super::flags::merge::Values;
-use crate::envelope::Recipients;
+use crate::base::envelope::Recipients;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 

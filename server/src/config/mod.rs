@@ -41,7 +41,7 @@ pub use self::log::LogRotation;
 pub use self::settings::Settings;
 use self::tls::Security;
 use self::urls::Url;
-use crate::socket::Address;
+use crate::base::socket::Address;
 
 // Paths of release 0.1.0.
 #[doc(hidden)]
@@ -113,7 +113,7 @@ impl Config {
     /// Returns the descriptors that the settings add to the reserve for the member's own files.
     pub fn extra_descriptors(&self) -> u64 {
         self.max_wals
-            .saturating_add((self.worker_threads * crate::workers::DESCRIPTORS_EACH) as u64)
+            .saturating_add((self.worker_threads * crate::base::workers::DESCRIPTORS_EACH) as u64)
     }
 
     /// `--reclaim-space`: whether free pages of the database are returned to the file system.

@@ -12,7 +12,7 @@ use super::flags::redacted;
 use super::self_add::SelfAdd;
 use super::traces::TraceSettings;
 use super::{Config, Ending, validate};
-use crate::encryption::KeySource;
+use crate::base::encryption::KeySource;
 
 /// `--lease-checkpoint-interval` by default. Source: etcd's `defaultLeaseCheckpointInterval`.
 const LEASE_CHECKPOINT_INTERVAL_DEFAULT: Duration = Duration::from_secs(300);

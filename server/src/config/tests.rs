@@ -41,7 +41,7 @@ fn the_response_budget_has_a_default_and_a_minimum() {
 #[test]
 fn the_number_of_workers_is_automatic_or_bounded() {
     let workers = |flag| loaded(flag).config.worker_threads;
-    assert_eq!(workers(""), crate::workers::default_count());
+    assert_eq!(workers(""), crate::base::workers::default_count());
     assert_eq!(
         ["--worker-threads=0", "--worker-threads=256"].map(workers),
         [0, 256]

@@ -15,8 +15,8 @@ use super::http::HttpSettings;
 use super::tls::Security;
 use super::urls::Url;
 use super::{AutoCompaction, ClusterSettings, Config, Keepalive, Limits, Listen, MembershipSettings, log};
-use crate::response_budget::{RESPONSE_MEMORY_BYTES_DEFAULT, RESPONSE_MEMORY_BYTES_MIN};
-use crate::workers::WORKERS_MAX;
+use crate::base::workers::WORKERS_MAX;
+use crate::rpc::response_budget::{RESPONSE_MEMORY_BYTES_DEFAULT, RESPONSE_MEMORY_BYTES_MIN};
 
 /// Longest election timeout, in milliseconds. Source: etcd `maxElectionMs`.
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
@@ -166,7 +166,7 @@ fn response_memory_bytes(values: &Values) -> Result<u64, String> {
 fn worker_threads(values: &Values) -> Result<usize, String> {
     let text = values.text("worker-threads");
     if text == "auto" {
-        return Ok(crate::workers::default_count());
+        return Ok(crate::base::workers::default_count());
     }
     let count = text.parse().ok().filter(|count| *count <= WORKERS_MAX);
     count.ok_or_else(|| {

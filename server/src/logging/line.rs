@@ -256,7 +256,7 @@ mod tests {
     #[test]
     fn callers_are_a_directory_and_a_file() {
         for (file, rendered) in [
-            ("server/src/server.rs", "server/server.rs:7"),
+            ("server/src/main.rs", "server/main.rs:7"),
             ("storage/src/wal/segment.rs", "wal/segment.rs:7"),
             ("/home/x/h2-0.4.20/src/lib.rs", "h2-0.4.20/lib.rs:7"),
             ("main.rs", "main.rs:7"),

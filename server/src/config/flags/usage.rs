@@ -2,8 +2,8 @@
 
 use std::fmt::Write;
 
+use crate::base::version::{KELSON_COMMIT, KELSON_VERSION, SERVER_VERSION};
 use crate::config::flags::{self, Support};
-use crate::version::{KELSON_COMMIT, KELSON_VERSION, SERVER_VERSION};
 
 /// The part of `--help` before the flags.
 const COMMANDS: &str = "Usage:

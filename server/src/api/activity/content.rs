@@ -1,0 +1,137 @@
+//! Describes a slow request by its keys, options and value sizes. It reads a fixed list of fields, none of which is a
+//! value, a password or a token.
+
+use bytes::Bytes;
+use kelson_proto::etcdserverpb as pb;
+use kelson_proto::{v3electionpb as election, v3lockpb as lock};
+use prost::Message;
+
+use crate::base::key_text::range;
+
+/// Most comparisons or operations that are shown of each list of a transaction.
+const LISTED_MAX: usize = 2;
+
+/// Describes the encoded request of a call to `rpc`; empty if it has nothing to show.
+pub(super) fn describe(rpc: &str, wire: Bytes) -> String {
+    fn with<M: Message + Default>(wire: Bytes, describe: impl Fn(&M) -> String) -> String {
+        M::decode(wire)
+            .map(|request| describe(&request))
+            .unwrap_or_default()
+    }
+    let lease = |id: i64| format!("lease:{id:x}");
+    match rpc {
+        "/etcdserverpb.KV/Range" | "/etcdserverpb.KV/RangeStream" => with(wire, get),
+        "/etcdserverpb.KV/Put" => with(wire, put),
+        "/etcdserverpb.KV/DeleteRange" => with(wire, delete),
+        "/etcdserverpb.KV/Txn" => with(wire, txn),
+        "/etcdserverpb.KV/Compact" => with(wire, |it: &pb::CompactionRequest| {
+            format!("revision:{}", it.revision)
+        }),
+        "/etcdserverpb.Lease/LeaseRevoke" => with(wire, |it: &pb::LeaseRevokeRequest| lease(it.id)),
+        "/etcdserverpb.Lease/LeaseTimeToLive" => with(wire, |it: &pb::LeaseTimeToLiveRequest| lease(it.id)),
+        "/v3lockpb.Lock/Lock" => with(wire, |it: &lock::LockRequest| range(&it.name, &[])),
+        "/v3lockpb.Lock/Unlock" => with(wire, |it: &lock::UnlockRequest| range(&it.key, &[])),
+        "/v3electionpb.Election/Campaign" => {
+            with(wire, |it: &election::CampaignRequest| range(&it.name, &[]))
+        }
+        "/v3electionpb.Election/Leader" => with(wire, |it: &election::LeaderRequest| range(&it.name, &[])),
+        "/v3electionpb.Election/Proclaim" => {
+            with(wire, |it: &election::ProclaimRequest| leader(it.leader.as_ref()))
+        }
+        "/v3electionpb.Election/Resign" => {
+            with(wire, |it: &election::ResignRequest| leader(it.leader.as_ref()))
+        }
+        _ => String::new(),
+    }
+}
+
+fn leader(leader: Option<&election::LeaderKey>) -> String {
+    leader.map(|leader| range(&leader.key, &[])).unwrap_or_default()
+}
+
+fn get(request: &pb::RangeRequest) -> String {
+    let mut text = range(&request.key, &request.range_end);
+    for (name, number) in [("limit", request.limit), ("revision", request.revision)] {
+        if number != 0 {
+            text += &format!(" {name}:{number}");
+        }
+    }
+    if request.sort_target != 0 {
+        text += &format!(" sort_target:{}", request.sort_target().as_str_name());
+    }
+    text + flag(request.serializable, " serializable:true")
+        + flag(request.keys_only, " keys_only:true")
+        + flag(request.count_only, " count_only:true")
+}
+
+fn put(request: &pb::PutRequest) -> String {
+    format!("{} value_size:{}", range(&request.key, &[]), request.value.len())
+        + flag(request.prev_kv, " prev_kv:true")
+}
+
+fn delete(request: &pb::DeleteRangeRequest) -> String {
+    range(&request.key, &request.range_end) + flag(request.prev_kv, " prev_kv:true")
+}
+
+fn flag(is_set: bool, text: &str) -> &str {
+    if is_set { text } else { "" }
+}
+
+fn txn(request: &pb::TxnRequest) -> String {
+    let lists = [
+        list("compare", &request.compare, |compare| {
+            range(&compare.key, &compare.range_end)
+        }),
+        list("success", &request.success, operation),
+        list("failure", &request.failure, operation),
+    ];
+    lists.into_iter().flatten().collect::<Vec<_>>().join(" ")
+}
+
+fn operation(operation: &pb::RequestOp) -> String {
+    use pb::request_op::Request;
+    match &operation.request {
+        Some(Request::RequestRange(request)) => format!("get {}", get(request)),
+        Some(Request::RequestPut(request)) => format!("put {}", put(request)),
+        Some(Request::RequestDeleteRange(request)) => format!("delete {}", delete(request)),
+        Some(Request::RequestTxn(nested)) => format!("txn size:{}", nested.encoded_len()),
+        None => "none".to_owned(),
+    }
+}
+
+fn list<T>(name: &str, items: &[T], describe: impl Fn(&T) -> String) -> Option<String> {
+    let mut texts: Vec<String> = items.iter().take(LISTED_MAX).map(describe).collect();
+    if items.len() > LISTED_MAX {
+        texts.push(format!("{} more", items.len() - LISTED_MAX));
+    }
+    (!items.is_empty()).then(|| format!("{name}:[{}]", texts.join(", ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transaction_shows_its_first_keys_and_no_value() {
+        let put = pb::RequestOp {
+            request: Some(pb::request_op::Request::RequestPut(pb::PutRequest {
+                key: "b\n".into(),
+                value: "secret".into(),
+                ..Default::default()
+            })),
+        };
+        let request = pb::TxnRequest {
+            compare: vec![pb::Compare {
+                key: "a".into(),
+                target_union: Some(pb::compare::TargetUnion::Value("secret".into())),
+                ..Default::default()
+            }],
+            success: vec![put; 100],
+            failure: Vec::new(),
+        };
+        assert_eq!(
+            describe("/etcdserverpb.KV/Txn", request.encode_to_vec().into()),
+            r#"compare:[key:"a"] success:[put key:"b\x0a" value_size:6, put key:"b\x0a" value_size:6, 98 more]"#
+        );
+    }
+}

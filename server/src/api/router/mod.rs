@@ -1,0 +1,460 @@
+//! [`Router`]: dispatches a gRPC request to its handler in [`crate::api::services`] and encodes the result.
+//!
+//! Every call passes the checks of `precheck.rs` and `admission.rs` first. Put, Range and Txn, the most frequent calls, are
+//! matched first and their futures are stored inline; the others share one boxed future. When a client resets
+//! its stream, the call's future is dropped, which cancels its work. `routes.rs` applies the same admission
+//! to the plain HTTP routes that take credentials.
+
+mod admission;
+mod precheck;
+mod routes;
+#[cfg(feature = "testing")]
+pub mod testing;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use http::{HeaderMap, Method, StatusCode, header};
+use hyper::body::Body;
+use kelson_proto::etcdserverpb::{RangeRequest, TxnRequest, WatchResponse};
+use prost::Message;
+use tower::Service;
+
+use self::admission::Admission;
+use self::precheck::Learner;
+use crate::api::activity::Trace;
+use crate::api::services::concurrency::{election, lock};
+use crate::api::services::kv::Reply;
+use crate::api::services::{
+    ServiceContext, auth, cluster, health, kv, lease, maintenance, reflection, snapshot, watch,
+};
+use crate::rpc::errors::ClientError;
+use crate::rpc::fairness::{CALL_COST_BYTES, Intake};
+use crate::rpc::grpc::decode::{Messages, check_encoding, decode_request};
+use crate::rpc::grpc::encode::{ReplyBody, chunked_stream_reply, encode, failure, reply, stream_reply};
+use crate::rpc::response_budget::Reservation;
+use crate::security::auth::Peer;
+use crate::watch::Library;
+
+/// Transactions of up to this many bytes are decoded before their operations are counted.
+const UNCOUNTED_TXN_BYTES_MAX: usize = 8 * 1024;
+
+/// Transactions with more operations than this are decoded off the runtime.
+const INLINE_TXN_OPERATIONS_MAX: usize = UNCOUNTED_TXN_BYTES_MAX / 2;
+
+/// The gRPC service of a member, for any number of connections. Clones share all state.
+#[derive(Clone)]
+pub struct Router {
+    context: Arc<ServiceContext>,
+}
+
+/// The name of [`Router`] in release 0.1.0.
+#[doc(hidden)]
+pub type Front = Router;
+
+impl Router {
+    /// Creates a router whose handlers use `context`.
+    pub fn new(context: Arc<ServiceContext>) -> Self {
+        Self { context }
+    }
+}
+
+impl<B> Service<http::Request<B>> for Router
+where
+    B: Body<Data = Bytes> + Send + Unpin + 'static,
+{
+    type Response = http::Response<ReplyBody>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<B>) -> Self::Future {
+        let context = self.context.clone();
+        Box::pin(answer(context, request).map(Ok))
+    }
+}
+
+/// One call on its way to its handler.
+struct Call<'a, B> {
+    context: Arc<ServiceContext>,
+    headers: HeaderMap,
+    messages: Messages<B>,
+    admission: &'a mut Admission,
+    trace: &'a mut Trace,
+}
+
+impl<B> Call<'_, B>
+where
+    B: Body<Data = Bytes> + Send + Unpin + 'static,
+{
+    /// Reads the one request of a call.
+    async fn request<M: Message + Default + 'static>(&mut self) -> Result<M, ClientError> {
+        let request = decode_request(self.encoded_request().await?)?;
+        self.admission.describe(&request);
+        self.admission.describe_members(&request, &self.context);
+        Ok(request)
+    }
+
+    /// Reads the one request of a call without decoding it.
+    async fn encoded_request(&mut self) -> Result<Bytes, ClientError> {
+        let (fairness, connection) = (&self.context.shared.fairness, self.admission.connection());
+        let count = |bytes| fairness.arriving(connection?, bytes);
+        let wire = self.messages.single_encoded_unless(count).await?;
+        self.trace.request = Some(wire.clone());
+        Ok(wire)
+    }
+
+    /// Returns what counts the incomplete messages of a stream.
+    fn intake(&self) -> Option<Intake> {
+        Some(Intake {
+            connection: self.admission.connection()?.clone(),
+            fairness: self.context.shared.fairness.clone(),
+        })
+    }
+
+    /// Lets the call reach its handler, with a context that acts for the caller, or says why not.
+    async fn admit(&mut self, learner: Learner) -> Result<(), ClientError> {
+        precheck::admit(&self.context, &self.headers, learner)?;
+        self.admission.admit(&mut self.context, &self.headers).await?;
+        self.context.flow().add_load(CALL_COST_BYTES);
+        self.trace.user = self.context.actor().map(|actor| actor.name.clone());
+        Ok(())
+    }
+}
+
+type Answer = Result<http::Response<ReplyBody>, ClientError>;
+
+async fn answer<B>(context: Arc<ServiceContext>, request: http::Request<B>) -> http::Response<ReplyBody>
+where
+    B: Body<Data = Bytes> + Send + Unpin + 'static,
+{
+    let (mut parts, body) = request.into_parts();
+    if parts.method != Method::POST {
+        return plain(StatusCode::METHOD_NOT_ALLOWED);
+    }
+    if !is_grpc(&parts.headers) {
+        return plain(StatusCode::UNSUPPORTED_MEDIA_TYPE);
+    }
+    let peer: Option<Arc<Peer>> = parts.extensions.remove();
+    let Some(mut admission) = Admission::begin(&context, parts.uri.path(), peer.clone()) else {
+        return failure(&unknown_path(parts.uri.path()));
+    };
+    let tracer = context.shared.tracer.get();
+    let span = tracer
+        .map(|tracer| tracer.begin(admission.rpc, &parts.headers))
+        .unwrap_or_default();
+    admission.span = span.clone();
+    let meter = context.grpc.begin(parts.uri.path(), &parts.headers);
+    let tally = meter.as_ref().map(|meter| meter.tally().clone());
+    let expected = context.limits.warning_unary_request_duration;
+    let mut trace = Trace::begin(context.shared.activity.clone(), admission.rpc, peer, expected);
+    let call = Call {
+        messages: Messages::new(body, context.receive_limit_bytes(), tally).with_encoding(&parts.headers),
+        context,
+        headers: parts.headers,
+        admission: &mut admission,
+        trace: &mut trace,
+    };
+    let answer = dispatch(parts.uri.path(), call).await;
+    if let Some(bytes) = answer
+        .as_ref()
+        .ok()
+        .and_then(|response| response.body().message_bytes())
+    {
+        admission.flow.add_load(bytes as u64);
+    }
+    span.answered(answer.as_ref().err());
+    admission.finish(answer.as_ref().err());
+    // Streams have only been opened here, whatever they do later.
+    trace.outcome = match &answer {
+        Ok(response) => Ok(response.body().message_bytes()),
+        Err(error) => Err(error.clone()),
+    };
+    drop(trace);
+    match answer {
+        Ok(response) => response.map(|body| body.metered(meter)),
+        Err(error) => {
+            if let Some(meter) = meter {
+                meter.end(Some(error.code()));
+            }
+            failure(&error)
+        }
+    }
+}
+
+/// Unary: decodes the request, runs the prechecks, calls the handler and encodes the response.
+macro_rules! unary {
+    ($call:ident, $handler:path) => {
+        unary!($call, $handler, |_| Learner::Refuses)
+    };
+    ($call:ident, $handler:path, $learner:expr) => {{
+        let request = $call.request().await?;
+        $call.admit(learner_rule(&request, $learner)).await?;
+        encode($handler(&$call.context, request).await?).await.map(reply)
+    }};
+}
+
+/// Unary, for a handler that takes its response's memory from the budget itself.
+macro_rules! budgeted {
+    ($call:ident, $handler:path) => {{
+        let request = $call.request().await?;
+        $call.admit(Learner::Refuses).await?;
+        $handler(&$call.context, request).await?.into_response().await
+    }};
+}
+
+/// Unary, for a handler without side effects whose response can be large: see [`repeat_until_reserved`].
+macro_rules! repeatable {
+    ($call:ident, $handler:path) => {{
+        let request = $call.request().await?;
+        $call.admit(Learner::Refuses).await?;
+        let context = &*$call.context;
+        repeat_until_reserved(context, request, |request| $handler(context, request)).await
+    }};
+}
+
+/// Server stream: as unary, and the handler answers with a stream.
+macro_rules! server_stream {
+    ($call:ident, $handler:path) => {{
+        let request = $call.request().await?;
+        $call.admit(Learner::Refuses).await?;
+        let replies = $handler($call.context.clone(), request).await?;
+        Ok(stream_reply(precheck::guard_stream(
+            &$call.context,
+            &$call.headers,
+            replies,
+        )))
+    }};
+}
+
+/// Both sides stream.
+macro_rules! both_stream {
+    ($call:ident, $handler:path) => {
+        both_stream!($call, $handler, stream_reply)
+    };
+    ($call:ident, $handler:path, $reply:expr) => {{
+        $call.admit(Learner::Refuses).await?;
+        let intake = $call.intake();
+        let replies = $handler($call.context.clone(), $call.messages.decoded().counted_by(intake));
+        Ok($reply(precheck::guard_stream(
+            &$call.context,
+            &$call.headers,
+            replies,
+        )))
+    }};
+}
+
+async fn dispatch<B>(path: &str, mut call: Call<'_, B>) -> Answer
+where
+    B: Body<Data = Bytes> + Send + Unpin + 'static,
+{
+    check_encoding(&call.headers)?;
+    match path {
+        "/etcdserverpb.KV/Put" => budgeted!(call, kv::put_reply),
+        "/etcdserverpb.KV/Range" => {
+            let request: RangeRequest = call.request().await?;
+            call.admit(request.serializable.into()).await?;
+            kv::range_reply(&call.context, request)
+                .await?
+                .into_response()
+                .await
+        }
+        "/etcdserverpb.KV/Txn" => {
+            let request = admit_txn(&mut call).await?;
+            kv::txn_reply(&call.context, request).await?.into_response().await
+        }
+        _ => Box::pin(dispatch_rarer(path, call)).await,
+    }
+}
+
+async fn dispatch_rarer<B>(path: &str, mut call: Call<'_, B>) -> Answer
+where
+    B: Body<Data = Bytes> + Send + Unpin + 'static,
+{
+    match path {
+        "/etcdserverpb.KV/DeleteRange" => budgeted!(call, kv::delete_range_reply),
+        "/etcdserverpb.KV/Compact" => unary!(call, kv::compact),
+        "/etcdserverpb.KV/RangeStream" => {
+            let request = call.request().await?;
+            call.admit(Learner::Refuses).await?;
+            let (chunks, reservation) = kv::open_range_stream(call.context.clone(), request).await?;
+            let chunks = precheck::guard_stream(&call.context, &call.headers, chunks);
+            Ok(stream_reply(chunks).map(|body| body.holding(reservation)))
+        }
+
+        "/etcdserverpb.Watch/Watch" => {
+            let library = Library::of(&call.headers);
+            let watch = |context, requests| watch::watch_of(library, context, requests);
+            both_stream!(call, watch, watch_reply)
+        }
+
+        "/etcdserverpb.Lease/LeaseGrant" => unary!(call, lease::grant),
+        "/etcdserverpb.Lease/LeaseRevoke" => unary!(call, lease::revoke),
+        "/etcdserverpb.Lease/LeaseKeepAlive" => both_stream!(call, lease::keep_alive),
+        "/etcdserverpb.Lease/LeaseTimeToLive" => repeatable!(call, lease::time_to_live),
+        "/etcdserverpb.Lease/LeaseLeases" => repeatable!(call, lease::leases),
+
+        "/etcdserverpb.Cluster/MemberList" => unary!(call, cluster::member_list),
+        "/etcdserverpb.Cluster/MemberAdd" => unary!(call, cluster::member_add),
+        "/etcdserverpb.Cluster/MemberRemove" => unary!(call, cluster::member_remove),
+        "/etcdserverpb.Cluster/MemberUpdate" => unary!(call, cluster::member_update),
+        "/etcdserverpb.Cluster/MemberPromote" => unary!(call, cluster::member_promote),
+
+        "/etcdserverpb.Maintenance/Status" => {
+            unary!(call, maintenance::status, |_| Learner::Serves)
+        }
+        "/etcdserverpb.Maintenance/Alarm" => unary!(call, maintenance::alarm),
+        "/etcdserverpb.Maintenance/Defragment" => unary!(call, maintenance::defragment),
+        "/etcdserverpb.Maintenance/Hash" => unary!(call, maintenance::hash),
+        "/etcdserverpb.Maintenance/HashKV" => unary!(call, maintenance::hash_kv),
+        "/etcdserverpb.Maintenance/MoveLeader" => unary!(call, maintenance::move_leader),
+        "/etcdserverpb.Maintenance/Snapshot" => {
+            call.admit(Learner::Serves).await?;
+            let request = call.request().await?;
+            let (blobs, reservation) = snapshot::snapshot(call.context.clone(), request).await?;
+            let blobs = precheck::guard_stream(&call.context, &call.headers, blobs);
+            Ok(stream_reply(blobs).map(|body| body.holding(reservation)))
+        }
+        "/etcdserverpb.Maintenance/Downgrade" => unary!(call, maintenance::downgrade),
+
+        "/etcdserverpb.Auth/AuthStatus" => unary!(call, auth::status),
+        "/etcdserverpb.Auth/Authenticate" => unary!(call, auth::authenticate),
+        "/etcdserverpb.Auth/AuthEnable" => unary!(call, auth::enable),
+        "/etcdserverpb.Auth/AuthDisable" => unary!(call, auth::disable),
+        "/etcdserverpb.Auth/UserAdd" => unary!(call, auth::user_add),
+        "/etcdserverpb.Auth/UserGet" => repeatable!(call, auth::user_get),
+        "/etcdserverpb.Auth/UserList" => repeatable!(call, auth::user_list),
+        "/etcdserverpb.Auth/UserDelete" => unary!(call, auth::user_delete),
+        "/etcdserverpb.Auth/UserChangePassword" => unary!(call, auth::user_change_password),
+        "/etcdserverpb.Auth/UserGrantRole" => unary!(call, auth::user_grant_role),
+        "/etcdserverpb.Auth/UserRevokeRole" => unary!(call, auth::user_revoke_role),
+        "/etcdserverpb.Auth/RoleAdd" => unary!(call, auth::role_add),
+        "/etcdserverpb.Auth/RoleGet" => repeatable!(call, auth::role_get),
+        "/etcdserverpb.Auth/RoleList" => repeatable!(call, auth::role_list),
+        "/etcdserverpb.Auth/RoleDelete" => unary!(call, auth::role_delete),
+        "/etcdserverpb.Auth/RoleGrantPermission" => unary!(call, auth::role_grant_permission),
+        "/etcdserverpb.Auth/RoleRevokePermission" => unary!(call, auth::role_revoke_permission),
+
+        "/v3lockpb.Lock/Lock" => unary!(call, lock::lock),
+        "/v3lockpb.Lock/Unlock" => unary!(call, lock::unlock),
+
+        "/v3electionpb.Election/Campaign" => unary!(call, election::campaign),
+        "/v3electionpb.Election/Proclaim" => unary!(call, election::proclaim),
+        "/v3electionpb.Election/Leader" => repeatable!(call, election::leader),
+        "/v3electionpb.Election/Observe" => server_stream!(call, election::observe),
+        "/v3electionpb.Election/Resign" => unary!(call, election::resign),
+
+        "/grpc.health.v1.Health/Check" => unary!(call, health::check),
+        "/grpc.health.v1.Health/List" => unary!(call, health::list),
+        "/grpc.health.v1.Health/Watch" => server_stream!(call, health::watch),
+
+        "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
+        | "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo" => {
+            call.admit(Learner::Serves).await?;
+            let intake = call.intake();
+            Ok(stream_reply(reflection::info(
+                call.messages.decoded().counted_by(intake),
+            )))
+        }
+
+        _ => Err(unknown_path(path)),
+    }
+}
+
+fn watch_reply(
+    responses: BoxStream<'static, Result<WatchResponse, ClientError>>,
+) -> http::Response<ReplyBody> {
+    chunked_stream_reply(responses, watch::detach_events)
+}
+
+/// Calls a handler whose response size is unknown in advance. If the budget has no room, the response is dropped and
+/// the handler is called again once the memory is reserved, so that a waiting request holds no response.
+async fn repeat_until_reserved<R, M, F>(
+    context: &ServiceContext,
+    request: R,
+    handler: impl Fn(R) -> F,
+) -> Answer
+where
+    R: Clone,
+    M: Message + 'static,
+    F: Future<Output = Result<M, ClientError>>,
+{
+    let mut reserved = Reservation::default();
+    loop {
+        let message = handler(request.clone()).await?;
+        let bytes = message.encoded_len();
+        if let Some(reservation) = reserved.try_resize(&context.budget, bytes) {
+            return Reply::Whole(message, reservation).into_response().await;
+        }
+        drop(message);
+        // With a margin, so that a response that keeps growing is not repeated forever.
+        reserved = context.reserve(bytes + bytes / 8).await?;
+    }
+}
+
+fn learner_rule<M>(request: &M, rule: impl FnOnce(&M) -> Learner) -> Learner {
+    rule(request)
+}
+
+/// Reads a transaction and admits its call. It is the one message that may hold itself, and the one whose decoding can
+/// take long, so its operations are counted first.
+async fn admit_txn<B>(call: &mut Call<'_, B>) -> Result<TxnRequest, ClientError>
+where
+    B: Body<Data = Bytes> + Send + Unpin + 'static,
+{
+    let wire = call.encoded_request().await?;
+    let operations = match wire.len() {
+        ..=UNCOUNTED_TXN_BYTES_MAX => Some(0),
+        _ => kv::count_operations(&wire, call.context.limits.max_txn_ops),
+    };
+    if operations.is_some_and(|operations| operations <= INLINE_TXN_OPERATIONS_MAX) {
+        let request = decode_txn(&wire)?;
+        call.admission.describe(&request);
+        call.admit(Learner::Refuses).await?;
+        return Ok(request);
+    }
+    // The log of slow requests would decode it.
+    call.trace.request = None;
+    call.admit(Learner::Refuses).await?;
+    operations.ok_or(ClientError::TooManyOps)?;
+    let decoding = call
+        .context
+        .long_read_holding(wire.len(), move || Ok(decode_txn(&wire)));
+    let request = Box::pin(decoding).await??;
+    call.admission.describe(&request);
+    Ok(request)
+}
+
+/// The protobuf decoder gives up on what is nested deeper than 51 transactions. That is well-formed input, so it is answered
+/// as what it is.
+fn decode_txn(wire: &Bytes) -> Result<TxnRequest, ClientError> {
+    TxnRequest::decode(wire.clone()).map_err(|_| kv::explain_undecodable_txn(wire))
+}
+
+fn unknown_path(path: &str) -> ClientError {
+    let mut parts = path.trim_start_matches('/').rsplitn(2, '/');
+    let (method, service) = (parts.next().unwrap_or(""), parts.next().unwrap_or(""));
+    let text = format!("unknown method {method} for service {service}");
+    ClientError::other(crate::rpc::errors::Code::Unimplemented, text)
+}
+
+fn is_grpc(headers: &HeaderMap) -> bool {
+    headers
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// For what is no gRPC request at all.
+fn plain(status: StatusCode) -> http::Response<ReplyBody> {
+    let mut response = http::Response::new(ReplyBody::empty());
+    *response.status_mut() = status;
+    response
+}

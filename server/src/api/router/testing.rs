@@ -1,0 +1,52 @@
+//! Lets the simulation call a [`Router`](super::Router) as a named user, without a TLS connection.
+//!
+//! Client certificates identify its users, because tokens depend on the wall clock and on random keys.
+
+use std::sync::Arc;
+
+use kelson_raft::node::Node;
+use kelson_storage::error::Fault;
+use tokio::sync::mpsc;
+
+use crate::api::services::{Limits, ServiceContext};
+use crate::config::auth::AuthSettings;
+use crate::lease::LeaseKeeper;
+use crate::security::auth::{Authenticator, Peer};
+use crate::watch::WatchHub;
+
+/// As [`ServiceContext::new`], for a member with `--client-cert-auth`.
+pub fn context_with_certificate_auth(
+    node: Node,
+    watch_hub: WatchHub,
+    leases: LeaseKeeper,
+    limits: Limits,
+    seed: u64,
+) -> (ServiceContext, mpsc::UnboundedReceiver<Fault>) {
+    let settings = AuthSettings {
+        uses_common_name: true,
+        ..AuthSettings::default()
+    };
+    let authenticator = Authenticator::new(&settings, None).expect("these settings name no file");
+    ServiceContext::with_authenticator(node, watch_hub, leases, limits, seed, authenticator)
+}
+
+/// The member's end of one connection.
+#[derive(Clone, Debug)]
+pub struct Link(Arc<Peer>);
+
+impl Link {
+    /// Returns a new connection whose verified certificate has `common_name`.
+    pub fn new(common_name: &str) -> Self {
+        Self(Arc::new(Peer::new(None, Some(common_name))))
+    }
+
+    /// Marks `request` as arriving on this connection.
+    pub fn carry<B>(&self, request: &mut http::Request<B>) {
+        request.extensions_mut().insert(self.0.clone());
+    }
+}
+
+/// Marks `request` as arriving on a connection of its own, whose verified certificate has `common_name`.
+pub fn present_certificate<B>(request: &mut http::Request<B>, common_name: &str) {
+    Link::new(common_name).carry(request);
+}

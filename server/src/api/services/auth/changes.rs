@@ -1,0 +1,143 @@
+//! The RPCs that change users, roles and the switch. Passwords are hashed here, so only hashes enter the log. Apply
+//! validates each change and checks its caller.
+
+use std::time::Duration;
+
+use kelson_proto::etcdserverpb::{self as pb, ResponseHeader};
+use kelson_storage::auth::AuthChange;
+use kelson_storage::command::Command;
+use kelson_storage::feature_level::FeatureLevel;
+use prost::Message;
+use tokio::time::Instant;
+use tracing::info;
+
+use crate::api::services::ServiceContext;
+use crate::rpc::convert::auth::{IntoChange, has_password, hashed_password};
+use crate::rpc::errors::{ClientError, Code};
+use crate::security::auth::new_token_key;
+
+/// How often a change looks whether the cluster has reached feature level 2.
+const LEVEL_POLL: Duration = Duration::from_millis(20);
+
+/// Characters of a change that the log shows.
+const DESCRIPTION_CHARS_MAX: usize = 512;
+
+/// Defines the handlers whose request converts to a change by itself.
+macro_rules! handlers {
+    ($($(#[$doc:meta])* $name:ident($request:ident) -> $response:ident;)*) => {$(
+        $(#[$doc])*
+        pub async fn $name(context: &ServiceContext, request: pb::$request) -> Result<pb::$response, ClientError> {
+            context.check_request_size(request.encoded_len())?;
+            let header = propose(context, request.into_change()?).await?;
+            Ok(pb::$response { header })
+        }
+    )*};
+}
+
+handlers! {
+    /// Disables auth, which voids all tokens.
+    disable(AuthDisableRequest) -> AuthDisableResponse;
+    /// Deletes a user.
+    user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse;
+    /// Grants a role to a user.
+    user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse;
+    /// Revokes a role from a user.
+    user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse;
+    /// Adds a role without permissions.
+    role_add(AuthRoleAddRequest) -> AuthRoleAddResponse;
+    /// Deletes a role and revokes it from all users.
+    role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse;
+    /// Grants a permission to a role.
+    role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse;
+    /// Revokes a permission from a role.
+    role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse;
+}
+
+/// Enables auth. It needs a user `root` with the role `root`.
+pub async fn enable(
+    context: &ServiceContext,
+    _: pb::AuthEnableRequest,
+) -> Result<pb::AuthEnableResponse, ClientError> {
+    let token_key = Some(new_token_key()?);
+    let header = propose(context, AuthChange::Enable { token_key }).await?;
+    Ok(pb::AuthEnableResponse { header })
+}
+
+/// Adds a user. As in etcd, `hashedPassword` is ignored.
+pub async fn user_add(
+    context: &ServiceContext,
+    request: pb::AuthUserAddRequest,
+) -> Result<pb::AuthUserAddResponse, ClientError> {
+    context.check_request_size(request.encoded_len())?;
+    let hash = if has_password(&request) {
+        Some(
+            context
+                .shared
+                .authenticator
+                .passwords
+                .hash(request.password)
+                .await?,
+        )
+    } else {
+        None
+    };
+    let user = request.name;
+    let header = propose(context, AuthChange::UserAdd { user, hash }).await?;
+    Ok(pb::AuthUserAddResponse { header })
+}
+
+/// Changes a user's password, which voids the user's tokens. Without a password, `hashedPassword` is stored as it is.
+pub async fn user_change_password(
+    context: &ServiceContext,
+    request: pb::AuthUserChangePasswordRequest,
+) -> Result<pb::AuthUserChangePasswordResponse, ClientError> {
+    context.check_request_size(request.encoded_len())?;
+    let hash = if request.password.is_empty() {
+        hashed_password(&request.hashed_password)?
+    } else {
+        context
+            .shared
+            .authenticator
+            .passwords
+            .hash(request.password)
+            .await?
+    };
+    let user = request.name;
+    let header = propose(context, AuthChange::UserChangePassword { user, hash }).await?;
+    Ok(pb::AuthUserChangePasswordResponse { header })
+}
+
+async fn propose(
+    context: &ServiceContext,
+    change: AuthChange,
+) -> Result<Option<ResponseHeader>, ClientError> {
+    require_level_2(context).await?;
+    // `Debug` hides the hashes and the key.
+    let description: String = format!("{change:?}")
+        .chars()
+        .take(DESCRIPTION_CHARS_MAX)
+        .collect();
+    let (header, _) = context.propose(Command::Auth(Box::new(change))).await?;
+    let by = context.actor().map(|actor| &*actor.name);
+    info!(change = description, by, "changed users or roles");
+    Ok(Some(header))
+}
+
+/// Waits briefly for feature level 2, which a new or just upgraded cluster is about to reach. A member of release
+/// 0.1.0 would stop at a command that it cannot decode.
+async fn require_level_2(context: &ServiceContext) -> Result<(), ClientError> {
+    let (node, reader) = (&context.node, context.reader());
+    // The level may also have fallen without this member's knowledge.
+    node.read_index().await?;
+    let deadline = Instant::now() + 2 * node.election_timeout();
+    while reader.feature_level() < FeatureLevel::Two || reader.is_downgrading() {
+        if reader.is_downgrading() || Instant::now() >= deadline {
+            let refusal = |why| ClientError::other(Code::FailedPrecondition, format!("etcdserver: {why}"));
+            return Err(node
+                .feature_level_obstacle()
+                .map_or(ClientError::Timeout, refusal));
+        }
+        tokio::time::sleep(LEVEL_POLL).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,88 @@
+//! Authenticate: verifies a password against the newest users, and issues a token. A member without a leader uses the
+//! users that it has, so that an operator can read its data and take a snapshot.
+
+use std::time::Duration;
+
+use kelson_proto::etcdserverpb as pb;
+use kelson_storage::auth::AuthChange;
+use kelson_storage::command::Command;
+
+use crate::api::services::ServiceContext;
+use crate::rpc::errors::ClientError;
+use crate::security::auth::{new_token_key, wall_time};
+
+/// Most keys that one login draws. A key is discarded again only by a change of the members or of the feature level.
+const KEY_DRAWS_MAX: usize = 3;
+
+/// Longest wait for a leader before a login is checked locally. etcdctl gives a login 2 s.
+const LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// Waits until this member has applied all that is committed. Returns `false` if it has no leader to catch up with.
+async fn catch_up(context: &ServiceContext) -> Result<bool, ClientError> {
+    let node = &context.node;
+    let leaderless = async {
+        let mut leaders = node.leader_changes();
+        while leaders.wait_for(|(leader, _)| *leader == 0).await.is_ok() {
+            let elected = async { leaders.wait_for(|(leader, _)| *leader != 0).await.is_ok() };
+            if tokio::time::timeout(LEADER_WAIT_MAX, elected).await.is_err() {
+                return;
+            }
+        }
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        caught_up = node.read_index() => Ok(caught_up.map(|()| true)?),
+        () = leaderless => Ok(false),
+    }
+}
+
+/// Exchanges a user name and password for a token. It writes nothing to the log, except that it creates the key of
+/// simple tokens if there is none.
+pub async fn authenticate(
+    context: &ServiceContext,
+    request: pb::AuthenticateRequest,
+) -> Result<pb::AuthenticateResponse, ClientError> {
+    let pb::AuthenticateRequest { name, password } = request;
+    let authenticator = &context.shared.authenticator;
+    let has_leader = catch_up(context).await?;
+    let stored_hash = || {
+        let (auth, level) = context.reader().auth_and_level();
+        if !auth.is_enabled() {
+            return Err(ClientError::AuthNotEnabled);
+        }
+        let user = auth.user(&name).ok_or(ClientError::AuthFailed)?;
+        let hash = user.hash.clone().ok_or(ClientError::AuthNoPassword)?;
+        Ok((hash, auth, level))
+    };
+    let (verified, ..) = stored_hash()?;
+    if !authenticator.passwords.verify(password, verified.clone()).await? {
+        tracing::info!(user = name, "invalid password");
+        return Err(ClientError::AuthFailed);
+    }
+    let mut draws = 0;
+    loop {
+        // The password may have changed while it was verified.
+        let (hash, mut auth, level) = stored_hash()?;
+        if hash != verified {
+            return Err(ClientError::AuthFailed);
+        }
+        if !has_leader && authenticator.tokens.lacks_key(&auth) {
+            auth = authenticator.tokens.with_local_key(&auth)?;
+        }
+        if !authenticator.tokens.lacks_key(&auth) {
+            return Ok(pb::AuthenticateResponse {
+                header: Some(context.header_now()),
+                token: authenticator.tokens.issue(&auth, level, &name, wall_time())?,
+            });
+        }
+        if draws == KEY_DRAWS_MAX {
+            return Err(ClientError::Timeout);
+        }
+        draws += 1;
+        let change = AuthChange::SetTokenKey {
+            token_key: new_token_key()?,
+        };
+        context.propose(Command::Auth(Box::new(change))).await?;
+    }
+}

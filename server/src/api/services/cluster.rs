@@ -1,0 +1,148 @@
+//! The Cluster service: the member list and its changes. `kelson_raft::membership` has the rules.
+
+use kelson_proto::etcdserverpb as pb;
+use kelson_raft::membership::MemberChange;
+
+use super::ServiceContext;
+use crate::config::urls::Url;
+use crate::rpc::convert;
+use crate::rpc::errors::ClientError;
+
+/// Maximum size of one member's peer URLs together, in bytes. The membership is part of every peer handshake.
+const PEER_URLS_BYTES_MAX: usize = 4096;
+
+/// Lists the members, learners included, by id.
+pub async fn member_list(
+    context: &ServiceContext,
+    request: pb::MemberListRequest,
+) -> Result<pb::MemberListResponse, ClientError> {
+    if request.linearizable {
+        context.read_barrier().await?;
+    }
+    Ok(pb::MemberListResponse {
+        header: Some(context.header_without_revision()),
+        members: convert::members(context.node.members()),
+    })
+}
+
+/// Adds a member under a new id. A voter counts towards the quorum only once it has caught up.
+pub async fn member_add(
+    context: &ServiceContext,
+    request: pb::MemberAddRequest,
+) -> Result<pb::MemberAddResponse, ClientError> {
+    let (id, peer_urls) = (context.new_member_id(), peer_urls(&request.peer_ur_ls)?);
+    let member = pb::Member {
+        id,
+        peer_ur_ls: peer_urls.clone(),
+        is_learner: request.is_learner,
+        ..pb::Member::default()
+    };
+    let addition = if request.is_learner {
+        MemberChange::AddLearner { id, peer_urls }
+    } else {
+        MemberChange::AddVoter { id, peer_urls }
+    };
+    let members = change(context, addition).await?;
+    Ok(pb::MemberAddResponse {
+        header: Some(context.header_without_revision()),
+        member: Some(member),
+        members,
+    })
+}
+
+/// Removes a member permanently. It may be the leader, or this member.
+pub async fn member_remove(
+    context: &ServiceContext,
+    request: pb::MemberRemoveRequest,
+) -> Result<pb::MemberRemoveResponse, ClientError> {
+    let members = change(context, MemberChange::Remove { id: request.id }).await?;
+    Ok(pb::MemberRemoveResponse {
+        header: Some(context.header_without_revision()),
+        members,
+    })
+}
+
+/// Sets a member's peer URLs.
+pub async fn member_update(
+    context: &ServiceContext,
+    request: pb::MemberUpdateRequest,
+) -> Result<pb::MemberUpdateResponse, ClientError> {
+    let (id, peer_urls) = (request.id, peer_urls(&request.peer_ur_ls)?);
+    let members = change(context, MemberChange::Update { id, peer_urls }).await?;
+    Ok(pb::MemberUpdateResponse {
+        header: Some(context.header_without_revision()),
+        members,
+    })
+}
+
+/// Makes a learner that has caught up a voter.
+pub async fn member_promote(
+    context: &ServiceContext,
+    request: pb::MemberPromoteRequest,
+) -> Result<pb::MemberPromoteResponse, ClientError> {
+    let members = change(context, MemberChange::Promote { id: request.id }).await?;
+    Ok(pb::MemberPromoteResponse {
+        header: Some(context.header_without_revision()),
+        members,
+    })
+}
+
+async fn change(context: &ServiceContext, change: MemberChange) -> Result<Vec<pb::Member>, ClientError> {
+    Ok(convert::members(context.node.change_members(change).await?))
+}
+
+/// Validates peer URLs, and returns them sorted and without repeats, as the flags yield them.
+fn peer_urls(texts: &[String]) -> Result<Vec<String>, ClientError> {
+    let is_plain = |url: &Url| {
+        !url.authority().is_empty()
+            && !url
+                .as_str()
+                .contains(|c: char| c.is_control() || c.is_whitespace() || c == ',')
+    };
+    let parse = |text: &String| Url::parse(text).ok().filter(is_plain);
+    if texts.is_empty() || texts.iter().map(String::len).sum::<usize>() > PEER_URLS_BYTES_MAX {
+        return Err(ClientError::MemberBadUrls);
+    }
+    let urls = texts
+        .iter()
+        .map(parse)
+        .collect::<Option<std::collections::BTreeSet<Url>>>();
+    Ok(urls
+        .ok_or(ClientError::MemberBadUrls)?
+        .iter()
+        .map(Url::to_string)
+        .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peer_urls_are_normalized_or_refused() {
+        let check =
+            |texts: &[&str]| peer_urls(&texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>());
+        assert_eq!(
+            check(&["https://b:1", " http://a:1", "unix://c:1", "https://b:1"]).unwrap(),
+            ["http://a:1", "https://b:1", "unix://c:1"]
+        );
+        let long = format!("http://{}:1", "a".repeat(PEER_URLS_BYTES_MAX));
+        assert_eq!(check(&[]), Err(ClientError::MemberBadUrls));
+        for bad in [
+            "",
+            "a:1",
+            "http://a",
+            "http://a:1/",
+            "http://a\nb:1",
+            "http://a,b:1",
+            "unix://",
+            &long,
+        ] {
+            assert_eq!(
+                check(&["http://a:1", bad]),
+                Err(ClientError::MemberBadUrls),
+                "{bad:?}"
+            );
+        }
+    }
+}

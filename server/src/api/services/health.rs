@@ -1,0 +1,75 @@
+//! The `grpc.health.v1` service. The server as a whole (the empty service name) reports SERVING unless its disk is
+//! stalled; no other name is registered.
+//!
+//! A client with health checking then moves to another member, as it does while etcd defragments. The loss of the quorum
+//! changes nothing, as in etcd: all members would report it, and such a client would lose serializable reads too.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
+use kelson_proto::health::health_check_response::ServingStatus;
+use kelson_proto::health::{HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse};
+use kelson_raft::node::Node;
+
+use super::ServiceContext;
+use crate::rpc::errors::ClientError;
+
+/// Time between two checks for a Watch stream. A stall takes longer than this to be detected.
+const WATCH_INTERVAL: Duration = Duration::from_millis(500);
+
+fn reply(status: ServingStatus) -> HealthCheckResponse {
+    HealthCheckResponse {
+        status: status.into(),
+    }
+}
+
+fn status(node: &Node) -> ServingStatus {
+    match node.health(node.id()).and_then(|health| health.stall) {
+        Some(_) => ServingStatus::NotServing,
+        None => ServingStatus::Serving,
+    }
+}
+
+/// Whether the named service serves.
+pub async fn check(
+    context: &ServiceContext,
+    request: HealthCheckRequest,
+) -> Result<HealthCheckResponse, ClientError> {
+    if request.service.is_empty() {
+        Ok(reply(status(&context.node)))
+    } else {
+        Err(ClientError::UnknownService)
+    }
+}
+
+/// Lists every service with its status.
+pub(crate) async fn list(
+    context: &ServiceContext,
+    _: HealthListRequest,
+) -> Result<HealthListResponse, ClientError> {
+    let statuses = [(String::new(), reply(status(&context.node)))].into();
+    Ok(HealthListResponse { statuses })
+}
+
+/// Streams whether the named service serves: immediately, and at each change. The stream never ends.
+pub async fn watch(
+    context: Arc<ServiceContext>,
+    request: HealthCheckRequest,
+) -> Result<BoxStream<'static, Result<HealthCheckResponse, ClientError>>, ClientError> {
+    if !request.service.is_empty() {
+        let unknown = stream::iter([Ok(reply(ServingStatus::ServiceUnknown))]);
+        return Ok(unknown.chain(stream::pending()).boxed());
+    }
+    let changes = stream::unfold((context, None), |(context, sent)| async move {
+        loop {
+            let status = status(&context.node);
+            if sent != Some(status) {
+                return Some((Ok(reply(status)), (context, Some(status))));
+            }
+            tokio::time::sleep(WATCH_INTERVAL).await;
+        }
+    });
+    Ok(changes.boxed())
+}

@@ -1,0 +1,34 @@
+//! Put: checks the quota, validates the request and passes the command to `write.rs`.
+
+use std::sync::Arc;
+
+use kelson_proto::etcdserverpb as pb;
+use kelson_storage::command::Command;
+use prost::Message;
+
+use super::reply::Reply;
+use super::write;
+use crate::api::services::{ServiceContext, quota};
+use crate::rpc::convert;
+use crate::rpc::errors::ClientError;
+
+/// Writes one key.
+pub async fn put(context: &ServiceContext, request: pb::PutRequest) -> Result<pb::PutResponse, ClientError> {
+    write::in_memory(context, put_command(context, request).await?).await
+}
+
+/// Serves Put.
+pub(crate) async fn put_reply(
+    context: &Arc<ServiceContext>,
+    request: pb::PutRequest,
+) -> Result<Reply<pb::PutResponse>, ClientError> {
+    write::budgeted(context, put_command(context, request).await?).await
+}
+
+async fn put_command(context: &ServiceContext, request: pb::PutRequest) -> Result<Command, ClientError> {
+    quota::admit(context, quota::put_cost(&request)).await?;
+    let encoded_bytes = request.encoded_len();
+    let put = convert::put(request)?;
+    context.check_request_size(encoded_bytes)?;
+    Ok(Command::Put(put))
+}

@@ -1,0 +1,178 @@
+//! Unary responses that are read while they are sent: one gRPC message whose length is measured first.
+//!
+//! However long the message and however slow its client, the member holds one window of records and the
+//! chunks in flight. That memory is reserved before the first byte is sent, so a response that has begun
+//! never waits for it.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use kelson_storage::mvcc::range::SortLimits;
+use kelson_storage::store::RangeQuery;
+
+use super::layout::{Measured, Outline, Part, Reads, length_of};
+use super::reply::WHOLE_BYTES_MAX;
+use super::windows::{self, Windows};
+use crate::api::services::ServiceContext;
+use crate::rpc::errors::ClientError;
+use crate::rpc::grpc::encode::{SEND_BUFFER_BYTES, check_length};
+use crate::rpc::grpc::repeated::{CHUNK_BYTES, FIELD_PREFIX_BYTES_MAX, RepeatedField};
+use crate::rpc::response_budget::Reservation;
+
+/// Bytes of chunks that the HTTP/2 layer holds for a client that does not read: its send buffer, the chunks that
+/// straddle both ends of it, and one that waits for capacity.
+const IN_FLIGHT_BYTES: usize = SEND_BUFFER_BYTES + 3 * CHUNK_BYTES;
+
+/// Entries that a sort pass selects when memory is short. Fewer entries mean more passes over the range.
+pub(super) const SORT_ENTRIES_MIN: usize = 8192;
+
+/// An answer that is not in memory.
+#[expect(clippy::exhaustive_structs, reason = "released")]
+pub struct LongReply {
+    /// Bytes of the message.
+    pub length: usize,
+    /// The message.
+    pub pieces: BoxStream<'static, Result<Bytes, ClientError>>,
+}
+
+/// A response that has been measured and laid out. It holds no records.
+pub(super) struct Plan {
+    parts: Vec<Part>,
+    length: usize,
+}
+
+impl Plan {
+    /// Measures `reads` and places them in `outline`. Fails if the message is larger than gRPC can send.
+    pub(crate) async fn new(
+        context: &ServiceContext,
+        outline: impl Outline,
+        reads: Vec<(usize, RangeQuery)>,
+    ) -> Result<Self, ClientError> {
+        let mut measured = Vec::with_capacity(reads.len());
+        for (operation, query) in reads {
+            let size = windows::measure(context, &query).await?;
+            measured.push(Measured {
+                operation,
+                query,
+                size,
+            });
+        }
+        let parts = outline.lay_out(&mut Reads::new(measured));
+        let length = length_of(&parts);
+        check_length(length)?;
+        Ok(Self { parts, length })
+    }
+
+    /// The bytes to reserve before [`Plan::start`]. The reads run one after another, so only the largest counts.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let (mut encoded, mut largest_read) = (size_of_val(self.parts.as_slice()), 0);
+        for part in &self.parts {
+            match part {
+                Part::Encoded(bytes) => encoded += bytes.len(),
+                Part::Records(_, read) => {
+                    let mut bytes = windows::memory_bytes(&read.size, CHUNK_BYTES);
+                    if read.query.is_sorted() {
+                        let entries = sort_entries(read).min(SORT_ENTRIES_MIN);
+                        bytes += entries * SortLimits::ENTRY_BYTES + read.size.largest_record;
+                    }
+                    largest_read = largest_read.max(bytes);
+                }
+            }
+        }
+        encoded + largest_read + self.length.min(IN_FLIGHT_BYTES)
+    }
+
+    /// Estimates the reservation for a response that has not been measured, from the `length` of its records.
+    pub(crate) fn estimate_memory_bytes(context: &ServiceContext, length: usize) -> usize {
+        if length <= WHOLE_BYTES_MAX {
+            // A margin for the header and for each record's tag and length.
+            return length + length / 4 + 64;
+        }
+        let window = context.limits.max_request_bytes.max(CHUNK_BYTES);
+        window.saturating_add(IN_FLIGHT_BYTES + CHUNK_BYTES)
+    }
+
+    /// Returns the message as a stream. `reservation` must have [`Plan::memory_bytes`]; it grows if memory is
+    /// plentiful and that saves sort passes.
+    pub(crate) fn start(self, context: &Arc<ServiceContext>, reservation: &mut Reservation) -> LongReply {
+        kelson_storage::cover!("response_streamed");
+        let sorted = self.parts.iter().filter_map(|part| match part {
+            Part::Records(_, read) if read.query.is_sorted() => Some(sort_entries(read)),
+            _ => None,
+        });
+        let scratch_bytes = context.budget.scratch_bytes();
+        let mut limits = SortLimits::new(sorted.max().unwrap_or(0), scratch_bytes);
+        let more_entries = limits.entries_max().saturating_sub(SORT_ENTRIES_MIN);
+        if more_entries > 0 && !reservation.try_add_spare(more_entries * SortLimits::ENTRY_BYTES) {
+            limits = SortLimits::new(SORT_ENTRIES_MIN, scratch_bytes);
+        }
+        let writer = Writer {
+            context: context.clone(),
+            limits,
+            parts: self.parts.into_iter(),
+            read: None,
+            field: RepeatedField::default(),
+            left: self.length,
+        };
+        let chunks = futures::stream::try_unfold(writer, |mut writer| async move {
+            Ok(writer.next_chunk().await?.map(|chunk| (chunk, writer)))
+        });
+        LongReply {
+            length: self.length,
+            pieces: chunks.boxed(),
+        }
+    }
+}
+
+fn sort_entries(read: &Measured) -> usize {
+    usize::try_from(read.size.records).unwrap_or(usize::MAX)
+}
+
+/// Encodes the parts of a message into chunks.
+struct Writer {
+    context: Arc<ServiceContext>,
+    limits: SortLimits,
+    parts: std::vec::IntoIter<Part>,
+    /// The read in progress, and the number of the field that its records go into.
+    read: Option<(u32, Windows)>,
+    /// What is in memory and not yet encoded.
+    field: RepeatedField,
+    /// Bytes of the announced length that have not been produced.
+    left: usize,
+}
+
+impl Writer {
+    async fn next_chunk(&mut self) -> Result<Option<Bytes>, ClientError> {
+        let mut chunk = BytesMut::with_capacity(self.left.min(CHUNK_BYTES + FIELD_PREFIX_BYTES_MAX));
+        while chunk.len() < CHUNK_BYTES && (!self.field.is_empty() || self.advance().await?) {
+            self.field.fill(&mut chunk);
+        }
+        if chunk.len() > self.left || (chunk.is_empty() && self.left > 0) {
+            return Err(windows::differs_from_measurement());
+        }
+        self.left -= chunk.len();
+        Ok((!chunk.is_empty()).then(|| chunk.freeze()))
+    }
+
+    /// Loads the next window or part into `field`. Returns false at the end of the message.
+    async fn advance(&mut self) -> Result<bool, ClientError> {
+        if let Some((number, windows)) = &mut self.read {
+            let records = windows.next(&self.context, CHUNK_BYTES).await?;
+            if !records.is_empty() {
+                self.field = RepeatedField::new(*number, records);
+                return Ok(true);
+            }
+            self.read = None;
+        }
+        match self.parts.next() {
+            Some(Part::Encoded(bytes)) => self.field = RepeatedField::encoded(bytes),
+            Some(Part::Records(number, read)) => {
+                self.read = Some((number, Windows::new(&read.query, read.size, self.limits)));
+            }
+            None => return Ok(false),
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,160 @@
+//! Proposes Put, DeleteRange and transactions that write, and produces their responses.
+//!
+//! Apply reads only small results and leaves the rest as pinned queries, which are read here. The budget can
+//! refuse a write only before it is proposed. Once it is applied, its response waits for memory as long as
+//! the client does, and a failure to produce it is reported as Unknown, never with a code that means "not
+//! written".
+
+use std::sync::Arc;
+
+use futures::{StreamExt, TryStreamExt};
+use kelson_proto::etcdserverpb::{self as pb, ResponseHeader};
+use kelson_storage::command::Command;
+use kelson_storage::store::outcome::Applied;
+use kelson_storage::store::{DeferredResponse, ResponseReads};
+
+use super::layout::Outline;
+use super::reply::{Reply, WHOLE_BYTES_MAX};
+use super::streamed::Plan;
+use super::{INLINE_KEYS_MAX, estimate};
+use crate::api::services::ServiceContext;
+use crate::rpc::convert;
+use crate::rpc::errors::{ClientError, Code};
+use crate::rpc::grpc::encode::check_length;
+use crate::rpc::response_budget::Reservation;
+
+/// Apply reads up to 16 KiB for a response. That covers most single objects, for which a read costs less than the
+/// index nodes that later writes would copy because of a deferred one.
+const READS: ResponseReads = ResponseReads::Defer {
+    inline_bytes: 16 * 1024,
+};
+
+/// The response message of a write.
+pub(super) trait WriteResponse: Outline {
+    /// Converts what the command did. Fails if that belongs to another kind of command.
+    fn of(header: ResponseHeader, applied: Applied) -> Result<Self, ClientError>;
+}
+
+impl WriteResponse for pb::PutResponse {
+    fn of(header: ResponseHeader, applied: Applied) -> Result<Self, ClientError> {
+        match applied {
+            Applied::Put { prev_kv } => Ok(convert::put_reply(header, prev_kv)),
+            other => Err(convert::unexpected(&other)),
+        }
+    }
+}
+
+impl WriteResponse for pb::DeleteRangeResponse {
+    fn of(header: ResponseHeader, applied: Applied) -> Result<Self, ClientError> {
+        match applied {
+            Applied::DeleteRange(deleted) => Ok(convert::delete_range_reply(header, deleted)),
+            other => Err(convert::unexpected(&other)),
+        }
+    }
+}
+
+impl WriteResponse for pb::TxnResponse {
+    fn of(header: ResponseHeader, applied: Applied) -> Result<Self, ClientError> {
+        match applied {
+            Applied::Txn(applied) => Ok(convert::txn_reply(header, applied)),
+            other => Err(convert::unexpected(&other)),
+        }
+    }
+}
+
+/// Replicates `command` and returns its whole response, outside the budget: for callers inside the process.
+pub(super) async fn in_memory<M: WriteResponse>(
+    context: &ServiceContext,
+    command: Command,
+) -> Result<M, ClientError> {
+    let (header, mut applied) = context.propose_with(command, READS).await?;
+    if let Applied::Deferred(deferred) = &applied {
+        let read = read_within(context, deferred, usize::MAX).await;
+        let read = read.map_err(after_apply)?;
+        applied = read.expect("no result is larger than the address space");
+    }
+    M::of(header, applied)
+}
+
+/// Replicates `command` and returns its response within the budget.
+pub(super) async fn budgeted<M: WriteResponse>(
+    context: &Arc<ServiceContext>,
+    command: Command,
+) -> Result<Reply<M>, ClientError> {
+    let mut admitted = Reservation::default();
+    if estimate::may_return_records(&command) {
+        let too_long = check_length(estimate::bytes_at_least(context.reader(), &command));
+        if too_long.is_err() {
+            // The error tells the size of the records, which only a caller who may read them should learn.
+            context.reader().authorize(context.actor(), &command)?;
+        }
+        too_long?;
+        if context.budget.is_under_pressure() {
+            let length = estimate::bytes_at_most(&context.reader().view(), &command);
+            admitted = Box::pin(context.reserve(Plan::estimate_memory_bytes(context, length))).await?;
+        }
+    }
+    match context.propose_with(command, READS).await? {
+        (header, Applied::Deferred(deferred)) => Box::pin(respond(context, header, *deferred, admitted))
+            .await
+            .map_err(after_apply),
+        (header, applied) => {
+            let message = M::of(header, applied)?;
+            let reservation = context.budget.charge(message.encoded_len());
+            Ok(Reply::Whole(message, reservation))
+        }
+    }
+}
+
+/// Produces the response to an applied write. `admitted` is what was reserved before it was proposed.
+async fn respond<M: WriteResponse>(
+    context: &Arc<ServiceContext>,
+    header: ResponseHeader,
+    deferred: DeferredResponse,
+    mut admitted: Reservation,
+) -> Result<Reply<M>, ClientError> {
+    let budget = &context.budget;
+    if let Some(applied) = read_within(context, &deferred, WHOLE_BYTES_MAX).await? {
+        let message = M::of(header, applied)?;
+        if let Some(reservation) = std::mem::take(&mut admitted).try_resize(budget, message.encoded_len()) {
+            return Ok(Reply::Whole(message, reservation));
+        }
+    }
+    let plan = Plan::new(context, M::of(header, deferred.outline)?, deferred.reads).await?;
+    let bytes = plan.memory_bytes();
+    let mut reservation = match admitted.try_resize(budget, bytes) {
+        Some(reservation) => reservation,
+        None => budget.wait_for(bytes).await,
+    };
+    let mut long = plan.start(context, &mut reservation);
+    long.pieces = long.pieces.map_err(after_apply).boxed();
+    Ok(Reply::Streamed(long, reservation))
+}
+
+/// Reads the whole response if it fits in `bytes_max`; off the runtime if that scans many keys.
+async fn read_within(
+    context: &ServiceContext,
+    deferred: &DeferredResponse,
+    bytes_max: usize,
+) -> Result<Option<Applied>, ClientError> {
+    let keys: u64 = deferred.reads.iter().map(|(_, query)| query.keys()).sum();
+    if keys <= INLINE_KEYS_MAX {
+        let read = deferred.read_within(bytes_max);
+        return read.map_err(|error| context.read_failed(error));
+    }
+    let deferred = deferred.clone();
+    context.long_read(move || deferred.read_within(bytes_max)).await
+}
+
+/// Converts a failure to produce the response to an applied write. Clients take Compacted and ResourceExhausted to mean
+/// that nothing was written, and might repeat the write.
+fn after_apply(error: ClientError) -> ClientError {
+    match error {
+        ClientError::Stopped => error,
+        error => {
+            let cause = error.text();
+            let text = format!("etcdserver: request was applied, but its response cannot be sent: {cause}");
+            ClientError::other(Code::Unknown, text)
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! The Lease service: LeaseGrant, LeaseRevoke, LeaseKeepAlive, LeaseTimeToLive and LeaseLeases.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt};
+use kelson_proto::etcdserverpb as pb;
+use kelson_storage::auth::{Actor, Auth};
+use kelson_storage::command::Command;
+use kelson_storage::error::Rejected;
+use kelson_storage::limits::LEASE_TTL_SECONDS_MAX;
+use kelson_storage::store::outcome::Applied;
+use tokio::sync::oneshot;
+
+use super::{ServiceContext, quota};
+use crate::lease::minimum_ttl;
+use crate::rpc::convert;
+use crate::rpc::errors::ClientError;
+use crate::security::auth::Identity;
+
+/// Maximum number of keepalives in flight on one stream.
+const KEEP_ALIVES_IN_FLIGHT: usize = 64;
+
+/// Time for which a successful renewal waits for the response before it. Clients put all their leases on one stream, so
+/// one whose revocation awaits apply must not make them give up the others. The shortest TTL is 2 s.
+const OVERTAKE_AFTER: Duration = Duration::from_millis(500);
+
+/// Creates a lease.
+pub async fn grant(
+    context: &ServiceContext,
+    request: pb::LeaseGrantRequest,
+) -> Result<pb::LeaseGrantResponse, ClientError> {
+    quota::admit(context, quota::LEASE_COST_BYTES).await?;
+    if request.ttl > LEASE_TTL_SECONDS_MAX {
+        return Err(ClientError::LeaseTtlTooLarge);
+    }
+    let ttl = request.ttl.max(minimum_ttl(context.node.election_timeout()));
+    if request.id != 0 {
+        return grant_as(context, request.id, ttl).await;
+    }
+    loop {
+        match grant_as(context, context.new_lease_id(), ttl).await {
+            // Another member drew the same number at the same time.
+            Err(ClientError::LeaseExist) => {}
+            granted => return granted,
+        }
+    }
+}
+
+async fn grant_as(
+    context: &ServiceContext,
+    id: i64,
+    ttl: i64,
+) -> Result<pb::LeaseGrantResponse, ClientError> {
+    match context.propose(Command::LeaseGrant { id, ttl }).await? {
+        (header, Applied::LeaseGrant { id, ttl }) => Ok(pb::LeaseGrantResponse {
+            header: Some(header),
+            id,
+            ttl,
+            error: String::new(),
+        }),
+        (_, other) => Err(convert::unexpected(&other)),
+    }
+}
+
+/// Ends a lease and deletes its keys.
+pub async fn revoke(
+    context: &ServiceContext,
+    request: pb::LeaseRevokeRequest,
+) -> Result<pb::LeaseRevokeResponse, ClientError> {
+    let revoke = Command::LeaseRevoke {
+        id: request.id,
+        expiry_term: None,
+    };
+    match context.propose(revoke).await? {
+        (header, Applied::LeaseRevoke) => Ok(pb::LeaseRevokeResponse { header: Some(header) }),
+        (_, other) => Err(convert::unexpected(&other)),
+    }
+}
+
+/// Renews leases until the client closes its side, with one response per request. Responses are in order, unless one is
+/// held up for long. A lease that is gone gets TTL 0; any other failure ends the stream.
+pub fn keep_alive(
+    context: Arc<ServiceContext>,
+    requests: impl Stream<Item = Result<pb::LeaseKeepAliveRequest, ClientError>> + Send + 'static,
+) -> BoxStream<'static, Result<pb::LeaseKeepAliveResponse, ClientError>> {
+    let renew = move |request: Result<pb::LeaseKeepAliveRequest, ClientError>| {
+        let context = context.clone();
+        async move {
+            let request = request?;
+            let id = request.id;
+            let _span = context.caller.span.operation("", &request);
+            if context.reader().is_auth_enabled() {
+                Box::pin(check_renewal(&context, request)).await?;
+            }
+            // Taken before the renewal, so that its revision is no later than that point.
+            let header = context.header_now();
+            let answer = context.leases.keep_alive(id).await?;
+            Ok(pb::LeaseKeepAliveResponse {
+                header: Some(header),
+                id,
+                ttl: answer.ttl,
+            })
+        }
+    };
+    // Closed when the preceding response is ready.
+    let (_, mut previous) = oneshot::channel::<()>();
+    let in_order = requests.map(renew).map(move |renewal| {
+        let (ready, own) = oneshot::channel();
+        let previous = std::mem::replace(&mut previous, own);
+        async move {
+            let (_ready, response) = (ready, renewal.await);
+            match response {
+                Ok(_) => drop(tokio::time::timeout(OVERTAKE_AFTER, previous).await),
+                Err(_) => drop(previous.await),
+            }
+            response
+        }
+    });
+    in_order.buffer_unordered(KEEP_ALIVES_IN_FLIGHT).boxed()
+}
+
+/// Requires WRITE on every key of the lease, as this member knows them.
+async fn check_renewal(
+    context: &ServiceContext,
+    request: pb::LeaseKeepAliveRequest,
+) -> Result<(), ClientError> {
+    let decide = |_: &Auth, identity: &Identity| {
+        Ok(context
+            .reader()
+            .authorize_lease(identity.actor.as_ref(), request.id)?)
+    };
+    let rpc = "/etcdserverpb.Lease/LeaseKeepAlive";
+    context.judge_message(rpc, &request, false, decide).await.1
+}
+
+/// Requires READ on each of `keys`. As in etcd, any user name will do if there is none.
+fn check_readable(auth: &Auth, actor: Option<&Actor>, keys: &[Bytes]) -> Result<(), Rejected> {
+    auth.check_identified(actor)?;
+    if keys.is_empty() {
+        return Ok(());
+    }
+    let rights = auth.rights(actor)?;
+    keys.iter().try_for_each(|key| rights.read(key, &[]))
+}
+
+/// Tells how long a lease has left. An unknown one has -1. Its keys are listed only for a caller who may read them all.
+pub async fn time_to_live(
+    context: &ServiceContext,
+    request: pb::LeaseTimeToLiveRequest,
+) -> Result<pb::LeaseTimeToLiveResponse, ClientError> {
+    let answer = context.leases.time_to_live(request.id, request.keys).await?;
+    check_readable(&context.reader().auth(), context.actor(), &answer.keys)?;
+    Ok(pb::LeaseTimeToLiveResponse {
+        header: Some(context.header_now()),
+        id: request.id,
+        ttl: answer.ttl_left,
+        granted_ttl: answer.granted_ttl,
+        keys: answer.keys,
+    })
+}
+
+/// Lists the leases this member knows, for a caller who may read the keys of all of them.
+pub async fn leases(
+    context: &ServiceContext,
+    _: pb::LeaseLeasesRequest,
+) -> Result<pb::LeaseLeasesResponse, ClientError> {
+    let ids = context.leases.leases_ordered();
+    let auth = context.reader().auth();
+    if auth.check_root(context.actor()).is_err() {
+        let (reader, actor, ids) = (context.reader().clone(), context.actor().cloned(), ids.clone());
+        let check =
+            move |id| check_readable(&auth, actor.as_ref(), &reader.lease_keys(id).unwrap_or_default());
+        context
+            .long_read(move || Ok(ids.into_iter().try_for_each(check)?))
+            .await?;
+    }
+    Ok(pb::LeaseLeasesResponse {
+        header: Some(context.header_now()),
+        leases: ids.into_iter().map(|id| pb::LeaseStatus { id }).collect(),
+    })
+}

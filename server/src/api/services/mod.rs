@@ -1,0 +1,34 @@
+//! The RPC handlers: one module per gRPC service, of plain async functions from request to response message.
+//!
+//! Handlers take a [`ServiceContext`] and need no connection, so the simulation calls them directly.
+//! [`crate::api::router`] selects the handler for a path, and [`crate::rpc::grpc`] does the framing. `access.rs` identifies
+//! the caller, `write_queue.rs` admits writes fairly, [`quota`] enforces
+//! the backend quota, and [`metrics`] records request durations.
+
+pub(crate) mod access;
+pub mod auth;
+pub mod cluster;
+pub mod concurrency;
+mod context;
+mod downgrade;
+pub mod health;
+pub mod kv;
+pub mod lease;
+pub mod maintenance;
+pub mod metrics;
+pub mod quota;
+pub(crate) mod reflection;
+pub(crate) mod snapshot;
+pub mod watch;
+mod write_queue;
+
+pub use self::context::{Limits, ServiceContext};
+
+// Paths of release 0.1.0.
+#[doc(hidden)]
+pub use self::{concurrency::election, concurrency::lock, metrics as request_meters};
+#[doc(hidden)]
+pub use crate::{api::router as front, rpc::grpc};
+
+/// Bytes that a client message may have beyond `max_request_bytes`. Source: etcd's `grpcOverheadBytes`.
+pub const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;

@@ -1,0 +1,268 @@
+//! The backend quota. As in etcd, the member that receives a request checks the quota before it validates the
+//! arguments or replicates anything. Exceeding it raises the NOSPACE alarm, which apply enforces.
+//!
+//! The quota counts the bytes in use by rows, both live and historical, from the moment they are applied. Freed
+//! pages are reused before the file grows, so no defragmentation is needed to get below the quota. Once there is
+//! space again, the member clears the alarm that it raised; etcd leaves that to the operator. The leader does so, by its
+//! own quota, for a member that is down, stalled or removed.
+//!
+//! An alarm that was raised by hand stays. From feature level 3 on, the replicated state records which alarms a quota
+//! raised. Of an alarm that may predate that level, a member concludes it when it has refused a write or sees the
+//! database full.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kelson_proto::etcdserverpb as pb;
+use kelson_storage::command::{AlarmAction, AlarmKind, Command};
+use kelson_storage::feature_level::FeatureLevel;
+
+use super::ServiceContext;
+use crate::rpc::errors::ClientError;
+
+/// What a put costs besides key and value, in bytes. Source: etcd `kvOverhead`.
+const PUT_OVERHEAD_BYTES: u64 = 256;
+
+/// What a lease costs, in bytes. Source: etcd `leaseOverhead`.
+pub(super) const LEASE_COST_BYTES: u64 = 64;
+
+/// What a put costs, in bytes.
+pub(super) fn put_cost(request: &pb::PutRequest) -> u64 {
+    PUT_OVERHEAD_BYTES + (request.key.len() + request.value.len()) as u64
+}
+
+/// What a transaction costs, in bytes: its dearer branch, nested ones included.
+pub(super) fn txn_cost(request: &pb::TxnRequest) -> u64 {
+    branch_cost(&request.success).max(branch_cost(&request.failure))
+}
+
+fn branch_cost(ops: &[pb::RequestOp]) -> u64 {
+    use pb::request_op::Request;
+    ops.iter()
+        .map(|op| match &op.request {
+            Some(Request::RequestPut(put)) => put_cost(put),
+            Some(Request::RequestTxn(txn)) => txn_cost(txn),
+            _ => 0,
+        })
+        .sum()
+}
+
+/// Refuses what would not fit, and raises the alarm. What costs nothing always fits.
+pub(super) async fn admit(context: &ServiceContext, cost: u64) -> Result<(), ClientError> {
+    let Some(quota) = context.quota_bytes().filter(|_| cost > 0) else {
+        return Ok(());
+    };
+    if context.reader().projected_in_use() + cost < quota {
+        return Ok(());
+    }
+    raise_alarm(context, quota).await;
+    Err(ClientError::NoSpace)
+}
+
+/// How often a member looks whether there is room again.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// Looks in a row at which there must be room before the alarm goes.
+const LOOKS: u32 = 2;
+/// Percent of the quota below which there is room: so much below it that the next put does not raise the alarm again.
+const ROOM_PERCENT: u64 = 90;
+
+/// When the alarm that a quota raised may go.
+#[derive(Debug, Default)]
+struct Easing {
+    /// The quota was seen to be used up: this alarm is its, and not one that somebody raised by hand.
+    used_up: bool,
+    /// Looks in a row at which there was room.
+    looks: u32,
+}
+
+impl Easing {
+    /// Takes note of a look at a database that stands under an alarm; true: it may go.
+    fn look(&mut self, is_from_quota: bool, in_use: u64, quota: u64) -> bool {
+        let has_room = u128::from(in_use) * 100 < u128::from(quota) * u128::from(ROOM_PERCENT);
+        self.used_up |= is_from_quota || !has_room;
+        self.looks = if has_room { self.looks + 1 } else { 0 };
+        self.used_up && self.looks >= LOOKS
+    }
+}
+
+/// The NOSPACE alarms that were seen to appear without a recorded cause while causes were recorded.
+#[derive(Debug, Default)]
+struct ManualAlarms {
+    members: BTreeSet<u64>,
+    /// The argument of the last update.
+    unrecorded: Option<BTreeSet<u64>>,
+}
+
+impl ManualAlarms {
+    /// Takes note of the present [`unrecorded_alarms`].
+    fn update(&mut self, unrecorded: Option<BTreeSet<u64>>) {
+        match (&self.unrecorded, &unrecorded) {
+            (Some(before), Some(now)) => {
+                self.members.retain(|member| now.contains(member));
+                self.members.extend(now.difference(before));
+            }
+            _ => self.members.clear(),
+        }
+        self.unrecorded = unrecorded;
+    }
+}
+
+/// Returns the members whose NOSPACE alarm has no recorded cause, or `None` while causes are not recorded.
+fn unrecorded_alarms(context: &ServiceContext) -> Option<BTreeSet<u64>> {
+    // In this order, so that an alarm which a quota raises between the two reads is not among them.
+    let (alarms, recorded) = (context.reader().alarms(), context.reader().quota_alarms());
+    let unrecorded = alarms.into_iter().filter_map(|(member, kind)| {
+        (kind == AlarmKind::NoSpace && !recorded.contains(&member)).then_some(member)
+    });
+    records_causes(context).then(|| unrecorded.collect())
+}
+
+/// Clears the NOSPACE alarms that a quota has raised once there is room, for as long as it is run.
+pub async fn watch(context: Arc<ServiceContext>) {
+    let mut easings = BTreeMap::<u64, Easing>::new();
+    let mut manual = ManualAlarms::default();
+    manual.update(unrecorded_alarms(&context));
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        manual.update(unrecorded_alarms(&context));
+        let mut members = alarms_to_judge(&context);
+        members.retain(|member| !manual.members.contains(member));
+        easings.retain(|member, _| members.contains(member));
+        if !members.contains(&context.node.id()) {
+            context.shared.quota_used_up.store(false, Ordering::Relaxed);
+        }
+        for member in members {
+            judge(&context, member, easings.entry(member).or_default()).await;
+        }
+    }
+}
+
+/// Returns the members with a NOSPACE alarm that this one is responsible for. A member that runs judges its own, because
+/// quotas can differ.
+fn alarms_to_judge(context: &ServiceContext) -> Vec<u64> {
+    let node = &context.node;
+    let is_leader = node.status().is_leader();
+    let is_stalled = |member| node.health(member).is_some_and(|health| health.stall.is_some());
+    let is_absent =
+        |member| context.reader().is_removed(member) || !node.is_connected_to(member) || is_stalled(member);
+    let alarms = context.reader().alarms().into_iter();
+    alarms
+        .filter_map(|(member, kind)| (kind == AlarmKind::NoSpace).then_some(member))
+        .filter(|member| *member == node.id() || (is_leader && is_absent(*member)))
+        .collect()
+}
+
+/// Clears the alarm of `member` if it is due, and otherwise records its cause if that has become known.
+async fn judge(context: &ServiceContext, member: u64, easing: &mut Easing) {
+    let reader = context.reader();
+    let is_recorded = reader.quota_alarms().contains(&member);
+    let has_refused = member == context.node.id() && context.shared.quota_used_up.load(Ordering::Relaxed);
+    // Nothing but the removed member knew the cause.
+    let is_orphaned = reader.feature_level() < FeatureLevel::Three && reader.is_removed(member);
+    let (in_use_bytes, quota) = (reader.projected_in_use(), context.quota_bytes());
+    let is_from_quota = is_recorded || has_refused || is_orphaned;
+    if easing.look(is_from_quota, in_use_bytes, quota.unwrap_or(u64::MAX)) {
+        tracing::info!(
+            in_use_bytes,
+            quota_bytes = context.quota_flag_or_default(),
+            "member-id" = format_args!("{member:x}"),
+            "database size is below the quota, clearing alarm"
+        );
+        propose(context, no_space(AlarmAction::Deactivate, member)).await;
+    } else if easing.used_up && !is_recorded && records_causes(context) {
+        propose(context, Command::QuotaExceeded { member }).await;
+    }
+}
+
+async fn raise_alarm(context: &ServiceContext, quota_bytes: u64) {
+    context.shared.quota_used_up.store(true, Ordering::Relaxed);
+    let member = context.node.id();
+    if !context.reader().alarms().contains(&(member, AlarmKind::NoSpace)) {
+        tracing::warn!(quota_bytes, "database quota exceeded, raising alarm");
+        let command = match records_causes(context) {
+            true => Command::QuotaExceeded { member },
+            false => no_space(AlarmAction::Activate, member),
+        };
+        propose(context, command).await;
+    }
+}
+
+/// Whether [`Command::QuotaExceeded`] may be proposed.
+fn records_causes(context: &ServiceContext) -> bool {
+    let reader = context.reader();
+    reader.feature_level() >= FeatureLevel::Three && reader.downgrade_target().is_none()
+}
+
+fn no_space(action: AlarmAction, member: u64) -> Command {
+    Command::Alarm {
+        action,
+        member,
+        alarm: AlarmKind::NoSpace,
+    }
+}
+
+async fn propose(context: &ServiceContext, command: Command) {
+    if let Err(error) = context.propose(command.clone()).await {
+        tracing::warn!(%error, ?command, "failed to update the alarm");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn put(value_bytes: usize) -> pb::RequestOp {
+        pb::RequestOp {
+            request: Some(pb::request_op::Request::RequestPut(pb::PutRequest {
+                key: "k".into(),
+                value: vec![0; value_bytes].into(),
+                ..Default::default()
+            })),
+        }
+    }
+
+    #[test]
+    fn txn_costs_its_dearer_branch_with_what_is_nested_in_it() {
+        let nested = pb::RequestOp {
+            request: Some(pb::request_op::Request::RequestTxn(pb::TxnRequest {
+                failure: vec![put(100)],
+                ..Default::default()
+            })),
+        };
+        let txn = pb::TxnRequest {
+            success: vec![put(10)],
+            failure: vec![put(1), nested],
+            ..Default::default()
+        };
+        assert_eq!(txn_cost(&txn), (256 + 1 + 1) + (256 + 1 + 100));
+    }
+
+    #[test]
+    fn txn_that_only_deletes_costs_nothing() {
+        let delete = pb::RequestOp {
+            request: Some(pb::request_op::Request::RequestDeleteRange(Default::default())),
+        };
+        let txn = pb::TxnRequest {
+            success: vec![delete],
+            ..Default::default()
+        };
+        assert_eq!(txn_cost(&txn), 0);
+    }
+
+    #[test]
+    fn alarm_goes_after_two_looks_in_a_row_at_a_database_with_room() {
+        let mut easing = Easing::default();
+        let looks = [100, 90, 89, 90, 10, 89].map(|in_use| easing.look(false, in_use, 100));
+        assert_eq!(looks, [false, false, false, false, false, true]);
+    }
+
+    #[test]
+    fn alarm_that_no_quota_raised_stays() {
+        let mut easing = Easing::default();
+        assert!((0..10).all(|_| !easing.look(false, 10, 100)));
+        // The same one, if this member's quota had refused something.
+        assert!(easing.look(true, 10, 100));
+    }
+}

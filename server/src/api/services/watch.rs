@@ -1,0 +1,172 @@
+//! The Watch service: connects a client's stream to the [watch hub](crate::watch), which does the rest.
+//!
+//! There is no task per stream: polling the response body forwards requests and yields responses. If a client
+//! stops reading responses, its requests are not read either.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{FutureExt, Stream, StreamExt};
+use kelson_proto::etcdserverpb as pb;
+use kelson_proto::etcdserverpb::watch_request::RequestUnion;
+use kelson_storage::auth::Auth;
+
+use super::ServiceContext;
+use super::access::Verdict;
+use crate::rpc::errors::{ClientError, Code};
+use crate::rpc::grpc::repeated::RepeatedField;
+use crate::security::auth::Identity;
+use crate::watch::{Client, Library, WatchRequests, WatchResponses, is_denial};
+
+/// Serves one watch stream. When the client closes its side, its watchers go on.
+pub fn watch(
+    context: Arc<ServiceContext>,
+    requests: impl Stream<Item = Result<pb::WatchRequest, ClientError>> + Send + Unpin + 'static,
+) -> BoxStream<'static, Result<pb::WatchResponse, ClientError>> {
+    watch_of(Library::Other, context, requests)
+}
+
+/// As [`watch`], for a client that uses `library`.
+pub(crate) fn watch_of(
+    library: Library,
+    context: Arc<ServiceContext>,
+    requests: impl Stream<Item = Result<pb::WatchRequest, ClientError>> + Send + Unpin + 'static,
+) -> BoxStream<'static, Result<pb::WatchResponse, ClientError>> {
+    let credentials = context.caller.credentials.as_ref();
+    let remote = credentials.and_then(|credentials| credentials.peer()?.address());
+    let client = Client { remote, library };
+    let (hub, responses) = context.watch_hub.open_stream_from(client).split();
+    Box::pin(WatchSession {
+        may_log_in: library == Library::EtcdClient && !context.reader().is_auth_enabled(),
+        requests: Some(hand_over(context, client, requests, hub).boxed()),
+        responses,
+        ended: false,
+    })
+}
+
+/// Removes the events from a long response, to be encoded in chunks. A response holds a whole revision, of any size,
+/// and its events are shared with other watchers.
+pub(crate) fn detach_events(response: &mut pb::WatchResponse) -> RepeatedField {
+    const EVENTS_FIELD: u32 = 11;
+    RepeatedField::new(EVENTS_FIELD, std::mem::take(&mut response.events))
+}
+
+/// Hands requests to the hub until the client closes its side. A create request that is denied gets a response that
+/// says so, and the stream goes on.
+///
+/// etcd's client and proxy would keep a stream whose token has ended for as long as it has a watcher, and every new one
+/// would be denied. So their stream ends with Unavailable, which makes them open another.
+async fn hand_over(
+    context: Arc<ServiceContext>,
+    client: Client,
+    mut requests: impl Stream<Item = Result<pb::WatchRequest, ClientError>> + Unpin,
+    hub: WatchRequests,
+) -> Result<(), ClientError> {
+    // While auth is disabled a token identifies no user, and the stream stays with the last one that it did identify.
+    let mut user = None;
+    while let Some(request) = requests.next().await {
+        let handed = match request? {
+            pb::WatchRequest {
+                request_union: Some(RequestUnion::CreateRequest(create)),
+            } => match Box::pin(judge_create(&context, &create)).await {
+                (actor, Ok(())) => {
+                    user = actor.map(|actor| actor.name).or(user);
+                    hub.create_as(user.clone(), create).await
+                }
+                (_, Err(ClientError::InvalidAuthToken))
+                    if user.is_some()
+                        && (client.library == Library::EtcdClient
+                            || client.is_proxy(create.prev_kv, create.progress_notify)) =>
+                {
+                    let text = "etcdserver: the auth token has ended; open a new watch stream";
+                    return Err(ClientError::other(Code::Unavailable, text));
+                }
+                (_, Err(error)) => hub.deny_create(create, cancel_reason(&error)).await,
+            },
+            other => hub.request(other).await,
+        };
+        handed.map_err(|_stopped| ClientError::Stopped)?;
+    }
+    Ok(())
+}
+
+/// Verifies the stream's credentials again, and requires READ on the watched range.
+async fn judge_create(context: &ServiceContext, create: &pb::WatchCreateRequest) -> Verdict {
+    let _span = context.caller.span.operation("", create);
+    // The hub reads an empty key as the lowest one.
+    let key = if create.key.is_empty() {
+        &[0][..]
+    } else {
+        &create.key
+    };
+    let decide = |auth: &Auth, identity: &Identity| {
+        if identity.is_outdated {
+            return Err(ClientError::AuthOldRevision);
+        }
+        Ok(auth
+            .rights(identity.actor.as_ref())?
+            .read(key, &create.range_end)?)
+    };
+    context
+        .judge_message("/etcdserverpb.Watch/Watch", create, true, decide)
+        .await
+}
+
+/// Formats a denial as Go prints a gRPC error. Go clients compare the text to decide whether to log in again.
+fn cancel_reason(error: &ClientError) -> String {
+    format!("rpc error: code = {:?} desc = {error}", error.code())
+}
+
+struct WatchSession {
+    /// None once the client has closed its side.
+    requests: Option<BoxFuture<'static, Result<(), ClientError>>>,
+    responses: WatchResponses,
+    /// Whether the client may have a password that it could not use, because auth was disabled when it opened the stream.
+    /// A denial then ends the stream with Unavailable, so that the client logs in and resumes all its watchers.
+    may_log_in: bool,
+    ended: bool,
+}
+
+impl WatchSession {
+    /// What ends the stream; none as long as it goes on.
+    fn poll_requests(&mut self, cx: &mut Context<'_>) -> Option<ClientError> {
+        match self.requests.as_mut()?.poll_unpin(cx) {
+            Poll::Pending => None,
+            Poll::Ready(Ok(())) => {
+                self.requests = None;
+                None
+            }
+            Poll::Ready(Err(error)) => Some(error),
+        }
+    }
+}
+
+impl Stream for WatchSession {
+    type Item = Result<pb::WatchResponse, ClientError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.ended {
+            return Poll::Ready(None);
+        }
+        let error = match self.poll_requests(cx) {
+            Some(error) => error,
+            None => match self.responses.poll_next_unpin(cx) {
+                Poll::Pending => return Poll::Pending,
+                Poll::Ready(Some(response)) if self.may_log_in && is_denial(&response.cancel_reason) => {
+                    ClientError::other(
+                        Code::Unavailable,
+                        "etcdserver: auth has been enabled; open a new watch stream",
+                    )
+                }
+                Poll::Ready(Some(response)) => return Poll::Ready(Some(Ok(response))),
+                // The hub ends streams only when the member stops.
+                Poll::Ready(None) => ClientError::Stopped,
+            },
+        };
+        self.ended = true;
+        Poll::Ready(Some(Err(error)))
+    }
+}

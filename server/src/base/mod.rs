@@ -1,0 +1,9 @@
+//! What depends on no other part of the server: sockets, threads and descriptors, keys and secrets, and the versions.
+
+pub mod descriptors;
+pub(crate) mod encryption;
+pub(crate) mod envelope;
+pub(crate) mod key_text;
+pub(crate) mod socket;
+pub mod version;
+pub(crate) mod workers;

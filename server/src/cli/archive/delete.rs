@@ -1,0 +1,85 @@
+//! `kelson archive delete`: deletes a timeline. Members prune only their own, so the others stay until this is run.
+
+use std::io::Write;
+
+use super::source::{Source, now_ms};
+use super::{Arguments, Command};
+use crate::cli::offline::ToolError;
+use crate::cli::progress;
+use crate::data::archive::name::{self, File};
+use crate::data::archive::time;
+use crate::frontend::status_page::units::bytes;
+
+/// Age of the newest segment below which a timeline may be a running cluster's, in milliseconds. An idle one writes each minute.
+const LIVE_MS: u64 = 3 * 60_000;
+
+pub(super) const COMMAND: Command = Command {
+    name: "delete",
+    usage: "Usage: kelson archive delete URL --timeline ID [flags]
+  Delete all files of one timeline, such as that of the cluster before a restore.
+
+  --timeline ''    The beginning of its id.
+  --apply 'false'  Delete. Without it, only show what would be deleted.
+  --force 'false'  Delete it even if it is the newest, or was written to in the last 3 minutes.
+",
+    operands: &["URL"],
+    valued: &[],
+    boolean: &["apply", "force"],
+    connects: false,
+    run,
+};
+
+fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
+    let (applies, forces) = (arguments.is_set("apply")?, arguments.is_set("force")?);
+    if arguments
+        .text("timeline")
+        .is_none_or(|id| id.is_empty() || id.contains('/'))
+    {
+        return Err(ToolError::Syntax(
+            "--timeline must name a whole timeline".to_owned(),
+        ));
+    }
+    let source = Source::open(arguments, std::env::temp_dir())?;
+    let [listing] = source.timelines().collect::<Vec<_>>()[..] else {
+        return Err(ToolError::Data(
+            "several timelines begin with that; give more of the id".to_owned(),
+        ));
+    };
+    let (id, files) = (name::directory(listing.id), listing.files().collect::<Vec<_>>());
+    let size = |files: &[File]| files.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
+    let newest = listing.links.last().map(|link| link.span.to.time_ms);
+    let until = newest.map(|newest| format!(", written until {}", time::format(newest)));
+    let what = format!(
+        "timeline {id}: {} files, {}{}",
+        files.len(),
+        bytes(size(&files)),
+        until.unwrap_or_default()
+    );
+    // This machine's clock may be ahead of the cluster's.
+    let is_newest = source
+        .catalog
+        .timelines
+        .last()
+        .is_some_and(|last| last.id == listing.id);
+    if !forces && (is_newest || newest.is_some_and(|newest| now_ms().saturating_sub(newest) < LIVE_MS)) {
+        return Err(ToolError::Data(format!(
+            "a running cluster may be using {what}; --force deletes it anyway"
+        )));
+    }
+    if !applies {
+        return Ok(writeln!(output, "would delete {what}; repeat with --apply")?);
+    }
+    let (mut bar, mut deleted) = (progress::bar("deleting", size(&files)), 0_u64);
+    for batch in File::deletions(&files) {
+        let deleting = source
+            .reader
+            .bucket
+            .delete(batch.iter().map(File::name).collect());
+        let result = source.runtime.block_on(deleting);
+        result.map_err(|error| ToolError::Data(format!("cannot delete all of timeline {id}: {error}")))?;
+        deleted = deleted.saturating_add(size(batch));
+        bar(deleted);
+    }
+    drop(bar);
+    Ok(writeln!(output, "deleted {what}")?)
+}

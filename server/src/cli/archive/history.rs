@@ -1,0 +1,251 @@
+//! `kelson archive history`: lists the changes of keys, with their times and authors.
+
+use std::io::Write;
+use std::ops::RangeInclusive;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use futures::StreamExt;
+use kelson_storage::archive::{Cause, Record, Records};
+use kelson_storage::etcd::{KeyFilter, Merge};
+use kelson_storage::key_value::KeyValue;
+use serde_json::json;
+
+use super::source::{self, Source};
+use super::{Arguments, Command};
+use crate::base::key_text::escape;
+use crate::cli::offline::{ToolError, say};
+use crate::cli::progress;
+use crate::data::archive::catalog::Listing;
+use crate::data::archive::name::{self, File};
+use crate::data::archive::reader::ReadError;
+use crate::data::archive::route::describe_gap;
+use crate::data::archive::time;
+
+pub(super) const COMMAND: Command = Command {
+    name: "history",
+    usage: "Usage: kelson archive history URL [flags]
+  List the changes of keys, oldest first: time, revision, CREATE, UPDATE or DELETE, key, user, the member that
+  received the request, and its kind. To get the state before the change at revision N, use --revision N-1.
+
+  --prefix ''               List only keys with this prefix. \\xNN stands for any byte, and \\\\ for a backslash.
+  --since '', --until ''    First and last time to list, such as 2026-03-08T09:02:10Z or '2d ago'.
+  --timeline ''             List only the timelines whose id begins with this.
+  --identity ''             File with the private age key, for an encrypted archive.
+  -w, --write-out 'simple'  Output format: simple, or json for one object per line with key, value and previous value
+                            in base64. That unpacks a base in $TMPDIR.
+",
+    operands: &["URL"],
+    valued: &["prefix", "since", "until", "write-out"],
+    boolean: &[],
+    connects: false,
+    run,
+};
+
+/// A listing of changes in progress.
+struct History<'a> {
+    source: &'a Source,
+    output: &'a mut dyn Write,
+    filter: KeyFilter,
+    times: RangeInclusive<u64>,
+    is_json: bool,
+    /// For JSON, the state before the next record, if a base leads up to it.
+    merge: Option<Merge>,
+    changes: u64,
+    unreadable: u64,
+}
+
+fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
+    let is_json = arguments.format(&["simple", "json"])? == "json";
+    let filter = source::with_prefix(arguments.key("prefix")?.unwrap_or_default());
+    let (since, until) = (
+        source::time_of(arguments, "since")?,
+        source::time_of(arguments, "until")?,
+    );
+    let source = &Source::open(arguments, std::env::temp_dir())?;
+    let mut history = History {
+        source,
+        output,
+        filter,
+        times: since.unwrap_or(0)..=until.unwrap_or(u64::MAX),
+        is_json,
+        merge: None,
+        changes: 0,
+        unreadable: 0,
+    };
+    for listing in source.timelines() {
+        let chains = listing.chains();
+        for chain in &chains {
+            let is_alone = source.timelines().count() == 1 && !listing.is_forked;
+            source.runtime.block_on(history.chain(listing, chain, is_alone))?;
+        }
+    }
+    history.note(&format!("changes listed: {}", history.changes))?;
+    match history.unreadable {
+        0 => Ok(()),
+        files => Err(ToolError::Data(format!(
+            "the list is incomplete; files that cannot be read: {files}"
+        ))),
+    }
+}
+
+impl History<'_> {
+    /// Lists the changes in the consecutive segments at `chain`. Unless it `is_alone`, it gets a heading.
+    async fn chain(&mut self, listing: &Listing, chain: &[usize], is_alone: bool) -> Result<(), ToolError> {
+        let overlaps = |from, to| from <= *self.times.end() && *self.times.start() <= to;
+        let is_wanted = |link: &usize| {
+            overlaps(
+                listing.links[*link].span.from.time_ms,
+                listing.links[*link].span.to.time_ms,
+            )
+        };
+        let (first, last) = (
+            chain.iter().position(is_wanted),
+            chain.iter().rposition(is_wanted),
+        );
+        if let Some(gap) = listing
+            .gap_before(chain[0])
+            .filter(|(before, after)| overlaps(before.time_ms, after.time_ms))
+        {
+            self.note(&format!("warning: {}", describe_gap(listing.id, gap)))?;
+        }
+        let Some((first, last)) = first.zip(last) else {
+            return Ok(());
+        };
+        if !is_alone {
+            self.note(&format!("timeline {}:", name::directory(listing.id)))?;
+        }
+        // Previous values come from the newest base before the first segment that is listed.
+        let earlier = || {
+            std::iter::successors(listing.links[chain[first]].parent, |link| {
+                listing.links[*link].parent
+            })
+        };
+        let to_base = earlier()
+            .position(|link| listing.bases_in(link).next().is_some())
+            .filter(|_| self.is_json);
+        let mut links: Vec<_> = earlier().take(to_base.map_or(0, |steps| steps + 1)).collect();
+        links.reverse();
+        let unlisted = links.len();
+        links.extend(&chain[first..=last]);
+        let files: Vec<_> = links.iter().map(|link| listing.links[*link].file()).collect();
+        let mut bar = progress::bar_beside_output(
+            "reading",
+            files.iter().map(|file| file.bytes).fold(0, u64::saturating_add),
+        );
+        let reader = &self.source.reader;
+        let (mut segments, mut fetched) = (std::pin::pin!(reader.segments(&files).enumerate()), 0_u64);
+        self.merge = None;
+        while let Some((at, (file, records))) = segments.next().await {
+            if let Some((_, base)) = listing
+                .bases_in(links[at])
+                .next()
+                .filter(|_| self.is_json && self.merge.is_none())
+            {
+                let loaded = reader.base(&base, &self.filter, &mut |_| ()).await;
+                self.merge = self.tolerate(loaded)?;
+            }
+            if let Some(records) = self.tolerate(records)? {
+                self.segment(file, records, at >= unlisted)?;
+            }
+            fetched = fetched.saturating_add(file.bytes);
+            bar(fetched);
+        }
+        Ok(())
+    }
+
+    fn segment(&mut self, file: &File, records: Records, is_listed: bool) -> Result<(), ToolError> {
+        let mut header = Record::default();
+        for record in records {
+            let Some(record) = self.tolerate(record.map_err(|why| ReadError::of(file, why)))? else {
+                break;
+            };
+            if is_listed && self.times.contains(&record.time_ms) {
+                self.print(file, &header, &record)?;
+            }
+            if let Some(merge) = &mut self.merge {
+                let applied = merge
+                    .apply(&record)
+                    .map_err(|error| self.source.reader.merge_failed(file, error));
+                self.tolerate(applied)?;
+            }
+            if record.cause() == Cause::Header {
+                header = record;
+            }
+        }
+        Ok(())
+    }
+
+    fn print(&mut self, file: &File, header: &Record, record: &Record) -> Result<(), ToolError> {
+        for kv in record
+            .kvs
+            .iter()
+            .filter_map(|kv| KeyValue::decode(kv))
+            .filter(|kv| (self.filter)(kv.key))
+        {
+            let (time, revision) = (time::format(record.time_ms), record.revision);
+            let member = header
+                .member_name(record.origin)
+                .map_or_else(|| format!("{:x}", record.origin), str::to_owned);
+            let kind = match kv.version {
+                0 => "DELETE",
+                1 => "CREATE",
+                _ => "UPDATE",
+            };
+            let cause = match record.cause() {
+                Cause::Put => "put",
+                Cause::Delete => "delete",
+                Cause::LeaseRevoke => "lease-revoke",
+                Cause::LeaseExpiry => "lease-expiry",
+                _ => "txn",
+            };
+            self.changes += 1;
+            if !self.is_json {
+                // Escaped, so that no key or name can forge a line or control the terminal.
+                let user = if record.user.is_empty() { "-" } else { &record.user };
+                let [key, user, member] = [kv.key, user.as_bytes(), member.as_bytes()].map(escape);
+                writeln!(
+                    self.output,
+                    "{time}\t{revision}\t{kind}\t{key}\t{user}\t{member}\t{cause}"
+                )?;
+                continue;
+            }
+            let merge = self
+                .merge
+                .as_ref()
+                .filter(|merge| record.index > merge.base_index());
+            let previous = merge.map(|merge| merge.get(kv.key)).transpose();
+            let previous = previous
+                .map_err(|error| ToolError::Data(self.source.reader.scratch_failed(&error).to_string()))?;
+            let previous = previous.flatten();
+            let previous = previous.as_deref().and_then(KeyValue::decode);
+            let line = json!({
+                "timeline": name::directory(file.content.timeline()), "time": time, "revision": revision, "type": kind,
+                "key": BASE64_STANDARD.encode(kv.key), "value": BASE64_STANDARD.encode(kv.value),
+                "previous_value": previous.map(|previous| BASE64_STANDARD.encode(previous.value)),
+                "version": kv.version, "lease": kv.lease, "user": record.user, "member": member, "cause": cause,
+            });
+            writeln!(self.output, "{line}")?;
+        }
+        Ok(())
+    }
+
+    /// Reports a damaged file and goes on without it, and without previous values until the next base.
+    fn tolerate<T>(&mut self, result: Result<T, ReadError>) -> Result<Option<T>, ToolError> {
+        match result {
+            Ok(value) => Ok(Some(value)),
+            Err(error @ ReadError::File { .. }) => {
+                (self.merge, self.unreadable) = (None, self.unreadable + 1);
+                self.note(&format!("warning: {error}")).map(|()| None)
+            }
+            Err(error) => Err(ToolError::Data(error.to_string())),
+        }
+    }
+
+    /// Prints a line to standard error, in order with the output.
+    fn note(&mut self, line: &str) -> Result<(), ToolError> {
+        self.output.flush()?;
+        say(&format!("{line}\n"));
+        Ok(())
+    }
+}

@@ -1,0 +1,114 @@
+//! `kelson archive list`: shows the times that can be restored. It reads only the names of the files.
+
+use std::io::Write;
+
+use serde_json::json;
+
+use super::source::Source;
+use super::{Arguments, Command};
+use crate::cli::offline::ToolError;
+use crate::data::archive::catalog::{Listing, Range};
+use crate::data::archive::name::{Content, File};
+use crate::data::archive::route::describe_gap;
+use crate::data::archive::{name, time};
+use crate::frontend::status_page::units::bytes;
+
+pub(super) const COMMAND: Command = Command {
+    name: "list",
+    usage: "Usage: kelson archive list URL [flags]
+  Show each timeline, the one with the newest changes last, and its ranges of restorable times and revisions.
+  A restored, cloned or empty cluster has a timeline of its own.
+
+  --timeline ''             Show only the timelines whose id begins with this.
+  -w, --write-out 'simple'  Output format: simple, or json for one object per timeline and line.
+",
+    operands: &["URL"],
+    valued: &["write-out"],
+    boolean: &[],
+    connects: false,
+    run,
+};
+
+fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
+    let is_json = arguments.format(&["simple", "json"])? == "json";
+    let source = Source::open(arguments, std::env::temp_dir())?;
+    for listing in source.timelines() {
+        let (id, ranges) = (name::directory(listing.id), listing.ranges());
+        let (bases, segments) = (listing.bases.len(), listing.links.len());
+        let size = listing
+            .files()
+            .map(|file| file.bytes)
+            .fold(0, u64::saturating_add);
+        if is_json {
+            let ranges: Vec<_> = ranges.iter().map(|range| {
+                let (from, to) = times(range).unzip();
+                json!({"timeline": range.id, "from": from, "to": to, "from_revision": range.first.revision, "to_revision": range.last.revision})
+            }).collect();
+            let gaps = gaps(listing).count();
+            let line = json!({"timeline": id, "bases": bases, "segments": segments, "bytes": size, "gaps": gaps, "ranges": ranges});
+            writeln!(output, "{line}")?;
+            continue;
+        }
+        writeln!(
+            output,
+            "timeline {id}: bases: {bases}, segments: {segments}, {}",
+            bytes(size)
+        )?;
+        for range in &ranges {
+            let times = times(range).map_or("by revision only".to_owned(), |(from, to)| {
+                format!("{from} to {to}")
+            });
+            let fork = listing.is_forked.then(|| format!(", --timeline {}", range.id));
+            let (first, last) = (range.first.revision, range.last.revision);
+            writeln!(
+                output,
+                "  {times}, revisions {first} to {last}{}",
+                fork.unwrap_or_default()
+            )?;
+        }
+        write_findings(output, listing)?;
+    }
+    Ok(())
+}
+
+/// Writes a line for each fault of `listing` that its names show.
+pub(super) fn write_findings(output: &mut dyn Write, listing: &Listing) -> std::io::Result<()> {
+    for gap in gaps(listing) {
+        writeln!(output, "  gap: {gap}")?;
+    }
+    if listing.bases.is_empty() {
+        let is_base = |file: &&File| matches!(file.content, Content::Base(_));
+        match listing.spares.iter().rfind(is_base) {
+            None => writeln!(output, "  nothing can be restored: it has no base")?,
+            Some(base) => writeln!(
+                output,
+                "  nothing can be exported: the segment of {} is missing; unpacked, that base is still a snapshot",
+                base.name()
+            )?,
+        }
+    }
+    let plain = || listing.files().filter(|file| !file.is_encrypted);
+    if let Some(newest) = plain()
+        .last()
+        .filter(|_| listing.files().any(|file| file.is_encrypted))
+    {
+        let (count, name) = (plain().count(), newest.name());
+        writeln!(
+            output,
+            "  files that are not encrypted: {count}, the last is {name}"
+        )?;
+    }
+    Ok(())
+}
+
+/// Returns the first and the last time that can be restored.
+fn times(range: &Range) -> Option<(String, String)> {
+    let times = Some(&range.times).filter(|times| !times.is_empty())?;
+    Some((time::format(times.start), time::format(times.end - 1)))
+}
+
+/// Describes each gap of `listing`.
+pub(super) fn gaps(listing: &Listing) -> impl Iterator<Item = String> {
+    let gaps = (0..listing.links.len()).filter_map(|link| listing.gap_before(link));
+    gaps.map(|gap| describe_gap(listing.id, gap))
+}

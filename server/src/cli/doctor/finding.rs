@@ -1,0 +1,97 @@
+//! [`Diagnosis`]: the findings of `kelson doctor`, as text and as JSON. `docs/doctor.md` describes the fields.
+
+use std::fmt::Write;
+
+use serde::Serialize;
+
+use crate::base::key_text::printable;
+use crate::frontend::status_page::report::Report;
+
+/// How urgent a finding is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Severity {
+    /// Something is failing, or is about to.
+    Fault,
+    /// The cluster works, but could be safer.
+    Advice,
+}
+
+/// One thing that needs attention.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(super) struct Finding {
+    pub severity: Severity,
+    /// A stable label.
+    pub check: String,
+    /// The member at fault, if it is not the whole cluster.
+    pub member_id: Option<String>,
+    pub text: String,
+    pub remedy: String,
+}
+
+/// The result of all checks.
+#[derive(Serialize)]
+pub(super) struct Diagnosis {
+    /// The members that have responded.
+    checked: Vec<Checked>,
+    pub faults: usize,
+    /// The faults first.
+    findings: Vec<Finding>,
+}
+
+#[derive(Serialize)]
+struct Checked {
+    id: String,
+    name: String,
+    version: String,
+}
+
+impl Diagnosis {
+    pub(super) fn new(reports: &[Report], mut findings: Vec<Finding>) -> Self {
+        findings.sort_by_key(|finding| finding.severity);
+        let checked = |report: &Report| Checked {
+            id: report.member_id.clone(),
+            name: report.name_of(&report.member_id).to_owned(),
+            version: report.version.clone(),
+        };
+        Self {
+            checked: reports.iter().map(checked).collect(),
+            faults: findings
+                .iter()
+                .filter(|finding| finding.severity == Severity::Fault)
+                .count(),
+            findings,
+        }
+    }
+
+    pub(super) fn json(&self) -> String {
+        serde_json::to_string(self).expect("the document has no map and no custom serializer") + "\n"
+    }
+
+    pub(super) fn text(&self) -> String {
+        let mut text = String::new();
+        for finding in &self.findings {
+            let label = match finding.severity {
+                Severity::Fault => "FAULT",
+                Severity::Advice => "advice",
+            };
+            let (found, remedy) = (printable(&finding.text), printable(&finding.remedy));
+            writeln!(text, "{label:<8}{found}\n        {remedy}\n").expect("a String takes everything");
+        }
+        let names: Vec<_> = self
+            .checked
+            .iter()
+            .map(|member| printable(&member.name))
+            .collect();
+        let names = if names.is_empty() {
+            "no member".to_owned()
+        } else {
+            names.join(", ")
+        };
+        let advice = self.findings.len() - self.faults;
+        format!(
+            "{text}Checked {names}. Faults: {}. Advice: {advice}.\n",
+            self.faults
+        )
+    }
+}

@@ -1,0 +1,105 @@
+//! [`Survey`]: the status reports of all members that can be reached.
+
+use futures::future::join_all;
+
+use crate::cli::status::client::{Reports, parse};
+use crate::config::urls::Url;
+use crate::frontend::status_page::report::{Member, Report};
+
+/// Most members, and most URLs of each, that are tried, whatever a report lists.
+const MEMBERS_MAX: usize = 64;
+const URLS_MAX: usize = 4;
+
+/// What the members have said.
+#[derive(Default)]
+pub(super) struct Survey {
+    /// One for each member that has responded.
+    pub reports: Vec<Report>,
+    /// The given endpoints that have not responded, and why.
+    pub failed_endpoints: Vec<(Url, String)>,
+    /// The listed members without a report, and why.
+    pub unchecked: Vec<(Member, String)>,
+}
+
+/// Asks `endpoints`, and then the other members at the URLs that they advertise.
+pub(super) async fn survey(reports: &Reports, endpoints: &[Url]) -> Survey {
+    let mut survey = Survey::default();
+    for (url, report) in endpoints
+        .iter()
+        .zip(join_all(endpoints.iter().map(|url| fetch(reports, url))).await)
+    {
+        match report {
+            Ok(report) if survey.reports.iter().any(|seen| ids(seen) == ids(&report)) => {}
+            Ok(report) => survey.reports.push(report),
+            Err(cause) => survey.failed_endpoints.push((url.clone(), cause)),
+        }
+    }
+    let Some(newest) = survey.newest() else {
+        return survey;
+    };
+    let (cluster_id, mut others) = (newest.cluster_id.clone(), newest.members.clone());
+    others.retain(|member| survey.reports.iter().all(|seen| seen.member_id != member.id));
+    others.truncate(MEMBERS_MAX);
+    // A password that was given for TLS is not sent in the clear because a member advertises such a URL.
+    let needs_tls = endpoints.iter().all(Url::is_tls);
+    let found = join_all(
+        others
+            .iter()
+            .map(|member| ask(reports, &cluster_id, member, needs_tls)),
+    )
+    .await;
+    for (member, report) in others.into_iter().zip(found) {
+        match report {
+            Ok(report) => survey.reports.push(report),
+            Err(cause) => survey.unchecked.push((member, cause)),
+        }
+    }
+    survey.reports.sort_by(|one, other| one.name.cmp(&other.name));
+    survey
+}
+
+impl Survey {
+    /// Returns the report of the member that is furthest ahead.
+    pub(super) fn newest(&self) -> Option<&Report> {
+        self.reports
+            .iter()
+            .max_by_key(|report| (report.term, report.revision))
+    }
+}
+
+fn ids(report: &Report) -> (&str, &str) {
+    (&report.cluster_id, &report.member_id)
+}
+
+async fn fetch(reports: &Reports, url: &Url) -> Result<Report, String> {
+    parse(&reports.of(url, "").await?)
+}
+
+async fn ask(
+    reports: &Reports,
+    cluster_id: &str,
+    member: &Member,
+    needs_tls: bool,
+) -> Result<Report, String> {
+    let mut cause = "it advertises no client URL".to_owned();
+    for url in member
+        .client_urls
+        .iter()
+        .take(URLS_MAX)
+        .filter_map(|url| Url::parse(url).ok())
+    {
+        if needs_tls && !url.is_tls() {
+            cause = format!("{url} has no TLS");
+            continue;
+        }
+        cause = match fetch(reports, &url).await {
+            Ok(report) if ids(&report) == (cluster_id, &member.id) => return Ok(report),
+            Ok(report) => format!(
+                "{url} leads to member {} of cluster {}",
+                report.member_id, report.cluster_id
+            ),
+            Err(cause) => format!("{url}: {cause}"),
+        };
+    }
+    Err(cause)
+}

@@ -1,0 +1,286 @@
+//! [`Shadow`]: a copy of etcd's data that replays etcd's WAL, and is compared as it goes.
+
+use std::time::Duration;
+
+use kelson_proto::etcdserverpb as pb;
+use kelson_storage::command::Command;
+use kelson_storage::error::Fault;
+use kelson_storage::etcd::wal::Payload;
+use kelson_storage::revision::LogPosition;
+use tokio::time::Instant;
+
+use super::client::{Etcd, ids_of, revision_of};
+use super::events::Events;
+use super::hashes::Hashes;
+use super::log::{self, Log};
+use super::metrics::{Metrics, Phase};
+use super::options::Options;
+use super::outcome::{Interruption, say};
+use crate::data::import::replay::{Doubt, Replay};
+use crate::data::import::shadow_dir::{Anchor, ShadowDir, State};
+
+/// Most entries that are replayed between two comparisons.
+const BATCH_ENTRIES: usize = 1000;
+
+/// Pause at the end of the WAL.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Time between two requests for etcd's status.
+const STATUS_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Time for which etcd and the copy must both stand still before a disagreement counts. etcd's status is not atomic.
+const SETTLED: Duration = Duration::from_secs(3);
+
+/// Time between two checkpoints, which bounds the work after a crash.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// An open copy.
+pub(super) struct Shadow<'a> {
+    options: &'a Options,
+    directory: &'a ShadowDir,
+    metrics: &'a Metrics,
+    replay: Replay,
+    /// As of the last checkpoint, apart from the anchor.
+    pub state: State,
+    events: Events,
+    hashes: Hashes<'a>,
+    /// The revision at which a request was last met that etcd may or may not have executed, until a comparison decides that.
+    doubt: Option<u64>,
+    /// Whether the watch has missed revisions during the doubt, so that only a hash can decide it.
+    doubt_needs_hash: bool,
+    /// Whether etcd treats such transactions unlike most releases of its minor version, as an earlier copy has found.
+    pub has_guessed_wrong: bool,
+    /// etcd had applied the log up to this index before its snapshot. The snapshot of etcd 3.4 can name a lower one.
+    included: u64,
+    /// The time and the log index of the last checkpoint.
+    saved: (Instant, u64),
+}
+
+impl<'a> Shadow<'a> {
+    /// Takes a new or resumed copy, which reflects at least the log up to index `included`.
+    pub(super) fn new(
+        (options, directory, metrics): (&'a Options, &'a ShadowDir, &'a Metrics),
+        replay: Replay,
+        state: State,
+        included: u64,
+    ) -> Self {
+        let revision = replay.reader.revision();
+        Self {
+            options,
+            directory,
+            metrics,
+            doubt: state.is_in_doubt.then_some(revision),
+            doubt_needs_hash: state.is_in_doubt,
+            state,
+            events: Events::after(revision),
+            hashes: Hashes::new(options),
+            included,
+            has_guessed_wrong: false,
+            saved: (Instant::now(), 0),
+            replay,
+        }
+    }
+
+    /// Whether the copy may differ from etcd without a fault in Kelson's apply.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.doubt.is_some()
+            || self
+                .state
+                .anchor
+                .is_some_and(|anchor| !log::has(&self.options.etcd_wal_dir, anchor))
+    }
+
+    /// Replays and compares until something interrupts it. Returns `Ok` if the WAL must be opened afresh.
+    pub(super) fn follow(&mut self, etcd: &Etcd, mut status: pb::StatusResponse) -> Result<(), Interruption> {
+        self.events.close();
+        let is_before_3_6 = ["3.4.", "3.5."].iter().any(|old| status.version.starts_with(old));
+        let mut log = Log::open(&self.options.etcd_wal_dir, self.replay.index(), self.state.anchor)?;
+        let (mut asked, mut moved) = (Instant::now(), Instant::now());
+        loop {
+            let mut read = 0;
+            while read < BATCH_ENTRIES
+                && let Some((position, payload)) = log.next()?
+            {
+                let anchor = Anchor::of(position, &payload);
+                self.apply(etcd, position, payload, is_before_3_6)?;
+                self.state.anchor = anchor.or(self.state.anchor);
+                (moved, read) = (Instant::now(), read + 1);
+            }
+            self.state.anchor = self.state.anchor.or(log.anchor());
+            let is_checked = log.is_checked() && self.replay.index() >= self.included;
+            if is_checked {
+                self.compare(etcd)?;
+            }
+            if asked.elapsed() >= STATUS_INTERVAL {
+                let before = std::mem::replace(&mut status, etcd.status()?);
+                if ids_of(&status) != self.state.ids {
+                    return Ok(());
+                }
+                let place = |status: &pb::StatusResponse| {
+                    (status.raft_applied_index, revision_of(status.header.as_ref()))
+                };
+                let is_still = place(&status) == place(&before);
+                if is_still && moved < asked {
+                    self.events.close();
+                }
+                if status.raft_applied_index != self.replay.index() || !is_checked {
+                    if moved.elapsed() > SETTLED {
+                        let is_shorter = status.raft_index < self.replay.index() && status.leader != 0;
+                        let stale = Interruption::Stale(
+                            "etcd's log is shorter than the one that was copied".to_owned(),
+                        );
+                        return if is_shorter && !is_checked {
+                            Err(stale)
+                        } else {
+                            Ok(())
+                        };
+                    }
+                } else if is_still {
+                    self.compare_at_rest(etcd, place(&status).1, moved.elapsed() > SETTLED)?;
+                }
+                if is_checked {
+                    let equal = self.hashes.ask(etcd, &self.replay.reader)?;
+                    self.report(equal)?;
+                }
+                asked = Instant::now();
+            }
+            log.note(&status);
+            self.show(&status);
+            if self.saved.0.elapsed() >= CHECKPOINT_INTERVAL && self.has_news() {
+                self.save()?;
+            }
+            let is_busy = self.replay.work()? || read == BATCH_ENTRIES;
+            etcd.pause(if is_busy { Duration::ZERO } else { POLL_INTERVAL })?;
+        }
+    }
+
+    fn apply(
+        &mut self,
+        etcd: &Etcd,
+        position: LogPosition,
+        payload: Payload,
+        is_before_3_6: bool,
+    ) -> Result<(), Interruption> {
+        let command = match self.replay.command_of(payload, is_before_3_6) {
+            _ if position.index <= self.included => None,
+            Ok(command) => command,
+            Err(Doubt::Keys(_)) => self.guess(None)?,
+            Err(Doubt::Txn(command)) => {
+                self.guess((is_before_3_6 != self.has_guessed_wrong).then_some(*command))?
+            }
+            Err(doubt) => {
+                return Err(Interruption::Stale(format!(
+                    "entry {} {}",
+                    position.index,
+                    doubt.text()
+                )));
+            }
+        };
+        if let Some(Command::Compact { revision }) = command.as_ref().map(Command::inner) {
+            self.compare(etcd)?;
+            self.hashes.before_compaction(&self.replay.reader, *revision)?;
+        }
+        self.metrics.lock().requests += u64::from(command.is_some());
+        Ok(self.replay.apply(position, command)?)
+    }
+
+    /// Returns `command` as the effect of an entry that etcd may or may not have executed, and durably notes the doubt.
+    fn guess(&mut self, command: Option<Command>) -> Result<Option<Command>, Fault> {
+        self.doubt = Some(self.replay.reader.revision());
+        if !self.state.is_in_doubt {
+            self.save()?;
+        }
+        Ok(command)
+    }
+
+    fn compare(&mut self, etcd: &Etcd) -> Result<(), Interruption> {
+        self.events
+            .compare(etcd, &self.replay.reader, self.replay.index())?;
+        if std::mem::take(&mut self.events.has_gap) && self.doubt.is_some() {
+            self.doubt_needs_hash = true;
+            self.hashes.scan_soon();
+        }
+        let equal = self.hashes.compare(etcd, &self.replay.reader)?;
+        self.doubt_needs_hash &= equal < Some(self.events.gap_end);
+        self.doubt.take_if(|revision| {
+            !self.doubt_needs_hash && self.events.matched.max(equal.unwrap_or(0)) > *revision
+        });
+        self.report(equal)
+    }
+
+    /// Compares with an etcd that rests at the same log index, and at `revision`.
+    fn compare_at_rest(&mut self, etcd: &Etcd, revision: u64, is_settled: bool) -> Result<(), Interruption> {
+        let (own, compacted) = (self.replay.reader.revision(), self.replay.reader.compacted());
+        let difference = if revision == own {
+            self.doubt.take_if(|_| !self.doubt_needs_hash);
+            let compacted = compacted.map_or(-1, u64::cast_signed);
+            let awaited = self
+                .hashes
+                .awaited_compaction()
+                .filter(|theirs| is_settled && *theirs > compacted);
+            awaited.map(|theirs| {
+                format!("revision {own}: etcd is compacted at {theirs}, and Kelson at {compacted}")
+            })
+        } else if is_settled {
+            let described = match revision > own {
+                true => self.events.describe_next(etcd, self.replay.index())?,
+                false => None,
+            };
+            Some(described.unwrap_or_else(|| format!("revision {own}: etcd is at revision {revision}")))
+        } else {
+            None
+        };
+        // A request that etcd has just begun to apply explains either.
+        match difference {
+            Some(difference) if etcd.status()?.raft_index == self.replay.index() => {
+                Err(Interruption::Differs(difference))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Prints that the copy is equal to etcd at this revision, if there is one.
+    fn report(&mut self, equal: Option<u64>) -> Result<(), Interruption> {
+        let Some(revision) = equal else {
+            return Ok(());
+        };
+        let requests = self.metrics.found_equal();
+        if std::mem::replace(&mut self.state.is_compared, true) {
+            say(&format!(
+                "revision {revision}: equal to etcd; {requests} requests replayed"
+            ));
+        } else {
+            self.save()?;
+            say(&format!("copied revision {revision}: equal to etcd"));
+        }
+        Ok(())
+    }
+
+    fn show(&self, status: &pb::StatusResponse) {
+        let mut shown = self.metrics.lock();
+        shown.phase = Phase::Following;
+        shown.revision = self.replay.reader.revision();
+        shown.lag = status.raft_applied_index.saturating_sub(self.replay.index());
+    }
+
+    fn has_news(&self) -> bool {
+        self.saved.1 != self.replay.index() || self.state.is_in_doubt != self.doubt.is_some()
+    }
+
+    /// Makes the copy durable, and then its state.
+    fn save(&mut self) -> Result<(), Fault> {
+        self.state.set_digest(self.replay.update_digest()?);
+        self.replay.checkpoint()?;
+        (self.state.is_in_doubt, self.state.seal) = (self.doubt.is_some(), None);
+        self.saved = (Instant::now(), self.replay.index());
+        self.directory.write(&self.state)
+    }
+
+    /// Saves and closes the copy, and records that nothing has written to it since.
+    pub(super) fn close(mut self) -> Result<(), Fault> {
+        self.save()?;
+        drop(self.replay);
+        self.state.seal = Some(self.directory.seal()?);
+        self.directory.write(&self.state)
+    }
+}

@@ -1,0 +1,172 @@
+//! `kelson shrink`: removes the members that a smaller cluster no longer has, before their machines or pods are stopped.
+//!
+//! The Helm chart runs it around every upgrade. So it succeeds if there is nothing to remove, also while the cluster is down,
+//! because that upgrade may be the repair.
+
+mod release;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use kelson_proto::etcdserverpb as pb;
+use kelson_proto::etcdserverpb::cluster_client::ClusterClient;
+use tokio::time::Instant;
+
+use self::release::Release;
+use crate::api::client::{Client, cause};
+use crate::base::key_text::printable;
+use crate::cli::command::{self, print};
+use crate::cli::connection_flags::{self, ConnectionFlags, invalid, value_of};
+use crate::config::flags::go_value::parse_duration;
+use crate::config::flags::parse::GrammarError;
+use crate::config::urls::Url;
+
+const USAGE: &str = "Usage: kelson shrink --peer-urls URLS [flags]
+  Remove each member that has one of these peer URLs, one at a time, and as soon as that is safe. Exits with 0 once
+  none is left, or if the cluster cannot be asked and none of their host names exists.
+
+  --peer-urls ''                      Peer URLs, separated by commas. Those of no member are ignored.
+  --timeout '2m'                      How long to keep trying.
+  --settle '10s'                      While one of the hosts exists, how long none of them must have joined.
+  --endpoints '127.0.0.1:2379'        Client URLs of members that stay, separated by commas.
+";
+
+/// Pause between two attempts. A member must have been connected for 5 s to count towards the remaining quorum.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+struct Options {
+    connection: ConnectionFlags,
+    peer_urls: Vec<Url>,
+    timeout: Duration,
+    /// A removal can unblock a member that waits to add itself. It needs 5 s of healthy peers, and then one more attempt.
+    settle: Duration,
+    release: Release,
+}
+
+/// Runs the subcommand with the `arguments` after its name.
+pub fn run(arguments: &[String]) -> ExitCode {
+    let options = connection_flags::parse(arguments, &["peer-urls", "timeout", "settle"])
+        .and_then(|flags| read(|name| value_of(&flags, name)).map_err(GrammarError::Value));
+    command::run("shrink", USAGE, options, |options| {
+        shrink(&options).map(|()| ExitCode::SUCCESS)
+    })
+}
+
+fn read(text: impl Fn(&str) -> Option<String>) -> Result<Options, String> {
+    let peer_urls = text("peer-urls").ok_or("--peer-urls is required")?;
+    let duration = |name, default| {
+        let parsed = parse_duration(text(name).as_deref().unwrap_or(default));
+        parsed.map(|duration| duration.length()).map_err(invalid(name))
+    };
+    // The chart passes the contents of `--auth-root-password-file`, whose final line break is not part of the password.
+    let trimmed = |name: &str| Some(text(name)?.trim_end_matches(['\r', '\n']).to_owned());
+    Ok(Options {
+        peer_urls: Url::parse_list(&peer_urls).map_err(invalid("peer-urls"))?,
+        timeout: duration("timeout", "2m")?,
+        settle: duration("settle", "10s")?,
+        release: Release::from_environment()?,
+        connection: ConnectionFlags::new(trimmed)?.with_password()?,
+    })
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the command has no runtime between its calls"
+)]
+fn shrink(options: &Options) -> Result<(), String> {
+    options.release.check_restore()?;
+    let lowers_size = options.peer_urls.iter().any(|url| options.release.has_pod(url));
+    let are_absent = || options.peer_urls.iter().all(is_absent);
+    let began = Instant::now();
+    // Since when the cluster has listed none of the members, and whether it has ever refused to remove one.
+    let (mut clear_since, mut was_refused) = (None, false);
+    loop {
+        let outcome = remove_one(options);
+        clear_since = clear_since.filter(|_| matches!(outcome, Ok(None)));
+        was_refused |= matches!(outcome, Err(Failure::Refused(_)));
+        let cause = match outcome {
+            Ok(Some(removed)) => {
+                print(&format!(
+                    "removed member {:x} {}\n",
+                    removed.id,
+                    printable(&removed.name)
+                ))?;
+                continue;
+            }
+            Ok(None) => {
+                if clear_since.get_or_insert_with(Instant::now).elapsed() >= options.settle || are_absent() {
+                    return print("no member has these peer URLs\n");
+                }
+                std::thread::sleep(RETRY_PAUSE);
+                continue;
+            }
+            Err(Failure::Unlisted(cause)) if !lowers_size && !was_refused && are_absent() => {
+                return print(&format!(
+                    "none of these hosts exists, and the cluster cannot be asked: {}\n",
+                    printable(&cause)
+                ));
+            }
+            Err(Failure::Unlisted(cause) | Failure::Refused(cause)) => cause,
+        };
+        if began.elapsed() >= options.timeout {
+            return Err(format!("cannot remove the members, so do not stop them: {cause}"));
+        }
+        std::thread::sleep(RETRY_PAUSE);
+    }
+}
+
+enum Failure {
+    /// It is not known which members there are.
+    Unlisted(String),
+    /// The cluster has one of the members, and has not removed it.
+    Refused(String),
+}
+
+/// Removes the first of the members whose removal the cluster allows. Returns it, or `None` if none is left.
+fn remove_one(options: &Options) -> Result<Option<pb::Member>, Failure> {
+    let client = Client::connect(&options.connection).map_err(Failure::Unlisted)?;
+    let mut cluster = ClusterClient::new(client.channel.clone());
+    let mut list = |linearizable| {
+        let list = cluster.member_list(client.request(pb::MemberListRequest { linearizable }));
+        let list = client.call(client.timeout, list).map_err(|status| cause(&status));
+        list.map(|list| list.into_inner().members)
+    };
+    let is_named = |url: &String| options.peer_urls.iter().any(|named| named.as_str() == url);
+    let is_surplus = |member: &pb::Member| member.peer_ur_ls.iter().any(is_named);
+    let members = list(true).map_err(|cause| match list(false).into_iter().flatten().find(is_surplus) {
+        Some(member) => Failure::Refused(format!(
+            "{:x} is still a member, and there is no quorum: {cause}",
+            member.id
+        )),
+        None => Failure::Unlisted(cause),
+    })?;
+    let (surplus, staying): (Vec<_>, Vec<_>) = members.into_iter().partition(is_surplus);
+    if !surplus.is_empty()
+        && staying
+            .iter()
+            .all(|member| member.is_learner || member.name.is_empty())
+    {
+        return Err(Failure::Refused("no running voter would be left".to_owned()));
+    }
+    let mut outcome = Ok(None);
+    for member in surplus {
+        let removal = cluster.member_remove(client.request(pb::MemberRemoveRequest { id: member.id }));
+        match client.call(client.timeout, removal) {
+            Ok(_) => return Ok(Some(member)),
+            Err(status) => {
+                outcome = Err(Failure::Refused(format!(
+                    "member {:x}: {}",
+                    member.id,
+                    cause(&status)
+                )))
+            }
+        }
+    }
+    outcome
+}
+
+/// Whether the resolver says that the host of `url` does not exist, as opposed to failing.
+fn is_absent(url: &Url) -> bool {
+    let found = dns_lookup::getaddrinfo(Some(url.host()), None, None);
+    url.is_tcp() && found.is_err_and(|error| matches!(error.kind(), dns_lookup::LookupErrorKind::NoName))
+}

@@ -1,0 +1,75 @@
+//! `kelson snapshot history`: lists the changes in a snapshot, to find the revision for `restore --to-revision`.
+
+use std::io::Write;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use serde_json::json;
+
+use super::input::Input;
+use super::{Arguments, Command};
+use crate::cli::offline::{ToolError, say};
+
+pub(super) const COMMAND: Command = Command {
+    name: "history",
+    usage: "Usage: kelson snapshot history FILE [flags]
+  List the changes after the snapshot's compact revision, oldest first: revision, CREATE, UPDATE or DELETE, and
+  key. To undo the change at revision N and all later ones, restore with --to-revision N-1.
+
+  --prefix ''               List only keys with this prefix. \\xNN stands for any byte, and \\\\ for a backslash.
+  --from-revision '0'       First revision to list.
+  --to-revision ''          Last revision to list.
+  -w, --write-out 'simple'  Output format: simple, or json for one object per line with key and value in base64.
+  --from-wal-dir ''         WAL directory of FILE, if that is a data directory with a separate one.
+  --max-unpacked-bytes ''   Limit for compressed or piped input, which is unpacked in $TMPDIR. Empty: half of the
+                            free space, and at most 64 GiB.
+",
+    operands: &["file"],
+    valued: &["from-wal-dir", "max-unpacked-bytes", "prefix", "from-revision", "to-revision", "write-out"],
+    boolean: &[],
+    connects: false,
+    run,
+};
+
+fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
+    let format = arguments.format(&["simple", "json"])?;
+    let prefix = arguments.key("prefix")?.unwrap_or_default();
+    let (from, to) = (
+        arguments.number("from-revision")?,
+        arguments.number("to-revision")?,
+    );
+    let database = Input::open_verified(arguments)?;
+    // The state before a change at or below this revision is gone.
+    let oldest = database.header().compacted.unwrap_or(0).max(1);
+    let revisions = from.unwrap_or(0).max(oldest + 1)..=to.unwrap_or(u64::MAX);
+    let (mut changes, mut listed) = (database.changes(), 0_u64);
+    while let Some(change) = changes.next_change()? {
+        let (revision, kv) = (change.revision.main, change.kv());
+        if !revisions.contains(&revision) || !kv.key.starts_with(&prefix) {
+            continue;
+        }
+        let kind = match kv.version {
+            0 => "DELETE",
+            1 => "CREATE",
+            _ => "UPDATE",
+        };
+        if format == "json" {
+            let (key, value) = (BASE64_STANDARD.encode(kv.key), BASE64_STANDARD.encode(kv.value));
+            let (version, lease) = (kv.version, kv.lease);
+            let line = json!({
+                "revision": revision, "type": kind, "key": key, "value": value, "version": version, "lease": lease,
+            });
+            writeln!(output, "{line}")?;
+        } else {
+            // Escaped, so that no key can forge a line or control the terminal.
+            writeln!(output, "{revision}\t{kind}\t{}", kv.key.escape_ascii())?;
+        }
+        listed += 1;
+    }
+    output.flush()?;
+    let newest = changes.newest().max(oldest);
+    say(&format!(
+        "changes listed: {listed}; the snapshot can be restored to revisions {oldest} to {newest}\n"
+    ));
+    Ok(())
+}

@@ -1,0 +1,100 @@
+//! [`Input`]: the snapshot that a subcommand reads, in whatever form the operator has it.
+
+use std::fs::File;
+use std::io::{self, IsTerminal};
+use std::os::fd::AsFd;
+use std::path::Path;
+
+use kelson_storage::disk::read_only::ReadOnlyDisk;
+use kelson_storage::error::Fault;
+use kelson_storage::etcd::{Database, ExportError};
+
+use super::Arguments;
+use super::rescue::{Rescue, refuse_wal_dir};
+use super::unpack::{Format, Unpacker};
+use crate::cli::offline::{ToolError, say};
+use crate::cli::progress;
+
+/// An open snapshot.
+pub(super) struct Input {
+    pub database: Database,
+    /// If it was made from a member's own files, the lines of [`Rescue::report`].
+    pub rescued: Option<String>,
+}
+
+impl Input {
+    /// Opens the file, stream or data directory that `arguments` names. All but a plain snapshot file is first
+    /// written to a temporary file in `scratch`.
+    pub(crate) fn open(arguments: &Arguments, scratch: &Path) -> Result<Self, ToolError> {
+        let (path, wal_dir) = (arguments.file.as_path(), arguments.path("from-wal-dir"));
+        let is_stdin = path == Path::new("-");
+        let name = if is_stdin {
+            Path::new("standard input")
+        } else {
+            path
+        };
+        let unpacker = Unpacker {
+            name,
+            scratch,
+            bytes_max: arguments.number("max-unpacked-bytes")?,
+            identities: arguments.identities()?,
+        };
+        if !is_stdin && path.is_dir() {
+            return Self::export(
+                &Rescue::open(path, wal_dir.as_deref(), &arguments.keys)?,
+                &unpacker,
+            );
+        }
+        refuse_wal_dir(name, wal_dir.as_deref())?;
+        let file = if is_stdin {
+            io::stdin().as_fd().try_clone_to_owned().map(File::from)
+        } else {
+            File::open(path)
+        };
+        let file = file.map_err(|error| Fault::io("open", name, error))?;
+        if file.is_terminal() {
+            return Err(ToolError::Syntax(format!("{} is a terminal", name.display())));
+        }
+        let (file, format) = unpacker.unpack(file)?;
+        let disk = disk_with(name, file)?;
+        if format == Format::Checkpoint {
+            return Self::export(
+                &Rescue::of_database(disk, name, None, &arguments.keys)?,
+                &unpacker,
+            );
+        }
+        Ok(Self {
+            database: Database::open(&disk, name)?,
+            rescued: None,
+        })
+    }
+
+    /// As [`Input::open`] with the temporary directory of the environment, and verifies the digest if there is one.
+    /// Warnings go to standard error.
+    pub(crate) fn open_verified(arguments: &Arguments) -> Result<Database, ToolError> {
+        let Self { database, rescued } = Self::open(arguments, &std::env::temp_dir())?;
+        say(&rescued.unwrap_or_default());
+        if database.has_digest() {
+            database.verify_digest(&mut progress::bar("verifying", database.bytes()))?;
+        } else {
+            say("warning: the file has no SHA-256 digest, so corrupt values cannot be detected\n");
+        }
+        Ok(database)
+    }
+
+    fn export(rescue: &Rescue, unpacker: &Unpacker<'_>) -> Result<Self, ToolError> {
+        let mut file = unpacker.temporary_file()?;
+        rescue.write(&mut file).map_err(|error| match error {
+            ExportError::Read(fault) => fault.into(),
+            ExportError::Write(error) => unpacker.unwritable(error),
+        })?;
+        Ok(Self {
+            database: Database::open(&disk_with(unpacker.name, file)?, unpacker.name)?,
+            rescued: Some(rescue.report()),
+        })
+    }
+}
+
+fn disk_with(name: &Path, file: File) -> Result<ReadOnlyDisk, Fault> {
+    ReadOnlyDisk::with_file(name, file).map_err(|error| Fault::io("read", name, error))
+}

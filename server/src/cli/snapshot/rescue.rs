@@ -1,0 +1,178 @@
+//! [`Rescue`]: the state of a stopped member, from as much of its data directory as is intact.
+//!
+//! The database must be intact. The log adds its entries up to the first corrupt one, and may be missing.
+
+use std::io::{self, BufWriter, Write};
+use std::path::Path;
+use std::sync::Arc;
+
+use kelson_raft::offline::{Rescued, refuse_diverged};
+use kelson_storage::disk::Disk;
+use kelson_storage::disk::read_only::ReadOnlyDisk;
+use kelson_storage::encoding::Keyring;
+use kelson_storage::etcd::{DIGEST_BYTES, Export, ExportError};
+use kelson_storage::revision::LogPosition;
+
+use crate::base::encryption;
+use crate::cli::offline::{ToolError, say};
+use crate::cli::progress;
+use crate::data::data_dir;
+
+/// Size of the writes of a snapshot, in bytes.
+const BUFFER_BYTES: usize = 512 * 1024;
+
+/// A state that can be written as a snapshot.
+pub(super) struct Rescue {
+    rescued: Rescued,
+    /// The last log entry that the state includes.
+    position: LogPosition,
+}
+
+impl Rescue {
+    /// Opens a data directory with its log, or a copy of `member/snap/db`. Nothing is modified.
+    pub(crate) fn open(path: &Path, wal_dir: Option<&Path>, keys: &Keyring) -> Result<Self, ToolError> {
+        if path.is_file() {
+            return Self::of_database(ReadOnlyDisk::new(), path, wal_dir, keys);
+        }
+        let member = path.join("member");
+        let database = member.join("snap").join("db");
+        if !database.exists() {
+            let path = path.display();
+            let what = format!("{path} is not a member's data directory: it has no member/snap/db");
+            return Err(ToolError::Data(what));
+        }
+        refuse_diverged(Arc::new(ReadOnlyDisk::new()), path)?;
+        let wal = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
+        // Without the identity, the log's headers supply the ids.
+        let identity = data_dir::identity_in(path).unwrap_or_else(|why| {
+            say(&format!("ignoring the member's identity: {why}\n"));
+            None
+        });
+        if identity.is_some() {
+            data_dir::check_wal_id(&member, &wal).map_err(ToolError::Data)?;
+        }
+        let owner = identity.map(|identity| (identity.cluster_id, identity.member_id));
+        Self::new(
+            encryption::read_only(ReadOnlyDisk::new(), keys),
+            &database,
+            Some(&wal),
+            owner,
+        )
+    }
+
+    /// Opens the file `database` of `disk` without a log. A `wal_dir` is refused, because nothing would show that
+    /// it belongs to that file.
+    pub(crate) fn of_database(
+        disk: ReadOnlyDisk,
+        database: &Path,
+        wal_dir: Option<&Path>,
+        keys: &Keyring,
+    ) -> Result<Self, ToolError> {
+        refuse_wal_dir(database, wal_dir)?;
+        Self::new(encryption::read_only(disk, keys), database, None, None)
+    }
+
+    fn new(
+        disk: Arc<dyn Disk>,
+        database: &Path,
+        wal: Option<&Path>,
+        owner: Option<(u64, u64)>,
+    ) -> Result<Self, ToolError> {
+        let rescued = Rescued::open(disk, database, wal, owner).map_err(|fault| {
+            if data_dir::is_bbolt(database).unwrap_or(false) {
+                let database = database.display();
+                ToolError::Data(format!(
+                    "{database} is etcd's; restore that file with --skip-hash-check"
+                ))
+            } else {
+                fault.into()
+            }
+        })?;
+        if let Some((path, offset, bytes)) = &rescued.torn_tail {
+            say(&format!(
+                "{}: {bytes} bytes at offset {offset} are an incomplete write that was never acknowledged\n",
+                path.display()
+            ));
+        }
+        let Some(position) = rescued.store.applied() else {
+            let why = rescued.loss.map(|loss| format!(" ({loss})")).unwrap_or_default();
+            return Err(ToolError::Data(format!(
+                "the member has not received any data yet, or had it only in its log{why}; use another"
+            )));
+        };
+        Ok(Self { rescued, position })
+    }
+
+    /// The main revision of the state.
+    pub(crate) fn revision(&self) -> u64 {
+        self.rescued.store.reader().revision()
+    }
+
+    /// Returns the lines that identify the state, and that say what it may lack.
+    pub(crate) fn report(&self) -> String {
+        let LogPosition { term, index } = self.position;
+        let owner = match self.rescued.owner {
+            Some((cluster, member)) => format!("member {member:x} of cluster {cluster:x}"),
+            None => "unknown member and cluster".to_owned(),
+        };
+        let mut report = format!("last entry: term {term}, index {index}, {owner}\n");
+        if let Some(loss) = &self.rescued.loss {
+            report += &format!(
+                "warning: the log is incomplete: {loss}\n\
+                 warning: acknowledged writes after revision {} may be missing, and so may later changes to leases \
+                 and users; if the member's WAL exists elsewhere, use it\n",
+                self.revision()
+            );
+        }
+        report
+    }
+
+    /// Verifies every row and writes the snapshot to `output`. Returns its size in bytes.
+    pub(crate) fn write(&self, output: &mut dyn Write) -> Result<u64, ExportError> {
+        let tables = self.rescued.store.reader().tables();
+        let mut reading = progress::bar("reading", tables.contents().row_bytes);
+        let export = Export::pin(tables)?.measure(&mut move |bytes| {
+            reading(bytes);
+            Ok(())
+        })?;
+        let bytes = export.bytes() + DIGEST_BYTES;
+        let counted = Counted {
+            output,
+            bytes: 0,
+            progress: progress::bar("writing", bytes),
+        };
+        export.write(&mut BufWriter::with_capacity(BUFFER_BYTES, counted))?;
+        Ok(bytes)
+    }
+}
+
+/// Refuses a WAL directory that is given with `file`, which is not a data directory.
+pub(super) fn refuse_wal_dir(file: &Path, wal_dir: Option<&Path>) -> Result<(), ToolError> {
+    wal_dir.map_or(Ok(()), |wal_dir| {
+        Err(ToolError::Syntax(format!(
+            "the log in {} can only be read with a data directory, and {} is a file",
+            wal_dir.display(),
+            file.display()
+        )))
+    })
+}
+
+/// Reports the bytes written so far to `progress`.
+struct Counted<'a, F> {
+    output: &'a mut dyn Write,
+    bytes: u64,
+    progress: F,
+}
+
+impl<F: FnMut(u64)> Write for Counted<'_, F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.output.write(bytes)?;
+        self.bytes += written as u64;
+        (self.progress)(self.bytes);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.output.flush()
+    }
+}

@@ -1,0 +1,116 @@
+//! [`Raise`]: the revision at which a restored cluster starts.
+//!
+//! It must be equal on all members, whose commands run at different times. It must also be above every revision that
+//! clients have seen, including those of an earlier restore from the same file, of which the file knows nothing. Only
+//! a clock that is read once gives both: by the operator for `--new-revision`, or by the restore of a single member.
+
+use std::time::SystemTime;
+
+use kelson_storage::etcd::{Database, Rewrite};
+
+use super::Arguments;
+use crate::cli::offline::ToolError;
+use crate::config::bootstrap::Bootstrap;
+
+/// Revisions that a rollback without a clock leaves for the writes of the snapshot's cluster, and for those of each
+/// other rollback. That covers a week at 1,600 per second.
+const GAP: u64 = 1_000_000_000;
+
+/// What the flags ask for.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Raise {
+    target: Target,
+    to_revision: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Target {
+    /// `--new-revision`.
+    Absolute(u64),
+    /// `--bump-revision`.
+    Relative(u64),
+    /// `--to-revision` alone, with its value.
+    Derived(u64),
+}
+
+impl Raise {
+    /// Reads the revision flags; `None` if they keep the snapshot's revision and history.
+    pub(crate) fn parse(arguments: &Arguments) -> Result<Option<Self>, ToolError> {
+        let (new, bump, to_revision) = (
+            arguments.number("new-revision")?,
+            arguments.number("bump-revision")?,
+            arguments.number("to-revision")?,
+        );
+        let marks = arguments.is_set("mark-compacted")?;
+        let declines = bump == Some(0) || (!marks && arguments.text("mark-compacted").is_some());
+        let refuse = |text: &str| Err(ToolError::Syntax(text.to_owned()));
+        let target = match (new, bump, to_revision) {
+            (_, _, Some(0)) => return refuse("--to-revision must be at least 1"),
+            (Some(_), Some(_), _) => return refuse("--new-revision and --bump-revision exclude each other"),
+            (_, _, Some(_)) if declines => {
+                return refuse(
+                    "--to-revision always bumps and compacts the revision, or clients would keep stale caches",
+                );
+            }
+            (Some(_), ..) if declines => return refuse("--new-revision always compacts the revision"),
+            (Some(new), ..) => Target::Absolute(new),
+            (_, Some(bump @ 1..), _) if marks || to_revision.is_some() => Target::Relative(bump),
+            (_, _, Some(to_revision)) => Target::Derived(to_revision),
+            (_, None | Some(0), _) if !marks => return Ok(None),
+            _ => return refuse("--bump-revision and --mark-compacted must be given together"),
+        };
+        Ok(Some(Self { target, to_revision }))
+    }
+
+    /// Returns the change to `source` for a member of `cluster`, and whether its revision depends on a clock or was
+    /// chosen by the operator, so that a later restore can be above it.
+    pub(crate) fn resolve(
+        self,
+        source: &Database,
+        cluster: &Bootstrap,
+    ) -> Result<(Rewrite, bool), ToolError> {
+        let (bump, is_absolute) = match self.target {
+            Target::Relative(bump) => (bump, false),
+            Target::Absolute(revision) => {
+                let (newest, _) = source.newest()?;
+                if revision <= newest {
+                    return Err(ToolError::Data(format!(
+                        "--new-revision must be above {newest}, the revision of the snapshot, and above all that \
+                         clients have seen"
+                    )));
+                }
+                (revision - newest, true)
+            }
+            Target::Derived(to_revision) => {
+                let (newest, _) = source.newest()?;
+                match unix_microseconds().saturating_sub(newest) {
+                    bump @ 1.. if cluster.members.len() == 1 => (bump, true),
+                    _ => (
+                        derived_bump(newest.saturating_sub(to_revision), cluster.cluster_id),
+                        false,
+                    ),
+                }
+            }
+        };
+        let to_revision = self.to_revision;
+        Ok((Rewrite { bump, to_revision }, is_absolute))
+    }
+}
+
+/// Returns the bump of a rollback by `dropped` revisions, from what all members know. Each target has a range of its
+/// own, which is higher the further back it is. The cluster id, and so the token, selects a place within that range.
+fn derived_bump(dropped: u64, cluster_id: u64) -> u64 {
+    dropped
+        .saturating_mul(2 * GAP)
+        .saturating_add(GAP + cluster_id % GAP)
+}
+
+/// The time in a unit that rises faster than any cluster's revision, and stays exact in JSON until the year 2255.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only wall time orders two restores from one file"
+)]
+fn unix_microseconds() -> u64 {
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    since.map_or(0, |since| u64::try_from(since.as_micros()).unwrap_or(0))
+}

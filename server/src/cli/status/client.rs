@@ -1,0 +1,147 @@
+//! Fetches a member's report over HTTP/1.1. It dials and verifies certificates as members do among themselves, so it
+//! accepts the same keys, chains and Unix sockets.
+
+use std::collections::{BTreeMap, HashSet};
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, StatusCode, header};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper_util::rt::TokioIo;
+use kelson_raft::network::transport::Transport;
+use parking_lot::Mutex;
+
+use crate::cli::connection_flags::{ConnectionFlags, tls_policy};
+use crate::config::urls::Url;
+use crate::frontend::status_page::report::{Failure, Login, Report, Session};
+use crate::frontend::status_page::{LOGIN_PATH, REPORT_PATH};
+use crate::security::tls::peers::PeerTransport;
+
+/// Largest response that is read, in bytes. A report has less than 2 MiB.
+const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+type AnyError = Box<dyn Error + Send + Sync>;
+
+/// Fetches reports with one set of credentials.
+pub(crate) struct Reports {
+    endpoints: Vec<Url>,
+    timeout: Duration,
+    transport: PeerTransport,
+    login: Option<Login>,
+    /// Kept between requests, because a login takes a member tens of milliseconds of CPU.
+    tokens: Mutex<BTreeMap<Url, String>>,
+}
+
+impl Reports {
+    /// Reads the certificates, and a missing password from standard input.
+    pub(crate) fn new(flags: &ConnectionFlags) -> Result<Self, String> {
+        Ok(Self {
+            endpoints: flags.endpoints.clone(),
+            timeout: flags.timeout,
+            login: flags
+                .credentials()?
+                .map(|(name, password)| Login { name, password }),
+            transport: PeerTransport::new(&flags.tls, &tls_policy()?, Arc::default(), HashSet::new())?,
+            tokens: Mutex::default(),
+        })
+    }
+
+    /// Returns the report of the first endpoint that serves one. The error has the cause for each endpoint.
+    pub(super) async fn first(&self, prefix: &str) -> Result<Bytes, String> {
+        let mut failures = Vec::new();
+        for url in &self.endpoints {
+            match self.of(url, prefix).await {
+                Ok(report) => return Ok(report),
+                Err(cause) => failures.push(format!("{url}: {cause}")),
+            }
+        }
+        Err(failures.join("; "))
+    }
+
+    /// Returns the report of the member at `url`, as JSON.
+    pub(crate) async fn of(&self, url: &Url, prefix: &str) -> Result<Bytes, String> {
+        let fetched = tokio::time::timeout(self.timeout, self.fetch(url, prefix)).await;
+        let fetched = fetched.map_err(|_| format!("no response within {:?}", self.timeout))?;
+        fetched.map_err(|error| {
+            let causes = std::iter::successors(Some(&*error as &dyn Error), |error| (*error).source());
+            causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+        })
+    }
+
+    async fn fetch(&self, url: &Url, prefix: &str) -> Result<Bytes, AnyError> {
+        let encoded: String = prefix.bytes().map(|byte| format!("%{byte:02x}")).collect();
+        let get = |token: Option<&str>| {
+            let mut request = Request::get(format!("{REPORT_PATH}?prefix={encoded}"));
+            if let Some(token) = token {
+                request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
+            }
+            exchange(&self.transport, url, request, Vec::new())
+        };
+        let Some(login) = &self.login else {
+            return get(None).await;
+        };
+        let kept = self.tokens.lock().get(url).cloned();
+        if let Some(token) = kept
+            && let Ok(report) = get(Some(&token)).await
+        {
+            return Ok(report);
+        }
+        let post = Request::post(LOGIN_PATH).header(header::CONTENT_TYPE, "application/json");
+        let session = exchange(&self.transport, url, post, serde_json::to_vec(login)?).await?;
+        let Session { token } = serde_json::from_slice(&session)?;
+        self.tokens
+            .lock()
+            .extend(token.clone().map(|token| (url.clone(), token)));
+        get(token.as_deref()).await
+    }
+}
+
+/// Decodes a report.
+pub(crate) fn parse(json: &[u8]) -> Result<Report, String> {
+    serde_json::from_slice(json).map_err(|error| format!("the response is no status report: {error}"))
+}
+
+/// Sends one request on a new connection, and returns the body of a successful response.
+async fn exchange(
+    transport: &PeerTransport,
+    url: &Url,
+    request: http::request::Builder,
+    body: Vec<u8>,
+) -> Result<Bytes, AnyError> {
+    let host = if url.is_tcp() {
+        url.authority()
+    } else {
+        "localhost"
+    };
+    let request = request
+        .header(header::HOST, host)
+        .body(Full::new(Bytes::from(body)))?;
+    let (reader, writer) = transport.connect(url.as_str()).await?;
+    let stream = TokioIo::new(tokio::io::join(reader, writer));
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
+    let receiving = async {
+        let (head, body) = sender.send_request(request).await?.into_parts();
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?;
+        Ok::<_, AnyError>((head.status, body.to_bytes()))
+    };
+    let (status, body) = tokio::select! {
+        biased;
+        received = receiving => received?,
+        Err(error) = connection => return Err(error.into()),
+    };
+    let hint = match status {
+        StatusCode::OK => return Ok(body),
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
+            " (--user or --cert must name a user with the root role)"
+        }
+        StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED => {
+            " (the status page is on Kelson's client URLs, or on its --listen-client-http-urls, unless \
+             --enable-status-page is false)"
+        }
+        _ => "",
+    };
+    let cause = serde_json::from_slice(&body).map_or_else(|_| status.to_string(), |Failure { error }| error);
+    Err(format!("{cause}{hint}").into())
+}

@@ -1,0 +1,411 @@
+//! Formats a report for a terminal.
+
+use crate::base::key_text::printable;
+use crate::frontend::status_page::report::{Breakdown, Clients, Election, Member, Point, Report};
+use crate::frontend::status_page::units::{bytes, micros, percent, seconds};
+
+/// Number of the newest points whose mean rate and highest latency are shown: 1 minute.
+const POINTS_SHOWN: usize = 30;
+
+/// Returns the report as sections of aligned columns.
+pub(super) fn render(report: &Report) -> String {
+    let mut sections = vec![summary(report), members(report)];
+    sections.extend(report.elections.as_ref().map(|all| elections(report, all)));
+    sections.push(requests(&report.requests));
+    if report.keys_hidden {
+        let note = "Key names are hidden, because this URL serves no keys.";
+        sections.push(vec![vec![note.to_owned()]]);
+    } else {
+        sections.extend([
+            breakdown(&report.keys, "KEYS"),
+            breakdown(&report.writes, &format!("WRITES IN {} s", report.writes_seconds)),
+        ]);
+    }
+    sections.extend(report.clients.as_ref().map(clients));
+    sections.extend([watchers(report), slow_requests(report)]);
+    sections.iter().map(table).collect::<Vec<_>>().join("\n")
+}
+
+type Rows = Vec<Vec<String>>;
+
+macro_rules! row {
+    ($($cell:expr),* $(,)?) => { vec![$($cell.to_string()),*] };
+}
+
+fn summary(report: &Report) -> Rows {
+    let (database, backup) = (&report.database, &report.backup);
+    let mut rows: Rows = (report.problems.iter())
+        .map(|problem| {
+            row![
+                if problem.is_critical {
+                    "CRITICAL"
+                } else {
+                    "WARNING"
+                },
+                problem.text
+            ]
+        })
+        .collect();
+    if rows.is_empty() {
+        rows.push(row!["Health", "no problems, no alarms"]);
+    }
+    let Report {
+        name,
+        member_id,
+        cluster_id,
+        version,
+        ..
+    } = report;
+    let uptime = seconds(report.uptime_seconds);
+    rows.push(row![
+        "Member",
+        format!("{name} ({member_id}) of cluster {cluster_id}, Kelson {version}, up {uptime}")
+    ]);
+    let Report {
+        revision,
+        compact_revision,
+        term,
+        ..
+    } = report;
+    rows.push(row![
+        "Revision",
+        format!("{revision}, compacted at {compact_revision}, term {term}")
+    ]);
+    let quota = database.quota_bytes.map_or("no quota".to_owned(), |quota| {
+        format!(
+            "{} of the quota of {}",
+            percent(database.in_use_bytes, quota),
+            bytes(quota)
+        )
+    });
+    let file = match database.disk_bytes {
+        Some(disk) => {
+            let tenths = (database.in_use_bytes.saturating_mul(10).saturating_add(disk / 2)) / disk.max(1);
+            format!("{} on disk, ratio {}.{}", bytes(disk), tenths / 10, tenths % 10)
+        }
+        None => format!("{} allocated", bytes(database.allocated_bytes)),
+    };
+    rows.push(row![
+        "Database",
+        format!("{} in use, {quota}, {file}", bytes(database.in_use_bytes))
+    ]);
+    if database.encryption_key.is_some() || database.is_converting {
+        let key = database
+            .encryption_key
+            .as_ref()
+            .map_or("not encrypted".to_owned(), |key| format!("encryption key {key}"));
+        rows.push(row![
+            "Storage",
+            format!(
+                "{key}{}",
+                if database.is_converting {
+                    ", converting"
+                } else {
+                    ""
+                }
+            )
+        ]);
+    }
+    let scheduled = backup
+        .interval_seconds
+        .map_or("not scheduled".to_owned(), |interval| {
+            let last = backup
+                .scheduled_time_ms
+                .map_or("none yet".to_owned(), |time| ago(report, time));
+            format!(
+                "{last}, every {}, {} failed",
+                seconds(interval),
+                backup.scheduled_failures
+            )
+        });
+    rows.push(row!["Backup", scheduled]);
+    if let Some(archive) = &report.archive {
+        let newest = archive
+            .newest_time_ms
+            .map_or("nothing restorable yet".to_owned(), |time| {
+                format!(
+                    "restorable until {}, {}",
+                    crate::data::archive::time::format(time),
+                    ago(report, time)
+                )
+            });
+        let timeline = archive.timeline.as_deref().unwrap_or("none");
+        rows.push(row!["Archive", format!("{newest}, timeline {timeline}")]);
+    }
+    if let Some(sent) = &backup.snapshot {
+        let (when, size) = (ago(report, sent.time_ms), bytes(sent.bytes));
+        rows.push(row![
+            "Snapshot",
+            format!("sent to a client {when}, revision {}, {size}", sent.revision)
+        ]);
+    }
+    if let Some(first) = report.certificates.first() {
+        let when = match first.expiry_ms.checked_sub(report.time_ms) {
+            Some(left) => format!("expires in {}", seconds(left / 1000)),
+            None => format!("expired {}", ago(report, first.expiry_ms)),
+        };
+        rows.push(row![
+            "TLS",
+            format!("the first certificate {when} (--{})", first.flag)
+        ]);
+    }
+    rows
+}
+
+fn members(report: &Report) -> Rows {
+    let mut rows = vec![row![
+        "MEMBER",
+        "ID",
+        "ROLE",
+        "VERSION",
+        "LAG",
+        "FSYNC",
+        "DISK FREE",
+        "RTT",
+        "CLIENT URLS"
+    ]];
+    rows.extend(report.members.iter().map(|member| {
+        row![
+            member.name,
+            member.id,
+            if member.is_connected {
+                &member.role
+            } else {
+                "unreachable"
+            },
+            or_dash(member.version.clone()),
+            or_dash(member.lag_entries.map(|lag| lag.to_string())),
+            fsync(member),
+            or_dash(member.disk_free_bytes.map(bytes)),
+            or_dash(member.round_trip_us.map(micros)),
+            member.client_urls.join(","),
+        ]
+    }));
+    rows
+}
+
+fn fsync(member: &Member) -> String {
+    match member.stall {
+        Some(_) => "stalled".to_owned(),
+        None => or_dash(member.fsync_us.map(micros)),
+    }
+}
+
+fn elections(report: &Report, elections: &[Election]) -> Rows {
+    if elections.is_empty() {
+        return vec![row!["No election since this member started"]];
+    }
+    let mut rows = vec![row!["ELECTED", "TERM", "NEW LEADER", "FORMER LEADER", "REASON"]];
+    rows.extend(elections.iter().map(|election| {
+        row![
+            ago(report, election.time_ms),
+            election.term,
+            report.name_of(&election.leader_id),
+            election
+                .former_leader_id
+                .as_ref()
+                .map_or("-", |id| report.name_of(id)),
+            election.text,
+        ]
+    }));
+    rows
+}
+
+fn requests(points: &[Point]) -> Rows {
+    let points = &points[points.len().saturating_sub(POINTS_SHOWN)..];
+    let rate = |of: fn(&Point) -> f64| {
+        let sum = points.iter().map(of).fold(0.0, |sum, rate| sum + rate);
+        format!("{:.1}", sum / points.len().max(1) as f64)
+    };
+    let worst = |of: fn(&Point) -> Option<u64>| or_dash(points.iter().filter_map(of).max().map(micros));
+    vec![
+        row!["LAST MINUTE", "PER SECOND", "HIGHEST P50", "HIGHEST P99"],
+        row![
+            "reads",
+            rate(|at| at.reads),
+            worst(|at| at.read_p50_us),
+            worst(|at| at.read_p99_us)
+        ],
+        row![
+            "writes",
+            rate(|at| at.writes),
+            worst(|at| at.write_p50_us),
+            worst(|at| at.write_p99_us)
+        ],
+        row!["other", rate(|at| at.others)],
+        row!["failed", rate(|at| at.failures)],
+    ]
+}
+
+fn breakdown(breakdown: &Breakdown, title: &str) -> Rows {
+    let mut rows = vec![row![title, "SIZE", "PREFIX OR KEY"]];
+    rows.extend(
+        breakdown
+            .rows
+            .iter()
+            .map(|row| row![row.count, bytes(row.bytes), row.name]),
+    );
+    if breakdown.other_count > 0 {
+        rows.push(row![
+            breakdown.other_count,
+            bytes(breakdown.other_bytes),
+            "(other)"
+        ]);
+    }
+    rows.push(row![
+        breakdown.count,
+        bytes(breakdown.bytes),
+        format!("(total) {}", breakdown.prefix)
+    ]);
+    rows
+}
+
+fn clients(clients: &Clients) -> Rows {
+    let mut rows = vec![row![format!(
+        "Heaviest clients: {} waits, {} refusals",
+        clients.waits, clients.refusals
+    )]];
+    if !clients.heaviest.is_empty() {
+        rows.push(row![
+            "NUMBER",
+            "LOAD/S",
+            "WAITS",
+            "MEAN WAIT",
+            "REFUSALS",
+            "CLOSED",
+            "CLIENT"
+        ]);
+    }
+    rows.extend(clients.heaviest.iter().map(|heavy| {
+        row![
+            heavy.number,
+            bytes(heavy.load_bytes_per_second),
+            heavy.waits,
+            or_dash(heavy.waited_us.checked_div(heavy.waits).map(micros)),
+            heavy.refusals,
+            heavy.closed_connections,
+            client(&heavy.user, &heavy.remote)
+        ]
+    }));
+    rows
+}
+
+fn watchers(report: &Report) -> Rows {
+    let watchers = &report.watchers;
+    let mut rows = vec![row![format!(
+        "Slow watchers: {} of {}",
+        watchers.slow, watchers.total
+    )]];
+    if !watchers.slowest.is_empty() {
+        rows.push(row!["REVISIONS BEHIND", "STATE", "CLIENT", "RANGE"]);
+    }
+    rows.extend(watchers.slowest.iter().map(|watcher| {
+        let state = if watcher.is_blocked {
+            "client too slow"
+        } else {
+            "catching up"
+        };
+        row![
+            watcher.revisions_behind,
+            state,
+            client(&watcher.user, &watcher.remote),
+            watcher.range
+        ]
+    }));
+    rows
+}
+
+fn slow_requests(report: &Report) -> Rows {
+    let slow = &report.slow_requests;
+    let mut rows = vec![row![format!(
+        "Slow requests: {} above {}",
+        slow.total,
+        micros(slow.threshold_us)
+    )]];
+    if !slow.recent.is_empty() {
+        rows.push(row!["WHEN", "TOOK", "CLIENT", "IN", "OUT", "REQUEST"]);
+    }
+    rows.extend(slow.recent.iter().map(|request| {
+        let method = request.rpc.rsplit('/').next().unwrap_or_default();
+        let error = request.error.as_ref().map(|error| format!(" ({error})"));
+        row![
+            ago(report, request.time_ms),
+            micros(request.took_us),
+            client(
+                &request.user.clone().or(request.common_name.clone()),
+                &request.remote
+            ),
+            or_dash(request.request_bytes.map(bytes)),
+            or_dash(request.response_bytes.map(bytes)),
+            format!("{method} {}{}", request.content, error.unwrap_or_default()),
+        ]
+    }));
+    rows
+}
+
+/// Pads each cell to its column's width. The last cell of a row does not count, so a title or a key widens nothing.
+fn table(rows: &Rows) -> String {
+    let rows: Rows = rows
+        .iter()
+        .map(|row| row.iter().map(|cell| printable(cell)).collect())
+        .collect();
+    let width = |column: usize| {
+        let padded = rows.iter().filter(|row| column + 1 < row.len());
+        padded.map(|row| row[column].len()).max().unwrap_or(0)
+    };
+    let mut text = String::new();
+    for row in &rows {
+        let pad = |(column, cell): (usize, &String)| {
+            cell.clone() + &" ".repeat(width(column).saturating_sub(cell.len()) + 2)
+        };
+        text += row.iter().enumerate().map(pad).collect::<String>().trim_end();
+        text.push('\n');
+    }
+    text
+}
+
+fn client(name: &Option<String>, remote: &Option<String>) -> String {
+    match (name, remote) {
+        (Some(name), Some(remote)) => format!("{name}@{remote}"),
+        _ => or_dash(name.clone().or(remote.clone())),
+    }
+}
+
+fn or_dash(text: Option<String>) -> String {
+    text.unwrap_or_else(|| "-".to_owned())
+}
+
+fn ago(report: &Report, time_ms: u64) -> String {
+    format!("{} ago", seconds(report.time_ms.saturating_sub(time_ms) / 1000))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_of_release_0_2_0_is_shown_without_what_it_lacks() {
+        let report = serde_json::from_str(include_str!("report-0.2.0.json")).unwrap();
+        let text = render(&report);
+        let member = text.lines().find(|line| line.contains("leader ")).unwrap();
+        let cells: Vec<_> = member.split_whitespace().collect();
+        assert_eq!(cells[4..8], ["0", "-", "-", "-"], "{text}");
+        assert!(
+            text.starts_with("CRITICAL  NOSPACE") && !text.to_lowercase().contains("elect"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn columns_are_aligned_and_a_cell_cannot_control_the_terminal() {
+        let rows = vec![
+            row!["a long title"],
+            row!["\x1b[2J\n", "x"],
+            row![bytes(1536), micros(250)],
+        ];
+        assert_eq!(
+            table(&rows),
+            "a long title\n\\u{1b}[2J\\n  x\n1.5 KiB      0.25 ms\n"
+        );
+    }
+}

@@ -1,0 +1,189 @@
+//! Streams a snapshot into the archive as a base.
+//!
+//! Its name comes from its own pinned checkpoint, and from the segment that this is in. The database file grows while the
+//! checkpoint is pinned, so a base that does not get on is given up.
+
+use std::io::{self, Write};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use kelson_raft::runtime::executor::spawn_blocking;
+use kelson_storage::archive::Boundary;
+use kelson_storage::etcd::{Export, ExportError};
+use kelson_storage::store::StoreReader;
+use kelson_storage::sys::throttle;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::Archiver;
+use crate::base::envelope::{Packer, Recipients};
+use crate::data::archive::name::{Base, Content};
+use crate::data::backup::stream::Pacer;
+
+/// Size of each part of an upload but the last, in bytes. S3 takes 10,000 parts, so a base can have 78 GiB.
+const PART_BYTES: usize = 8 * 1024 * 1024;
+
+/// Time within which the bucket must take a part.
+const PART_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Bytes that clients may write during a base, unless the data is larger. The database file can grow by as much.
+const GROWTH_BYTES: u64 = 1 << 30;
+
+/// Bytes of the snapshot between two checks of the load and of that growth.
+const STEP_BYTES: usize = 512 * 1024;
+
+/// Seconds within which the segment of a base must be sealed.
+const SEAL_SECONDS: u32 = 20;
+
+impl Archiver {
+    /// Uploads a base of `timeline`.
+    pub(super) async fn take_base(&self, timeline: u64) -> io::Result<Base> {
+        let store = self.node.reader().clone();
+        let changed = || io::Error::other("the member's state was replaced meanwhile");
+        self.node.checkpoint().await.then_some(()).ok_or_else(changed)?;
+        let tables = store.tables();
+        let export = spawn_blocking(move || Export::pin(tables)).await?;
+        let export = export.map_err(|fault| self.report(fault.into()))?;
+        let pinned = export
+            .timeline()
+            .filter(|pinned| pinned.id == timeline)
+            .ok_or_else(changed)?;
+        let at = Boundary::new(export.position().index, 0, export.revision(), pinned.time_ms)
+            .ok_or_else(changed)?;
+        let sealed = async {
+            loop {
+                if let Some(end) = store
+                    .feed()
+                    .boundary_after(timeline, at.index)
+                    .ok_or_else(changed)?
+                {
+                    return Ok::<_, io::Error>(end);
+                }
+                self.propose_seal().await;
+                self.tick().await;
+            }
+        };
+        let end = timeout(self.seconds(SEAL_SECONDS), sealed).await;
+        let segment_end = end
+            .map_err(|_| io::Error::other("the cluster has no quorum"))??
+            .state();
+        let base = Base {
+            timeline,
+            at,
+            segment_end,
+        };
+
+        let (content, recipients) = (Content::Base(base), self.options.recipients.clone());
+        let name = content.name(recipients.encrypts());
+        let (sender, mut full_parts) = mpsc::channel(1);
+        let parts = Parts {
+            part: Vec::new(),
+            sender,
+            runtime: Handle::current(),
+        };
+        let producer = spawn_blocking(move || {
+            let last_part = produce(export, &store, &content.label(), &recipients, parts);
+            throttle::disable();
+            last_part
+        });
+        let last_part = async { producer.await?.map_err(|error| self.report(error)) };
+        let parts = stream::poll_fn(move |context| full_parts.poll_recv(context));
+        self.bucket
+            .put_parts(&name, parts.map(Ok).chain(stream::once(last_part)).boxed())
+            .await?;
+        Ok(base)
+    }
+
+    /// Returns the error of a failed export. Corruption of the member's own database stops the member, as for any read.
+    fn report(&self, error: ExportError) -> io::Error {
+        match error {
+            ExportError::Write(error) => error,
+            ExportError::Read(fault) => {
+                let error = io::Error::other(fault.to_string());
+                // The receiver is gone only when the member is stopping already.
+                let _ = self.faults.send(fault);
+                error
+            }
+        }
+    }
+}
+
+/// Writes the packed snapshot to `parts`, and returns the last part. It blocks.
+fn produce(
+    export: Export,
+    store: &StoreReader,
+    label: &str,
+    recipients: &Recipients,
+    parts: Parts,
+) -> Result<Bytes, ExportError> {
+    let mut pacer = Pacer::new(store, export.revision());
+    let limit = store.put_bytes() + GROWTH_BYTES.max(store.projected_in_use());
+    let sender = parts.sender.clone();
+    let mut step = || {
+        pacer.step();
+        if sender.is_closed() || store.put_bytes() > limit {
+            return Err(io::Error::other("the upload is too slow for the rate of writes"));
+        }
+        Ok(())
+    };
+    let export = export.measure(&mut |_| step())?;
+    let mut output = Stepping {
+        output: Packer::new(parts, label, recipients)?,
+        step,
+        bytes: 0,
+    };
+    export.write(&mut output)?;
+    Ok(output.output.finish()?.part.into())
+}
+
+/// Calls `step` after every [`STEP_BYTES`].
+struct Stepping<W, F> {
+    output: W,
+    step: F,
+    bytes: usize,
+}
+
+impl<W: Write, F: FnMut() -> io::Result<()>> Write for Stepping<W, F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.bytes >= STEP_BYTES {
+            self.bytes = 0;
+            (self.step)()?;
+        }
+        let written = self.output.write(bytes)?;
+        self.bytes += written;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.output.flush()
+    }
+}
+
+/// Cuts what is written into parts, and sends each one that another follows.
+struct Parts {
+    part: Vec<u8>,
+    sender: mpsc::Sender<Bytes>,
+    runtime: Handle,
+}
+
+impl Write for Parts {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.part.len() == PART_BYTES {
+            let part = std::mem::take(&mut self.part).into_boxed_slice().into();
+            let sent = self
+                .runtime
+                .block_on(self.sender.send_timeout(part, PART_TIMEOUT));
+            sent.map_err(|_| io::Error::other("the upload has stalled"))?;
+            self.part.reserve_exact(PART_BYTES);
+        }
+        let taken = bytes.len().min(PART_BYTES - self.part.len());
+        self.part.extend_from_slice(&bytes[..taken]);
+        Ok(taken)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

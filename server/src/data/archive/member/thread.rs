@@ -1,0 +1,93 @@
+//! [`ArchiveThread`]: runs the archiver on a runtime of its own. Its TLS and checksums then take no time from consensus, and
+//! a directory that hangs takes no thread of the member's blocking pool.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kelson_raft::node::Node;
+use kelson_raft::runtime::executor::Executor;
+use kelson_storage::error::Fault;
+use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::{ArchiveMetrics, Archiver, Options};
+use crate::config::archive::Location;
+use crate::data::archive::object_bucket::ObjectBucket;
+
+/// Most threads that compress, export and access a directory. Each loop waits for its own call, so few are needed.
+const BLOCKING_THREADS_MAX: usize = 8;
+
+/// Pause after the client could not be set up.
+const SETUP_PAUSE: Duration = Duration::from_secs(60);
+
+/// The running archiver. Dropping it stops the archiver immediately.
+pub(crate) struct ArchiveThread {
+    stop: CancellationToken,
+    _abort: DropGuard,
+    ended: oneshot::Receiver<()>,
+}
+
+impl ArchiveThread {
+    /// Starts archiving to `location`. `spared` are the directories of the member's own files.
+    pub(crate) fn start(
+        node: Node,
+        location: Location,
+        spared: Vec<PathBuf>,
+        options: Options,
+        metrics: Arc<ArchiveMetrics>,
+        faults: mpsc::UnboundedSender<Fault>,
+    ) -> io::Result<Self> {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        runtime
+            .enable_all()
+            .thread_name("kelson-archive")
+            .max_blocking_threads(BLOCKING_THREADS_MAX);
+        let (stop, abort) = (CancellationToken::new(), CancellationToken::new());
+        let (stopped, aborted) = (stop.clone(), abort.clone());
+        let (ending, ended) = oneshot::channel::<()>();
+        metrics.begin();
+        let archive = async move {
+            let bucket = loop {
+                match ObjectBucket::open(&location, spared.clone()) {
+                    Ok(bucket) => break Arc::new(bucket),
+                    Err(error) => {
+                        tracing::error!(url = %location, %error, "cannot set up the archive's client");
+                        metrics.failed(format!("cannot set up the client: {error}"));
+                        stopped
+                            .run_until_cancelled(tokio::time::sleep(SETUP_PAUSE))
+                            .await?;
+                    }
+                }
+            };
+            let archiver = Archiver::new(node, Executor::default(), bucket, options, metrics, faults);
+            archiver.run(stopped.cancelled()).await;
+            Some(())
+        };
+        let run = move || match runtime.build() {
+            Ok(runtime) => {
+                runtime.block_on(aborted.run_until_cancelled(archive));
+                // A call to a directory that hangs is not waited for.
+                runtime.shutdown_background();
+                drop(ending);
+            }
+            Err(error) => tracing::error!(%error, "cannot start the archive's runtime"),
+        };
+        std::thread::Builder::new()
+            .name("kelson-archive".to_owned())
+            .spawn(run)?;
+        Ok(Self {
+            stop,
+            _abort: abort.drop_guard(),
+            ended,
+        })
+    }
+
+    /// Uploads the last changes and stops, within 7 s.
+    pub(crate) async fn finish(self) {
+        self.stop.cancel();
+        // The sender is dropped, and never sends.
+        let _ = self.ended.await;
+    }
+}

@@ -1,0 +1,170 @@
+//! [`Directory`]: one member's files in the backup directory, and the free space there. All calls block.
+//!
+//! A backup is named `kelson-<member id>-<UTC time>.db`, followed by `.zst.age` if it is encrypted, and by `.stale` if it was taken
+//! without a leader. No other file is touched, so members can share a directory.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use kelson_storage::disk::Disk;
+use kelson_storage::disk::os::RealDisk;
+use kelson_storage::error::Fault;
+use serde::{Deserialize, Serialize};
+use time::{Date, Month, OffsetDateTime};
+
+use crate::data::backup::file::PART_SUFFIX;
+use crate::data::backup::space::check_reserve;
+
+/// What is appended to the name of a stale backup. A script that takes the newest `*.db` does not see it.
+const STALE_SUFFIX: &str = ".stale";
+
+/// What is appended to the name of an encrypted backup.
+const ENCRYPTED_SUFFIX: &str = ".zst.age";
+
+/// What the name of a backup says. Backups are ordered by time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Backup {
+    /// When it was begun, in Unix seconds.
+    pub time: u64,
+    /// Whether the member had no leader.
+    #[serde(rename = "stale")]
+    pub is_stale: bool,
+    /// Whether it is compressed and encrypted.
+    #[serde(rename = "encrypted", default)]
+    pub is_encrypted: bool,
+}
+
+/// The backup directory of a member.
+pub(super) struct Directory {
+    pub path: PathBuf,
+    pub member_id: u64,
+    /// The member's data and WAL directories.
+    pub data: Vec<PathBuf>,
+}
+
+impl Directory {
+    /// Returns the path of a backup.
+    pub(crate) fn path_of(
+        &self,
+        Backup {
+            time,
+            is_stale,
+            is_encrypted,
+        }: Backup,
+    ) -> PathBuf {
+        let time =
+            OffsetDateTime::from_unix_timestamp(time.cast_signed()).unwrap_or(OffsetDateTime::UNIX_EPOCH);
+        let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
+        let (id, month) = (self.member_id, u8::from(month));
+        let suffixes = [(is_encrypted, ENCRYPTED_SUFFIX), (is_stale, STALE_SUFFIX)];
+        let suffix: String = suffixes
+            .into_iter()
+            .filter_map(|(has, suffix)| has.then_some(suffix))
+            .collect();
+        self.path.join(format!(
+            "kelson-{id:016x}-{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z.db{suffix}"
+        ))
+    }
+
+    /// Returns the backup with this name; `None` if it is not one of this member's.
+    fn parse(&self, name: &str) -> Option<Backup> {
+        let text = name.rsplit_once('-')?.1;
+        let number = |at: usize| text.get(at..at + 2)?.parse::<u8>().ok();
+        let month = Month::try_from(number(4)?).ok()?;
+        let date = Date::from_calendar_date(text.get(..4)?.parse().ok()?, month, number(6)?).ok()?;
+        let time = date.with_hms(number(9)?, number(11)?, number(13)?).ok()?;
+        let time = u64::try_from(time.assume_utc().unix_timestamp()).ok()?;
+        let is_stale = name.ends_with(STALE_SUFFIX);
+        let is_encrypted = name.contains(ENCRYPTED_SUFFIX);
+        Some(Backup {
+            time,
+            is_stale,
+            is_encrypted,
+        })
+        .filter(|backup| self.path_of(*backup) == self.path.join(name))
+    }
+
+    /// Creates the directory if it is missing, and removes incomplete backups. Returns the complete ones,
+    /// oldest first.
+    pub(crate) fn scan(&self) -> Result<Vec<Backup>, Fault> {
+        let disk = RealDisk::new();
+        let names = disk
+            .create_directory(&self.path)
+            .and_then(|()| disk.list(&self.path));
+        let names = names.map_err(|error| Fault::io("open directory", &self.path, error))?;
+        for name in &names {
+            if name
+                .strip_suffix(PART_SUFFIX)
+                .is_some_and(|name| self.parse(name).is_some())
+            {
+                remove(&self.path.join(name))?;
+            }
+        }
+        Ok(names.iter().filter_map(|name| self.parse(name)).collect())
+    }
+
+    /// Deletes a backup.
+    pub(crate) fn remove(&self, backup: Backup) -> Result<(), Fault> {
+        remove(&self.path_of(backup))
+    }
+
+    /// Fails unless `bytes` more fit without endangering the member's own files.
+    pub(crate) fn check_space(&self, bytes: u64) -> Result<(), Fault> {
+        check_reserve(&self.path, &self.data, bytes)
+    }
+}
+
+fn remove(path: &Path) -> Result<(), Fault> {
+    fs::remove_file(path).map_err(|error| Fault::io("remove", path, error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn directory(path: &Path, member_id: u64) -> Directory {
+        let (path, data) = (path.to_owned(), vec![path.to_owned()]);
+        Directory {
+            path,
+            member_id,
+            data,
+        }
+    }
+
+    #[test]
+    fn a_scan_finds_the_members_backups_and_spares_all_foreign_files() {
+        let scratch = tempfile::tempdir().unwrap();
+        let (own, other) = (directory(scratch.path(), 0xa), directory(scratch.path(), 0xb));
+        let backups = [false, true].map(|is_stale| Backup {
+            time: 1_700_000_000,
+            is_stale,
+            is_encrypted: false,
+        });
+        let name = "kelson-000000000000000a-20231114T221320Z.db";
+        let named = |suffix| scratch.path().join(format!("{name}{suffix}"));
+        let kept = [
+            named(""),
+            named(".stale"),
+            named(".keep"),
+            other.path_of(backups[0]).with_extension("db.part"),
+            scratch.path().join("-é"),
+        ];
+        let parts = [named(".part"), named(".stale.part")];
+        for path in kept.iter().chain(&parts) {
+            fs::write(path, b"").unwrap();
+        }
+        assert_eq!(own.scan().unwrap(), backups);
+        assert!(kept.iter().all(|path| path.exists()) && !parts.iter().any(|path| path.exists()));
+    }
+
+    #[test]
+    fn space_is_reserved_on_the_members_own_file_system() {
+        let scratch = tempfile::tempdir().unwrap();
+        let all = crate::data::backup::space::free_bytes(scratch.path()).unwrap();
+        let error = directory(scratch.path(), 1).check_space(all).unwrap_err();
+        assert!(
+            error.to_string().contains("reserved for the member's data"),
+            "{error}"
+        );
+    }
+}

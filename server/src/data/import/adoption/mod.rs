@@ -1,0 +1,132 @@
+//! Adoption: a member that starts on etcd's data directory converts it in place.
+//!
+//! 1. `source.rs` locks and verifies etcd's files, and `members.rs` finds the members in them.
+//! 2. The logs of a cluster's members end at different entries, and one member's data may be damaged. So they wait for
+//!    each other (`wait.rs`). A single member does not wait, and neither do the members of a fresh restore.
+//! 3. Each stages its data (`convert.rs`), from etcd's database or from a shadow's copy (`from_shadow.rs`), and brings
+//!    it to the end of the most recent log (`entries.rs`). `decide.rs` compares the results. A member whose result is not
+//!    the chosen one starts empty, and receives a snapshot.
+//! 4. `swap.rs` renames etcd's directory to `member.etcd`, and installs the new one.
+//!
+//! Nothing is written before step 3. The rename of etcd's directory is the commit point: after a crash, the next
+//! startup begins again if it has not happened, and finishes the installation if it has.
+
+mod convert;
+mod decide;
+mod entries;
+mod force;
+mod from_shadow;
+mod members;
+mod source;
+mod swap;
+mod wait;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kelson_raft::network::transport::Transport;
+use kelson_storage::error::Fault;
+use tracing::{info, warn};
+
+pub(crate) use self::convert::adopted;
+use self::convert::{Conversion, Start};
+pub(crate) use self::force::responds_at;
+pub(crate) use self::source::Source;
+use self::swap::Swap;
+use super::unusable;
+use crate::config::{Config, Settings};
+use crate::data::data_dir::{self, is_bbolt};
+use crate::lease::minimum_ttl;
+
+/// The warning for an etcd that has keys that an adoption leaves behind.
+pub(crate) const V2_KEYS: &str =
+    "etcd's v2 store has keys, which are not converted; move them to the v3 API first";
+
+/// Converts the data directory if it is etcd's, which can take until all other members run Kelson too. It may be
+/// cancelled at any time if the process then exits.
+pub(crate) async fn adopt(settings: &Settings, transport: &dyn Transport) -> Result<(), Fault> {
+    let config = &settings.config;
+    let (database, wal) = etcd_paths(config);
+    // The claim of the data directory reports a failed lookup.
+    if !is_bbolt(&database).unwrap_or(false) {
+        let joins = config.cluster.joins_existing || config.membership.self_heal;
+        return Swap::resume(&config.data_dir, config.wal_dir.as_deref(), joins);
+    }
+    let copy = config.clone();
+    let open = move || check_paths(&copy).and_then(|()| Source::open(&database, &wal));
+    let source = blocking(config, open).await?;
+    let summary = source.summary();
+    info!(
+        "local-member-id" = format_args!("{:x}", summary.member_id),
+        "cluster-id" = format_args!("{:x}", summary.cluster_id),
+        "database-index" = summary.applied.index,
+        "last-index" = summary.end.index,
+        "last-term" = summary.end.term,
+        restored = summary.is_restored,
+        "found etcd's data in the data directory"
+    );
+    if source.has_v2_keys {
+        warn!("{V2_KEYS}");
+    }
+    let is_restored = summary.is_restored;
+    let is_alone = source.members.list().len() == 1 || config.membership.force_new_cluster;
+    let swap = Swap::new(&config.data_dir, config.wal_dir.as_deref())?;
+    let conversion = Arc::new(Conversion {
+        _lock: swap.staging.lock()?,
+        source,
+        swap,
+        shadow_dir: settings.shadow_dir.clone(),
+        lease_ttl_min: minimum_ttl(config.cluster.election_timeout),
+    });
+    let own = conversion.clone();
+    let converted = if is_restored {
+        blocking(config, move || own.install(Start::Restored)).await
+    } else if is_alone {
+        force::refuse_live_cluster(config, transport, &own.source).await?;
+        blocking(config, move || own.run_alone()).await
+    } else {
+        wait::with_peers(config, transport, &own).await
+    };
+    converted.inspect_err(|_| conversion.swap.abandon())
+}
+
+/// Returns the paths of etcd's database and WAL.
+pub(crate) fn etcd_paths(config: &Config) -> (PathBuf, PathBuf) {
+    let member = config.data_dir.join("member");
+    let wal = config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
+    (member.join("snap").join("db"), wal)
+}
+
+/// Refuses a layout of etcd's directories that cannot be adopted. It blocks.
+pub(crate) fn check_paths(config: &Config) -> Result<(), Fault> {
+    Swap::new(&config.data_dir, config.wal_dir.as_deref())?.check_paths()?;
+    let (database, wal) = etcd_paths(config);
+    check_wal_dir(&database, &config.data_dir.join("member").join("wal"), &wal)
+}
+
+/// Refuses a `--wal-dir` with a log from before the database was restored. `inside` is the default WAL directory.
+/// The ids do not reveal such a log, because a restore with the same flags derives the same ones. It blocks.
+fn check_wal_dir(database: &Path, inside: &Path, wal: &Path) -> Result<(), Fault> {
+    if inside.canonicalize().ok() != wal.canonicalize().ok() && source::is_restored(database, inside) {
+        let remedy = data_dir::misplaced_log_remedy(inside, wal);
+        return Err(unusable(
+            wal,
+            format!("this is not the log of the restored database: {remedy}"),
+        ));
+    }
+    if data_dir::has_log(wal).map_err(|what| unusable(wal, what))? {
+        let what = "it has Kelson's log, which does not belong to etcd's database in the data directory; move its \
+                    files away, except those that etcd or etcdutl wrote with that database";
+        return Err(unusable(wal, what));
+    }
+    Ok(())
+}
+
+/// Runs `work` off the runtime, which serves the metrics and the peers meanwhile.
+async fn blocking<T: Send + 'static>(
+    config: &Config,
+    work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
+) -> Result<T, Fault> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|_| unusable(&config.data_dir, "the adoption was interrupted"))?
+}

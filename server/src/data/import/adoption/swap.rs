@@ -1,0 +1,146 @@
+//! [`Swap`]: sets etcd's member directory aside and installs the staged one, so that a crash is safe to repeat. All
+//! calls block.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use kelson_storage::error::Fault;
+use kelson_storage::etcd::wal;
+use kelson_storage::fail_point;
+use tracing::warn;
+
+use crate::data::import::staging::{Staging, create_directory, move_files, rename, sync_directory};
+use crate::data::import::{exists, unusable};
+
+/// The name under which etcd's member directory is kept.
+const KEPT: &str = "member.etcd";
+
+/// The paths of an adoption.
+pub(crate) struct Swap {
+    pub staging: Staging,
+    member: PathBuf,
+    /// Where etcd's member directory is kept.
+    kept: PathBuf,
+}
+
+impl Swap {
+    /// Computes the paths. Nothing is created.
+    pub(crate) fn new(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, Fault> {
+        let staging = Staging::new(data_dir, wal_dir, "adopting")?;
+        Ok(Self {
+            member: staging.data_dir.join("member"),
+            kept: staging.data_dir.join(KEPT),
+            staging,
+        })
+    }
+
+    /// Finishes an adoption that was interrupted after its commit point. `joins` says that the member would not
+    /// found a cluster if it started empty.
+    pub(super) fn resume(data_dir: &Path, wal_dir: Option<&Path>, joins: bool) -> Result<(), Fault> {
+        if !data_dir.join(KEPT).is_dir() || exists(&data_dir.join("member"))? {
+            return Ok(());
+        }
+        let swap = Self::new(data_dir, wal_dir)?;
+        let _lock = swap.staging.lock()?;
+        if !exists(&swap.staging.member)? {
+            if joins {
+                return Ok(());
+            }
+            // Without this, a mistake on the way back would look like a cluster that has lost all its keys.
+            let what = "there is no `member` directory next to it; rename it to `member` to use etcd's old data, or \
+                        move it away to start empty";
+            return Err(unusable(&swap.kept, what));
+        }
+        if !exists(&swap.staging.wal)? {
+            return Err(unusable(
+                data_dir,
+                "an adoption was interrupted; start with the same --wal-dir as before",
+            ));
+        }
+        swap.finish()
+    }
+
+    /// Refuses a `member` that cannot be renamed, or whose rename would move data to another disk unasked.
+    pub(crate) fn check_paths(&self) -> Result<(), Fault> {
+        if let Some(link) = [&self.member, &self.member.join("wal")]
+            .into_iter()
+            .find(|path| path.is_symlink())
+        {
+            let what = "a symbolic link here would be set aside with etcd's files; remove it, and name the real \
+                        place with --data-dir or --wal-dir";
+            return Err(unusable(link, what));
+        }
+        let device = |path: &Path| path.metadata().ok().map(|file| file.dev());
+        if device(&self.member) != device(&self.staging.data_dir) {
+            let what = "it is a mount point, which cannot be renamed; mount the volume at the data directory instead";
+            return Err(unusable(&self.member, what));
+        }
+        Ok(())
+    }
+
+    /// Replaces etcd's directory with the staged one, which must be complete. The first rename is the commit point.
+    pub(super) fn commit(&self) -> Result<(), Fault> {
+        self.rename_earlier()?;
+        rename(&self.member, &self.kept)?;
+        self.finish()
+    }
+
+    /// Removes what was staged, unless the commit point has passed. A failure is left to the next attempt.
+    pub(super) fn abandon(&self) {
+        if self.member.is_dir() {
+            drop(self.staging.discard());
+        }
+    }
+
+    /// Appends a number to the names of the files that an earlier adoption has kept. A restore that replaces only
+    /// `member` leaves them behind, and they can be the only copy of etcd's data.
+    fn rename_earlier(&self) -> Result<(), Fault> {
+        let kept: Vec<_> = self.kept_wal().into_iter().chain([self.kept.clone()]).collect();
+        let numbered = |path: &Path, number: u64| path.with_extension(format!("etcd.{number}"));
+        let is_free = |number: &u64| {
+            kept.iter()
+                .all(|path| numbered(path, *number).symlink_metadata().is_err())
+        };
+        let number = (1..)
+            .find(is_free)
+            .expect("a directory has finitely many entries");
+        for path in &kept {
+            if exists(path)? {
+                let renamed = numbered(path, number);
+                rename(path, &renamed)?;
+                warn!(path = %renamed.display(), "renamed the files of an earlier adoption; delete them when you no longer need them");
+            }
+        }
+        Ok(())
+    }
+
+    /// Does all that follows the commit point. It can be repeated after a crash.
+    fn finish(&self) -> Result<(), Fault> {
+        sync_directory(&self.staging.data_dir)?;
+        fail_point!("importAfterSetAside");
+        let (member, kept) = (self.member.display(), self.kept.display());
+        let mut undo = format!("stop all members, and on each replace {member} with {kept}");
+        if let Some((wal_dir, kept_wal)) = self.staging.separate_wal.as_ref().zip(self.kept_wal()) {
+            create_directory(&kept_wal)?;
+            move_files(wal_dir, &kept_wal, wal::is_segment)?;
+            undo += &format!(
+                ", and the files in {} with those in {}",
+                wal_dir.display(),
+                kept_wal.display()
+            );
+        }
+        self.staging.install()?;
+        warn!(
+            "etcd-files" = %kept,
+            "to-go-back" = "run `etcdctl snapshot save`, then `etcdutl snapshot restore` for each member",
+            "to-go-back-losing-all-later-writes" = undo,
+            "adopted etcd's data and kept its files"
+        );
+        Ok(())
+    }
+
+    /// Where the segments of a separate WAL directory are kept.
+    fn kept_wal(&self) -> Option<PathBuf> {
+        Some(self.staging.separate_wal.as_ref()?.join("wal.etcd"))
+    }
+}

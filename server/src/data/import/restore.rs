@@ -1,0 +1,188 @@
+//! [`Restore`]: creates the data directory of one member of a new cluster from a snapshot.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use kelson_raft::import::{LogStart, encode_membership};
+use kelson_storage::encoding::Encoding;
+use kelson_storage::error::Fault;
+use kelson_storage::etcd::{self, Database, Import, Imported, Rewrite};
+use kelson_storage::member::MemberRecord;
+use kelson_storage::revision::LogPosition;
+
+use super::staging::{Staging, create_directory, entries};
+use super::{exists, unusable};
+use crate::config::bootstrap::Bootstrap;
+use crate::data::data_dir::{Identity, is_wal_file};
+
+/// The suffix of the staging directories.
+const SUFFIX: &str = "restoring";
+
+/// A restore that has claimed its target directories. Dropped before [`Restore::run`] has succeeded, it removes
+/// what it has created.
+pub(crate) struct Restore {
+    staging: Staging,
+    /// The directories that did not exist before, innermost first.
+    created: Vec<PathBuf>,
+    /// Set once the directories are known to hold nothing but this restore's files.
+    lock: Option<File>,
+}
+
+impl Restore {
+    /// Creates and locks the target directories. They must be empty, apart from the files of an interrupted
+    /// restore, which are removed.
+    pub(crate) fn claim(data_dir: &Path, wal_dir: Option<&Path>, encoding: Encoding) -> Result<Self, Fault> {
+        let mut staging = Staging::new(data_dir, wal_dir, SUFFIX)?;
+        staging.encoding = encoding;
+        let targets = staging.separate_wal.iter().chain([&staging.data_dir]);
+        let missing = targets.flat_map(|target| target.ancestors().take_while(|path| !path.exists()));
+        let mut restore = Self {
+            created: missing.map(Path::to_owned).collect(),
+            staging,
+            lock: None,
+        };
+        create_directory(&restore.staging.data_dir)?;
+        let lock = restore.staging.lock()?;
+        restore.check_empty()?;
+        restore.lock = Some(lock);
+        restore.discard()?;
+        restore.staging.begin()?;
+        Ok(restore)
+    }
+
+    /// Returns a directory for temporary files, on the file system of the data directory.
+    pub(crate) fn scratch(&self) -> &Path {
+        &self.staging.member
+    }
+
+    /// Imports `source` for this member of `cluster`, and reports the bytes read so far to `progress`. If
+    /// `verifies` is set, the digest is checked concurrently, and before anything is installed.
+    pub(crate) fn run(
+        mut self,
+        source: &Database,
+        cluster: &Bootstrap,
+        rewrite: Option<Rewrite>,
+        verifies: bool,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<Imported, Fault> {
+        let members = cluster.members.iter().map(|member| MemberRecord {
+            id: member.id,
+            peer_urls: member.peer_urls.clone(),
+            ..MemberRecord::default()
+        });
+        let members: Vec<_> = members.collect();
+        // The position that etcdutl gives the data, so that each member of a cluster can use either tool.
+        let position = LogPosition {
+            term: 1,
+            index: members.len() as u64,
+        };
+        let import = Import {
+            position,
+            membership: encode_membership(&members).expect("a bootstrap has voters"),
+            members,
+            removed_members: Vec::new(),
+            rewrite,
+        };
+        let database = self.staging.database();
+        let imported = std::thread::scope(|scope| {
+            let digest = verifies.then(|| scope.spawn(|| source.verify_digest(&mut |_| ())));
+            let imported = etcd::import_snapshot(source, self.staging.disk(), &database, import, progress);
+            // A wrong digest explains any error of the import.
+            digest.map_or(Ok(()), |digest| digest.join().expect("the check does not panic"))?;
+            imported
+        })?;
+        let identity = Identity {
+            member_id: cluster.member_id,
+            cluster_id: cluster.cluster_id,
+        };
+        self.staging.complete(
+            identity,
+            Some(LogStart {
+                after: position,
+                term: position.term,
+            }),
+        )?;
+        self.staging.install()?;
+        self.created.clear();
+        Ok(imported)
+    }
+
+    fn check_empty(&self) -> Result<(), Fault> {
+        let Staging {
+            data_dir,
+            separate_wal,
+            member,
+            wal,
+            ..
+        } = &self.staging;
+        let moved = self.moved_wal_files()?;
+        for directory in [data_dir].into_iter().chain(separate_wal) {
+            // A volume's root has `lost+found`, and `--wal-dir` can be inside the data directory.
+            let is_foreign = |path: &PathBuf| {
+                !(path.ends_with("lost+found")
+                    || path == member
+                    || wal.starts_with(path)
+                    || moved.contains(path))
+            };
+            if let Some(path) = entries(directory)?.into_iter().find(is_foreign) {
+                let name = path.file_name().unwrap_or_default();
+                let what =
+                    format!("the directory is not empty (it has {name:?}); move it away or choose another");
+                return Err(unusable(directory, what));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the files that an interrupted installation has already moved into a separate WAL directory.
+    fn moved_wal_files(&self) -> Result<Vec<PathBuf>, Fault> {
+        let Staging {
+            separate_wal,
+            member,
+            wal,
+            ..
+        } = &self.staging;
+        let mut files = match separate_wal {
+            Some(wal_dir) if exists(member)? && exists(wal)? => entries(wal_dir)?,
+            _ => Vec::new(),
+        };
+        let is_ours = |name: &str| is_wal_file(name) || name == "lock";
+        files.retain(|path| {
+            path.file_name()
+                .and_then(|name| name.to_str())
+                .is_some_and(is_ours)
+        });
+        Ok(files)
+    }
+
+    fn discard(&self) -> Result<(), Fault> {
+        for path in self.moved_wal_files()? {
+            fs::remove_file(&path).map_err(|error| Fault::io("remove", &path, error))?;
+        }
+        self.staging.discard()
+    }
+}
+
+impl Drop for Restore {
+    fn drop(&mut self) {
+        // Best effort: the next restore removes what is left. `remove_dir` removes only empty directories.
+        if self.lock.is_some() {
+            let _ = self.discard();
+        }
+        for directory in &self.created {
+            let _ = fs::remove_dir(directory);
+        }
+    }
+}
+
+/// Refuses a data directory whose restore has not finished. The member would bootstrap an empty cluster there.
+pub(crate) fn refuse_unfinished(data_dir: &Path) -> Result<(), Fault> {
+    let staged = data_dir.join(format!("member.{SUFFIX}"));
+    if staged.is_dir() {
+        return Err(unusable(
+            &staged,
+            "a restore is running or was interrupted; run `kelson snapshot restore` again",
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,97 @@
+//! [`Call`]: one gRPC call on behalf of a JSON client, which its deadline or a shutdown can interrupt.
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use http::{HeaderMap, Method, Request, Uri};
+use tokio::time::Instant;
+use tower::Service;
+
+use super::failure::Failure;
+use super::json::schema::Rpc;
+use super::requests::{Input, Requests};
+use super::responses::{Piece, Responses};
+use super::{Gateway, metadata};
+use crate::rpc::errors::ClientError;
+use crate::rpc::fairness::Intake;
+use crate::rpc::grpc::is_endless;
+
+/// A call that the router has accepted or refused. Dropping it cancels the call.
+pub(super) struct Call {
+    responses: Responses,
+    interruption: Interruption,
+}
+
+impl Call {
+    /// Reads the first request from `input` and calls the router. The router's errors come from [`next`](Self::next).
+    pub(crate) async fn start(
+        gateway: &Gateway,
+        rpc: &'static Rpc,
+        headers: &HeaderMap,
+        input: Input,
+    ) -> Result<Self, Failure> {
+        let mut interruption = Interruption::new(gateway, rpc, headers)?;
+        let intake = Intake {
+            fairness: gateway.router.context().shared.fairness.clone(),
+            connection: gateway.peer.connection().clone(),
+        };
+        let body = interruption
+            .guard(Requests::open(input, rpc, gateway.json_bytes_max, Some(intake)))
+            .await??;
+        let mut request = Request::new(body);
+        request.extensions_mut().insert(gateway.peer.clone());
+        *request.method_mut() = Method::POST;
+        *request.uri_mut() = Uri::from_static(&rpc.path);
+        *request.headers_mut() = metadata::forwarded(headers);
+        let Ok(response) = interruption.guard(gateway.router.clone().call(request)).await?;
+        Ok(Self {
+            responses: Responses::new(rpc, response),
+            interruption,
+        })
+    }
+
+    /// Returns the next piece of JSON, or `None` once the call has succeeded. An error ends the call.
+    pub(crate) async fn next(&mut self) -> Result<Option<Piece>, Failure> {
+        if self.responses.is_complete() {
+            return Ok(None);
+        }
+        self.interruption.guard(self.responses.next()).await?
+    }
+}
+
+/// What ends a call early.
+struct Interruption {
+    deadline: Option<Instant>,
+    /// Resolves at the deadline, or when a shutdown begins and the call is endless.
+    error: BoxFuture<'static, ClientError>,
+}
+
+impl Interruption {
+    fn new(gateway: &Gateway, rpc: &Rpc, headers: &HeaderMap) -> Result<Self, ClientError> {
+        let deadline = metadata::timeout(headers)?.and_then(|timeout| Instant::now().checked_add(timeout));
+        let drain = is_endless(&rpc.path).then(|| gateway.drain.clone());
+        let error = async move {
+            tokio::select! {
+                Some(()) = async { tokio::time::sleep_until(deadline?).await; Some(()) } => ClientError::ContextDeadlineExceeded,
+                Some(()) = async { drain?.cancelled().await; Some(()) } => ClientError::Stopped,
+                else => std::future::pending().await,
+            }
+        };
+        Ok(Self {
+            deadline,
+            error: error.boxed(),
+        })
+    }
+
+    /// Runs `step` unless the call is interrupted first. Must not be called again after an error.
+    async fn guard<T>(&mut self, step: impl Future<Output = T>) -> Result<T, ClientError> {
+        // The timer rounds up to a millisecond, in which an expired call could still write.
+        if self.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+            return Err(ClientError::ContextDeadlineExceeded);
+        }
+        tokio::select! {
+            biased;
+            error = &mut self.error => Err(error),
+            output = step => Ok(output),
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! [`Failure`]: a gRPC status other than OK, and its forms in JSON and HTTP.
+
+use http::{HeaderMap, StatusCode};
+
+use crate::rpc::errors::{ClientError, Code};
+use crate::rpc::grpc::encode::{GRPC_MESSAGE, GRPC_STATUS};
+
+/// The HTTP status for each gRPC code, by its number. Source: grpc-gateway's `HTTPStatusFromCode`.
+const HTTP_STATUS: [u16; 17] = [
+    200, 499, 500, 400, 504, 404, 409, 403, 429, 400, 409, 400, 501, 500, 503, 500, 401,
+];
+
+/// The reason that a call failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub(crate) struct Failure {
+    code: u8,
+    message: String,
+}
+
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Self {
+        Self {
+            code: error.code().number(),
+            message: error.text().to_owned(),
+        }
+    }
+}
+
+impl Failure {
+    /// Returns the status in the headers or trailers of a gRPC response, or `None` if they have none.
+    pub(crate) fn status_in(headers: &HeaderMap) -> Option<Result<(), Self>> {
+        let code = headers.get(GRPC_STATUS)?.to_str().ok()?.parse().ok()?;
+        if code == 0 {
+            return Some(Ok(()));
+        }
+        let message = headers
+            .get(GRPC_MESSAGE)
+            .map(|message| percent_decoded(message.as_bytes()));
+        Some(Err(Self {
+            code,
+            message: message.unwrap_or_default(),
+        }))
+    }
+
+    /// The status of a response that carries only this failure.
+    pub(crate) fn http_status(&self) -> StatusCode {
+        let status = HTTP_STATUS.get(usize::from(self.code));
+        status
+            .and_then(|&status| StatusCode::from_u16(status).ok())
+            .unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
+    }
+
+    /// The value of `WWW-Authenticate`, which accompanies Unauthenticated.
+    pub(crate) fn challenge(&self) -> Option<&str> {
+        (self.code == Code::Unauthenticated.number()).then_some(&self.message)
+    }
+
+    /// The body of a failed unary call.
+    pub(crate) fn to_json(&self) -> String {
+        let message = serde_json::Value::from(self.message.as_str());
+        format!(r#"{{"code":{},"message":{message}}}"#, self.code)
+    }
+
+    /// The last line of a failed stream.
+    pub(crate) fn to_line(&self) -> String {
+        format!("{{\"error\":{}}}\n", self.to_json())
+    }
+}
+
+/// Reverses the `%XX` encoding of a gRPC status message.
+fn percent_decoded(mut encoded: &[u8]) -> String {
+    let mut decoded = Vec::with_capacity(encoded.len());
+    while let Some(&byte) = encoded.split_off_first() {
+        let digits = encoded.get(..2).filter(|_| byte == b'%');
+        match digits.and_then(|digits| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()) {
+            Some(escaped) => {
+                decoded.push(escaped);
+                encoded = &encoded[2..];
+            }
+            None => decoded.push(byte),
+        }
+    }
+    String::from_utf8_lossy(&decoded).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_text_survives_the_trailers_and_stays_text_in_json() {
+        let error = ClientError::other(Code::NotFound, "100%41 \"é\"\r\n");
+        let response = crate::rpc::grpc::encode::failure(&error);
+        let failure = Failure::status_in(response.headers()).unwrap().unwrap_err();
+        assert_eq!(failure.to_json(), r#"{"code":5,"message":"100%41 \"é\"\r\n"}"#);
+        assert_eq!(failure.http_status(), StatusCode::NOT_FOUND);
+    }
+}

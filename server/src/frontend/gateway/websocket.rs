@@ -1,0 +1,238 @@
+//! The gateway over WebSocket (RFC 6455): a socket carries one call, with a text message for each result.
+//!
+//! The client's messages are concatenated like the lines of a request body. Browsers cannot set `Authorization`,
+//! so a token may also come as the subprotocols `Bearer, <token>` or as the cookie `token`, as in etcd.
+
+use std::time::Duration;
+
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures::stream::{SplitSink, SplitStream};
+use futures::{FutureExt, SinkExt, StreamExt};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
+use hyper::upgrade::{OnUpgrade, Upgraded};
+use hyper_util::rt::TokioIo;
+use tokio::io::AsyncWriteExt;
+use tokio::sync::mpsc;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::{Error, Message};
+
+use super::call::Call;
+use super::json::schema::Rpc;
+use super::requests::Input;
+use super::{Gateway, GatewayBody, Session, boxed};
+use crate::frontend::http::plain_text;
+
+/// What the server appends to the client's key before hashing it (section 1.3).
+const HANDSHAKE_GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+/// The read buffer of a socket, in bytes. Most sockets are idle watches, and tungstenite's default is 128 KiB.
+const READ_BUFFER_BYTES: usize = 8 * 1024;
+/// The longest frame that is sent, in bytes. tungstenite copies each frame into a buffer that never shrinks.
+const FRAME_BYTES_MAX: usize = 64 * 1024;
+/// The bound on that buffer, in bytes. Without one, pongs would fill the memory if a client pings and never reads.
+const WRITE_BUFFER_BYTES_MAX: usize = 2 * FRAME_BYTES_MAX;
+/// How long the closing handshake may take. Without it, unread input would reset the connection, and the client could
+/// lose the last results.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+type Socket = WebSocketStream<TokioIo<Upgraded>>;
+
+/// Whether a request asks for a WebSocket.
+pub(super) fn is_requested(headers: &HeaderMap) -> bool {
+    lists(headers, header::CONNECTION, "upgrade") && lists(headers, header::UPGRADE, "websocket")
+}
+
+/// Whether the comma-separated header `name` contains `token`, in any case.
+fn lists(headers: &HeaderMap, name: HeaderName, token: &str) -> bool {
+    items(headers, name, ',').any(|item| item.eq_ignore_ascii_case(token))
+}
+
+fn items(headers: &HeaderMap, name: HeaderName, separator: char) -> impl Iterator<Item = &str> {
+    let values = headers
+        .get_all(name)
+        .into_iter()
+        .filter_map(|value| value.to_str().ok());
+    values
+        .flat_map(move |value| value.split(separator))
+        .map(str::trim)
+}
+
+/// Returns the response to the opening handshake, and the session if the handshake is valid.
+pub(super) fn accept<B>(
+    gateway: &Gateway,
+    rpc: &'static Rpc,
+    request: Request<B>,
+) -> (Response<GatewayBody>, Option<Session>) {
+    let (mut request, _) = request.into_parts();
+    if request.method != Method::GET {
+        return (refusal(StatusCode::METHOD_NOT_ALLOWED), None);
+    }
+    let key = request
+        .headers
+        .get(header::SEC_WEBSOCKET_KEY)
+        .filter(|key| !key.is_empty());
+    let has_version = lists(&request.headers, header::SEC_WEBSOCKET_VERSION, "13");
+    let (Some(key), true, Some(upgrade)) = (key, has_version, request.extensions.remove::<OnUpgrade>())
+    else {
+        return (refusal(StatusCode::BAD_REQUEST), None);
+    };
+    let challenge = [key.as_ref(), HANDSHAKE_GUID.as_bytes()].concat();
+    let proof = STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, &challenge));
+    let mut response = Response::builder()
+        .status(StatusCode::SWITCHING_PROTOCOLS)
+        .header(header::CONNECTION, "Upgrade")
+        .header(header::UPGRADE, "websocket")
+        .header(header::SEC_WEBSOCKET_ACCEPT, proof);
+    if items(&request.headers, header::SEC_WEBSOCKET_PROTOCOL, ',').next() == Some("Bearer") {
+        response = response.header(header::SEC_WEBSOCKET_PROTOCOL, "Bearer");
+    }
+    let response = response
+        .body(boxed(Default::default()))
+        .expect("the headers are constants and base64");
+    if let Some(credentials) = browser_credentials(&request.headers) {
+        request.headers.insert(header::AUTHORIZATION, credentials);
+    }
+    (
+        response,
+        Some(session(gateway.clone(), rpc, request.headers, upgrade).boxed()),
+    )
+}
+
+fn refusal(status: StatusCode) -> Response<GatewayBody> {
+    let mut reply = plain_text(
+        status,
+        format!("{}\n", status.canonical_reason().unwrap_or_default()),
+    );
+    reply
+        .headers_mut()
+        .insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
+    reply.map(boxed)
+}
+
+/// Returns the value of `Authorization` for a token in the cookie or, failing that, in the subprotocols.
+fn browser_credentials(headers: &HeaderMap) -> Option<HeaderValue> {
+    let cookie = items(headers, header::COOKIE, ';').find_map(|cookie| cookie.strip_prefix("token="));
+    let mut protocols =
+        items(headers, header::SEC_WEBSOCKET_PROTOCOL, ',').skip_while(|item| *item != "Bearer");
+    let token = cookie
+        .map(|token| token.trim_matches('"'))
+        .or_else(|| protocols.nth(1))?;
+    HeaderValue::try_from(format!("Bearer {token}")).ok()
+}
+
+/// Runs the call until it ends or the client leaves, and then closes the socket.
+async fn session(gateway: Gateway, rpc: &'static Rpc, headers: HeaderMap, upgrade: OnUpgrade) {
+    let Ok(connection) = upgrade.await else { return };
+    let config = WebSocketConfig::default()
+        .read_buffer_size(READ_BUFFER_BYTES)
+        .write_buffer_size(0)
+        .max_write_buffer_size(WRITE_BUFFER_BYTES_MAX)
+        .max_frame_size(Some(gateway.json_bytes_max))
+        .max_message_size(Some(gateway.json_bytes_max));
+    let socket = Socket::from_raw_socket(TokioIo::new(connection), Role::Server, Some(config)).await;
+    let (mut sink, mut source) = socket.split();
+    let (requests, mut received) = mpsc::channel(1);
+    let input = futures::stream::poll_fn(move |cx| received.poll_recv(cx))
+        .map(Ok)
+        .boxed();
+    let code = tokio::select! {
+        biased;
+        code = respond(&gateway, rpc, &headers, input, &mut sink) => code.unwrap_or(CloseCode::Error),
+        code = read(&mut source, &requests) => code,
+    };
+    let closing = async {
+        // This fails if the client has closed first, and the next read then sends the reply.
+        let _ = sink
+            .send(Message::Close(Some(CloseFrame {
+                code,
+                reason: Default::default(),
+            })))
+            .await;
+        while let Some(Ok(_)) = source.next().await {}
+    };
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, closing).await;
+    // tungstenite writes its reply to the client's close frame without a flush, and leaves TLS open.
+    if let Ok(mut socket) = source.reunite(sink) {
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, socket.get_mut().shutdown()).await;
+    }
+}
+
+/// Passes the client's messages to the call, one at a time, until the socket ends. Returns the code to close it with.
+async fn read(source: &mut SplitStream<Socket>, requests: &mpsc::Sender<Bytes>) -> CloseCode {
+    loop {
+        match source.next().await {
+            Some(Ok(message @ (Message::Text(_) | Message::Binary(_)))) => {
+                for bytes in [message.into_data(), Bytes::from_static(b"\n")] {
+                    // A call that has all its requests ignores the rest.
+                    let _ = requests.send(bytes).await;
+                }
+            }
+            Some(Ok(Message::Close(_))) | None => return CloseCode::Normal,
+            // tungstenite responds to pings itself.
+            Some(Ok(_)) => {}
+            Some(Err(Error::Capacity(_))) => return CloseCode::Size,
+            Some(Err(_)) => return CloseCode::Protocol,
+        }
+    }
+}
+
+/// Makes the call and sends its results. Returns the code to close the socket with.
+async fn respond(
+    gateway: &Gateway,
+    rpc: &'static Rpc,
+    headers: &HeaderMap,
+    input: Input,
+    sink: &mut SplitSink<Socket, Message>,
+) -> Result<CloseCode, Error> {
+    // A shutdown does not wait for a socket without a request.
+    let (first, input) = match gateway.drain.run_until_cancelled(input.into_future()).await {
+        Some(received) => received,
+        None => return Ok(CloseCode::Away),
+    };
+    let input = futures::stream::iter(first).chain(input).boxed();
+    let error = match Call::start(gateway, rpc, headers, input).await {
+        Ok(mut call) => {
+            let mut is_between_messages = true;
+            loop {
+                match call.next().await {
+                    Ok(Some(piece)) => {
+                        send(sink, piece.json, is_between_messages, piece.is_last).await?;
+                        is_between_messages = piece.is_last;
+                    }
+                    Ok(None) => return Ok(CloseCode::Normal),
+                    Err(_) if !is_between_messages => return Ok(CloseCode::Error),
+                    Err(failure) if rpc.streams_responses => break failure.to_line(),
+                    Err(failure) => break failure.to_json(),
+                }
+            }
+        }
+        Err(failure) => failure.to_json(),
+    };
+    send(sink, error.into(), true, true).await?;
+    Ok(CloseCode::Normal)
+}
+
+/// Sends a part of a text message, without the newline that ends a line of a stream.
+async fn send(
+    sink: &mut SplitSink<Socket, Message>,
+    mut json: Bytes,
+    is_first: bool,
+    is_last: bool,
+) -> Result<(), Error> {
+    if json.ends_with(b"\n") {
+        json.truncate(json.len() - 1);
+    }
+    let mut kind = if is_first { Data::Text } else { Data::Continue };
+    while !json.is_empty() {
+        let payload = json.split_to(json.len().min(FRAME_BYTES_MAX));
+        let frame = Frame::message(payload, OpCode::Data(kind), is_last && json.is_empty());
+        sink.send(Message::Frame(frame)).await?;
+        kind = Data::Continue;
+    }
+    Ok(())
+}

@@ -1,0 +1,221 @@
+//! The plain HTTP endpoints: `/health`, `/livez`, `/readyz`, `/version`, `/metrics` and `/debug/vars`.
+//!
+//! [`Endpoints`] maps a path to a response. It queries the member through the trait [`member::Member`], so
+//! every response can be tested without a running member. The sockets are in [`crate::frontend::net`], and the metric
+//! families in [`crate::frontend::metrics`]. `access.rs` and `path.rs` hold the rules that precede every endpoint.
+
+pub(crate) mod access;
+mod counters;
+pub mod health;
+pub mod member;
+pub(crate) mod path;
+pub mod query;
+#[cfg(test)]
+mod tests;
+mod variables;
+
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http_body_util::Full;
+use kelson_raft::node::Node;
+
+use self::counters::Counters;
+use self::health::Probe;
+use self::member::{Member, Starting};
+use self::query::Query;
+use self::variables::Variables;
+use crate::base::version::{SERVER_VERSION, STORAGE_VERSION};
+use crate::frontend::metrics::Services;
+use crate::security::auth::policy;
+use crate::security::tls::Certificates;
+
+// Paths of release 0.1.0.
+#[doc(hidden)]
+pub use crate::frontend::metrics;
+#[doc(hidden)]
+pub use crate::frontend::net::{connection, listener, stream};
+
+/// An answer with its whole body.
+pub type Reply = Response<Full<Bytes>>;
+
+/// The set of endpoints that a listener serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
+pub enum Surface {
+    /// Client listeners: all.
+    Client,
+    /// Metrics listeners: health and metrics alone.
+    Metrics,
+}
+
+/// The HTTP endpoints of one member. Cheap to clone; serves from before the member runs.
+#[derive(Clone)]
+pub struct Endpoints {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    member: OnceLock<Box<dyn Member>>,
+    services: OnceLock<Services>,
+    variables: OnceLock<Variables>,
+    counters: Counters,
+    certificates: Certificates,
+}
+
+impl Default for Endpoints {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Endpoints {
+    /// Endpoints of a member that is still starting.
+    pub fn new() -> Self {
+        Self {
+            shared: Arc::new(Shared {
+                member: OnceLock::new(),
+                services: OnceLock::new(),
+                variables: OnceLock::new(),
+                counters: Counters::default(),
+                certificates: Certificates::default(),
+            }),
+        }
+    }
+
+    /// From now on the endpoints speak of `member`. A second call changes nothing.
+    pub fn serve(&self, member: impl Member) {
+        // A server has one member for life.
+        let _ = self.shared.member.set(Box::new(member));
+    }
+
+    /// Adds the metrics of `services` to `/metrics`. A second call changes nothing.
+    pub(crate) fn export_services(&self, services: Services) {
+        self.shared.services.get_or_init(|| services);
+    }
+
+    /// Adds the state of `node` and the member's redacted `arguments` to `/debug/vars`. A second call changes nothing.
+    pub(crate) fn export_variables(&self, node: Node, arguments: Vec<String>) {
+        self.shared
+            .variables
+            .get_or_init(|| Variables { node, arguments });
+    }
+
+    /// Returns the certificate expiries that `/metrics` exports. They are empty until their monitor runs.
+    pub(crate) fn certificates(&self) -> &Certificates {
+        &self.shared.certificates
+    }
+
+    fn member(&self) -> &dyn Member {
+        self.shared.member.get().map_or(&Starting, AsRef::as_ref)
+    }
+
+    /// Answers one request. Bodies of requests are not read: no endpoint takes one.
+    pub async fn answer<B>(&self, surface: Surface, request: &Request<B>) -> Reply {
+        let query = Query::parse(request.uri().query().unwrap_or_default());
+        let path = request.uri().path();
+        if !policy::is_public_route(path) {
+            return not_found();
+        }
+        if path == "/metrics" {
+            return self.metrics();
+        }
+        let route = match path {
+            "/health" => Route::Health,
+            "/version" if surface == Surface::Client => Route::Version,
+            "/debug/vars" if surface == Surface::Client => Route::Variables,
+            _ => match Probe::find(path) {
+                Some(probe) => Route::Probe(probe),
+                None => return not_found(),
+            },
+        };
+        if request.method() != Method::GET {
+            return method_not_allowed();
+        }
+        match route {
+            Route::Health => health::health(self.member(), &query, &self.shared.counters).await,
+            Route::Probe(probe) => health::probe(self.member(), &probe, &query, &self.shared.counters).await,
+            Route::Version => self.version(),
+            Route::Variables => {
+                let kind = HeaderValue::from_static("application/json; charset=utf-8");
+                reply(
+                    StatusCode::OK,
+                    kind,
+                    variables::document(self.shared.variables.get()),
+                )
+            }
+        }
+    }
+
+    fn version(&self) -> Reply {
+        let cluster = self.member().cluster_version();
+        let storage = if cluster.is_some() {
+            STORAGE_VERSION
+        } else {
+            "unknown"
+        };
+        let cluster = cluster.as_deref().unwrap_or("not_decided");
+        let body =
+            format!(r#"{{"etcdserver":"{SERVER_VERSION}","etcdcluster":"{cluster}","storage":"{storage}"}}"#);
+        reply(StatusCode::OK, HeaderValue::from_static("application/json"), body)
+    }
+
+    fn metrics(&self) -> Reply {
+        let mut text = crate::frontend::metrics::Text::default();
+        self.member().metrics(&mut text);
+        self.shared.counters.write(&mut text);
+        crate::frontend::metrics::health::certificates(&mut text, &self.certificates().expiries());
+        if let Some(services) = self.shared.services.get() {
+            services.write(&mut text);
+        }
+        crate::frontend::metrics::build(&mut text);
+        crate::frontend::metrics::process::write(&mut text);
+        crate::frontend::metrics::descriptors::write(&mut text, crate::base::descriptors::budget());
+        text.counter(
+            "kelson_log_dropped_lines_total",
+            "Log lines dropped because a log output was blocked or failing.",
+            crate::logging::dropped_lines(),
+        );
+        let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+        reply(StatusCode::OK, kind, text.finish())
+    }
+}
+
+enum Route {
+    Health,
+    Probe(Probe),
+    Version,
+    Variables,
+}
+
+const TEXT_PLAIN: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
+
+pub(crate) fn reply(status: StatusCode, content_type: HeaderValue, body: impl Into<Bytes>) -> Reply {
+    let mut reply = Response::new(Full::new(body.into()));
+    *reply.status_mut() = status;
+    reply.headers_mut().insert(header::CONTENT_TYPE, content_type);
+    reply
+}
+
+/// Plain text that browsers must not take for anything else, as Go's `http.Error` sends it.
+pub(crate) fn plain_text(status: StatusCode, body: impl Into<Bytes>) -> Reply {
+    let mut reply = reply(status, TEXT_PLAIN, body);
+    reply.headers_mut().insert(
+        header::X_CONTENT_TYPE_OPTIONS,
+        HeaderValue::from_static("nosniff"),
+    );
+    reply
+}
+
+pub(crate) fn not_found() -> Reply {
+    plain_text(StatusCode::NOT_FOUND, "404 page not found\n")
+}
+
+fn method_not_allowed() -> Reply {
+    let mut reply = plain_text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
+    reply
+        .headers_mut()
+        .insert(header::ALLOW, HeaderValue::from_static("GET"));
+    reply
+}

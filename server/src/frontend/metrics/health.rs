@@ -1,0 +1,90 @@
+//! Metrics of this member's disk, links, elections and certificates. etcd has none of them.
+
+use kelson_raft::health::{DiskPart, MemberHealth};
+use kelson_raft::node::Node;
+
+use super::Text;
+use crate::security::tls::Expiry;
+
+/// Writes the metrics of the disk, the links and the last election. Peers' reports are left out, because each member is
+/// scraped itself.
+pub(super) fn write(text: &mut Text, node: &Node) {
+    if let Some(health) = node.health(node.id()) {
+        disk(text, &health);
+        links(text, node, &health);
+    }
+    let name = "kelson_server_last_election";
+    text.family(
+        name,
+        "gauge",
+        "1 for the reason of the newest election that this member has seen.",
+    );
+    if let Some(election) = node.elections().last() {
+        text.sample(name, &[("reason", election.reason.name())], 1);
+    }
+}
+
+fn disk(text: &mut Text, health: &MemberHealth) {
+    let name = "kelson_disk_stall_seconds";
+    text.family(
+        name,
+        "gauge",
+        "Time for which a stalled WAL or database has made no progress; otherwise 0.",
+    );
+    for (label, part) in [("wal", DiskPart::Wal), ("database", DiskPart::Database)] {
+        let stall = health.stall.as_ref().filter(|stall| stall.part == part);
+        text.sample(
+            name,
+            &[("part", label)],
+            stall.map_or(0.0, |stall| stall.duration.as_secs_f64()),
+        );
+    }
+    // Some network and FUSE file systems report no size.
+    let space = health.space.as_ref().filter(|space| space.total_bytes > 0);
+    for (name, help, bytes) in [
+        (
+            "kelson_disk_free_bytes",
+            "Free space of the fuller of the data and WAL file systems.",
+            space.map(|space| space.free_bytes),
+        ),
+        (
+            "kelson_disk_size_bytes",
+            "Size of the fuller of the data and WAL file systems.",
+            space.map(|space| space.total_bytes),
+        ),
+    ] {
+        text.family(name, "gauge", help);
+        if let Some(bytes) = bytes {
+            text.sample(name, &[], bytes);
+        }
+    }
+}
+
+fn links(text: &mut Text, node: &Node, health: &MemberHealth) {
+    let name = "kelson_network_one_way_link";
+    text.family(
+        name,
+        "gauge",
+        "1 while member From can dial member To, but not the reverse.",
+    );
+    for (peer, _) in node.peer_metrics() {
+        for (from, to) in [(node.id(), peer), (peer, node.id())] {
+            let is_one_way = (health.one_way_links.iter()).any(|link| (link.from, link.to) == (from, to));
+            let (from, to) = (format!("{from:x}"), format!("{to:x}"));
+            text.sample(name, &[("From", &from), ("To", &to)], u8::from(is_one_way));
+        }
+    }
+}
+
+/// Writes the expiry of each certificate file in use.
+pub(crate) fn certificates(text: &mut Text, expiries: &[Expiry]) {
+    let name = "kelson_tls_certificate_expiry_timestamp_seconds";
+    text.family(
+        name,
+        "gauge",
+        "Unix time at which the first certificate of a flag's file expires.",
+    );
+    for expiry in expiries {
+        text.sample(name, &[("flag", expiry.flag)], expiry.not_after);
+    }
+}

@@ -1,0 +1,58 @@
+//! Metrics of request durations and of the response budget.
+
+use super::Text;
+use crate::api::services::metrics::{ByFate, RequestMeters};
+use crate::rpc::response_budget::BudgetUsage;
+
+/// Writes the request durations.
+pub(super) fn write(text: &mut Text, meters: &RequestMeters) {
+    let name = "etcd_server_request_duration_seconds";
+    text.family(name, "histogram", "How long requests took, by kind.");
+    for (kind, fates) in meters.labelled() {
+        by_fate(text, name, &[("type", kind)], fates);
+    }
+    let name = "etcd_server_range_duration_seconds";
+    text.family(name, "histogram", "How long ranges took to read.");
+    by_fate(text, name, &[], &meters.ranges);
+    text.histogram(
+        "etcd_mvcc_hash_duration_seconds",
+        "Hashes of the live state.",
+        &meters.hash,
+    );
+    text.histogram(
+        "etcd_mvcc_hash_rev_duration_seconds",
+        "Hashes of the history.",
+        &meters.hash_kv,
+    );
+}
+
+/// Writes the usage of the response budget.
+pub(super) fn response_budget(text: &mut Text, usage: BudgetUsage) {
+    text.gauge(
+        "kelson_response_memory_limit_bytes",
+        "The memory budget for responses.",
+        usage.limit_bytes,
+    );
+    text.gauge(
+        "kelson_response_memory_bytes",
+        "Memory reserved for responses that clients have not read yet.",
+        usage.reserved_bytes,
+    );
+    text.gauge(
+        "kelson_response_memory_waiting_requests",
+        "Requests that wait for response memory.",
+        usage.waiting,
+    );
+    text.counter(
+        "kelson_response_memory_refused_total",
+        "Requests refused for lack of response memory.",
+        usage.refused,
+    );
+}
+
+fn by_fate(text: &mut Text, name: &str, labels: &[(&str, &str)], fates: &ByFate) {
+    for (succeeded, histogram) in fates.labelled() {
+        let labels: Vec<_> = labels.iter().copied().chain([("success", succeeded)]).collect();
+        text.histogram_samples(name, &labels, histogram);
+    }
+}

@@ -1,0 +1,431 @@
+//! Serves HTTP/2 and HTTP/1.1 on one port. A connection that opens with the HTTP/2 preface carries gRPC or
+//! plain HTTP requests, distinguished by their content type; any other connection is HTTP/1.1.
+//!
+//! Shutdown has two phases. *Drain* stops accepting, sends GOAWAY on every HTTP/2 connection and ends the
+//! calls that would never finish, while the others may complete. *Cut* drops the remaining connections.
+
+use std::convert::Infallible;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{BoxFuture, Either};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
+use http_body_util::{Either as EitherBody, Full};
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use kelson_raft::runtime::wakeups::batched;
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tower::Service;
+
+use super::coalesce::CoalescingWriter;
+use super::hangup::HangupDetector;
+use super::inbound::InboundFilter;
+use super::listener::{Accepted, Listener};
+use super::progress::ProgressWriter;
+use super::request_body::RequestBody;
+use super::stream::Stream;
+use super::web::{self, Web};
+use crate::base::workers::Pool;
+use crate::config::Keepalive;
+use crate::frontend::gateway::{self, GatewayBody, Session};
+use crate::frontend::http::{Endpoints, Surface};
+use crate::rpc::grpc::is_endless;
+use crate::security::auth::Peer;
+
+/// Bytes a client may send on one stream before we take them. Larger than the largest default request, so that a put
+/// never waits for a window update.
+const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
+/// Bytes that a client may send on all streams of a connection before the server takes them.
+///
+/// h2 closes a connection whose unread small DATA frames, at about 250 bytes each, exceed half of this window. This
+/// value admits 500,000 of them, which is more than a stream's window holds, so flow control slows a burst of
+/// keepalives before that limit ends it. The stream windows are what bounds the buffered requests.
+const CONNECTION_WINDOW_BYTES: u32 = 256 * 1024 * 1024;
+/// Largest header list of a request. Source: grpc-go's `defaultServerMaxHeaderListSize` is 16 MiB; metadata of etcd
+/// clients is a token and little else.
+const HEADER_LIST_BYTES_MAX: u32 = 64 * 1024;
+/// Streams that a client may have opened and reset before hyper has accepted them. [`InboundFilter`] keeps them to
+/// those of about one read, at 13 bytes per reset.
+const PENDING_RESETS_MAX: usize = 16 * 1024;
+/// Streams that h2 may reset for protocol errors during the life of a connection. They include DATA for a stream that
+/// was refused long before, so hyper's 1,024 can end an old connection of a correct client.
+const ERROR_RESETS_MAX: usize = 64 * 1024;
+/// Largest request line and headers of HTTP/1.1, which is also the size of a connection's buffers. hyper allows 100 headers
+/// and a target of 65,534 bytes.
+const HTTP1_HEAD_BYTES_MAX: usize = 408 * 1024;
+/// Time for an HTTP/1.1 client to send its headers. Source: etcd sets 5 minutes (`grpc` mux `http.Server`).
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(300);
+/// Ping timeout that stands for "no limit".
+const PING_TIMEOUT_NEVER: Duration = Duration::from_secs(u32::MAX as u64);
+
+/// The two steps of stopping.
+#[derive(Clone, Debug, Default)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
+pub struct Stop {
+    /// Finish what is under way.
+    pub drain: CancellationToken,
+    /// Drop what is left.
+    pub cut: CancellationToken,
+}
+
+/// HTTP/2 settings that flags decide.
+#[derive(Clone, Copy, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
+pub struct Http2Settings {
+    /// Streams of one connection.
+    pub max_concurrent_streams: u32,
+    /// Pings to silent clients.
+    pub keepalive: Keepalive,
+}
+
+/// A gRPC service for connections of this server.
+pub trait Grpc:
+    Service<
+        Request<Incoming>,
+        Response = Response<Self::ReplyBody>,
+        Error = Infallible,
+        Future: Send + 'static,
+    > + Clone
+    + Send
+    + Sync
+    + 'static
+{
+    /// Body of its replies.
+    type ReplyBody: Body<Data = Bytes, Error = Infallible> + Send + Unpin + 'static;
+}
+
+impl<S, B> Grpc for S
+where
+    S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible> + Clone + Send + Sync + 'static,
+    S::Future: Send + 'static,
+    B: Body<Data = Bytes, Error = Infallible> + Send + Unpin + 'static,
+{
+    type ReplyBody = B;
+}
+
+/// What a listener serves.
+#[derive(Clone)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
+pub struct Site<G> {
+    /// gRPC; none on listeners that have none.
+    pub grpc: Option<G>,
+    /// Plain HTTP; none on listeners that have gRPC alone.
+    pub endpoints: Option<(Surface, Endpoints)>,
+    /// HTTP/2 settings.
+    pub http2: Http2Settings,
+    /// When to stop.
+    pub stop: Stop,
+    /// Owner of the connections' tasks.
+    pub tasks: TaskTracker,
+}
+
+/// The state of one connection that its plain HTTP requests need.
+struct HttpContext {
+    web: Option<Arc<Web>>,
+    is_secure: bool,
+    /// The WebSocket session that takes over once hyper has upgraded the connection.
+    session: Mutex<Option<Session>>,
+}
+
+/// The body of any response.
+type ResponseBody<B> = EitherBody<SiteBody<B>, GatewayBody>;
+
+impl<G: Grpc> Site<G> {
+    /// Serves `listener` until the drain begins. Connections live on in `tasks`.
+    pub async fn serve(self, listener: Listener) {
+        self.serve_with(listener, None, Pool::default()).await;
+    }
+
+    /// As [`serve`](Self::serve). With `web`, requests pass its access rules, and plain ones can reach its gateway.
+    /// Connections are served by `workers`, if there are any.
+    pub(crate) async fn serve_with(self, listener: Listener, web: Option<Arc<Web>>, workers: Pool) {
+        let builder = Arc::new(builder(self.http2));
+        let site = Arc::new(self);
+        loop {
+            let accepted = tokio::select! {
+                biased;
+                () = site.stop.drain.cancelled() => return,
+                accepted = listener.accept() => accepted,
+            };
+            let (builder, shared, web) = (builder.clone(), site.clone(), web.clone());
+            let Some(worker) = workers.place() else {
+                site.tasks.spawn(connection(accepted, builder, shared, web));
+                continue;
+            };
+            let placed = worker.clone();
+            let serving = async move {
+                match accepted.reregister() {
+                    Ok(accepted) => connection(accepted, builder, shared, web).await,
+                    Err(error) => tracing::warn!(%error, "cannot pass a connection to a worker thread"),
+                }
+                drop(placed);
+            };
+            site.tasks.spawn_on(batched(serving), &worker);
+        }
+    }
+
+    /// hyper moves this future several times for each request: that of a call that ends by itself is no larger than the service's.
+    fn answer(
+        self: &Arc<Self>,
+        context: &Arc<HttpContext>,
+        request: Request<Incoming>,
+    ) -> impl Future<Output = Response<ResponseBody<G::ReplyBody>>> + use<G> {
+        // This precedes the check for gRPC, because a web page chooses its content type.
+        if let Some(web) = context.web.as_ref().filter(|_| !context.is_secure)
+            && let Some(refusal) = web.refuse_host(&request)
+        {
+            let refusal = refusal.map(|body| EitherBody::Left(SiteBody::Plain(body)));
+            return Either::Right(std::future::ready(refusal).boxed());
+        }
+        let is_call = self.endpoints.is_none() || is_grpc(&request);
+        match self.grpc.clone().filter(|_| is_call) {
+            Some(mut grpc) if !is_endless(request.uri().path()) => Either::Left(
+                grpc.call(request)
+                    .map(|Ok(response)| response.map(|body| EitherBody::Left(SiteBody::Call(body)))),
+            ),
+            Some(grpc) => {
+                let call = self.clone().endless_call(grpc, request);
+                Either::Right(call.map(|response| response.map(EitherBody::Left)).boxed())
+            }
+            None => Either::Right(self.clone().plain(context.clone(), request).boxed()),
+        }
+    }
+
+    async fn plain(
+        self: Arc<Self>,
+        context: Arc<HttpContext>,
+        request: Request<Incoming>,
+    ) -> Response<ResponseBody<G::ReplyBody>> {
+        let request = request.map(|body| RequestBody::new(body, self.tasks.clone(), self.stop.drain.clone()));
+        let reply = match (&self.endpoints, &context.web) {
+            (Some((_, endpoints)), Some(web)) => {
+                let (response, session) = web.answer(endpoints, self.grpc.is_some(), request).await;
+                if session.is_some() {
+                    *context.session.lock() = session;
+                }
+                return response.map(EitherBody::Right);
+            }
+            (Some((surface, endpoints)), None) => web::answer_endpoint(endpoints, *surface, &request).await,
+            (None, _) => crate::frontend::http::not_found(),
+        };
+        reply.map(|body| EitherBody::Left(SiteBody::Plain(body)))
+    }
+
+    async fn endless_call(
+        self: Arc<Self>,
+        mut grpc: G,
+        request: Request<Incoming>,
+    ) -> Response<SiteBody<G::ReplyBody>> {
+        let drain = &self.stop.drain;
+        tokio::select! {
+            biased;
+            () = drain.cancelled() => stopped(),
+            Ok(response) = grpc.call(request) => response.map(|body| SiteBody::Endless {
+                body: Some(body),
+                drained: drain.clone().cancelled_owned().boxed(),
+            }),
+        }
+    }
+}
+
+/// Whether `request` is a gRPC call. The gateway ignores the content type, so its paths never are.
+fn is_grpc(request: &Request<Incoming>) -> bool {
+    let content_type = request.headers().get(header::CONTENT_TYPE);
+    content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+        && !gateway::owns(request.uri().path())
+}
+
+/// Spawns the task of an HTTP/2 stream on the connection's thread.
+#[derive(Clone, Copy)]
+struct StreamExecutor;
+
+impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for StreamExecutor {
+    fn execute(&self, stream: F) {
+        TokioExecutor::new().execute(batched(stream));
+    }
+}
+
+fn builder(settings: Http2Settings) -> Builder<StreamExecutor> {
+    let mut builder = Builder::new(StreamExecutor);
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .max_buf_size(HTTP1_HEAD_BYTES_MAX)
+        .header_read_timeout(HEADER_READ_TIMEOUT);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        // gRPC has none, and each reply would carry it.
+        .auto_date_header(false)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_header_list_size(HEADER_LIST_BYTES_MAX)
+        .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
+        .max_local_error_reset_streams(ERROR_RESETS_MAX)
+        .max_concurrent_streams(settings.max_concurrent_streams)
+        .keep_alive_interval(settings.keepalive.interval)
+        .keep_alive_timeout(settings.keepalive.timeout.unwrap_or(PING_TIMEOUT_NEVER));
+    builder
+}
+
+/// Serves one connection to its end.
+async fn connection<G: Grpc>(
+    mut accepted: Accepted,
+    builder: Arc<Builder<StreamExecutor>>,
+    site: Arc<Site<G>>,
+    web: Option<Arc<Web>>,
+) {
+    // Declared first, so that it is dropped after the socket.
+    let _permit = accepted.take_permit();
+    let shaken = tokio::select! {
+        biased;
+        () = site.stop.drain.cancelled() => return,
+        shaken = accepted.handshake() => shaken,
+    };
+    let Some(stream) = shaken else { return };
+    let peer = Arc::new(stream.peer());
+    let connection = peer.connection().clone();
+    tokio::select! {
+        biased;
+        () = connection.evicted() => {}
+        () = serve_http(stream, peer, &builder, site, web) => {}
+    }
+}
+
+/// Serves the requests of a connection after its handshake.
+async fn serve_http<G: Grpc>(
+    stream: Stream,
+    peer: Arc<Peer>,
+    builder: &Builder<StreamExecutor>,
+    site: Arc<Site<G>>,
+    web: Option<Arc<Web>>,
+) {
+    let stop = site.stop.clone();
+    let context = Arc::new(HttpContext {
+        web,
+        is_secure: matches!(stream, Stream::Tls(_)),
+        session: Mutex::new(None),
+    });
+    let stream = ProgressWriter::new(stream, peer.connection().clone());
+    let service = hyper::service::service_fn({
+        let context = context.clone();
+        move |mut request: Request<Incoming>| {
+            request.extensions_mut().insert(peer.clone());
+            site.answer(&context, request).map(Ok::<_, Infallible>)
+        }
+    });
+    let stream = TokioIo::new(InboundFilter::new(HangupDetector::new(CoalescingWriter::new(
+        stream,
+    ))));
+    let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));
+    let ended = tokio::select! {
+        ended = connection.as_mut() => Some(ended),
+        () = stop.drain.cancelled() => None,
+    };
+    let ended = match ended {
+        Some(ended) => ended,
+        None => {
+            connection.as_mut().graceful_shutdown();
+            tokio::select! {
+                ended = connection => ended,
+                () = stop.cut.cancelled() => return,
+            }
+        }
+    };
+    if let Err(error) = ended {
+        // Clients go away in many ways; none is this member's concern.
+        tracing::debug!(error, "connection closed with an error");
+        return;
+    }
+    // In this task, so that a WebSocket keeps the connection's permit and shutdown waits for it.
+    let session = context.session.lock().take();
+    if let Some(session) = session {
+        stop.cut.run_until_cancelled(session).await;
+    }
+}
+
+const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
+
+/// gRPC's Unavailable, in the words of etcd's `ErrGRPCStopped`: clients go on elsewhere.
+fn stopped_status(headers: &mut HeaderMap) {
+    headers.insert(GRPC_STATUS, HeaderValue::from_static("14"));
+    headers.insert(
+        GRPC_MESSAGE,
+        HeaderValue::from_static("etcdserver: server stopped"),
+    );
+}
+
+fn stopped<B>() -> Response<SiteBody<B>> {
+    let mut response = Response::new(SiteBody::Plain(Full::default()));
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    stopped_status(headers);
+    response
+}
+
+/// A reply's body.
+#[expect(clippy::exhaustive_enums, reason = "released")]
+pub enum SiteBody<B> {
+    /// Of an HTTP endpoint.
+    Plain(Full<Bytes>),
+    /// Of a call that ends by itself.
+    Call(B),
+    /// Of a call that the drain ends.
+    Endless {
+        /// None once it has ended.
+        body: Option<B>,
+        /// Resolves when the drain begins.
+        drained: BoxFuture<'static, ()>,
+    },
+}
+
+impl<B: Body<Data = Bytes, Error = Infallible> + Unpin> Body for SiteBody<B> {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        match self.get_mut() {
+            Self::Plain(body) => Pin::new(body).poll_frame(cx),
+            Self::Call(body) => Pin::new(body).poll_frame(cx),
+            Self::Endless { body, drained } => {
+                let Some(running) = body else {
+                    return Poll::Ready(None);
+                };
+                if drained.poll_unpin(cx).is_pending() {
+                    return Pin::new(running).poll_frame(cx);
+                }
+                *body = None;
+                let mut trailers = HeaderMap::new();
+                stopped_status(&mut trailers);
+                Poll::Ready(Some(Ok(Frame::trailers(trailers))))
+            }
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Plain(body) => body.is_end_stream(),
+            Self::Call(body) => body.is_end_stream(),
+            Self::Endless { body, .. } => body.as_ref().is_none_or(Body::is_end_stream),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Plain(body) => body.size_hint(),
+            Self::Call(body) => body.size_hint(),
+            Self::Endless { .. } => SizeHint::default(),
+        }
+    }
+}

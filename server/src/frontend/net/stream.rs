@@ -1,0 +1,52 @@
+//! [`Stream`]: an accepted connection over TCP or a Unix socket, with or without TLS.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_rustls::server::TlsStream;
+
+pub use crate::base::socket::Socket;
+use crate::base::socket::passed_on;
+use crate::security::auth::Peer;
+use crate::security::tls;
+
+/// A connection, ready for HTTP.
+#[derive(Debug)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
+pub enum Stream {
+    /// In the clear.
+    Clear(Socket),
+    /// Under TLS.
+    Tls(Box<TlsStream<Socket>>),
+}
+
+impl Stream {
+    /// Returns the socket, below any TLS.
+    pub(super) fn socket(&self) -> &Socket {
+        match self {
+            Self::Clear(socket) => socket,
+            Self::Tls(stream) => stream.get_ref().0,
+        }
+    }
+
+    /// Describes the client: its address, and the name in its certificate.
+    pub(super) fn peer(&self) -> Peer {
+        let certificates = match self {
+            Self::Clear(_) => None,
+            // A client is asked for a certificate only if it can be verified.
+            Self::Tls(stream) => stream.get_ref().1.peer_certificates(),
+        };
+        let address = match self.socket() {
+            Socket::Tcp(socket) => socket.peer_addr().ok(),
+            Socket::Unix(_) => None,
+        };
+        let common_name = certificates
+            .and_then(<[_]>::first)
+            .map(|leaf| tls::common_name_in(leaf));
+        Peer::new(address, common_name.as_deref())
+    }
+}
+
+passed_on!(Stream { Clear, Tls });

@@ -1,0 +1,78 @@
+//! [`Web`]: dispatches the plain HTTP requests of a client listener, in the order of etcd's
+//! `server/embed/serve.go`: host whitelist, CORS, `OPTIONS`, and then the gateway or an endpoint. The status page comes
+//! before CORS, so that no other origin can read it.
+
+use http::{Method, Request, Response};
+
+use super::request_body::RequestBody;
+use crate::config::http::HttpSettings;
+use crate::frontend::gateway::{self, Gateway, GatewayBody, Session};
+use crate::frontend::http::{Endpoints, Reply, Surface, access, path};
+use crate::frontend::status_page::{self, StatusPage};
+
+/// What a member's client listeners serve besides gRPC and the endpoints.
+pub(crate) struct Web {
+    settings: HttpSettings,
+    gateway: Gateway,
+    status_page: StatusPage,
+}
+
+impl Web {
+    /// Serves `status_page` and `gateway`, each if `settings` enable it.
+    pub(crate) fn new(settings: HttpSettings, gateway: Gateway, status_page: StatusPage) -> Self {
+        Self {
+            settings,
+            gateway,
+            status_page,
+        }
+    }
+
+    /// Returns the response to a request without TLS that `--host-whitelist` refuses, be it gRPC or plain HTTP.
+    pub(super) fn refuse_host<B>(&self, request: &Request<B>) -> Option<Reply> {
+        access::refuse_host(&self.settings.hosts, request)
+    }
+
+    /// Responds to one request that has passed [`Self::refuse_host`]. `has_grpc` says whether its listener also serves
+    /// gRPC. If the response accepts a WebSocket, the caller must run the session.
+    pub(super) async fn answer(
+        &self,
+        endpoints: &Endpoints,
+        has_grpc: bool,
+        request: Request<RequestBody>,
+    ) -> (Response<GatewayBody>, Option<Session>) {
+        if self.settings.status_page && status_page::owns(request.uri().path()) {
+            let serves_keys = has_grpc || self.settings.gateway;
+            let reply = self.status_page.answer(request, serves_keys).await;
+            return (reply.map(gateway::boxed), None);
+        }
+        let origin = access::allowed_origin(&self.settings.origins, request.headers());
+        let (mut response, session) = if request.method() == Method::OPTIONS {
+            (Reply::default().map(gateway::boxed), None)
+        } else if let Some(redirect) = path::redirect(request.uri()) {
+            (redirect.map(gateway::boxed), None)
+        } else if self.settings.gateway && gateway::owns(request.uri().path()) {
+            self.gateway.answer(request).await
+        } else {
+            let reply = endpoints.answer(Surface::Client, &request).await;
+            (reply.map(gateway::boxed), None)
+        };
+        access::add_cors_headers(&self.settings.origins, origin, response.headers_mut());
+        (response, session)
+    }
+}
+
+/// Responds to a request on a listener that has only the endpoints.
+pub(super) async fn answer_endpoint(
+    endpoints: &Endpoints,
+    surface: Surface,
+    request: &Request<RequestBody>,
+) -> Reply {
+    // Go's HTTP server responds to this itself.
+    if request.method() == Method::OPTIONS && request.uri() == "*" {
+        return Reply::default();
+    }
+    match path::redirect(request.uri()) {
+        Some(redirect) => redirect,
+        None => endpoints.answer(surface, request).await,
+    }
+}

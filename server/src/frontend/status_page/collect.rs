@@ -1,0 +1,337 @@
+//! Builds a [`Report`] from this member's own state. It sends no request to a peer, so it works without a quorum, and
+//! its cost does not depend on the number of keys or watchers.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::atomic::Ordering;
+
+use kelson_raft::health::{DiskPart, Election, MemberHealth};
+use kelson_raft::node::{Node, NodeStatus};
+use kelson_storage::command::AlarmKind;
+
+use super::breakdown::breakdown;
+use super::history::History;
+use super::report::{self, Report, micros, millis};
+use super::{problems, writes};
+use crate::api::activity::SlowRequest;
+use crate::api::services::ServiceContext;
+use crate::base::key_text::{self, bounded};
+use crate::base::version::{KELSON_VERSION, SERVER_VERSION};
+use crate::config::Config;
+use crate::config::urls::Url;
+use crate::rpc::fairness::ClientLoad;
+use crate::security::auth::wall_time;
+use crate::security::tls::{Certificates, Expiry};
+use crate::watch::SlowWatcher;
+
+/// Most rows of keys by prefix.
+const KEY_ROWS_MAX: usize = 30;
+/// Most rows of writes by prefix. The sample is too small to rank more.
+const WRITE_ROWS_MAX: usize = 10;
+/// Most members, most alarms, and most one-way links in a report.
+const MEMBERS_MAX: usize = 64;
+/// Most client URLs, and most peer URLs, of one member.
+const URLS_MAX: usize = 4;
+
+/// Returns the report, with the keys and the writes below `prefix`.
+pub(super) async fn report(
+    context: &ServiceContext,
+    history: &History,
+    certificates: &Certificates,
+    listeners: &[report::Listener],
+    prefix: &[u8],
+) -> Report {
+    let slowest = context.watch_hub.slowest().await;
+    let watchers = context.watch_hub.counts();
+    let (reader, status) = (context.reader(), context.node.status());
+    let (view, size) = (reader.view(), reader.size());
+    let storage = context.node.storage_status();
+    let (window, sample) = history.writes();
+    let slow = context.shared.activity.slow_requests();
+    let (members, member_id) = (members(&context.node, &status), format!("{:x}", status.id));
+    let own = members.iter().find(|member| member.id == member_id);
+    let mut report = Report {
+        time_ms: millis(wall_time()),
+        cluster_id: format!("{:x}", context.node.cluster_id()),
+        name: own.map(|own| own.name.clone()).unwrap_or_default(),
+        member_id,
+        version: KELSON_VERSION.to_owned(),
+        etcd_version: SERVER_VERSION.to_owned(),
+        uptime_seconds: history.began.elapsed().as_secs(),
+        auth_enabled: reader.is_auth_enabled(),
+        term: status.term,
+        revision: view.revision(),
+        compact_revision: reader.compacted().unwrap_or(0),
+        key_count: view.key_count(),
+        problems: Vec::new(),
+        members,
+        one_way_links: one_way_links(&context.node),
+        elections: Some(context.node.elections().iter().rev().map(election).collect()),
+        certificates: certificates.expiries().iter().map(certificate).collect(),
+        listeners: listeners.to_vec(),
+        alarms: reader.alarms().into_iter().take(MEMBERS_MAX).map(alarm).collect(),
+        database: report::Database {
+            in_use_bytes: size.in_use,
+            allocated_bytes: size.allocated,
+            quota_bytes: context.quota_bytes(),
+            disk_bytes: Some(storage.disk_bytes),
+            encryption_key: storage.key.map(|key| key.to_string()),
+            is_converting: storage.is_converting,
+        },
+        backup: backup(context),
+        archive: archive(context),
+        requests: history.points(),
+        keys_hidden: false,
+        keys: breakdown(prefix, KEY_ROWS_MAX, |row| row.bytes, |prefix| view.usage(prefix)),
+        writes: breakdown(
+            prefix,
+            WRITE_ROWS_MAX,
+            |row| row.count,
+            |prefix| writes::usage(&sample, prefix),
+        ),
+        writes_seconds: window.as_secs(),
+        watchers: report::Watchers {
+            total: watchers.watchers,
+            // The counts are from the hub's previous slice of work.
+            slow: watchers.slow_watchers.max(slowest.len() as u64),
+            slowest: slowest.into_iter().map(watcher).collect(),
+        },
+        slow_requests: report::SlowRequests {
+            threshold_us: micros(context.limits.warning_unary_request_duration),
+            total: slow.total,
+            recent: slow.recent.into_iter().map(slow_request).collect(),
+        },
+        clients: clients(context),
+    };
+    report.problems = problems::find(&report, status.leader != 0);
+    report
+}
+
+/// Returns the listeners through which keys can be read or changed.
+pub(super) fn listeners(config: &Config) -> Vec<report::Listener> {
+    let listener = |url: &Url, is_for_peers| {
+        let tls = if is_for_peers {
+            &config.security.peer
+        } else {
+            &config.security.client
+        };
+        let is_loopback = url
+            .host()
+            .parse()
+            .is_ok_and(|address: IpAddr| address.is_loopback());
+        report::Listener {
+            url: bounded(url.as_str()),
+            is_for_peers,
+            is_local: !url.is_tcp() || is_loopback || url.host() == "localhost",
+            has_tls: url.is_tls(),
+            requires_certificate: url.is_tls() && tls.trusted_ca_file.is_some(),
+        }
+    };
+    let gateway = config.listen.client_http.iter().filter(|_| config.http.gateway);
+    let clients = config
+        .listen
+        .client
+        .iter()
+        .chain(gateway)
+        .map(|url| listener(url, false));
+    clients
+        .chain(config.listen.peer.iter().map(|url| listener(url, true)))
+        .collect()
+}
+
+fn members(node: &Node, status: &NodeStatus) -> Vec<report::Member> {
+    let (records, joining) = (node.members(), node.joining_voters());
+    let reported = records.iter().filter_map(|member| node.peer_status(member.id));
+    let newest = reported.map(|peer| peer.applied).fold(status.applied, u64::max);
+    let urls = |urls: &[String]| urls.iter().take(URLS_MAX).map(bounded).collect();
+    let mut members = Vec::new();
+    for record in records.iter().take(MEMBERS_MAX) {
+        let role = match record.id {
+            id if id == status.leader => "leader",
+            id if joining.contains(&id) => "joining",
+            _ if record.is_learner => "learner",
+            _ => "follower",
+        };
+        let mut member = report::Member {
+            id: format!("{:x}", record.id),
+            name: bounded(&record.name),
+            role: role.to_owned(),
+            is_connected: record.id == status.id || node.is_connected_to(record.id),
+            client_urls: urls(&record.client_urls),
+            peer_urls: urls(&record.peer_urls),
+            ..report::Member::default()
+        };
+        if record.id == status.id {
+            member.version = Some(KELSON_VERSION.to_owned());
+            member.applied_index = Some(status.applied);
+            member.lag_entries = Some(newest.max(status.committed) - status.applied);
+            member.report_age_seconds = Some(0);
+        } else if let Some(peer) = node.peer_status(record.id) {
+            // A member that is down falls further behind with each entry.
+            let lag = if member.is_connected {
+                peer.lag
+            } else {
+                newest.saturating_sub(peer.applied)
+            };
+            member.version = Some(bounded(&peer.release));
+            member.applied_index = Some(peer.applied);
+            member.lag_entries = Some(lag);
+            member.report_age_seconds = Some(peer.at.elapsed().as_secs());
+        }
+        if let Some(health) = node.health(record.id) {
+            add_health(&mut member, &health);
+        }
+        members.push(member);
+    }
+    members.sort_by(|one, other| one.name.cmp(&other.name));
+    members
+}
+
+fn add_health(member: &mut report::Member, health: &MemberHealth) {
+    member.fsync_us = health.fsync.map(micros);
+    member.stall = health.stall.as_ref().map(|stall| report::Stall {
+        part: if stall.part == DiskPart::Wal {
+            "wal"
+        } else {
+            "database"
+        }
+        .to_owned(),
+        seconds: stall.duration.as_secs(),
+    });
+    // Some network and FUSE file systems report no size.
+    let space = health.space.as_ref().filter(|space| space.total_bytes > 0);
+    member.disk_free_bytes = space.map(|space| space.free_bytes);
+    member.disk_total_bytes = space.map(|space| space.total_bytes);
+    member.round_trip_us = health.round_trip.map(micros);
+    member.certificate_expiry_ms = health.certificate_expiry.map(unix_millis);
+}
+
+/// Returns each link once, although both of its ends may report it.
+fn one_way_links(node: &Node) -> Vec<report::Link> {
+    let reports = node
+        .members()
+        .into_iter()
+        .filter_map(|member| node.health(member.id));
+    let links = reports.flat_map(|health| health.one_way_links);
+    let links: BTreeSet<_> = links.map(|link| (link.from, link.to)).collect();
+    let link = |(from, to)| report::Link {
+        from_id: format!("{from:x}"),
+        to_id: format!("{to:x}"),
+    };
+    links.into_iter().take(MEMBERS_MAX).map(link).collect()
+}
+
+fn election(election: &Election) -> report::Election {
+    report::Election {
+        time_ms: millis(wall_time().saturating_sub(election.at.elapsed())),
+        term: election.term,
+        leader_id: format!("{:x}", election.leader),
+        former_leader_id: (election.former_leader != 0).then(|| format!("{:x}", election.former_leader)),
+        reason: election.reason.name().to_owned(),
+        text: election.reason.to_string(),
+    }
+}
+
+fn certificate(expiry: &Expiry) -> report::Certificate {
+    report::Certificate {
+        flag: expiry.flag.to_owned(),
+        subject: bounded(&expiry.subject),
+        expiry_ms: unix_millis(expiry.not_after),
+    }
+}
+
+/// Converts Unix seconds to milliseconds. A time before 1970 becomes 0.
+fn unix_millis(seconds: i64) -> u64 {
+    u64::try_from(seconds).unwrap_or(0).saturating_mul(1000)
+}
+
+fn alarm((member, kind): (u64, AlarmKind)) -> report::Alarm {
+    let alarm = match kind {
+        AlarmKind::None => "NONE",
+        AlarmKind::NoSpace => "NOSPACE",
+        AlarmKind::Corrupt => "CORRUPT",
+    };
+    report::Alarm {
+        member_id: format!("{member:x}"),
+        alarm: alarm.to_owned(),
+    }
+}
+
+fn backup(context: &ServiceContext) -> report::Backup {
+    let scheduled = &context.shared.backups;
+    let [interval, time] = [&scheduled.interval_seconds, &scheduled.last_success]
+        .map(|seconds| Some(seconds.load(Ordering::Relaxed)).filter(|seconds| *seconds > 0));
+    report::Backup {
+        interval_seconds: interval,
+        scheduled_time_ms: time.map(|seconds| seconds * 1000),
+        scheduled_failures: scheduled.failures.load(Ordering::Relaxed),
+        snapshot: context
+            .shared
+            .activity
+            .last_snapshot()
+            .map(|sent| report::Snapshot {
+                time_ms: millis(sent.at),
+                revision: sent.revision,
+                bytes: sent.bytes,
+            }),
+    }
+}
+
+fn archive(context: &ServiceContext) -> Option<report::Archive> {
+    let metrics = &context.shared.archive;
+    Some(report::Archive {
+        age_seconds: metrics.age(crate::security::auth::wall_time())?.as_secs(),
+        timeline: context
+            .reader()
+            .timeline()
+            .map(|timeline| crate::data::archive::name::directory(timeline.id)),
+        newest_time_ms: metrics.newest_ms(),
+        queue_bytes: metrics.queue_bytes.load(Ordering::Relaxed),
+        gaps: metrics.gaps.load(Ordering::Relaxed),
+        error: metrics.error(),
+    })
+}
+
+fn clients(context: &ServiceContext) -> Option<report::Clients> {
+    let usage = context.shared.fairness.usage();
+    let client = |client: ClientLoad| report::Client {
+        number: client.number,
+        user: client.name,
+        remote: client.address.map(|address| address.to_string()),
+        load_bytes_per_second: client.load_bytes_per_second,
+        waits: client.counts.waits,
+        waited_us: micros(client.counts.waited),
+        refusals: client.counts.refusals,
+        closed_connections: client.counts.evictions,
+    };
+    usage.is_enabled.then(|| report::Clients {
+        waits: usage.total.waits,
+        refusals: usage.total.refusals,
+        heaviest: usage.heaviest.into_iter().map(client).collect(),
+    })
+}
+
+fn watcher(watcher: SlowWatcher) -> report::Watcher {
+    report::Watcher {
+        remote: watcher.remote.map(|address| address.to_string()),
+        user: watcher.user.as_deref().map(bounded),
+        range: key_text::range(&watcher.key, &watcher.range_end),
+        revisions_behind: watcher.revisions_behind,
+        is_blocked: watcher.is_blocked,
+    }
+}
+
+fn slow_request(request: SlowRequest) -> report::SlowRequest {
+    report::SlowRequest {
+        time_ms: millis(request.at),
+        took_us: micros(request.took),
+        rpc: request.rpc.to_owned(),
+        remote: request.remote.map(|address| address.to_string()),
+        user: request.user,
+        common_name: request.common_name,
+        content: request.content,
+        request_bytes: request.request_bytes.map(|bytes| bytes as u64),
+        response_bytes: request.response_bytes.map(|bytes| bytes as u64),
+        error: request.error,
+    }
+}

@@ -1,0 +1,338 @@
+//! The JSON documents of the status page, which `kelson status` reads too. `docs/status.md` describes each field.
+//!
+//! Every text that a client can choose is escaped by [`crate::base::key_text`]. Times are Unix milliseconds, and ids are
+//! hexadecimal strings, because JavaScript's numbers cannot hold them.
+
+use serde::{Deserialize, Serialize};
+
+/// What one member knows about itself and its cluster.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Report {
+    pub time_ms: u64,
+    pub cluster_id: String,
+    pub member_id: String,
+    pub name: String,
+    pub version: String,
+    pub etcd_version: String,
+    pub uptime_seconds: u64,
+    pub auth_enabled: bool,
+    pub term: u64,
+    pub revision: u64,
+    pub compact_revision: u64,
+    pub key_count: u64,
+    pub problems: Vec<Problem>,
+    pub members: Vec<Member>,
+    /// Release 0.2.0 does not send it.
+    #[serde(default)]
+    pub one_way_links: Vec<Link>,
+    /// The newest first. `None` from release 0.2.0.
+    pub elections: Option<Vec<Election>>,
+    /// The earliest expiry first. Release 0.2.0 does not send it.
+    #[serde(default)]
+    pub certificates: Vec<Certificate>,
+    /// Release 0.2.0 does not send it.
+    #[serde(default)]
+    pub listeners: Vec<Listener>,
+    pub alarms: Vec<Alarm>,
+    pub database: Database,
+    pub backup: Backup,
+    /// `None` if the member does not archive, and from release 0.2.0.
+    pub archive: Option<Archive>,
+    pub requests: Vec<Point>,
+    /// Whether [`Report::hide_keys`] was applied. Release 0.2.0 does not send it.
+    #[serde(default)]
+    pub keys_hidden: bool,
+    pub keys: Breakdown,
+    pub writes: Breakdown,
+    pub writes_seconds: u64,
+    pub watchers: Watchers,
+    pub slow_requests: SlowRequests,
+    /// `None` with `--fairness=false`, and from release 0.2.0.
+    pub clients: Option<Clients>,
+}
+
+impl Report {
+    /// Returns the name of the member `id`, or else `id`: a member may not have started, or may have been removed.
+    pub(crate) fn name_of<'a>(&'a self, id: &'a str) -> &'a str {
+        let named = (self.members.iter()).find(|member| member.id == id && !member.name.is_empty());
+        named.map_or(id, |member| &member.name)
+    }
+
+    /// Removes all that names a key. The counts below the prefix go too, because they would let a client spell out a name.
+    pub(crate) fn hide_keys(&mut self) {
+        self.keys_hidden = true;
+        (self.keys, self.writes) = Default::default();
+        for watcher in &mut self.watchers.slowest {
+            watcher.range.clear();
+        }
+        for request in &mut self.slow_requests.recent {
+            request.content.clear();
+            request.error = None;
+        }
+    }
+}
+
+/// Something that needs an operator's attention.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Problem {
+    /// Whether clients are being refused, or a member is failing.
+    pub is_critical: bool,
+    pub text: String,
+    /// A stable label, such as `slow_disk`. Release 0.2.0 does not send it.
+    #[serde(default)]
+    pub kind: String,
+    /// The member at fault, if the problem is not the whole cluster's.
+    pub member_id: Option<String>,
+}
+
+/// A member, as the reporting one sees it.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Member {
+    pub id: String,
+    pub name: String,
+    /// `leader`, `follower`, `learner` or `joining`.
+    pub role: String,
+    pub is_connected: bool,
+    pub version: Option<String>,
+    pub applied_index: Option<u64>,
+    pub lag_entries: Option<u64>,
+    /// Age of the report that the three fields above come from.
+    pub report_age_seconds: Option<u64>,
+    pub client_urls: Vec<String>,
+    pub peer_urls: Vec<String>,
+    /// The median of its recent WAL fsyncs. This and the fields below are `None` without a recent health report.
+    pub fsync_us: Option<u64>,
+    pub stall: Option<Stall>,
+    /// Of the fuller of its data and WAL file systems.
+    pub disk_free_bytes: Option<u64>,
+    pub disk_total_bytes: Option<u64>,
+    /// From the reporting member.
+    pub round_trip_us: Option<u64>,
+    /// The earliest expiry among its certificates and CAs.
+    pub certificate_expiry_ms: Option<u64>,
+}
+
+/// A WAL or database that makes no progress.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Stall {
+    /// `wal` or `database`.
+    pub part: String,
+    pub seconds: u64,
+}
+
+/// Two members of which the first can dial the second, but not the reverse.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Link {
+    pub from_id: String,
+    pub to_id: String,
+}
+
+/// An election that the reporting member has seen.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Election {
+    pub time_ms: u64,
+    pub term: u64,
+    pub leader_id: String,
+    pub former_leader_id: Option<String>,
+    /// A stable label.
+    pub reason: String,
+    /// The reason as a phrase.
+    pub text: String,
+}
+
+/// The certificate that expires first in one of the reporting member's files.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Certificate {
+    /// The flag that names the file or generates it, without its dashes.
+    pub flag: String,
+    pub subject: String,
+    pub expiry_ms: u64,
+}
+
+/// A URL on which the reporting member accepts clients or peers.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Listener {
+    pub url: String,
+    pub is_for_peers: bool,
+    /// Whether it is a loopback address or a Unix socket.
+    pub is_local: bool,
+    pub has_tls: bool,
+    pub requires_certificate: bool,
+}
+
+/// An active alarm.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Alarm {
+    pub member_id: String,
+    pub alarm: String,
+}
+
+/// The size of the reporting member's database.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Database {
+    pub in_use_bytes: u64,
+    pub allocated_bytes: u64,
+    pub quota_bytes: Option<u64>,
+    /// Missing in the report of release 0.2.0.
+    pub disk_bytes: Option<u64>,
+    /// The id of the key that encrypts new data.
+    pub encryption_key: Option<String>,
+    #[serde(default)]
+    pub is_converting: bool,
+}
+
+/// The reporting member's backups.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Backup {
+    pub interval_seconds: Option<u64>,
+    pub scheduled_time_ms: Option<u64>,
+    pub scheduled_failures: u64,
+    pub snapshot: Option<Snapshot>,
+}
+
+/// The continuous archive, as the reporting member knows it.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Archive {
+    pub timeline: Option<String>,
+    pub newest_time_ms: Option<u64>,
+    pub age_seconds: u64,
+    pub queue_bytes: u64,
+    pub gaps: u64,
+    pub error: Option<String>,
+}
+
+/// A snapshot that was sent to a client.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Snapshot {
+    pub time_ms: u64,
+    pub revision: u64,
+    pub bytes: u64,
+}
+
+/// The requests of one sampling interval. Rates are per second.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Point {
+    pub time_ms: u64,
+    pub reads: f64,
+    pub writes: f64,
+    pub others: f64,
+    pub failures: f64,
+    pub read_p50_us: Option<u64>,
+    pub read_p99_us: Option<u64>,
+    pub write_p50_us: Option<u64>,
+    pub write_p99_us: Option<u64>,
+}
+
+/// The keys or the writes of a prefix, with its largest parts.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Breakdown {
+    pub prefix: String,
+    pub count: u64,
+    pub bytes: u64,
+    pub rows: Vec<Row>,
+    /// The part of `count` that is in no row.
+    pub other_count: u64,
+    /// The part of `bytes` that is in no row.
+    pub other_bytes: u64,
+}
+
+/// A longer prefix, or a single key.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Row {
+    pub name: String,
+    pub is_prefix: bool,
+    pub count: u64,
+    pub bytes: u64,
+}
+
+/// The reporting member's watchers.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Watchers {
+    pub total: u64,
+    pub slow: u64,
+    pub slowest: Vec<Watcher>,
+}
+
+/// An unsynced watcher.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Watcher {
+    pub remote: Option<String>,
+    pub user: Option<String>,
+    pub range: String,
+    pub revisions_behind: u64,
+    pub is_blocked: bool,
+}
+
+/// The reporting member's clients. The counts are those of all clients since it started.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Clients {
+    pub waits: u64,
+    pub refusals: u64,
+    pub heaviest: Vec<Client>,
+}
+
+/// The JSON form of [`crate::rpc::fairness::ClientLoad`].
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Client {
+    pub number: u64,
+    pub user: Option<String>,
+    pub remote: Option<String>,
+    pub load_bytes_per_second: u64,
+    pub waits: u64,
+    pub waited_us: u64,
+    pub refusals: u64,
+    pub closed_connections: u64,
+}
+
+/// The reporting member's slow requests.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct SlowRequests {
+    pub threshold_us: u64,
+    pub total: u64,
+    pub recent: Vec<SlowRequest>,
+}
+
+/// The JSON form of [`crate::api::activity::SlowRequest`].
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct SlowRequest {
+    pub time_ms: u64,
+    pub took_us: u64,
+    pub rpc: String,
+    pub remote: Option<String>,
+    pub user: Option<String>,
+    pub common_name: Option<String>,
+    pub content: String,
+    pub request_bytes: Option<u64>,
+    pub response_bytes: Option<u64>,
+    pub error: Option<String>,
+}
+
+/// The body of a login. It has no `Debug`, so that the password cannot reach a log.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Login {
+    pub name: String,
+    pub password: String,
+}
+
+/// The response to a login. It has no `Debug`, so that the token cannot reach a log.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Session {
+    /// `None` while auth is disabled.
+    pub token: Option<String>,
+}
+
+/// The response to a request that failed.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Failure {
+    pub error: String,
+}
+
+/// Returns `length` in milliseconds.
+pub(super) fn millis(length: std::time::Duration) -> u64 {
+    u64::try_from(length.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Returns `length` in microseconds.
+pub(super) fn micros(length: std::time::Duration) -> u64 {
+    u64::try_from(length.as_micros()).unwrap_or(u64::MAX)
+}

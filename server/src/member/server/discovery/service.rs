@@ -1,0 +1,194 @@
+//! v3 discovery: each founding member registers in another cluster, and waits until enough have.
+//!
+//! Below `/_etcd/registry/TOKEN/`, the operator sets `_config/size`, and a member puts `name=url,...` at `members/ID`. The
+//! first `size` keys by creation are the cluster. Source: etcd's `api/v3discovery`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kelson_proto::etcdserverpb as pb;
+use kelson_proto::etcdserverpb::auth_client::AuthClient;
+use kelson_proto::etcdserverpb::kv_client::KvClient;
+use kelson_proto::mvccpb::KeyValue;
+use prost::Message;
+use tonic::metadata::AsciiMetadataValue;
+use tonic::transport::Channel;
+use tonic::{Code, Request, Response, Status};
+use tracing::{info, warn};
+
+use crate::api::client::{cause, channel};
+use crate::cli::connection_flags::tls_policy;
+use crate::config::discovery::Service;
+use crate::config::{Config, ids};
+use crate::security::tls::peers::PeerTransport;
+
+/// Pause between two reads of the registry.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Pause before the next endpoint is tried.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The largest cluster, as for membership changes.
+const SIZE_MAX: usize = 64;
+
+/// Most registrations that are read. Those beyond the cluster's size are malformed, or came too late.
+const KEYS_MAX: i64 = 1024;
+
+/// Why an attempt has ended.
+enum Failure {
+    /// Another endpoint, or a later attempt, may succeed.
+    Transient(String),
+    Final(String),
+}
+
+impl From<Status> for Failure {
+    fn from(status: Status) -> Self {
+        match status.code() {
+            Code::InvalidArgument | Code::PermissionDenied => Self::Final(cause(&status)),
+            _ => Self::Transient(cause(&status)),
+        }
+    }
+}
+
+/// Registers this member, and returns the cluster once it is complete. It waits for an unreachable service.
+pub(super) async fn members(config: &Config, service: &Service) -> Result<String, String> {
+    if config.cluster.joins_existing {
+        return Err("discovery URL should not be set when joining existing initial cluster".to_owned());
+    }
+    let transport = Arc::new(PeerTransport::for_grpc(&service.tls, &tls_policy()?)?);
+    for url in service.endpoints.iter().cycle() {
+        let registry = Registry {
+            channel: channel(&tokio::runtime::Handle::current(), &transport, url),
+            prefix: format!("/_etcd/registry/{}", service.token.trim_matches('/')),
+            timeout: service.timeout,
+            token: None,
+        };
+        match registry.join(config, service).await {
+            Ok(members) => return Ok(members),
+            Err(Failure::Final(cause)) => return Err(cause),
+            Err(Failure::Transient(error)) => {
+                warn!(
+                    endpoint = url.as_str(),
+                    error, "retry connecting to discovery service"
+                );
+            }
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    Err("there is no discovery endpoint".to_owned())
+}
+
+/// One cluster's keys at one endpoint of the service.
+struct Registry {
+    channel: Channel,
+    prefix: String,
+    timeout: Duration,
+    token: Option<AsciiMetadataValue>,
+}
+
+impl Registry {
+    async fn join(mut self, config: &Config, service: &Service) -> Result<String, Failure> {
+        if let Some((name, password)) = service.credentials.clone() {
+            self.log_in(pb::AuthenticateRequest { name, password }).await?;
+        }
+        let id = ids::member_id(&config.cluster.advertise_peer_urls, &service.token);
+        let own_key = format!("{}/members/{id:x}", self.prefix);
+        let (mut is_registered, mut logged) = (false, 0);
+        loop {
+            let size = self.size().await?;
+            let members = self.first_members(size).await?;
+            if members.len() == size && !members.iter().any(|member| member.key == own_key) {
+                return Err(Failure::Final(
+                    "discovery: cluster is full; do not reuse discovery token; generate a new one to bootstrap a cluster"
+                        .to_owned(),
+                ));
+            }
+            if !is_registered {
+                let put = pb::PutRequest {
+                    key: own_key.clone().into(),
+                    value: config.cluster.initial_cluster.clone().into(),
+                    ..pb::PutRequest::default()
+                };
+                self.call(KvClient::new(self.channel.clone()).put(self.request(put)))
+                    .await?;
+                is_registered = true;
+                continue;
+            }
+            if members.len() == size {
+                let values = members
+                    .iter()
+                    .map(|member| String::from_utf8_lossy(member.value.trim_ascii()));
+                return Ok(values.collect::<Vec<_>>().join(","));
+            }
+            if std::mem::replace(&mut logged, members.len()) != members.len() {
+                info!(
+                    clusterSize = size,
+                    "found-peers" = members.len(),
+                    "waiting for peers from discovery service"
+                );
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn log_in(&mut self, request: pb::AuthenticateRequest) -> Result<(), Status> {
+        self.token = match self
+            .call(AuthClient::new(self.channel.clone()).authenticate(request))
+            .await
+        {
+            // Auth is not enabled.
+            Err(status) if status.code() == Code::FailedPrecondition => None,
+            response => response?.token.parse().ok(),
+        };
+        Ok(())
+    }
+
+    async fn size(&self) -> Result<usize, Failure> {
+        let found = self.range("_config/size", None).await?;
+        let refuse = |why: &str| Failure::Final(format!("discovery: size key {why}"));
+        let value = &found.first().ok_or_else(|| refuse("not found"))?.value;
+        let size = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
+        size.filter(|size| (1..=SIZE_MAX).contains(size))
+            .ok_or_else(|| refuse("is bad"))
+    }
+
+    /// Returns up to `size` well-formed registrations, the oldest first.
+    async fn first_members(&self, size: usize) -> Result<Vec<KeyValue>, Failure> {
+        let found = self.range("members/", Some("members0")).await?;
+        let sound = found.into_iter().filter(|member| member.value.contains(&b'='));
+        Ok(sound.take(size).collect())
+    }
+
+    async fn range(&self, key: &str, end: Option<&str>) -> Result<Vec<KeyValue>, Failure> {
+        let full = |key: &str| format!("{}/{key}", self.prefix).into();
+        let range = pb::RangeRequest {
+            key: full(key),
+            range_end: end.map(full).unwrap_or_default(),
+            limit: KEYS_MAX,
+            sort_order: pb::range_request::SortOrder::Ascend.into(),
+            sort_target: pb::range_request::SortTarget::Create.into(),
+            ..pb::RangeRequest::default()
+        };
+        let response = self
+            .call(KvClient::new(self.channel.clone()).range(self.request(range)))
+            .await?;
+        let found = response.kvs.into_iter().map(KeyValue::decode);
+        found
+            .collect::<Result<_, _>>()
+            .map_err(|error| Failure::Transient(error.to_string()))
+    }
+
+    fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        if let Some(token) = &self.token {
+            request.metadata_mut().insert("token", token.clone());
+        }
+        request
+    }
+
+    async fn call<T>(&self, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
+        let response = tokio::time::timeout(self.timeout, call).await;
+        let late = |_| Status::deadline_exceeded(format!("no response within {:?}", self.timeout));
+        Ok(response.map_err(late)??.into_inner())
+    }
+}

@@ -1,0 +1,669 @@
+//! The server process: builds, connects, owns and stops every part of a member.
+//!
+//! Startup (`startup.rs`) binds the ports (`listeners.rs`), converts etcd's data directory if it finds one
+//! (`data/import/adoption/`), claims the data directory, determines the member's ids (`plan.rs`, `discovery/`,
+//! `join/`), starts the Raft node, the watch hub and the lease keeper, and publishes the member's name and client
+//! URLs (`publish.rs`). The metrics listeners serve before the node starts. Client connections wait in the listen
+//! backlog until publication has been applied; then [`systemd`] is notified and `auto_compaction.rs` starts. A
+//! member that restarts without a quorum accepts clients earlier (`without_quorum.rs`), but is not reported as ready.
+//!
+//! A graceful shutdown, triggered by [`signals`] or by the member's removal, transfers leadership, drains client
+//! calls, archives the last changes, and then stops the node and its log. A fault ends the process with exit code 1. `host.rs` separates
+//! what only a whole process may do from what an embedded member does.
+
+mod auto_compaction;
+mod discovery;
+#[cfg(debug_assertions)]
+pub mod fail_points;
+mod host;
+mod join;
+pub(crate) mod listeners;
+mod plan;
+mod publish;
+pub mod signals;
+mod startup;
+pub mod systemd;
+mod without_quorum;
+
+use std::future::Future;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kelson_raft::network::transport::Transport;
+use kelson_raft::node::Node;
+use kelson_raft::runtime::wakeups::batched;
+use kelson_storage::error::Fault;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio_util::task::TaskTracker;
+use tracing::{error, info, warn};
+
+pub(crate) use self::host::Host;
+use self::join::{Instance, Removed};
+use self::signals::Signals;
+use self::startup::{Bound, start_node};
+use crate::api::router::Router;
+use crate::api::services::{Limits, ServiceContext, quota};
+use crate::api::traces::Tracer;
+use crate::base::version::{KELSON_VERSION, SERVER_VERSION};
+use crate::base::workers::{Pool, Workers};
+use crate::config::{Config, Settings, urls};
+use crate::data::archive::member::{ArchiveThread, Options};
+use crate::data::backup::schedule::Schedule;
+use crate::data::backup::space::own_directories;
+use crate::data::data_dir::DataDir;
+use crate::frontend::gateway::Gateway;
+use crate::frontend::http::member::Running;
+use crate::frontend::http::{Endpoints, Surface};
+use crate::frontend::metrics::Facts;
+use crate::frontend::metrics::Services;
+use crate::frontend::net::connection::{Site, Stop};
+use crate::frontend::net::listener::Listener;
+use crate::frontend::net::web::Web;
+use crate::frontend::status_page::StatusPage;
+use crate::lease::LeaseKeeper;
+use crate::logging::FATAL;
+use crate::security::auth::Authenticator;
+use crate::security::auth::enable::RootPassword;
+use crate::security::tls::peers::PeerTransport;
+use crate::watch::{WatchHub, WatchOptions};
+
+/// Time that service tasks get to finish, after the connections have drained and before the node stops.
+const LAST_TASKS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time that the node gets to transfer its leadership and write a checkpoint. Its data is safe without either.
+const NODE_STOP_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The cause of an unrequested stop.
+#[derive(Debug, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
+pub enum ServerError {
+    /// Startup failed. The text gives the cause and the remedy.
+    #[error("{0}")]
+    Start(String),
+    /// The member failed: its disk, its data, or its consensus.
+    #[error(transparent)]
+    Fault(#[from] Fault),
+    /// An essential task panicked. The log has the message.
+    #[error("a server task panicked")]
+    TaskPanicked,
+}
+
+/// Like [`run_with`], with the defaults of the settings that a [`Config`] cannot hold.
+pub async fn run(config: Config) -> ExitCode {
+    run_with(config.into()).await
+}
+
+/// Runs a member until a signal stops it or it fails. It logs any failure, and returns the process's exit code.
+pub async fn run_with(settings: Settings) -> ExitCode {
+    let exit = match Signals::listen() {
+        Ok(signals) => run_in(Host::Process(signals), settings).await,
+        Err(cause) => failed(&ServerError::Start(format!("cannot listen for signals: {cause}"))),
+    };
+    exit.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+/// How a member ended: gracefully, or with a failure that has been logged.
+pub(crate) type Exit = Result<(), String>;
+
+/// Runs a member until `host` stops it, it is removed from its cluster, or it fails.
+pub(crate) async fn run_in(mut host: Host, settings: Settings) -> Exit {
+    log_configuration(&settings.config);
+    let mut is_refused = false;
+    loop {
+        match Server::start(&settings, &mut host, is_refused).await {
+            Ok(Startup::Serving(server)) => return server.serve(&settings, &mut host).await,
+            Ok(Startup::Ended(exit)) => return exit,
+            Ok(Startup::Refused) => is_refused = true,
+            Ok(Startup::Removed) => {
+                match Instance::of(&settings).map(|instance| instance.succeed_removed()) {
+                    Some(Ok(true)) => {}
+                    Some(Err(cause)) => return failed(&ServerError::Start(cause)),
+                    Some(Ok(false)) | None => return Ok(()),
+                }
+            }
+            Err(cause) => return failed(&cause),
+        }
+    }
+}
+
+/// How a startup ended.
+enum Startup {
+    Serving(Box<Server>),
+    /// The member was stopped, or has failed.
+    Ended(Exit),
+    /// The member has been removed from its cluster, and has released its ports and its directory.
+    Removed,
+    /// The cluster refused the member's id while its directory was empty. The directory is discarded, and the
+    /// member starts over.
+    Refused,
+}
+
+/// Logs etcd's lines for a member that was removed. That is no failure: the process exits with code 0.
+fn log_removal() {
+    warn!(error = %Fault::Removed, "server error");
+    warn!("data-dir used by this member must be removed");
+}
+
+fn failed(cause: &ServerError) -> Exit {
+    match cause {
+        ServerError::Start(why) => {
+            // The console format prints the message as it is, and a cause can quote a flag.
+            let why = why.replace(char::is_control, " ");
+            error!(target: FATAL, error = %cause, "failed to start: {why}");
+        }
+        cause => error!(target: FATAL, error = %cause, "stopping after a fatal error"),
+    }
+    Err(cause.to_string())
+}
+
+/// A member that is in the cluster and serves clients.
+struct Server {
+    config: Arc<Config>,
+    node: Node,
+    /// The directory's lock, which keeps other processes out until the node has stopped.
+    data_dir: DataDir,
+    stop: Stop,
+    /// The task of each connection.
+    connections: TaskTracker,
+    /// Background tasks of the services.
+    service_tasks: TaskTracker,
+    /// Accept loops.
+    accepting: JoinSet<()>,
+    /// Essential tasks. The server stops when one of them ends.
+    vital: JoinSet<ServerError>,
+    faults: mpsc::UnboundedReceiver<Fault>,
+    workers: Workers,
+    archive: Option<ArchiveThread>,
+    tracer: Option<Tracer>,
+}
+
+/// The client listeners and what they will serve. Connections wait in the listen backlog until they are opened.
+struct Clients {
+    metrics_site: Site<Router>,
+    front: Router,
+    client: Vec<Listener>,
+    client_http: Vec<Listener>,
+    endpoints: Endpoints,
+}
+
+impl Server {
+    /// Starts a member. `is_refused` says that the previous attempt ended with [`Startup::Refused`].
+    async fn start(settings: &Settings, host: &mut Host, is_refused: bool) -> Result<Startup, ServerError> {
+        let config = Arc::new(settings.config.clone());
+        let (bound, transport) = Bound::bind(&config).map_err(ServerError::Start)?;
+        let root = RootPassword::read(settings).map_err(ServerError::Start)?;
+        let tracer = settings.traces.as_ref().map(Tracer::start).transpose();
+        let tracer = tracer.map_err(ServerError::Start)?;
+        let (node, data_dir) = match start_node(settings, &transport, host).await {
+            Ok(Some(started)) => started,
+            Ok(None) => return Ok(Startup::Ended(Ok(()))),
+            Err(ServerError::Fault(Fault::Removed)) => {
+                log_removal();
+                bound.release().await;
+                return Ok(Startup::Removed);
+            }
+            Err(cause) => return Err(cause),
+        };
+        let (mut server, context, clients) = Self::assemble(settings, bound, &transport, node, data_dir);
+        if let Some(tracer) = tracer {
+            server.tracer = Some(context.shared.tracer.get_or_init(|| tracer).clone());
+        }
+        let mut clients = Some(clients);
+        let may_start_over = plan::may_start_over(&config) && !is_refused;
+        match server.join(settings, root, host, &*transport, &mut clients).await {
+            Ok(true) => join::Known::of(&config).clear().map_err(ServerError::Start)?,
+            Ok(false) => return Ok(Startup::Ended(server.end().await)),
+            Err(ServerError::Fault(Fault::Removed | Fault::Unusable { .. }))
+                if may_start_over && server.node.is_empty() =>
+            {
+                return server.start_over().await;
+            }
+            Err(cause) => {
+                drop((clients, context));
+                // Only a removal ends without an error.
+                let exit = server.fail(settings, cause).await;
+                return Ok(if exit.is_ok() {
+                    Startup::Removed
+                } else {
+                    Startup::Ended(exit)
+                });
+            }
+        }
+        if let Some(instance) = Instance::of(settings) {
+            instance.record().map_err(ServerError::Start)?;
+        }
+        server.start_member_tasks(settings, &context);
+        info!("ready to serve client requests");
+        server.open(&mut clients);
+        server.start_cluster_tasks();
+        host.ready();
+        Ok(Startup::Serving(Box::new(server)))
+    }
+
+    /// Builds the services over a running `node`, and connects the metrics and probes to them.
+    fn assemble(
+        settings: &Settings,
+        bound: Bound,
+        transport: &Arc<PeerTransport>,
+        node: Node,
+        data_dir: DataDir,
+    ) -> (Self, Arc<ServiceContext>, Clients) {
+        let (config, endpoints) = (&settings.config, bound.endpoints);
+        let mut vital = JoinSet::new();
+        let (context, faults) = services(
+            settings,
+            &node,
+            bound.authenticator,
+            bound.workers.pool(),
+            &mut vital,
+        );
+        context.set_response_memory_bytes(config.response_memory_bytes);
+        context.shared.fairness.set_enabled(settings.is_fair);
+        let reporter = node.clone();
+        let report = move |expiry| reporter.report_certificate_expiry(expiry);
+        let certificates = endpoints.certificates();
+        let monitor = certificates.monitor(
+            &config.security,
+            bound.listeners.acceptor,
+            transport.clone(),
+            report,
+        );
+        endpoints.export_services(Services {
+            budget: context.budget.clone(),
+            fairness: context.shared.fairness.clone(),
+            backups: context.shared.backups.clone(),
+            archive: context.shared.archive.clone(),
+        });
+        endpoints.export_variables(node.clone(), settings.arguments.clone());
+        endpoints.serve(Running {
+            node: node.clone(),
+            watch_hub: context.watch_hub.clone(),
+            facts: Facts {
+                quota_backend_bytes: config.cluster.quota_backend_bytes.unwrap_or(0),
+                feature_gates: config.feature_gates.clone(),
+                rejections: bound.rejections,
+                grpc: context.grpc.clone(),
+                requests: context.requests.clone(),
+                leases: context.leases.clone(),
+                extensive: config.extensive_metrics,
+            },
+        });
+        let server = Self {
+            config: Arc::new(config.clone()),
+            node,
+            data_dir,
+            stop: bound.metrics_site.stop.clone(),
+            connections: bound.metrics_site.tasks.clone(),
+            service_tasks: context.tasks.clone(),
+            accepting: bound.accepting,
+            vital,
+            faults,
+            workers: bound.workers,
+            archive: None,
+            tracer: None,
+        };
+        server.spawn_until_drained(monitor);
+        let context = Arc::new(context);
+        let clients = Clients {
+            metrics_site: bound.metrics_site,
+            front: Router::new(context.clone()),
+            client: bound.listeners.client,
+            client_http: bound.listeners.client_http,
+            endpoints,
+        };
+        (server, context, clients)
+    }
+
+    /// Runs `task` until it ends or the server drains.
+    fn spawn_until_drained(&self, task: impl Future<Output: Send> + Send + 'static) {
+        let drain = self.stop.drain.clone();
+        self.service_tasks
+            .spawn(async move { drop(drain.run_until_cancelled(task).await) });
+    }
+
+    /// Starts the tasks that look after this member's quota, backups and archive.
+    fn start_member_tasks(&mut self, settings: &Settings, context: &Arc<ServiceContext>) {
+        self.spawn_until_drained(quota::watch(context.clone()));
+        let (metrics, faults) = (context.shared.backups.clone(), context.faults.clone());
+        if let Some(backups) = Schedule::new(settings, self.node.clone(), metrics, faults) {
+            self.spawn_until_drained(backups.run());
+        }
+        let archive = settings.archive.clone();
+        if let Some(location) = archive.location {
+            let (node, options) = (
+                self.node.clone(),
+                Options::new(archive.retention, archive.recipients),
+            );
+            let (metrics, faults) = (context.shared.archive.clone(), context.faults.clone());
+            let started = ArchiveThread::start(
+                node,
+                location,
+                own_directories(&self.config),
+                options,
+                metrics,
+                faults,
+            );
+            self.archive = started
+                .inspect_err(|error| error!(%error, "cannot start archiving"))
+                .ok();
+        }
+    }
+
+    /// Stops the node and discards its empty data directory.
+    async fn start_over(mut self) -> Result<Startup, ServerError> {
+        self.drain().await;
+        self.node.shutdown().await;
+        self.workers.stop().await;
+        if !self.node.is_empty() {
+            return Err(ServerError::Start(
+                "the cluster refused this member; the log above says why".into(),
+            ));
+        }
+        plan::discard_refused(&self.config, &mut self.data_dir).map_err(ServerError::Start)?;
+        Ok(Startup::Refused)
+    }
+
+    /// Ends a member that cannot go on: gracefully if it was removed, and otherwise immediately.
+    async fn fail(self, settings: &Settings, cause: ServerError) -> Exit {
+        if !matches!(cause, ServerError::Fault(Fault::Removed)) {
+            return failed(&cause);
+        }
+        Removed::of(settings).record();
+        log_removal();
+        self.end().await
+    }
+
+    /// Waits until this member's name and URLs are published. Returns `false` if a signal comes first. Without a quorum
+    /// it may open `clients` meanwhile.
+    async fn join(
+        &mut self,
+        settings: &Settings,
+        root: Option<RootPassword>,
+        host: &mut Host,
+        transport: &dyn Transport,
+        clients: &mut Option<Clients>,
+    ) -> Result<bool, ServerError> {
+        let (node, config) = (self.node.clone(), self.config.clone());
+        let mut publication = std::pin::pin!(async {
+            publish::publish(node.clone(), config.clone()).await;
+            crate::security::auth::startup::settle(&node, &config).await;
+            if let Some(root) = &root {
+                root.enable_auth(&node).await;
+            }
+        });
+        loop {
+            tokio::select! {
+                () = &mut publication => return Ok(true),
+                () = plan::founded_in_vain(settings, &node, transport), if !self.data_dir.has_joined() => {
+                    let what = "the peers run a cluster that this member does not belong to".to_owned();
+                    return Err(Fault::Unusable { path: config.data_dir.clone(), what }.into());
+                }
+                cause = first_failure(&node, &mut self.vital, &mut self.faults) => return Err(cause),
+                signal = host.stop_signal() => {
+                    info!(signal, "received signal; shutting down");
+                    return Ok(false);
+                }
+                () = without_quorum::may_serve(&node, settings), if clients.is_some() => {
+                    warn!("no quorum; serving serializable reads, status and snapshots from local data, which may be stale");
+                    self.open(clients);
+                }
+            }
+        }
+    }
+
+    /// Starts to serve clients, unless it has already.
+    fn open(&mut self, clients: &mut Option<Clients>) {
+        let Some(Clients {
+            metrics_site,
+            front,
+            client,
+            client_http,
+            endpoints,
+        }) = clients.take()
+        else {
+            return;
+        };
+        let certificates = endpoints.certificates().clone();
+        let endpoints = Some((Surface::Client, endpoints));
+        let separate_http = !client_http.is_empty();
+        let gateway = Gateway::new(
+            front.clone(),
+            self.config.limits.max_request_bytes,
+            self.stop.drain.clone(),
+        );
+        let (status_page, sampling) = StatusPage::start(front.clone(), certificates, &self.config);
+        if self.config.http.status_page {
+            self.spawn_until_drained(sampling);
+        }
+        let web = Arc::new(Web::new(self.config.http.clone(), gateway, status_page));
+        let grpc_site = Site {
+            grpc: Some(front),
+            endpoints: endpoints.clone().filter(|_| !separate_http),
+            ..metrics_site.clone()
+        };
+        let http_site = Site {
+            endpoints,
+            ..metrics_site
+        };
+        for (traffic, site, listeners) in [
+            (
+                if separate_http { "grpc" } else { "grpc+http" },
+                grpc_site,
+                client,
+            ),
+            ("http", http_site, client_http),
+        ] {
+            for listener in listeners {
+                let address = listener.address();
+                if listener.is_secure() {
+                    info!(traffic, address, "serving client traffic securely");
+                }
+                if listener.serves_plaintext() {
+                    warn!(
+                        traffic,
+                        address, "serving client traffic insecurely; this is strongly discouraged!"
+                    );
+                }
+                self.accepting.spawn(site.clone().serve_with(
+                    listener,
+                    Some(web.clone()),
+                    self.workers.pool().clone(),
+                ));
+            }
+        }
+    }
+
+    /// Starts the tasks that propose for the whole cluster.
+    fn start_cluster_tasks(&self) {
+        if let Some(settings) = self.config.cluster.auto_compaction {
+            let compacting = auto_compaction::run(self.node.clone(), settings);
+            self.spawn_until_drained(compacting);
+        }
+        let agreement = publish::agree_on_version(self.node.clone());
+        self.spawn_until_drained(agreement);
+    }
+
+    /// Serves until a signal or a failure.
+    async fn serve(mut self, settings: &Settings, host: &mut Host) -> Exit {
+        tokio::select! {
+            signal = host.stop_signal() => info!(signal, "received signal; shutting down"),
+            cause = first_failure(&self.node, &mut self.vital, &mut self.faults) => return self.fail(settings, cause).await,
+        }
+        self.end().await
+    }
+
+    /// Shuts down gracefully. A fault during the drain aborts that.
+    async fn end(mut self) -> Exit {
+        let (name, data_dir) = (
+            self.config.name.clone(),
+            self.config.data_dir.display().to_string(),
+        );
+        info!(name, "data-dir" = data_dir, "closing etcd server");
+        let node = self.node.clone();
+        let mut faults = std::mem::replace(&mut self.faults, mpsc::unbounded_channel().1);
+        let graceful = async {
+            // The transfer comes first, so that clients which reconnect find members that know a leader.
+            self.node.hand_over().await;
+            self.drain().await;
+            if let Some(archive) = self.archive.take() {
+                archive.finish().await;
+            }
+        };
+        tokio::select! {
+            () = graceful => {}
+            fault = fault_other_than_removal(&node) => return failed(&fault.into()),
+            Some(fault) = faults.recv() => return failed(&fault.into()),
+        }
+        if tokio::time::timeout(NODE_STOP_TIMEOUT, node.shutdown())
+            .await
+            .is_err()
+        {
+            error!(took = ?NODE_STOP_TIMEOUT, "the node did not stop in time; its log is safe on disk");
+            return Err("the node did not stop in time".into());
+        }
+        // Their tasks keep the database open.
+        let _ = tokio::time::timeout(LAST_TASKS_TIMEOUT, self.workers.stop()).await;
+        if let Some(tracer) = self.tracer.take() {
+            tracer.stop().await;
+        }
+        info!(name, "data-dir" = data_dir, "closed etcd server");
+        Ok(())
+    }
+
+    /// Lets calls in flight finish, for up to the request timeout, and then closes their connections.
+    async fn drain(&mut self) {
+        self.stop.drain.cancel();
+        // The accept loops end immediately, which closes their listeners.
+        while self.accepting.join_next().await.is_some() {}
+        self.connections.close();
+        if tokio::time::timeout(self.node.request_timeout(), self.connections.wait())
+            .await
+            .is_err()
+        {
+            warn!(
+                connections = self.connections.len(),
+                "dropping connections that did not finish in time"
+            );
+            self.stop.cut.cancel();
+            self.connections.wait().await;
+        }
+        self.service_tasks.close();
+        // These tasks are best-effort, such as deleting the key of a lock waiter.
+        let _ = tokio::time::timeout(LAST_TASKS_TIMEOUT, self.service_tasks.wait()).await;
+    }
+}
+
+/// Builds the services' context, and starts the watch hub and the lease keeper in `vital`.
+fn services(
+    settings: &Settings,
+    node: &Node,
+    authenticator: Authenticator,
+    workers: &Pool,
+    vital: &mut JoinSet<ServerError>,
+) -> (ServiceContext, mpsc::UnboundedReceiver<Fault>) {
+    let config = &settings.config;
+    let watch_options = WatchOptions::new(
+        config.watch_progress_notify_interval,
+        config.limits.max_request_bytes,
+    );
+    let (watch_hub, watching) = WatchHub::start(node.clone(), watch_options);
+    // Both tasks return without an error only at shutdown, which is no failure.
+    let worker = workers.place();
+    let runtime = worker
+        .as_deref()
+        .cloned()
+        .unwrap_or_else(tokio::runtime::Handle::current);
+    let watching = async move {
+        let _placed = worker;
+        match watching.await {
+            Ok(()) => std::future::pending().await,
+            Err(fault) => fault.into(),
+        }
+    };
+    vital.spawn_on(batched(watching), &runtime);
+    let (leases, expiring) = LeaseKeeper::start_with(node.clone(), settings.lease_checkpoint_interval());
+    vital.spawn(batched(async move {
+        expiring.await;
+        std::future::pending().await
+    }));
+    let limits = Limits {
+        max_request_bytes: config.limits.max_request_bytes,
+        max_txn_ops: config.limits.max_txn_ops,
+        quota_backend_bytes: config
+            .cluster
+            .quota_backend_bytes
+            .map_or(-1, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX)),
+        warning_unary_request_duration: config.warning_unary_request_duration,
+    };
+    ServiceContext::with_authenticator(
+        node.clone(),
+        watch_hub,
+        leases,
+        limits,
+        rand::random(),
+        authenticator,
+    )
+}
+
+/// Resolves with the first failure of the node, a read or an essential task.
+async fn first_failure(
+    node: &Node,
+    vital: &mut JoinSet<ServerError>,
+    faults: &mut mpsc::UnboundedReceiver<Fault>,
+) -> ServerError {
+    tokio::select! {
+        fault = node.fault() => fault.into(),
+        Some(fault) = faults.recv() => fault.into(),
+        Some(ended) = vital.join_next() => ended.unwrap_or(ServerError::TaskPanicked),
+    }
+}
+
+/// Resolves with the node's fault. A removal does not interrupt a shutdown that has begun.
+async fn fault_other_than_removal(node: &Node) -> Fault {
+    loop {
+        match node.fault().await {
+            Fault::Removed => log_removal(),
+            fault => return fault,
+        }
+    }
+}
+
+fn log_configuration(config: &Config) {
+    info!(
+        "etcd-version" = SERVER_VERSION,
+        "kelson-version" = KELSON_VERSION,
+        name = config.name,
+        "data-dir" = %config.data_dir.display(),
+        "wal-dir" = %config.wal_dir.clone().unwrap_or_default().display(),
+        "snapshot-count" = config.snapshot_count,
+        "snapshot-catchup-entries" = config.snapshot_catchup_entries,
+        "max-wals" = config.max_wals,
+        "cache-bytes" = config.cache_bytes,
+        "worker-threads" = config.worker_threads,
+        "reclaim-space" = config.reclaims_space(),
+        "heartbeat-interval" = ?config.cluster.heartbeat,
+        "election-timeout" = ?config.cluster.election_timeout,
+        "pre-vote" = config.cluster.pre_vote,
+        "initial-cluster" = config.cluster.initial_cluster,
+        "initial-cluster-token" = config.cluster.token,
+        "quota-backend-bytes" = config.cluster.quota_backend_bytes.unwrap_or(0),
+        "max-request-bytes" = config.limits.max_request_bytes,
+        "max-txn-ops" = config.limits.max_txn_ops,
+        "max-concurrent-streams" = config.limits.max_concurrent_streams,
+        "unsafe-no-fsync" = config.unsafe_no_fsync,
+        "starting an etcd server"
+    );
+    if config.unsafe_no_fsync {
+        warn!("fsync is disabled (--unsafe-no-fsync): a crash of this machine can lose data");
+    }
+    info!(
+        "initial-advertise-peer-urls" = urls::join(&config.cluster.advertise_peer_urls),
+        "listen-peer-urls" = urls::join(&config.listen.peer),
+        "advertise-client-urls" = urls::join(&config.advertise_client_urls),
+        "listen-client-urls" = urls::join(&config.listen.client),
+        "listen-client-http-urls" = urls::join(&config.listen.client_http),
+        "listen-metrics-urls" = urls::join(&config.listen.metrics),
+        "now serving peer/client/metrics"
+    );
+}

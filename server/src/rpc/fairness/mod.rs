@@ -1,0 +1,126 @@
+//! [`Fairness`]: shares a member among its clients when they ask for more than it can do. `docs/fairness.md` describes
+//! the rules.
+//!
+//! | file | role |
+//! |---|---|
+//! | `flow.rs` | whose request it is: a client and one of its connections |
+//! | `clients.rs` | the clients' identities, and their load, waits and refusals |
+//! | `queue.rs` | the order in which flows are served, and in which they are refused |
+//! | `gate.rs` | a queue in front of a capacity: writes and long reads |
+//! | `window.rs` | the capacity for writes, which follows their latency |
+//! | `arrivals.rs` | the bound on requests that are still being received |
+//!
+//! [`crate::rpc::response_budget`] uses the same flows and queue.
+
+mod arrivals;
+mod clients;
+mod flow;
+mod gate;
+mod queue;
+#[cfg(test)]
+mod tests;
+mod window;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+pub(crate) use self::arrivals::Arrival;
+use self::arrivals::Arrivals;
+use self::clients::Clients;
+pub(crate) use self::clients::{ClientLoad, Counts};
+pub(crate) use self::flow::{Connection, Flow, Unread};
+pub(crate) use self::gate::{Gate, Permit, Slots};
+pub(crate) use self::queue::{FairQueue, FlowKey};
+pub(crate) use self::window::Window;
+
+/// The load of any call, in bytes: about what its headers and its task cost, next to the cost of a stored byte.
+pub(crate) const CALL_COST_BYTES: u64 = 256;
+
+/// Incomplete messages of up to this many bytes are not counted: they are about the size of one HTTP/2 frame.
+const UNCOUNTED_BYTES_MAX: usize = 16 * 1024;
+
+/// The fairness state of one member.
+pub(crate) struct Fairness {
+    is_enabled: AtomicBool,
+    clients: Clients,
+    arrivals: Arrivals,
+    /// Writes wait here before they are proposed.
+    pub(crate) writes: Gate<Window>,
+    /// Reads wait here for a thread.
+    pub(crate) long_reads: Gate<Slots>,
+}
+
+/// Counts the incomplete messages of one connection, for a stream or the gateway.
+#[derive(Clone)]
+pub(crate) struct Intake {
+    pub fairness: Arc<Fairness>,
+    pub connection: Arc<Connection>,
+}
+
+impl Intake {
+    /// See [`Fairness::arriving`].
+    pub(crate) fn arriving(&self, bytes: usize) -> Option<Arrival> {
+        self.fairness.arriving(&self.connection, bytes)
+    }
+}
+
+/// What the status page and the metrics show.
+#[derive(Clone, Debug)]
+pub(crate) struct Usage {
+    pub is_enabled: bool,
+    /// Of all clients since the member started.
+    pub total: Counts,
+    /// The heaviest first.
+    pub heaviest: Vec<ClientLoad>,
+    pub write_window_bytes: u64,
+    pub waiting_writes: usize,
+}
+
+impl Fairness {
+    /// Creates the state of a member that runs `long_reads` reads off the runtime at a time.
+    pub(crate) fn new(long_reads: usize) -> Self {
+        Self {
+            is_enabled: AtomicBool::new(true),
+            clients: Clients::default(),
+            arrivals: Arrivals::default(),
+            writes: Gate::new(Window::default()),
+            long_reads: Gate::new(Slots(long_reads)),
+        }
+    }
+
+    /// Applies `--fairness`. Call it before the first request.
+    pub(crate) fn set_enabled(&self, is_enabled: bool) {
+        self.is_enabled.store(is_enabled, Ordering::Relaxed);
+    }
+
+    /// Returns the flow of a request on `connection` whose verified caller is `user`. It is [`Flow::NONE`] if fairness
+    /// is off.
+    pub(crate) fn flow(&self, connection: &Arc<Connection>, user: Option<&Arc<str>>) -> Flow {
+        if !self.is_enabled.load(Ordering::Relaxed) {
+            return Flow::NONE;
+        }
+        Flow::of(connection, user, &self.clients)
+    }
+
+    /// Counts `bytes` of a request that is still being received on `connection`. Its caller is not verified yet, so it
+    /// counts for that of the connection's last request. Returns `None` if it is short, or fairness is off.
+    pub(crate) fn arriving(&self, connection: &Arc<Connection>, bytes: usize) -> Option<Arrival> {
+        if bytes <= UNCOUNTED_BYTES_MAX {
+            return None;
+        }
+        let flow = self.flow(connection, connection.last_user().as_ref());
+        (!flow.is_none()).then(|| self.arrivals.enter(flow, bytes))
+    }
+
+    /// Returns the present figures.
+    pub(crate) fn usage(&self) -> Usage {
+        let (write_window_bytes, waiting_writes) = self.writes.inspect(Window::bytes);
+        Usage {
+            is_enabled: self.is_enabled.load(Ordering::Relaxed),
+            total: self.clients.total(),
+            heaviest: self.clients.heaviest(),
+            write_window_bytes,
+            waiting_writes,
+        }
+    }
+}

@@ -1,0 +1,405 @@
+//! [`Messages`]: splits a request body into gRPC messages and decodes them.
+//!
+//! A message within one HTTP/2 frame is a zero-copy slice of it; a longer one is copied once. No more than
+//! the receive limit is buffered, whatever the length prefix claims. The limit applies to a compressed message
+//! both before and after decompression.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, Bytes, BytesMut};
+use futures::Stream;
+use http::{HeaderMap, HeaderName};
+use hyper::body::Body;
+use prost::Message;
+
+use super::metrics::Tally;
+use super::{PREFIX_BYTES, gzip};
+use crate::rpc::errors::{ClientError, Code};
+use crate::rpc::fairness::{Arrival, Intake};
+
+const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
+
+/// Decodes the one message of a unary call.
+pub(crate) fn decode_request<M: Message + Default>(wire: Bytes) -> Result<M, ClientError> {
+    M::decode(wire).map_err(|_| malformed(MALFORMED))
+}
+
+/// Cuts a request body into messages, still encoded.
+pub struct Messages<B> {
+    body: B,
+    /// What is left of the newest frame.
+    chunk: Bytes,
+    /// The start of a message that did not fit its frame; empty, or `chunk` is being added to it.
+    partial: BytesMut,
+    /// Largest message, in bytes.
+    limit: usize,
+    /// Whether messages may be compressed with gzip.
+    accepts_gzip: bool,
+    /// The next message, while it is being decompressed.
+    decompressing: Option<Decompression>,
+    /// Counts what comes in.
+    tally: Option<Tally>,
+}
+
+type Decompression = Pin<Box<dyn Future<Output = Result<Bytes, ClientError>> + Send + Sync>>;
+
+impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
+    /// The messages of `body`, none larger than `limit` bytes.
+    pub fn new(body: B, limit: usize, tally: Option<Tally>) -> Self {
+        Self {
+            body,
+            chunk: Bytes::new(),
+            partial: BytesMut::new(),
+            limit,
+            accepts_gzip: false,
+            decompressing: None,
+            tally,
+        }
+    }
+
+    /// Decompresses messages as `grpc-encoding` in the request's `headers` specifies.
+    pub(crate) fn with_encoding(mut self, headers: &HeaderMap) -> Self {
+        self.accepts_gzip = headers
+            .get(GRPC_ENCODING)
+            .is_some_and(|encoding| encoding == "gzip");
+        self
+    }
+
+    /// The next message; none at the end of the request.
+    pub async fn next(&mut self) -> Option<Result<Bytes, ClientError>> {
+        std::future::poll_fn(|cx| self.poll_message(cx)).await
+    }
+
+    /// The one message of a unary call.
+    pub async fn single<M: Message + Default>(&mut self) -> Result<M, ClientError> {
+        decode_request(self.single_encoded().await?)
+    }
+
+    /// The one message of a unary call, still encoded.
+    pub async fn single_encoded(&mut self) -> Result<Bytes, ClientError> {
+        self.single_encoded_unless(|_| None::<std::future::Pending<ClientError>>)
+            .await
+    }
+
+    /// As [`Messages::single_encoded`]. If the message has to wait for its client, `count` gets its size and may return a
+    /// future, which is kept until the message is complete. When that resolves, the call is refused with its error.
+    pub(crate) async fn single_encoded_unless<F: Future<Output = ClientError> + Unpin>(
+        &mut self,
+        mut count: impl FnMut(usize) -> Option<F>,
+    ) -> Result<Bytes, ClientError> {
+        // grpc-go's words for a call without a message.
+        let none = || Err(ClientError::other(Code::Unknown, "EOF"));
+        let (mut received, mut counted) = (None, None);
+        let framed = std::future::poll_fn(|cx| {
+            loop {
+                if received.is_none()
+                    && let Poll::Ready(framed) = self.poll_framed(cx)
+                {
+                    received = Some(Ok(framed.unwrap_or_else(none)?));
+                }
+                // Before the message is decompressed, so that a call that is left open holds no more than its client has sent.
+                if received.is_some() && self.poll_finish(cx).is_ready() {
+                    return Poll::Ready(received.take().unwrap_or_else(none));
+                }
+                let held = match &received {
+                    Some(Ok(framed)) => framed.len(),
+                    _ => self.partial.capacity(),
+                };
+                if counted.is_none() {
+                    counted = count(held);
+                }
+                let Some(refusal) = &mut counted else {
+                    return Poll::Pending;
+                };
+                received = Some(Err(ready!(Pin::new(refusal).poll(cx))));
+                (counted, self.partial, self.chunk) = (None, BytesMut::new(), Bytes::new());
+            }
+        })
+        .await?;
+        drop(counted);
+        match self.unframe(framed)? {
+            Some(message) => Ok(message),
+            None => self.next().await.unwrap_or_else(none),
+        }
+    }
+
+    /// Waits for the end of the request side. A reply before it makes our HTTP/2 library reset the stream, and after
+    /// some hundreds of resets give up the connection; clients that end their side in a frame of its own met that.
+    fn poll_finish(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        // Whatever else the client sends in a unary call is ignored.
+        while !self.body.is_end_stream()
+            && matches!(ready!(Pin::new(&mut self.body).poll_frame(cx)), Some(Ok(_)))
+        {}
+        Poll::Ready(())
+    }
+
+    /// The requests of a stream, decoded. Ends with the request side; a bad message is its last item.
+    pub fn decoded<M: Message + Default>(self) -> Decoded<B, M> {
+        Decoded {
+            messages: self,
+            ended: false,
+            intake: None,
+            arrival: None,
+            message: std::marker::PhantomData,
+        }
+    }
+
+    fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, ClientError>>> {
+        loop {
+            if let Some(decompressing) = &mut self.decompressing {
+                let message = ready!(decompressing.as_mut().poll(cx));
+                self.decompressing = None;
+                return Poll::Ready(Some(message.inspect(|message| self.count(message))));
+            }
+            let Some(framed) = ready!(self.poll_framed(cx)?) else {
+                return Poll::Ready(None);
+            };
+            if let Some(message) = self.unframe(framed)? {
+                return Poll::Ready(Some(Ok(message)));
+            }
+        }
+    }
+
+    fn count(&self, message: &Bytes) {
+        if let Some(tally) = &self.tally {
+            tally.received(message.len());
+        }
+    }
+
+    /// Polls for the next message as it was sent, with its prefix.
+    fn poll_framed(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, ClientError>>> {
+        loop {
+            match self.cut() {
+                Ok(Some(framed)) => return Poll::Ready(Some(Ok(framed))),
+                Ok(None) => {}
+                Err(error) => return Poll::Ready(Some(Err(error))),
+            }
+            match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
+                Some(Ok(frame)) => {
+                    if let Ok(data) = frame.into_data() {
+                        self.chunk = data;
+                    }
+                }
+                Some(Err(_)) => return Poll::Ready(Some(Err(ClientError::ContextCanceled))),
+                None if self.partial.is_empty() => return Poll::Ready(None),
+                None => {
+                    let text = "grpc: the request ends within a message";
+                    return Poll::Ready(Some(Err(ClientError::other(Code::Internal, text))));
+                }
+            }
+        }
+    }
+
+    /// Takes a whole message with its prefix out of what has arrived; without one, `chunk` is empty afterwards.
+    fn cut(&mut self) -> Result<Option<Bytes>, ClientError> {
+        if self.partial.is_empty() {
+            let length = message_length(&self.chunk, self.limit)?;
+            if let Some(length) = length
+                && self.chunk.len() >= PREFIX_BYTES + length
+            {
+                return Ok(Some(self.chunk.split_to(PREFIX_BYTES + length)));
+            }
+        }
+        loop {
+            let length = message_length(&self.partial, self.limit)?;
+            let wanted = PREFIX_BYTES + length.unwrap_or(0);
+            let missing = wanted.saturating_sub(self.partial.len());
+            if missing == 0 && length.is_some() {
+                return Ok(Some(std::mem::take(&mut self.partial).freeze()));
+            }
+            if self.chunk.is_empty() {
+                return Ok(None);
+            }
+            self.partial.reserve(missing);
+            let taken = self.chunk.split_to(missing.min(self.chunk.len()));
+            self.partial.extend_from_slice(&taken);
+        }
+    }
+
+    /// Removes the prefix of a complete message. For a compressed one, sets `decompressing` and returns `None`.
+    fn unframe(&mut self, mut framed: Bytes) -> Result<Option<Bytes>, ClientError> {
+        let format = framed[0];
+        framed.advance(PREFIX_BYTES);
+        let text = match format {
+            0 => {
+                self.count(&framed);
+                return Ok(Some(framed));
+            }
+            1 if self.accepts_gzip => {
+                self.decompressing = Some(Box::pin(gzip::decompress(framed, self.limit)));
+                return Ok(None);
+            }
+            1 => "grpc: compressed flag set with identity or empty encoding".to_owned(),
+            _ => format!("grpc: received unexpected payload format {format}"),
+        };
+        Err(ClientError::other(Code::Internal, text))
+    }
+}
+
+/// The length that the prefix at the start of `bytes` announces; none while the prefix is incomplete.
+fn message_length(bytes: &[u8], limit: usize) -> Result<Option<usize>, ClientError> {
+    let Some((prefix, _)) = bytes.split_first_chunk::<PREFIX_BYTES>() else {
+        return Ok(None);
+    };
+    let [_format, length @ ..] = *prefix;
+    let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
+    if length > limit {
+        return Err(too_large(length, limit));
+    }
+    Ok(Some(length))
+}
+
+/// grpc-go's refusal of a message of `length` bytes, where `limit` bytes are allowed.
+pub(crate) fn too_large(length: usize, limit: usize) -> ClientError {
+    let text = format!("grpc: received message larger than max ({length} vs. {limit})");
+    ClientError::other(Code::ResourceExhausted, text)
+}
+
+/// Go's words for bytes that are no such message.
+pub const MALFORMED: &str = "proto: cannot parse invalid wire-format data";
+
+/// The refusal of a unary request that does not decode, for Go's reason `why`. prost's own text is no use to a client:
+/// it lists every message on the way to the bad byte.
+pub fn malformed(why: &str) -> ClientError {
+    ClientError::other(
+        Code::Internal,
+        format!("grpc: error unmarshalling request: {why}"),
+    )
+}
+
+fn decode_streamed<M: Message + Default>(message: Bytes) -> Result<M, ClientError> {
+    M::decode(message).map_err(|_| {
+        let text = format!("grpc: failed to unmarshal the received message: {MALFORMED}");
+        ClientError::other(Code::Internal, text)
+    })
+}
+
+/// Refuses a request whose compression is not gzip.
+pub fn check_encoding(headers: &HeaderMap) -> Result<(), ClientError> {
+    match headers.get(GRPC_ENCODING) {
+        Some(encoding) if !matches!(encoding.as_bytes(), b"" | b"identity" | b"gzip") => {
+            Err(ClientError::other(
+                Code::Unimplemented,
+                format!("grpc: Decompressor is not installed for grpc-encoding {encoding:?}"),
+            ))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The decoded requests of a client stream.
+pub struct Decoded<B, M> {
+    messages: Messages<B>,
+    ended: bool,
+    intake: Option<Intake>,
+    /// Counts the message that is incomplete.
+    arrival: Option<Arrival>,
+    message: std::marker::PhantomData<fn() -> M>,
+}
+
+impl<B, M> Decoded<B, M> {
+    /// Lets `intake` count incomplete messages. Its refusal ends the stream.
+    pub(crate) fn counted_by(self, intake: Option<Intake>) -> Self {
+        Self { intake, ..self }
+    }
+
+    fn poll_refusal(&mut self, cx: &mut Context<'_>) -> Poll<ClientError> {
+        if let (None, Some(intake)) = (&self.arrival, &self.intake) {
+            self.arrival = intake.arriving(self.messages.partial.capacity());
+        }
+        let refusal = ready!(
+            self.arrival
+                .as_mut()
+                .map_or(Poll::Pending, |arrival| Pin::new(arrival).poll(cx))
+        );
+        self.messages.partial = BytesMut::new();
+        Poll::Ready(refusal)
+    }
+}
+
+impl<B: Body<Data = Bytes> + Unpin, M: Message + Default> Stream for Decoded<B, M> {
+    type Item = Result<M, ClientError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.ended {
+            return Poll::Ready(None);
+        }
+        let item = match self.messages.poll_message(cx) {
+            Poll::Ready(message) => message.map(|message| message.and_then(decode_streamed)),
+            Poll::Pending => Some(Err(ready!(self.poll_refusal(cx)))),
+        };
+        self.arrival = None;
+        self.ended = !matches!(item, Some(Ok(_)));
+        Poll::Ready(item)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+    use std::convert::Infallible;
+
+    use hyper::body::Frame;
+
+    use super::*;
+
+    struct Frames(VecDeque<Bytes>);
+
+    impl Body for Frames {
+        type Data = Bytes;
+        type Error = Infallible;
+
+        fn poll_frame(
+            mut self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+        ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+            Poll::Ready(self.0.pop_front().map(|data| Ok(Frame::data(data))))
+        }
+    }
+
+    async fn messages_of(wire: &[u8], frame_bytes: usize, limit: usize) -> Vec<Result<Bytes, ClientError>> {
+        let frames = wire.chunks(frame_bytes).map(Bytes::copy_from_slice).collect();
+        let mut messages = Messages::new(Frames(frames), limit, None);
+        let mut read = Vec::new();
+        while let Some(message) = messages.next().await {
+            let failed = message.is_err();
+            read.push(message);
+            if failed {
+                break;
+            }
+        }
+        read
+    }
+
+    #[tokio::test]
+    async fn messages_survive_every_split_into_frames() {
+        let wire = b"\0\0\0\0\x03abc\0\0\0\0\0\0\0\0\0\x01d";
+        for frame_bytes in 1..=wire.len() {
+            let read: Vec<_> = messages_of(wire, frame_bytes, 3)
+                .await
+                .into_iter()
+                .map(|message| message.expect("whole message"))
+                .collect();
+            assert_eq!(read, ["abc", "", "d"], "frames of {frame_bytes} bytes");
+        }
+    }
+
+    #[tokio::test]
+    async fn message_above_the_limit_is_refused_before_it_has_arrived() {
+        let read = messages_of(b"\0\0\0\0\x04a", 6, 3).await;
+        let error = read[0].as_ref().expect_err("too large");
+        assert_eq!(error.code(), Code::ResourceExhausted);
+        assert_eq!(error.text(), "grpc: received message larger than max (4 vs. 3)");
+    }
+
+    #[tokio::test]
+    async fn cut_off_message_and_compressed_message_are_errors() {
+        for wire in [&b"\0\0\0\0\x04ab"[..], b"\0\0", b"\x01\0\0\0\x01a"] {
+            assert_eq!(
+                messages_of(wire, 9, 9).await[0].as_ref().expect_err("bad").code(),
+                Code::Internal
+            );
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! gRPC framing over HTTP/2 bodies: one decode and one encode per message, and no task or timer per call.
+//!
+//! [`decode`] reads requests as slices of the frames that carried them. [`encode`] writes a response as one
+//! buffer, or in chunks if it is large. [`metrics`] counts calls and messages. Requests may be compressed with
+//! gzip; responses never are. Dispatch to handlers is in [`crate::api::router`].
+
+pub mod decode;
+pub mod encode;
+mod gzip;
+pub mod metrics;
+pub(crate) mod repeated;
+
+// Paths of release 0.1.0.
+#[doc(hidden)]
+pub use self::{decode as inbound, encode as outbound, metrics as meter};
+
+/// Bytes before each message: one flag, four of length.
+pub(crate) const PREFIX_BYTES: usize = 5;
+
+/// Whether the call at `path` can last until its client ends it. A graceful shutdown does not wait for such a call.
+pub(crate) fn is_endless(path: &str) -> bool {
+    matches!(
+        path,
+        "/etcdserverpb.Watch/Watch"
+            | "/etcdserverpb.Lease/LeaseKeepAlive"
+            | "/v3electionpb.Election/Observe"
+            | "/v3electionpb.Election/Campaign"
+            | "/v3lockpb.Lock/Lock"
+            | "/grpc.health.v1.Health/Watch"
+            | "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
+            | "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"
+    )
+}

@@ -1,0 +1,321 @@
+//! `ResponseBudget`: the member-wide bound on the memory of responses that clients have not read yet.
+//!
+//! The limit is divided into three pools, so that one kind of use cannot starve another:
+//!
+//! | pool | share | used by |
+//! |---|---|---|
+//! | small | 12.5% | reservations of up to 128 KiB |
+//! | large | 62.5% | larger reservations; optional buffers only while the pool stays at most half full |
+//! | scratch | 25% | sorts, in equal parts for the reads that may run concurrently |
+//!
+//! A request holds no reservation while it waits for one, so waiting cannot deadlock. `pool.rs` shares a pool fairly
+//! among the flows that use it.
+
+mod pool;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use self::pool::Pool;
+use crate::rpc::errors::{ClientError, Code};
+use crate::rpc::fairness::Flow;
+
+/// The default of `--response-memory-bytes`. A streamed response reserves about 2 MiB whatever its length, so this
+/// admits about 300 of them concurrently.
+pub const RESPONSE_MEMORY_BYTES_DEFAULT: u64 = 1024 * 1024 * 1024;
+
+/// The smallest `--response-memory-bytes`: enough for two streamed responses with records of the default maximum size.
+pub const RESPONSE_MEMORY_BYTES_MIN: u64 = 16 * 1024 * 1024;
+
+/// Maximum number of reads that run concurrently off the runtime; the others wait. Each may use an equal
+/// share of the scratch pool.
+pub(crate) const LONG_READS_MAX: usize = 4;
+
+/// Responses of up to this many bytes are not counted: they are about the size of their HTTP/2 stream's own state.
+const EXEMPT_BYTES_MAX: usize = 1024;
+
+/// The largest reservation that the small pool serves, in bytes.
+const SMALL_BYTES_MAX: usize = 128 * 1024;
+
+/// Requests that may wait for one pool. Beyond that, the newest of the heaviest flow is refused.
+const WAITING_MAX: usize = 1024;
+
+/// Interval at which a waiting request looks for a stalled connection to close.
+const STALL_CHECK_EVERY: Duration = Duration::from_millis(250);
+
+/// A handle to the budget, for the requests of one flow. Clones share the budget.
+#[derive(Clone, Debug)]
+pub(crate) struct ResponseBudget {
+    state: Arc<Mutex<State>>,
+    flow: Flow,
+}
+
+/// The budget's metrics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct BudgetUsage {
+    pub limit_bytes: usize,
+    pub reserved_bytes: usize,
+    pub waiting: usize,
+    pub refused: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Small,
+    Large,
+    Scratch,
+}
+
+impl Kind {
+    fn of(bytes: usize) -> Self {
+        if bytes <= SMALL_BYTES_MAX {
+            Self::Small
+        } else {
+            Self::Large
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Indexed by [`Kind`].
+    pools: [Pool; 3],
+    refused: u64,
+}
+
+impl Default for ResponseBudget {
+    fn default() -> Self {
+        let budget = Self {
+            state: Arc::default(),
+            flow: Flow::NONE,
+        };
+        budget.set_limit(RESPONSE_MEMORY_BYTES_DEFAULT);
+        budget
+    }
+}
+
+impl ResponseBudget {
+    /// Returns a handle whose reservations count for `flow`.
+    pub(crate) fn of(&self, flow: Flow) -> Self {
+        let state = self.state.clone();
+        Self { state, flow }
+    }
+
+    /// Sets the limit, in bytes. To be called before the first reservation.
+    pub(crate) fn set_limit(&self, bytes: u64) {
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        let (small, scratch) = (bytes / 8, bytes / 4);
+        let pools = &mut self.state.lock().pools;
+        pools[Kind::Small as usize].limit = small;
+        pools[Kind::Scratch as usize].limit = scratch;
+        pools[Kind::Large as usize].limit = bytes - small - scratch;
+    }
+
+    /// Returns the current metrics.
+    pub(crate) fn usage(&self) -> BudgetUsage {
+        let state = self.state.lock();
+        BudgetUsage {
+            limit_bytes: state.pools.iter().map(|pool| pool.limit).sum(),
+            reserved_bytes: state.pools.iter().map(|pool| pool.reserved).sum(),
+            waiting: state.pools.iter().map(|pool| pool.waiting.len()).sum(),
+            refused: state.refused,
+        }
+    }
+
+    /// Whether the small or the large pool is more than half full.
+    pub(crate) fn is_under_pressure(&self) -> bool {
+        let [small, large, _] = &self.state.lock().pools;
+        !small.is_half_free_after(0) || !large.is_half_free_after(0)
+    }
+
+    /// Reserves `bytes` if they are free and no earlier request waits for them.
+    pub(crate) fn try_reserve(&self, bytes: usize) -> Option<Reservation> {
+        if bytes <= EXEMPT_BYTES_MAX {
+            return Some(Reservation::default());
+        }
+        let kind = Kind::of(bytes);
+        let pool = &mut self.state.lock().pools[kind as usize];
+        pool.try_take(&self.flow, bytes)
+            .then(|| self.reservation(kind, bytes))
+    }
+
+    /// Reserves `bytes` for an optional buffer, if memory is plentiful.
+    pub(crate) fn try_reserve_spare(&self, bytes: usize) -> Option<Reservation> {
+        let pool = &mut self.state.lock().pools[Kind::Large as usize];
+        pool.is_half_free_after(bytes).then(|| {
+            pool.take(&self.flow, bytes);
+            self.reservation(Kind::Large, bytes)
+        })
+    }
+
+    /// Reserves `bytes`, waiting up to `timeout`. Refused with ResourceExhausted after that, or if the queue is full.
+    pub(crate) async fn reserve(&self, bytes: usize, timeout: Duration) -> Result<Reservation, ClientError> {
+        if let Some(reservation) = self.try_reserve(bytes) {
+            return Ok(reservation);
+        }
+        let waited = Box::pin(tokio::time::timeout(timeout, self.queue(bytes, WAITING_MAX))).await;
+        if let Ok(Some(reservation)) = waited {
+            return Ok(reservation);
+        }
+        self.state.lock().refused += 1;
+        self.flow.refused();
+        if waited.is_ok() && !self.flow.is_none() {
+            return Err(ClientError::TooManyRequests);
+        }
+        let text = "etcdserver: response memory budget exhausted";
+        Err(ClientError::other(Code::ResourceExhausted, text))
+    }
+
+    /// Reserves `bytes`, however long that takes: for the response to an applied write, which must not be refused.
+    /// Such waiters are few, because writes reserve before they are proposed once the budget is under pressure.
+    pub(crate) async fn wait_for(&self, bytes: usize) -> Reservation {
+        if let Some(reservation) = self.try_reserve(bytes) {
+            return reservation;
+        }
+        loop {
+            if let Some(reservation) = self.queue(bytes, usize::MAX).await {
+                return reservation;
+            }
+        }
+    }
+
+    /// Waits in the pool's queue, from which it sheds a request if more than `waiting_max` wait. Returns `None` if this
+    /// one is shed.
+    async fn queue(&self, bytes: usize, waiting_max: usize) -> Option<Reservation> {
+        kelson_storage::cover!("response_waited_for_memory");
+        let (kind, _wait) = (Kind::of(bytes), self.flow.wait());
+        let (admit, admitted) = oneshot::channel();
+        let number = self.state.lock().pools[kind as usize].enqueue(&self.flow, bytes, admit, waiting_max);
+        let mut ticket = Ticket {
+            budget: self,
+            kind,
+            bytes,
+            number,
+            admitted,
+        };
+        loop {
+            match tokio::time::timeout(STALL_CHECK_EVERY, &mut ticket.admitted).await {
+                Ok(answer) => return answer.ok().map(|()| self.reservation(kind, bytes)),
+                Err(_) => {
+                    let stalled = self.state.lock().pools[kind as usize].stalled_holder(&self.flow);
+                    if let Some((flow, held_bytes)) = stalled {
+                        flow.evict(held_bytes);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Counts `bytes` even beyond the limit: for the small response that apply has already read for a write.
+    pub(crate) fn charge(&self, bytes: usize) -> Reservation {
+        if bytes <= EXEMPT_BYTES_MAX {
+            return Reservation::default();
+        }
+        let kind = Kind::of(bytes);
+        self.state.lock().pools[kind as usize].take(&self.flow, bytes);
+        self.reservation(kind, bytes)
+    }
+
+    /// Bytes that one sort may use while it runs.
+    pub(crate) fn scratch_bytes(&self) -> usize {
+        self.state.lock().pools[Kind::Scratch as usize].limit / LONG_READS_MAX
+    }
+
+    /// Counts one sort's scratch memory. It is always free, because sorts run only in long reads, which are limited.
+    pub(crate) fn scratch(&self) -> Reservation {
+        let bytes = self.scratch_bytes();
+        self.state.lock().pools[Kind::Scratch as usize].take(&self.flow, bytes);
+        self.reservation(Kind::Scratch, bytes)
+    }
+
+    fn reservation(&self, kind: Kind, bytes: usize) -> Reservation {
+        Reservation {
+            held: Some((self.clone(), kind)),
+            bytes,
+        }
+    }
+}
+
+/// A place in a pool's queue. Dropping it leaves the queue, or frees the bytes if the request was admitted meanwhile.
+struct Ticket<'a> {
+    budget: &'a ResponseBudget,
+    kind: Kind,
+    bytes: usize,
+    number: u64,
+    admitted: oneshot::Receiver<()>,
+}
+
+impl Drop for Ticket<'_> {
+    fn drop(&mut self) {
+        if self.admitted.is_terminated() {
+            return;
+        }
+        let (pool, flow) = (
+            &mut self.budget.state.lock().pools[self.kind as usize],
+            &self.budget.flow,
+        );
+        let is_admitted =
+            pool.waiting.cancel(flow.key(), self.number).is_none() && self.admitted.try_recv().is_ok();
+        // Releasing nothing still admits the requests that were queued behind this one.
+        pool.release(flow, if is_admitted { self.bytes } else { 0 });
+    }
+}
+
+/// Bytes of the budget, freed on drop. The default holds none.
+#[derive(Debug, Default)]
+pub(crate) struct Reservation {
+    held: Option<(ResponseBudget, Kind)>,
+    bytes: usize,
+}
+
+impl Reservation {
+    /// Whether nothing is counted.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.held.is_none()
+    }
+
+    /// The flow that it counts for.
+    pub(crate) fn flow(&self) -> &Flow {
+        static NO_FLOW: Flow = Flow::NONE;
+        self.held.as_ref().map_or(&NO_FLOW, |(budget, _)| &budget.flow)
+    }
+
+    /// Returns a reservation of exactly `bytes`: a part of this one, or else a new one if that is free immediately.
+    pub(crate) fn try_resize(mut self, budget: &ResponseBudget, bytes: usize) -> Option<Self> {
+        match (&self.held, self.bytes.checked_sub(bytes)) {
+            (Some((holder, kind)), Some(excess)) => {
+                holder.state.lock().pools[*kind as usize].release(&holder.flow, excess);
+                self.bytes = bytes;
+                Some(self)
+            }
+            _ => {
+                drop(self);
+                budget.try_reserve(bytes)
+            }
+        }
+    }
+
+    /// Adds `bytes` for an optional buffer to a reservation in the large pool, if memory is plentiful.
+    pub(crate) fn try_add_spare(&mut self, bytes: usize) -> bool {
+        if let Some((budget, Kind::Large)) = &self.held
+            && let Some(mut spare) = budget.try_reserve_spare(bytes)
+        {
+            self.bytes += std::mem::take(&mut spare.bytes);
+            return true;
+        }
+        bytes == 0
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        if let Some((budget, kind)) = &self.held {
+            budget.state.lock().pools[*kind as usize].release(&budget.flow, self.bytes);
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! [`Pool`]: one part of the response budget, and its sharing among flows. No I/O.
+//!
+//! Memory cannot be taken back from a response, so a fair order of admission is not enough. The last quarter of a pool is
+//! kept for connections that hold little, the last eighth for clients that hold less than half, and
+//! a connection that reads nothing is closed while others wait.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::rpc::fairness::{FairQueue, Flow, FlowKey};
+
+/// A flow that holds less than this fraction of a pool may use its last quarter.
+const LIGHT_FRACTION: usize = 16;
+
+/// Time for which a connection may take nothing of its responses while others wait for its memory.
+const STALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The least time between two searches for a stalled connection. It lets a closed one free its memory.
+const SEARCH_EVERY: Duration = Duration::from_millis(100);
+
+/// A limit, who holds its bytes, and who waits for them.
+#[derive(Debug, Default)]
+pub(super) struct Pool {
+    pub(super) limit: usize,
+    pub(super) reserved: usize,
+    /// A request is admitted by a message, and refused by dropping its sender.
+    pub(super) waiting: FairQueue<(Flow, oneshot::Sender<()>)>,
+    /// The bytes of each flow that holds any, apart from [`Flow::NONE`].
+    holders: BTreeMap<FlowKey, (Flow, usize)>,
+    /// The same, summed by client.
+    clients: BTreeMap<u64, usize>,
+    searched: Option<Instant>,
+}
+
+impl Pool {
+    /// An empty pool admits any size, so that a response larger than the pool is served, alone.
+    fn fits(&self, bytes: usize) -> bool {
+        self.reserved == 0 || self.reserved.saturating_add(bytes) <= self.limit
+    }
+
+    /// Whether `bytes` more for `flow` would take from the part that is kept for others.
+    fn exceeds_share(&self, flow: FlowKey, bytes: usize) -> bool {
+        let free = self.limit.saturating_sub(self.reserved.saturating_add(bytes));
+        let of_connection = self.holders.get(&flow).map(|(_, held)| *held);
+        let of_client = self.clients.get(&flow.0).copied();
+        (free < self.limit / 4 && of_connection >= Some(self.limit / LIGHT_FRACTION))
+            || (free < self.limit / 8 && of_client >= Some(self.limit / 2))
+    }
+
+    pub(super) fn is_half_free_after(&self, bytes: usize) -> bool {
+        self.waiting.is_empty() && self.reserved.saturating_add(bytes) <= self.limit / 2
+    }
+
+    /// Counts `bytes` for `flow`, even beyond the limit.
+    pub(super) fn take(&mut self, flow: &Flow, bytes: usize) {
+        self.reserved += bytes;
+        if !flow.is_none() && bytes > 0 {
+            *self.clients.entry(flow.key().0).or_default() += bytes;
+            self.holders
+                .entry(flow.key())
+                .or_insert_with(|| (flow.clone(), 0))
+                .1 += bytes;
+        }
+    }
+
+    /// Takes `bytes` if `flow` may have them and no request that may have its own waits.
+    pub(super) fn try_take(&mut self, flow: &Flow, bytes: usize) -> bool {
+        let is_free = self.fits(bytes) && !self.exceeds_share(flow.key(), bytes) && self.next().is_none();
+        if is_free {
+            self.take(flow, bytes);
+        }
+        is_free
+    }
+
+    /// Queues a request, and returns its ticket. If more than `waiting_max` wait then, one is shed.
+    pub(super) fn enqueue(
+        &mut self,
+        flow: &Flow,
+        bytes: usize,
+        admit: oneshot::Sender<()>,
+        waiting_max: usize,
+    ) -> u64 {
+        let ticket = self
+            .waiting
+            .push(flow.key(), bytes as u64, 1, (flow.clone(), admit));
+        self.release(flow, 0);
+        if self.waiting.len() > waiting_max {
+            drop(self.waiting.shed());
+        }
+        ticket
+    }
+
+    /// Frees `bytes` of `flow`, and admits the waiting requests that fit.
+    pub(super) fn release(&mut self, flow: &Flow, bytes: usize) {
+        self.reserved -= bytes;
+        if let Some((_, held)) = self.holders.get_mut(&flow.key()) {
+            *held -= bytes;
+            if *held == 0 {
+                self.holders.remove(&flow.key());
+            }
+        }
+        if let Some(held) = self.clients.get_mut(&flow.key().0) {
+            *held -= bytes;
+            if *held == 0 {
+                self.clients.remove(&flow.key().0);
+            }
+        }
+        while let Some((flow, wanted)) = self.next().filter(|(_, wanted)| self.fits(*wanted))
+            && let Some((flow, admit)) = self.waiting.serve(flow)
+        {
+            self.take(&flow, wanted);
+            // A ticket leaves the queue under the lock before it drops its receiver.
+            let _ = admit.send(());
+        }
+    }
+
+    /// Returns the flow whose turn it is, and the bytes that it wants. No other passes it, so that a large response is not
+    /// starved by small ones.
+    fn next(&self) -> Option<(FlowKey, usize)> {
+        let mut flows = self.waiting.flows().map(|(flow, bytes)| (flow, bytes as usize));
+        flows.find(|(flow, bytes)| !self.exceeds_share(*flow, *bytes))
+    }
+
+    /// Returns the stalled flow that holds the most, with its bytes, for the sake of `waiter`.
+    pub(super) fn stalled_holder(&mut self, waiter: &Flow) -> Option<(Flow, usize)> {
+        // A stalled flow would not read its response either.
+        if waiter.is_stalled(STALL_TIMEOUT) || self.searched.is_some_and(|at| at.elapsed() < SEARCH_EVERY) {
+            return None;
+        }
+        self.searched = Some(Instant::now());
+        let stalled = self
+            .holders
+            .values()
+            .filter(|(flow, _)| flow.is_stalled(STALL_TIMEOUT));
+        stalled.max_by_key(|(_, held)| *held).cloned()
+    }
+}

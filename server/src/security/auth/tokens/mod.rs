@@ -1,0 +1,234 @@
+//! [`Tokens`]: issues and verifies tokens of the configured kind, and remembers those that were used on this member.
+//!
+//! A token is self-contained, so a login writes nothing to the log, and every member can verify it after any restart.
+
+mod jwt;
+mod jwt_keys;
+mod simple;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kelson_storage::auth::{Actor, Auth, AuthChange, Secret};
+use kelson_storage::feature_level::FeatureLevel;
+use parking_lot::Mutex;
+
+use self::jwt::Jwt;
+pub(crate) use self::simple::new_token_key;
+use super::Identity;
+use crate::config::auth::{AuthSettings, TokenKind};
+use crate::rpc::errors::{ClientError, Code};
+
+/// Bytes of remembered tokens: about 40,000 simple ones. A token that does not fit is verified on each use, and its
+/// use does not extend its life.
+const REMEMBERED_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// Bytes that an entry takes besides its token.
+const ENTRY_BYTES: usize = 128;
+
+/// Shortest time between two scans for expired entries.
+const SWEEP_EVERY: Duration = Duration::from_secs(10);
+
+/// The token provider of one member.
+pub(crate) struct Tokens {
+    kind: Kind,
+    ttl: Duration,
+    remembered: Mutex<Remembered>,
+    local: Mutex<Option<LocalKey>>,
+}
+
+/// A key of simple tokens that only this process has, for logins while no quorum can replicate one. It ends with any
+/// change to the users, the roles or the replicated key.
+struct LocalKey {
+    /// The store's value that lacks a key. It is compared by address.
+    keyless: Arc<Auth>,
+    /// The same with the key.
+    keyed: Arc<Auth>,
+}
+
+enum Kind {
+    None,
+    Simple,
+    Jwt(Box<Jwt>),
+}
+
+/// The content of an authentic token.
+#[derive(Clone)]
+struct Verified {
+    actor: Actor,
+    /// When it expires, as time since the Unix epoch.
+    expires: Duration,
+    /// The password hash that it was issued for; `None` for a JWT that is bound to none.
+    hash: Option<Secret>,
+}
+
+#[derive(Default)]
+struct Remembered {
+    /// The replicated key under which `tokens` were verified, if they are simple ones.
+    key: Option<Secret>,
+    tokens: HashMap<Box<[u8]>, Verified>,
+    bytes: usize,
+    swept: Duration,
+}
+
+impl Tokens {
+    pub(super) fn new(settings: &AuthSettings) -> Result<Self, String> {
+        let kind = match &settings.token {
+            TokenKind::None => Kind::None,
+            TokenKind::Simple => Kind::Simple,
+            TokenKind::Jwt {
+                sign_method,
+                public_key,
+                private_key,
+            } => Kind::Jwt(Box::new(Jwt::load(
+                sign_method,
+                public_key.as_deref(),
+                private_key.as_deref(),
+            )?)),
+        };
+        Ok(Self {
+            kind,
+            ttl: settings.token_ttl,
+            remembered: Mutex::default(),
+            local: Mutex::default(),
+        })
+    }
+
+    /// Whether a token cannot be issued before `auth` has a key for it.
+    pub(crate) fn lacks_key(&self, auth: &Auth) -> bool {
+        matches!(self.kind, Kind::Simple) && auth.token_key().is_none()
+    }
+
+    /// Returns `auth`, which lacks a key, with one that only this process has. Tokens that are issued under the result are
+    /// valid on this member for as long as the store holds that same `auth`.
+    pub(crate) fn with_local_key(&self, auth: &Arc<Auth>) -> Result<Arc<Auth>, ClientError> {
+        let mut local = self.local.lock();
+        if let Some(known) = local.as_ref().filter(|known| Arc::ptr_eq(&known.keyless, auth)) {
+            return Ok(known.keyed.clone());
+        }
+        let token_key = new_token_key()?;
+        let keyed = Arc::new(auth.with(AuthChange::SetTokenKey { token_key })?);
+        *local = Some(LocalKey {
+            keyless: auth.clone(),
+            keyed: keyed.clone(),
+        });
+        Ok(keyed)
+    }
+
+    /// Returns the result of [`Tokens::with_local_key`] for `auth`, if there is one.
+    fn local_key_of(&self, auth: &Auth) -> Option<Arc<Auth>> {
+        let local = self.local.lock();
+        let known = local
+            .as_ref()
+            .filter(|known| std::ptr::eq(&*known.keyless, auth))?;
+        Some(known.keyed.clone())
+    }
+
+    /// Issues a token for user `name`, whose password has been verified against `auth`, in a cluster at `level`.
+    pub(crate) fn issue(
+        &self,
+        auth: &Auth,
+        level: FeatureLevel,
+        name: &str,
+        now: Duration,
+    ) -> Result<String, ClientError> {
+        let expires = now + self.ttl;
+        match (&self.kind, password_hash(auth, name)) {
+            (Kind::Simple, _) => simple::issue(auth, level, name, expires).ok_or(ClientError::AuthFailed),
+            (Kind::Jwt(jwt), Some(hash)) => {
+                jwt.issue(name, hash, auth.revision(), expires).ok_or_else(|| {
+                    ClientError::other(
+                        Code::Unknown,
+                        "auth: token signing attempted with verify-only key",
+                    )
+                })
+            }
+            _ => Err(ClientError::AuthFailed),
+        }
+    }
+
+    /// Returns who `token` stands for; `None` if it is malformed, forged, expired or void. Each use of a simple token
+    /// extends its life on this member.
+    pub(super) fn verify(
+        &self,
+        auth: &Auth,
+        level: FeatureLevel,
+        token: &[u8],
+        now: Duration,
+    ) -> Option<Identity> {
+        let local = self.lacks_key(auth).then(|| self.local_key_of(auth)).flatten();
+        let auth = local.as_deref().unwrap_or(auth);
+        let is_simple = matches!(self.kind, Kind::Simple);
+        let key = auth.token_key().filter(|_| is_simple);
+        let accept = |verified: &mut Verified| {
+            let Actor { name, revision } = &verified.actor;
+            let user = auth.user(name);
+            let is_void = (is_simple && user.is_none_or(|user| user.valid_from != *revision))
+                || (verified.hash.is_some() && user.is_none_or(|user| user.hash != verified.hash));
+            if is_void || now >= verified.expires {
+                return None;
+            }
+            if is_simple {
+                verified.expires = verified.expires.max(now + self.ttl);
+            }
+            Some(Identity {
+                is_outdated: !is_simple && *revision < auth.revision(),
+                actor: Some(verified.actor.clone()),
+            })
+        };
+        if let Some(verified) = self.remembered.lock().under(key).tokens.get_mut(token) {
+            return accept(verified);
+        }
+        let mut verified = match &self.kind {
+            Kind::None => None,
+            Kind::Simple => simple::verify(auth, level, token),
+            Kind::Jwt(jwt) => jwt.verify(auth, token, now),
+        }?;
+        let identity = accept(&mut verified)?;
+        self.remembered.lock().under(key).insert(token, verified, now);
+        Some(identity)
+    }
+
+    /// Returns the auth revision that `token` claims, without verifying it.
+    pub(super) fn claimed_revision(&self, token: &[u8]) -> Option<u64> {
+        match self.kind {
+            Kind::None => None,
+            Kind::Simple => simple::claimed_revision(token),
+            Kind::Jwt(_) => jwt::claimed_revision(token),
+        }
+    }
+}
+
+/// Returns the password hash of user `name`; `None` if that user cannot log in, and so can have no token.
+fn password_hash<'a>(auth: &'a Auth, name: &str) -> Option<&'a Secret> {
+    let hash = auth.user(name)?.hash.as_ref();
+    hash.filter(|hash| !hash.expose().is_empty())
+}
+
+impl Remembered {
+    /// Discards the tokens unless they were verified under `key`. The key also changes with the kind of simple token.
+    fn under(&mut self, key: Option<&Secret>) -> &mut Self {
+        if self.key.as_ref() != key {
+            *self = Self {
+                key: key.cloned(),
+                ..Self::default()
+            };
+        }
+        self
+    }
+
+    fn insert(&mut self, token: &[u8], verified: Verified, now: Duration) {
+        if now.abs_diff(self.swept) >= SWEEP_EVERY {
+            self.swept = now;
+            self.tokens.retain(|_, verified| now < verified.expires);
+            self.bytes = self.tokens.keys().map(|token| ENTRY_BYTES + token.len()).sum();
+        }
+        if self.bytes + ENTRY_BYTES + token.len() <= REMEMBERED_BYTES_MAX {
+            self.bytes += ENTRY_BYTES + token.len();
+            self.tokens.insert(token.into(), verified);
+        }
+    }
+}

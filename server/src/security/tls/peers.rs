@@ -1,0 +1,280 @@
+//! [`PeerTransport`]: connections between members, over TCP or Unix sockets, plaintext or TLS according
+//! to each URL's scheme.
+
+use std::collections::HashSet;
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use kelson_raft::network::transport::{Listener, Reader, Transport, Writer};
+use rustls::ClientConfig;
+use rustls::client::Resumption;
+use rustls_pki_types::ServerName;
+use tokio::net::UnixStream;
+use tokio::task::JoinSet;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::server::TlsStream;
+
+use super::expiry::{InUse, Validity};
+use super::key_pair::ReloadedPair;
+use super::recheck::{PeerTrust, Presented};
+use super::reload::Reloaded;
+use super::verifiers::ServerVerifier;
+use super::{Acceptor, Endpoint, Rejections, Trusting, in_plain_words};
+use crate::base::descriptors::{PeerConnection, PeerListener, Slot};
+use crate::base::socket::{self, Socket};
+use crate::config::tls::TlsSettings;
+use crate::config::tls_policy::Policy;
+use crate::config::urls::Url;
+
+/// The Raft node's transport: dials and accepts peer connections, with TLS for `https` and `unixs` URLs.
+pub struct PeerTransport {
+    dialing: Reloaded<Trusting<ClientConfig>>,
+    /// What `dialing` presents.
+    dialing_pair: Option<Arc<ReloadedPair>>,
+    site: Option<Arc<PeerSite>>,
+    trust: PeerTrust,
+    /// Addresses to listen on under TLS.
+    secure: HashSet<String>,
+    reuse_port: bool,
+    /// The local address of outgoing TCP connections; `None`: the kernel chooses.
+    source: Option<IpAddr>,
+}
+
+/// How this member answers under TLS.
+struct PeerSite {
+    acceptor: Acceptor,
+    checks_address: bool,
+    rejections: Arc<Rejections>,
+}
+
+impl PeerTransport {
+    /// Reads the certificates. `secure`: the addresses (`host:port` or `unix://path`) to listen on under TLS.
+    pub fn new(
+        settings: &TlsSettings,
+        policy: &Policy,
+        rejections: Arc<Rejections>,
+        secure: HashSet<String>,
+    ) -> Result<Self, String> {
+        Self::offering(None, settings, policy, rejections, secure)
+    }
+
+    /// Returns a transport that only dials, and offers HTTP/2 in its handshakes, as etcd's client port requires of gRPC.
+    pub(crate) fn for_grpc(settings: &TlsSettings, policy: &Policy) -> Result<Self, String> {
+        Self::offering(Some(b"h2"), settings, policy, Arc::default(), HashSet::new())
+    }
+
+    fn offering(
+        protocol: Option<&'static [u8]>,
+        settings: &TlsSettings,
+        policy: &Policy,
+        rejections: Arc<Rejections>,
+        secure: HashSet<String>,
+    ) -> Result<Self, String> {
+        let site = if secure.is_empty() {
+            None
+        } else {
+            Some(Arc::new(PeerSite {
+                acceptor: Acceptor::for_peers(settings, policy)?,
+                checks_address: !settings.skip_client_san_verification,
+                rejections,
+            }))
+        };
+        let pair = settings.client_key_pair.as_ref().or(settings.key_pair.as_ref());
+        let pair = pair.map(|pair| ReloadedPair::open(pair, policy.provider()).map(Arc::new));
+        let (pair, settings, policy) = (pair.transpose()?, settings.clone(), policy.clone());
+        let bundle = settings.trusted_ca_file.iter().cloned().collect();
+        let dialing_pair = pair.clone();
+        let trust = PeerTrust::open(&settings, &policy)?;
+        let load = move || client_config(&settings, &policy, pair.clone(), protocol);
+        Ok(Self {
+            dialing: Reloaded::open("CA bundle", bundle, load)?,
+            dialing_pair,
+            site,
+            trust,
+            secure,
+            reuse_port: false,
+            source: None,
+        })
+    }
+
+    /// Sets `SO_REUSEPORT` on listeners if `reuse_port` is true, and dials from `source` if there is one.
+    pub(crate) fn with_socket_options(self, reuse_port: bool, source: Option<IpAddr>) -> Self {
+        Self {
+            reuse_port,
+            source,
+            ..self
+        }
+    }
+
+    /// Returns the certificates that the next handshake would use: first of an accepted connection, then of a dialed one.
+    pub(super) fn in_use(&self) -> [InUse; 2] {
+        let accepting = self.site.as_ref().map(|site| site.acceptor.in_use());
+        let dialing = InUse {
+            chain: self.dialing_pair.iter().flat_map(|pair| pair.chain()).collect(),
+            bundle: self.dialing.current().bundle.clone(),
+        };
+        [accepting.unwrap_or_default(), dialing]
+    }
+}
+
+fn client_config(
+    settings: &TlsSettings,
+    policy: &Policy,
+    pair: Option<Arc<ReloadedPair>>,
+    protocol: Option<&[u8]>,
+) -> Result<Trusting<ClientConfig>, String> {
+    let builder = ClientConfig::builder_with_provider(policy.provider())
+        .with_protocol_versions(policy.versions())
+        .map_err(|error| error.to_string())?;
+    let verifier = ServerVerifier::new(settings, policy)?;
+    let bundle = Validity::of_all(verifier.trusted());
+    let builder = builder
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    let mut config = match pair {
+        Some(pair) => builder.with_client_cert_resolver(pair),
+        None => builder.with_no_client_auth(),
+    };
+    // A resumed session skips verification, so it would outlive the expiry or revocation of the peer's chain.
+    config.resumption = Resumption::disabled();
+    config.alpn_protocols.extend(protocol.map(Vec::from));
+    let config = Arc::new(config);
+    Ok(Trusting { config, bundle })
+}
+
+impl Transport for PeerTransport {
+    fn connect<'a>(&'a self, url: &'a str) -> BoxFuture<'a, io::Result<(Reader, Writer)>> {
+        Box::pin(async move {
+            let url = Url::parse(url).map_err(|cause| io::Error::new(io::ErrorKind::InvalidInput, cause))?;
+            let socket = if url.is_tcp() {
+                Socket::Tcp(socket::dial(url.authority(), self.source).await?)
+            } else {
+                Socket::Unix(UnixStream::connect(url.authority()).await?)
+            };
+            if !url.is_tls() {
+                return Ok(halves(socket));
+            }
+            let connector = TlsConnector::from(self.dialing.current().config.clone());
+            let name = server_name(&url)?;
+            let stream = connector
+                .connect(name.clone(), socket)
+                .await
+                .map_err(in_plain_words)?;
+            let peer = Presented::new(stream.get_ref().1.peer_certificates(), Some(name));
+            let (reader, writer) = tokio::io::split(stream);
+            Ok((
+                self.trust.guard(Box::new(reader), peer),
+                Box::new(writer) as Writer,
+            ))
+        })
+    }
+
+    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        let site = self.site.clone().filter(|_| self.secure.contains(address));
+        Box::pin(async move {
+            let socket = PeerListener::bind(address, self.reuse_port).await?;
+            Ok(match site {
+                None => Box::new(ClearListener(socket)) as Box<dyn Listener>,
+                Some(site) => Box::new(SecureListener {
+                    socket,
+                    site,
+                    trust: self.trust.clone(),
+                    handshakes: JoinSet::new(),
+                }),
+            })
+        })
+    }
+}
+
+/// Accepts connections without TLS.
+struct ClearListener(PeerListener);
+
+impl Listener for ClearListener {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Reader, Writer)>> {
+        Box::pin(async move {
+            let connection = self.0.accept().await;
+            let (reader, writer) = halves(connection.stream);
+            Ok(connection.slot.attach(reader, writer))
+        })
+    }
+}
+
+/// Shakes hands beside accepting, so that one silent client delays nobody.
+struct SecureListener {
+    socket: PeerListener,
+    site: Arc<PeerSite>,
+    trust: PeerTrust,
+    /// Each holds a slot of the peer pool, which bounds their number.
+    handshakes: JoinSet<Option<(TlsStream<Socket>, Arc<Slot>)>>,
+}
+
+impl Listener for SecureListener {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Reader, Writer)>> {
+        Box::pin(async move {
+            loop {
+                tokio::select! {
+                    biased;
+                    Some(shaken) = self.handshakes.join_next() => {
+                        if let Ok(Some((stream, slot))) = shaken {
+                            let peer = Presented::new(stream.get_ref().1.peer_certificates(), None);
+                            let (reader, writer) = tokio::io::split(stream);
+                            return Ok(slot.attach(self.trust.guard(Box::new(reader), peer), writer));
+                        }
+                    }
+                    connection = self.socket.accept() => {
+                        self.handshakes.spawn(self.site.clone().handshake_unless_evicted(connection));
+                    }
+                }
+            }
+        })
+    }
+}
+
+impl PeerSite {
+    async fn handshake_unless_evicted(
+        self: Arc<Self>,
+        PeerConnection { stream, remote, slot }: PeerConnection,
+    ) -> Option<(TlsStream<Socket>, Arc<Slot>)> {
+        let stream = tokio::select! {
+            biased;
+            () = slot.evicted() => None,
+            stream = self.handshake(stream, remote) => stream,
+        };
+        Some((stream?, slot))
+    }
+
+    async fn handshake(&self, stream: Socket, remote: Option<IpAddr>) -> Option<TlsStream<Socket>> {
+        let must_name = remote.filter(|_| self.checks_address);
+        let stream = self.acceptor.accept_from(stream, must_name).await;
+        stream
+            .inspect_err(|rejected| self.rejections.note(Endpoint::Peer, remote, rejected))
+            .ok()
+    }
+}
+
+/// The name that the certificate of the peer at `url` must have. For a Unix socket whose path is not of the form
+/// `host:port`, that is `localhost`.
+fn server_name(url: &Url) -> io::Result<ServerName<'static>> {
+    let without_zone = url.host().split('%').next().unwrap_or_default();
+    match ServerName::try_from(without_zone.to_owned()) {
+        Err(_) if !url.is_tcp() => ServerName::try_from("localhost"),
+        name => name,
+    }
+    .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, format!("{url}: {error}")))
+}
+
+/// Splits a socket into halves that share no lock.
+fn halves(socket: Socket) -> (Reader, Writer) {
+    match socket {
+        Socket::Tcp(stream) => {
+            let (reader, writer) = stream.into_split();
+            (Box::new(reader), Box::new(writer))
+        }
+        Socket::Unix(stream) => {
+            let (reader, writer) = stream.into_split();
+            (Box::new(reader), Box::new(writer))
+        }
+    }
+}
