@@ -4,47 +4,18 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::database::Database;
 use super::schema::COUNTER_MAX;
 use crate::disk::Disk;
 use crate::error::Fault;
 use crate::limits::LEASE_TTL_SECONDS_MAX;
-use crate::member::MemberRecord;
-use crate::revision::LogPosition;
 use crate::store::Builder;
+use crate::store::start::{Import, Rewrite};
 use crate::tables::Meta;
 
 /// The TTL of a lease that a rollback brings back, in seconds. Its granted TTL is no longer in the snapshot.
 /// This lets a live owner renew it, and does not keep the locks of a dead one for long.
 pub const ROLLED_BACK_LEASE_TTL_SECONDS: i64 = 60;
-
-/// The Raft state that the imported data starts with.
-#[derive(Clone, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
-pub struct Import {
-    /// The log position of the imported state. The log must continue after it.
-    pub position: LogPosition,
-    /// The membership, as the raft crate encodes it.
-    pub membership: Bytes,
-    /// The members, ordered by id.
-    pub members: Vec<MemberRecord>,
-    /// The sorted ids of removed members.
-    pub removed_members: Vec<u64>,
-    /// A change to the history; `None` keeps it.
-    pub rewrite: Option<Rewrite>,
-}
-
-/// Raises the revision and compacts there, so that every client must list again.
-#[derive(Clone, Copy, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
-pub struct Rewrite {
-    /// What is added to the snapshot's revision; at least 1.
-    pub bump: u64,
-    /// If set, the changes after this revision are dropped.
-    pub to_revision: Option<u64>,
-}
 
 /// The result of an import.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

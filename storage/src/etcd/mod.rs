@@ -27,9 +27,10 @@ mod status;
 mod tests;
 pub mod wal;
 
+pub use crate::store::start::{Import, Rewrite};
 pub use database::{Change, Changes, Database, Header};
 pub use export::{DIGEST_BYTES, Export, ExportError, MeasuredExport};
-pub use import::{Import, Imported, ROLLED_BACK_LEASE_TTL_SECONDS, Rewrite, import, import_snapshot};
+pub use import::{Imported, ROLLED_BACK_LEASE_TTL_SECONDS, import, import_snapshot};
 pub use merge::{KeyFilter, Merge, MergeError};
 pub use schema::STORAGE_VERSION;
 pub use snap::Snap;

@@ -11,7 +11,7 @@
 //! | `checkpoint`, `index_file` | Background writes, compaction, verification and rewrites |
 //! | `recovery`, `newest_records` | Rebuilding the state from a checkpoint |
 //! | `projected_size` | The size that the quota limits |
-//! | `builder` | Building a checkpoint from imported rows |
+//! | `builder`, `start` | Building a checkpoint from imported rows |
 //! | `hash` | HashKV, and the rolling hash that members compare |
 //!
 //! # Locking
@@ -46,6 +46,7 @@ mod reader;
 mod recovery;
 mod response;
 mod sessions;
+pub(crate) mod start;
 mod state;
 mod state_lock;
 #[cfg(test)]
@@ -464,7 +465,7 @@ impl Store {
     ///
     /// # Panics
     /// If the store has members, or is not at the index of `start`.
-    pub fn start_cluster(&mut self, start: crate::etcd::Import, content: ContentDigest) {
+    pub fn start_cluster(&mut self, start: start::Import, content: ContentDigest) {
         let mut state = self.shared.state.lock();
         assert!(state.members.is_empty() && state.removed_members.is_empty());
         assert_eq!(state.applied.map(|at| at.index), Some(start.position.index));
