@@ -161,10 +161,7 @@ impl Node {
         config: NodeConfig,
         options: MembershipOptions,
     ) -> Result<Self, Fault> {
-        let executor = environment.executor.clone();
-        let inner = executor
-            .within(start::start(environment, config, options))
-            .await?;
+        let inner = start::boxed(environment, config, options).await?;
         Ok(Self {
             inner: Arc::new(inner),
         })

@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use kelson_storage::error::Fault;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::snapshot::ImageWriter;
@@ -124,8 +125,19 @@ struct ElectionLayer {
     history: Arc<Mutex<LeadershipHistory>>,
 }
 
+/// Runs [`start`] as part of the member. The box makes this crate compile openraft's generic code, instead of each crate
+/// that starts a node.
+pub(super) fn boxed(
+    environment: Environment,
+    config: NodeConfig,
+    options: MembershipOptions,
+) -> BoxFuture<'static, Result<Inner, Fault>> {
+    let executor = environment.executor.clone();
+    Box::pin(async move { executor.within(start(environment, config, options)).await })
+}
+
 /// Recovers the data directory and starts every layer of a node.
-pub(super) async fn start(
+async fn start(
     environment: Environment,
     config: NodeConfig,
     options: MembershipOptions,

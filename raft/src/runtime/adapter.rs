@@ -7,6 +7,7 @@
 use std::future::Future;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use openraft::OptionalSend;
 use openraft_rt::AsyncRuntime;
 use openraft_rt_tokio::TokioRuntime;
@@ -37,6 +38,7 @@ impl AsyncRuntime for MemberRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
+        let future: BoxFuture<'static, T::Output> = Box::pin(future);
         match SimProcess::current() {
             None => TokioRuntime::spawn(future),
             Some(process) => process.spawn(future),

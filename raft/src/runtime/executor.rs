@@ -3,12 +3,16 @@
 //!
 //! In production, tasks run on the current runtime, blocking work on its pool, and each `Worker` on its own
 //! thread. In a simulation, all three run as tasks of a [`SimProcess`].
+//!
+//! Tasks and blocking work are boxed, because tokio's task is instantiated several times for each type that it runs.
 
+use std::any::Any;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use kelson_storage::error::Fault;
 use kelson_storage::sys::throttle;
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -85,12 +89,16 @@ impl Executor {
         job: Job,
         work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, Blocked> {
+        let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
         let running = match &self.process {
             None => tokio::task::spawn_blocking(work),
             Some(process) => process.spawn_blocking(job, work),
         };
         match running.await {
-            Ok(done) => done.map_err(Blocked::Fault),
+            Ok(done) => done
+                .downcast::<Result<T, Fault>>()
+                .expect("it is the output of `work`")
+                .map_err(Blocked::Fault),
             Err(error) => Err(Blocked::Interrupted(error.to_string())),
         }
     }
@@ -156,7 +164,7 @@ impl Executor {
                 .map_err(|source| Fault::io("start thread", std::path::Path::new(name), source)),
             Some(process) => {
                 let task = run_task(name.to_owned(), Box::new(worker), process.clone());
-                Ok(Running::Task(process.spawn(task)))
+                Ok(Running::Task(process.spawn(Box::pin(task))))
             }
         }
     }
@@ -328,6 +336,10 @@ pub struct Tasks {
 impl Tasks {
     /// Spawns a task on the current runtime, and reaps the tasks that have finished.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+        self.spawn_boxed(Box::pin(task))
+    }
+
+    fn spawn_boxed(&self, task: BoxFuture<'static, ()>) -> AbortHandle {
         let mut set = self.set.lock();
         while set.try_join_next().is_some() {}
         match &self.process {

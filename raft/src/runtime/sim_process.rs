@@ -150,11 +150,7 @@ impl SimProcess {
     }
 
     /// Spawns a task that belongs to this process.
-    pub(crate) fn spawn<F>(self: &Arc<Self>, future: F) -> JoinHandle<F::Output>
-    where
-        F: Future + Send + 'static,
-        F::Output: Send + 'static,
-    {
+    pub(crate) fn spawn<T: Send + 'static>(self: &Arc<Self>, future: BoxFuture<'static, T>) -> JoinHandle<T> {
         #[expect(clippy::disallowed_methods, reason = "the simulated process owns the task")]
         let task = tokio::spawn(self.clone().scope(future));
         self.own(task.abort_handle());
@@ -178,7 +174,7 @@ impl SimProcess {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> JoinHandle<T> {
         let process = self.clone();
-        self.spawn(async move { process.run_blocking(job, work).await })
+        self.spawn(Box::pin(async move { process.run_blocking(job, work).await }))
     }
 
     /// Runs `work` through the scheduler; see [`BlockingScheduler::run`].
@@ -289,10 +285,10 @@ mod tests {
                 *count.lock() += 1;
             }
         };
-        let outer = process.spawn(async move {
+        let outer = process.spawn(Box::pin(async move {
             let own = SimProcess::current().expect("polled as a part of the life");
-            [own.spawn(forever)]
-        });
+            [own.spawn(Box::pin(forever))]
+        }));
         let [inner] = outer.await.unwrap();
         assert!(SimProcess::current().is_none());
         tokio::time::sleep(Duration::from_millis(2500)).await;
@@ -306,10 +302,10 @@ mod tests {
     async fn a_stopped_life_goes_on_where_it_was() {
         let process = process();
         let start = tokio::time::Instant::now();
-        let task = process.spawn(async move {
+        let task = process.spawn(Box::pin(async move {
             tokio::time::sleep(Duration::from_secs(1)).await;
             start.elapsed()
-        });
+        }));
         tokio::task::yield_now().await;
         process.stop();
         tokio::time::sleep(Duration::from_secs(5)).await;
