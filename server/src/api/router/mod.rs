@@ -20,6 +20,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use http::{HeaderMap, Method, StatusCode, header};
+use http_body_util::BodyExt;
+use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Body;
 use kelson_proto::etcdserverpb::{RangeRequest, TxnRequest, WatchResponse};
 use prost::Message;
@@ -62,6 +64,13 @@ impl Router {
     pub fn new(context: Arc<ServiceContext>) -> Self {
         Self { context }
     }
+
+    fn begin(
+        &self,
+        request: http::Request<RequestBody>,
+    ) -> BoxFuture<'static, Result<http::Response<ReplyBody>, Infallible>> {
+        Box::pin(answer(self.context.clone(), request).map(Ok))
+    }
 }
 
 impl<B> Service<http::Request<B>> for Router
@@ -77,24 +86,23 @@ where
     }
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
-        let context = self.context.clone();
-        Box::pin(answer(context, request).map(Ok))
+        self.begin(request.map(|body| body.map_err(drop).boxed_unsync()))
     }
 }
 
+/// The body of any request. With a type parameter, every handler would be compiled once for each kind of caller.
+type RequestBody = UnsyncBoxBody<Bytes, ()>;
+
 /// One call on its way to its handler.
-struct Call<'a, B> {
+struct Call<'a> {
     context: Arc<ServiceContext>,
     headers: HeaderMap,
-    messages: Messages<B>,
+    messages: Messages<RequestBody>,
     admission: &'a mut Admission,
     trace: &'a mut Trace,
 }
 
-impl<B> Call<'_, B>
-where
-    B: Body<Data = Bytes> + Send + Unpin + 'static,
-{
+impl Call<'_> {
     /// Reads the one request of a call.
     async fn request<M: Message + Default + 'static>(&mut self) -> Result<M, ClientError> {
         let request = decode_request(self.encoded_request().await?)?;
@@ -132,10 +140,10 @@ where
 
 type Answer = Result<http::Response<ReplyBody>, ClientError>;
 
-async fn answer<B>(context: Arc<ServiceContext>, request: http::Request<B>) -> http::Response<ReplyBody>
-where
-    B: Body<Data = Bytes> + Send + Unpin + 'static,
-{
+async fn answer(
+    context: Arc<ServiceContext>,
+    request: http::Request<RequestBody>,
+) -> http::Response<ReplyBody> {
     let (mut parts, body) = request.into_parts();
     if parts.method != Method::POST {
         return plain(StatusCode::METHOD_NOT_ALLOWED);
@@ -252,10 +260,7 @@ macro_rules! both_stream {
     }};
 }
 
-async fn dispatch<B>(path: &str, mut call: Call<'_, B>) -> Answer
-where
-    B: Body<Data = Bytes> + Send + Unpin + 'static,
-{
+async fn dispatch(path: &str, mut call: Call<'_>) -> Answer {
     check_encoding(&call.headers)?;
     match path {
         "/etcdserverpb.KV/Put" => budgeted!(call, kv::put_reply),
@@ -275,10 +280,7 @@ where
     }
 }
 
-async fn dispatch_rarer<B>(path: &str, mut call: Call<'_, B>) -> Answer
-where
-    B: Body<Data = Bytes> + Send + Unpin + 'static,
-{
+async fn dispatch_rarer(path: &str, mut call: Call<'_>) -> Answer {
     match path {
         "/etcdserverpb.KV/DeleteRange" => budgeted!(call, kv::delete_range_reply),
         "/etcdserverpb.KV/Compact" => unary!(call, kv::compact),
@@ -406,10 +408,7 @@ fn learner_rule<M>(request: &M, rule: impl FnOnce(&M) -> Learner) -> Learner {
 
 /// Reads a transaction and admits its call. It is the one message that may hold itself, and the one whose decoding can
 /// take long, so its operations are counted first.
-async fn admit_txn<B>(call: &mut Call<'_, B>) -> Result<TxnRequest, ClientError>
-where
-    B: Body<Data = Bytes> + Send + Unpin + 'static,
-{
+async fn admit_txn(call: &mut Call<'_>) -> Result<TxnRequest, ClientError> {
     let wire = call.encoded_request().await?;
     let operations = match wire.len() {
         ..=UNCOUNTED_TXN_BYTES_MAX => Some(0),

@@ -156,7 +156,8 @@ impl<G: Grpc> Site<G> {
             };
             let (builder, shared, web) = (builder.clone(), site.clone(), web.clone());
             let Some(worker) = workers.place() else {
-                site.tasks.spawn(connection(accepted, builder, shared, web));
+                site.tasks
+                    .spawn(connection(accepted, builder, shared, web).boxed());
                 continue;
             };
             let placed = worker.clone();
@@ -167,7 +168,7 @@ impl<G: Grpc> Site<G> {
                 }
                 drop(placed);
             };
-            site.tasks.spawn_on(batched(serving), &worker);
+            site.tasks.spawn_on(batched(serving).boxed(), &worker);
         }
     }
 
