@@ -41,16 +41,60 @@ impl TraceSettings {
                 .ok_or_else(|| invalid(format!("less than {RATE_MAX}"))),
         };
         let address = values.text("distributed-tracing-address");
-        let collector = Url::of_endpoint(&address, false).ok();
-        let collector = collector.filter(|url| url.is_tcp() && !url.is_tls() && !url.host().is_empty());
         let instance_id = Some(values.text("distributed-tracing-instance-id")).filter(|id| !id.is_empty());
         Ok(Some(Self {
-            collector: collector.ok_or_else(|| {
+            collector: collector(&address).ok_or_else(|| {
                 format!("--distributed-tracing-address must be host:port (set to {address:?})")
             })?,
             service_name: values.text("distributed-tracing-service-name"),
             instance_id: instance_id.unwrap_or_else(|| name.to_owned()),
             rate: rate?,
         }))
+    }
+}
+
+/// Reads an address as gRPC's Go client does: `[dns:[//SERVER]/]HOST[:PORT]`, where a missing host is this machine and a
+/// missing port is 443. The system's resolver takes the place of `SERVER`.
+fn collector(address: &str) -> Option<Url> {
+    let target = match address.split_once(':') {
+        Some(("dns" | "passthrough", rest)) if rest.parse::<u16>().is_err() => {
+            match rest.strip_prefix("//") {
+                Some(rest) => rest.split_once('/')?.1,
+                None => rest.trim_start_matches('/'),
+            }
+        }
+        _ => address,
+    };
+    let target = match target.rsplit_once(':') {
+        Some(("", port)) => format!("localhost:{port}"),
+        Some((_, port)) if !port.ends_with(']') => target.to_owned(),
+        _ => format!("{target}:443"),
+    };
+    let url = Url::of_endpoint(&target, false).ok()?;
+    (url.is_tcp() && !url.is_tls() && !url.host().is_empty()).then_some(url)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn addresses_are_read_as_by_grpc() {
+        for (address, url) in [
+            ("otel:4317", Some("http://otel:4317")),
+            ("http://otel:4317", Some("http://otel:4317")),
+            (":4317", Some("http://localhost:4317")),
+            ("dns:4317", Some("http://dns:4317")),
+            ("dns:otel:4317", Some("http://otel:4317")),
+            ("dns:///otel:4317", Some("http://otel:4317")),
+            ("dns://10.0.0.1:53/[::1]", Some("http://[::1]:443")),
+            ("passthrough:///:4317", Some("http://localhost:4317")),
+            ("https://otel:4317", None),
+            ("dns:///", None),
+        ] {
+            assert_eq!(
+                super::collector(address).as_ref().map(|url| url.as_str()),
+                url,
+                "{address}"
+            );
+        }
     }
 }
