@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use tracing::info;
 
 use crate::api::services::ServiceContext;
+use crate::base::key_text::{bounded, printable};
 use crate::rpc::convert::auth::{IntoChange, has_password, hashed_password};
 use crate::rpc::errors::{ClientError, Code};
 use crate::security::auth::new_token_key;
@@ -118,8 +119,8 @@ async fn propose(
         .take(DESCRIPTION_CHARS_MAX)
         .collect();
     let (header, _) = context.propose(Command::Auth(Box::new(change))).await?;
-    let by = context.actor().map(|actor| &*actor.name);
-    info!(change = description, by, "changed users or roles");
+    let by = context.actor().map(|actor| bounded(&*actor.name));
+    info!(change = printable(&description), by, "changed users or roles");
     Ok(Some(header))
 }
 

@@ -8,6 +8,7 @@ use kelson_storage::auth::AuthChange;
 use kelson_storage::command::Command;
 
 use crate::api::services::ServiceContext;
+use crate::base::key_text::bounded;
 use crate::rpc::errors::ClientError;
 use crate::security::auth::{new_token_key, wall_time};
 
@@ -57,7 +58,7 @@ pub async fn authenticate(
     };
     let (verified, ..) = stored_hash()?;
     if !authenticator.passwords.verify(password, verified.clone()).await? {
-        tracing::info!(user = name, "invalid password");
+        tracing::info!(user = bounded(&name), "invalid password");
         return Err(ClientError::AuthFailed);
     }
     let mut draws = 0;
