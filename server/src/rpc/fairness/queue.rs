@@ -4,6 +4,9 @@
 //! lanes. A lane's next request is due at the lane's start time plus its cost, and the earliest is served. So waiting
 //! lanes get equal shares of the cost, and a cheap request of an idle lane goes ahead of expensive ones. An idle lane
 //! leaves nothing behind. Every operation takes logarithmic time.
+//!
+//! This is hierarchical weighted fair queueing with equal weights: Demers, Keshav and Shenker, "Analysis and Simulation
+//! of a Fair Queueing Algorithm", SIGCOMM 1989.
 
 use std::collections::{BTreeMap, BTreeSet};
 
