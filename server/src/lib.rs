@@ -1,7 +1,7 @@
 //! The Kelson server: etcd's v3 API on top of a Raft node ([`kelson_raft`]) and its store
 //! ([`kelson_storage`]).
 //!
-//! The `kelson` binary is a thin wrapper around this library. Tests, the simulation and the fuzzers use the
+//! The `kelson` binary only calls [`main`]. Tests, the simulation and the fuzzers use the
 //! same modules without a process or sockets. To start a cluster in your own tests, see [`embed`].
 //!
 //! `ARCHITECTURE.md` has the table of this crate's directories. The public modules are re-exported from them.
@@ -51,7 +51,8 @@ pub mod watch;
 
 pub use self::api::{router, services};
 pub use self::base::{descriptors, version};
-pub use self::cli::{check_adoption, dev, doctor, offline, shadow, shrink, status as status_command};
+pub use self::cli::main;
+pub use self::cli::released::{check_adoption, dev, doctor, offline, shadow, shrink, status_command};
 #[cfg(feature = "testing")]
 pub use self::data::archive;
 pub use self::data::data_dir;

@@ -1,93 +1,124 @@
-//! [`Client`]: blocking calls to a running cluster, for the subcommands that take etcdctl's connection flags.
+//! [`Client`]: calls to a running cluster of Kelson or etcd, for the subcommands and for discovery.
 
 use std::error::Error;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hyper::rt::{Read, Write};
 use hyper_util::rt::TokioIo;
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::auth_client::AuthClient;
-use kelson_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use kelson_raft::network::transport::Transport;
-use tokio::runtime::{Handle, Runtime};
+use tokio::runtime::Handle;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Request, Status};
+use tonic::{Code, Request, Response, Status};
 
 use crate::base::key_text::printable;
-use crate::cli::connection_flags::{ConnectionFlags, tls_policy};
+use crate::config::tls::TlsSettings;
+use crate::config::tls_policy::Policy;
 use crate::config::urls::Url;
 use crate::security::tls::peers::PeerTransport;
 
+/// How to reach a cluster, and as whom. It has no `Debug`, because it can hold a password.
+#[derive(Clone, Default)]
+pub(crate) struct Access {
+    /// Never empty.
+    pub endpoints: Vec<Url>,
+    pub tls: TlsSettings,
+    /// A user's name and password.
+    pub credentials: Option<(String, String)>,
+    /// A token that takes the place of a login.
+    pub token: Option<AsciiMetadataValue>,
+    /// Time limit of an ordinary call, including its connection.
+    pub timeout: Duration,
+    /// Time limit of a connection alone.
+    pub dial_timeout: Option<Duration>,
+    /// The interval of HTTP/2 pings during a call, and the time limit of each.
+    pub keepalive: Option<(Duration, Duration)>,
+}
+
+/// Dials as members dial each other, so that it accepts the same keys, chains and Unix sockets.
+#[derive(Clone)]
+pub(crate) struct Dialer {
+    pub access: Arc<Access>,
+    transport: Arc<PeerTransport>,
+}
+
+impl Dialer {
+    /// Reads the certificates. The handshakes offer HTTP/2, as etcd's client port requires of gRPC.
+    pub(crate) fn for_grpc(access: &Access) -> Result<Self, String> {
+        Self::offering(Some(b"h2"), access)
+    }
+
+    /// Reads the certificates, for requests in HTTP/1.1.
+    pub(crate) fn for_http(access: &Access) -> Result<Self, String> {
+        Self::offering(None, access)
+    }
+
+    fn offering(protocol: Option<&'static [u8]>, access: &Access) -> Result<Self, String> {
+        let transport = PeerTransport::dialing(protocol, &access.tls, &Policy::of_go_client()?)?;
+        Ok(Self {
+            access: Arc::new(access.clone()),
+            transport: Arc::new(transport),
+        })
+    }
+
+    /// Opens a connection to `url`.
+    pub(crate) async fn dial(self, url: Url) -> io::Result<impl Read + Write + Send + Unpin + 'static> {
+        let limit = self.access.dial_timeout.unwrap_or(Duration::MAX);
+        let connected = tokio::time::timeout(limit, self.transport.connect(url.as_str())).await;
+        let late = |_| io::Error::other(format!("no connection within {limit:?}"));
+        let (reader, writer) = connected.map_err(late)??;
+        Ok(TokioIo::new(tokio::io::join(reader, writer)))
+    }
+
+    /// Returns a client of the member at `url`. It connects on `runtime` at its first call, and has not logged in.
+    pub(crate) fn client(&self, runtime: &Handle, url: &Url) -> Client {
+        let _runtime = runtime.enter();
+        let mut endpoint = Endpoint::from_static("http://localhost");
+        if let Some((interval, limit)) = self.access.keepalive {
+            endpoint = endpoint
+                .http2_keep_alive_interval(interval)
+                .keep_alive_timeout(limit);
+        }
+        let (dialer, target) = (self.clone(), url.clone());
+        let dial = tower::service_fn(move |_| dialer.clone().dial(target.clone()));
+        Client {
+            channel: endpoint.connect_with_connector_lazy(dial),
+            url: url.clone(),
+            access: self.access.clone(),
+            token: self.access.token.clone(),
+        }
+    }
+}
+
 /// A connection to one member.
 pub(crate) struct Client {
-    /// `None` only while the client is dropped.
-    runtime: Option<Runtime>,
-    pub channel: Channel,
-    /// The endpoint that it leads to.
+    channel: Channel,
     pub url: Url,
-    /// Whether the member knew a leader when it was chosen.
-    pub has_leader: bool,
-    /// `--command-timeout`.
-    pub timeout: Duration,
-    credentials: Option<(String, String)>,
+    pub access: Arc<Access>,
     token: Option<AsciiMetadataValue>,
 }
 
 impl Client {
-    /// Connects to the first endpoint that knows a leader, or else to the first that responds, and logs in.
-    pub(crate) fn connect(flags: &ConnectionFlags) -> Result<Self, String> {
-        let transport = Arc::new(PeerTransport::for_grpc(&flags.tls, &tls_policy()?)?);
-        let credentials = flags.credentials()?;
-        let (mut failures, mut leaderless) = (Vec::new(), None);
-        for url in &flags.endpoints {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let runtime = runtime.map_err(|error| format!("cannot start the runtime: {error}"))?;
-            let mut client = Self {
-                channel: channel(runtime.handle(), &transport, url),
-                runtime: Some(runtime),
-                url: url.clone(),
-                has_leader: false,
-                timeout: flags.timeout,
-                credentials: credentials.clone(),
-                token: None,
-            };
-            match client.log_in().and_then(|()| client.check_leader()) {
-                Ok(()) if client.has_leader => return Ok(client),
-                Ok(()) => leaderless = leaderless.or(Some(client)),
-                Err(status) => failures.push(format!("{url}: {}", cause(&status))),
-            }
-        }
-        leaderless.ok_or_else(|| failures.join("; "))
+    /// Returns the connection, for one of tonic's generated clients.
+    pub(crate) fn channel(&self) -> Channel {
+        self.channel.clone()
     }
 
     /// Gets a new token, if there is a user.
-    pub(crate) fn log_in(&mut self) -> Result<(), Status> {
-        let Some((name, password)) = self.credentials.clone() else {
+    pub(crate) async fn log_in(&mut self) -> Result<(), Status> {
+        let Some((name, password)) = self.access.credentials.clone() else {
             return Ok(());
         };
-        let mut auth = AuthClient::new(self.channel.clone());
-        self.token = match self.call(
-            self.timeout,
-            auth.authenticate(pb::AuthenticateRequest { name, password }),
-        ) {
+        let mut auth = AuthClient::new(self.channel());
+        let login = auth.authenticate(pb::AuthenticateRequest { name, password });
+        self.token = match self.call(login).await {
             // Auth is not enabled.
             Err(status) if status.code() == Code::FailedPrecondition => None,
-            response => response?.into_inner().token.parse().ok(),
-        };
-        Ok(())
-    }
-
-    fn check_leader(&mut self) -> Result<(), Status> {
-        let mut maintenance = MaintenanceClient::new(self.channel.clone());
-        self.has_leader = match self.call(
-            self.timeout,
-            maintenance.status(self.request(pb::StatusRequest {})),
-        ) {
-            // A user who may write keys may not be allowed to ask.
-            Err(status) if status.code() == Code::PermissionDenied => true,
-            response => response?.into_inner().leader != 0,
+            response => response?.token.parse().ok(),
         };
         Ok(())
     }
@@ -101,39 +132,21 @@ impl Client {
         request
     }
 
-    /// Waits for `call`, for at most `limit`.
-    pub(crate) fn call<T>(
-        &self,
-        limit: Duration,
-        call: impl Future<Output = Result<T, Status>>,
-    ) -> Result<T, Status> {
-        let runtime = self.runtime.as_ref().expect("the client is not being dropped");
-        let result = runtime.block_on(async { tokio::time::timeout(limit, call).await });
-        result.unwrap_or_else(|_| Err(Status::deadline_exceeded(format!("no response within {limit:?}"))))
+    /// Waits for the response of an ordinary call, for at most [`Access::timeout`].
+    pub(crate) async fn call<T>(&self, call: impl Reply<Response<T>>) -> Result<T, Status> {
+        Ok(within(self.access.timeout, call).await?.into_inner())
     }
 }
 
-impl Drop for Client {
-    fn drop(&mut self) {
-        // A name lookup that has timed out may still block a thread.
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
-    }
-}
+/// A response, or a message of a stream, that is still to come.
+pub(crate) trait Reply<T>: Future<Output = Result<T, Status>> {}
 
-/// Returns a channel that dials `url` as members dial each other, so that it accepts the same keys and chains.
-pub(crate) fn channel(runtime: &Handle, transport: &Arc<PeerTransport>, url: &Url) -> Channel {
-    let _runtime = runtime.enter();
-    let (transport, url) = (transport.clone(), url.clone());
-    let dial = tower::service_fn(move |_| {
-        let (transport, url) = (transport.clone(), url.clone());
-        async move {
-            let (reader, writer) = transport.connect(url.as_str()).await?;
-            Ok::<_, io::Error>(TokioIo::new(tokio::io::join(reader, writer)))
-        }
-    });
-    Endpoint::from_static("http://localhost").connect_with_connector_lazy(dial)
+impl<T, F: Future<Output = Result<T, Status>>> Reply<T> for F {}
+
+/// Waits for `reply`, for at most `limit`.
+pub(crate) async fn within<T>(limit: Duration, reply: impl Reply<T>) -> Result<T, Status> {
+    let result = tokio::time::timeout(limit, reply).await;
+    result.unwrap_or_else(|_| Err(Status::deadline_exceeded(format!("no response within {limit:?}"))))
 }
 
 /// Returns the innermost cause of a failed call, as printable text.

@@ -4,10 +4,12 @@
 //! programs ignore, so that a file under another one's name is noticed.
 
 use std::fmt;
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, Read, Write};
 use std::path::Path;
 
 use age::stream::StreamWriter;
+
+use super::secret;
 
 /// How an age file begins.
 pub(crate) const AGE_MAGIC: &[u8] = b"age-encryption.org/";
@@ -147,12 +149,9 @@ impl Identities {
         let Some(path) = path else {
             return Ok(Self::default());
         };
-        if path.to_string_lossy().contains("AGE-SECRET-KEY-") {
-            return Err("--identity takes the name of a file, not the key itself".to_owned());
-        }
-        let failed = |why: &dyn fmt::Display| format!("cannot read --identity {}: {why}", path.display());
-        let file = std::fs::File::open(path).map_err(|error| failed(&error))?;
-        let file = age::IdentityFile::from_buffer(BufReader::new(file.take(IDENTITY_FILE_BYTES_MAX)));
+        let failed = |why: &dyn fmt::Display| secret::unusable("identity", path, &why.to_string());
+        let file =
+            age::IdentityFile::from_buffer(&secret::read("identity", path, IDENTITY_FILE_BYTES_MAX)?[..]);
         let keys = file.map_err(|error| failed(&error))?.into_identities();
         match keys.map_err(|error| failed(&error))? {
             keys if keys.is_empty() => Err(failed(&"it has no key")),

@@ -1,162 +1,240 @@
-//! [`Arguments`]: the operands and the flags of a subcommand of `kelson snapshot` or `kelson archive`, in any order.
+//! [`Arguments`]: the command line of a subcommand. The grammar is the server's, except that flags and operands may
+//! stand in any order and that `-wjson` is a flag with its value, as for etcdctl.
 
+use std::cell::OnceCell;
+use std::fmt::Display;
 use std::path::PathBuf;
+use std::str::FromStr;
+use std::time::Duration;
 
 use kelson_storage::encoding::Keyring;
 
-use super::offline::ToolError;
-use crate::base::encryption::KeySource;
+use super::flag::Flag;
+use super::output::CommandError;
+use crate::base::encryption::{KEY_FLAGS, KeySource};
 use crate::base::envelope::Identities;
 use crate::base::key_text::unescape;
-use crate::cli::connection_flags::{ConnectionFlags, variable_of};
 use crate::config::flags::go_value;
-use crate::config::flags::parse::{self, Arity, Given, GrammarError};
+use crate::config::flags::parse::{self, Arity, GrammarError};
 
-/// What a subcommand takes.
-pub(super) struct Syntax<'a> {
-    pub name: &'a str,
-    /// What its one or two operands are called.
-    pub operands: &'a [&'a str],
-    /// The flags that take a value, and those that do not.
-    pub valued: Vec<&'a str>,
-    pub boolean: Vec<&'a str>,
+/// A parsed command line. It has no `Debug`, because it can hold a password.
+pub(super) struct Arguments {
+    /// The words that are not flags.
+    pub operands: Vec<String>,
+    /// The names and values of all environment variables.
+    pub environment: Vec<(String, String)>,
+    declared: Vec<Flag>,
+    /// Long names and values, in the order of the line.
+    given: Vec<(&'static str, String)>,
+    keys: OnceCell<Keyring>,
 }
 
-/// A parsed command line.
-pub(super) struct Arguments {
-    /// The first operand: the snapshot file, or the archive's URL.
-    pub file: PathBuf,
-    /// The second operand; empty if the subcommand has none.
-    pub second: PathBuf,
-    flags: Vec<Given>,
-    /// The keys that the flags supply.
-    pub keys: Keyring,
+/// Returns the index of the first of `words` that is no flag and no flag's value; `None` if there is none, or if a flag
+/// before it is not among `flags`.
+pub(super) fn first_operand(flags: &[Flag], words: &[String]) -> Option<usize> {
+    let mut index = 0;
+    while is_flag(words.get(index)?) {
+        index += word_count(flags, &detach(flags, &words[index]))?;
+    }
+    Some(index)
+}
+
+fn is_flag(word: &str) -> bool {
+    word.len() > 1 && word.starts_with('-')
+}
+
+fn find<'a>(flags: &'a [Flag], name: &str) -> Option<&'a Flag> {
+    flags
+        .iter()
+        .find(|flag| flag.name == name || flag.letter == Some(name))
+}
+
+/// Returns how many words the flag has that begins with `word`; `None` if it is not among `flags`.
+fn word_count(flags: &[Flag], word: &str) -> Option<usize> {
+    let name = word.trim_start_matches('-');
+    match name.split_once('=') {
+        Some((name, _)) => find(flags, name).map(|_| 1),
+        None => find(flags, name).map(|flag| if flag.arity == Arity::Valued { 2 } else { 1 }),
+    }
+}
+
+/// Returns `-w=json` for `-wjson`, and any other flag as it is, such as `-wal-dir`.
+fn detach(flags: &[Flag], word: &str) -> String {
+    match word[1..].split_at_checked(1) {
+        Some((letter, value)) if word_count(flags, word).is_none() && find(flags, letter).is_some() => {
+            format!("-{letter}={value}")
+        }
+        _ => word.to_owned(),
+    }
 }
 
 impl Arguments {
-    /// Parses the arguments after the subcommand's name. Returns `None` if they ask for help.
-    pub(crate) fn parse(syntax: &Syntax<'_>, arguments: &[String]) -> Result<Option<Self>, ToolError> {
-        let arity = |name: &str| match long_name(name) {
-            name if syntax.valued.contains(&name) => Some(Arity::Valued),
-            name if syntax.boolean.contains(&name) => Some(Arity::Boolean),
-            _ => None,
-        };
-        // The server's grammar ends at the first word that is not a flag, and etcdutl's does not.
-        let (mut flags, mut files) = (Vec::new(), Vec::new());
-        let mut rest = arguments.iter();
-        while let Some(argument) = rest.next() {
-            if argument == "--" {
-                files.extend(rest.by_ref());
-            } else if argument.len() > 1 && argument.starts_with('-') {
-                flags.push(argument.clone());
-                if arity(argument.trim_start_matches('-')) == Some(Arity::Valued) {
-                    flags.extend(rest.next().cloned());
-                }
+    /// Parses `words` as operands and `declared` flags. Returns `None` if they ask for help.
+    pub(super) fn parse(
+        declared: Vec<Flag>,
+        words: &[String],
+        environment: &[(String, String)],
+    ) -> Result<Option<Self>, CommandError> {
+        let (mut flags, mut operands, mut rest) = (Vec::new(), Vec::new(), words.iter().cloned());
+        while let Some(word) = rest.next() {
+            if word == "--" {
+                operands.extend(rest.by_ref());
+            } else if is_flag(&word) {
+                let word = detach(&declared, &word);
+                let values = word_count(&declared, &word).map_or(0, |count| count - 1);
+                flags.push(word);
+                flags.extend(rest.by_ref().take(values));
             } else {
-                files.push(argument);
+                operands.push(word);
             }
         }
-        let flags = match parse::parse(&flags, arity, |_, _| Ok(())) {
-            Ok(line) => line.flags,
+        let line = match parse::parse(&flags, |name| Some(find(&declared, name)?.arity), |_, _| Ok(())) {
+            Ok(line) => line,
             Err(GrammarError::Help) => return Ok(None),
             Err(error) => {
-                return Err(ToolError::Syntax(
-                    error.explain(&[&syntax.valued[..], &syntax.boolean].concat()),
-                ));
+                let names: Vec<_> = declared.iter().map(|flag| flag.name).collect();
+                return Err(CommandError::Syntax(error.explain(&names)));
             }
         };
-        if files.len() != syntax.operands.len() {
-            let (name, operands) = (syntax.name, syntax.operands.join(" and one "));
-            return Err(ToolError::Syntax(format!(
-                "{name} requires exactly one {operands}"
-            )));
-        }
-        let mut arguments = Self {
-            file: files[0].into(),
-            second: files.get(1).map(PathBuf::from).unwrap_or_default(),
-            flags,
-            keys: Keyring::default(),
-        };
-        let source =
-            KeySource::of(|name| arguments.text(name).unwrap_or_default()).map_err(ToolError::Syntax)?;
-        arguments.keys = source.load().map_err(ToolError::Data)?;
-        Ok(Some(arguments))
+        let long = |given: parse::Given| Some((find(&declared, &given.name)?.name, given.value));
+        Ok(Some(Self {
+            operands,
+            environment: environment.to_vec(),
+            given: line.flags.into_iter().filter_map(long).collect(),
+            declared,
+            keys: OnceCell::new(),
+        }))
     }
 
-    /// Returns the last value of the flag `name`.
-    pub(crate) fn text(&self, name: &str) -> Option<&str> {
-        let given = self.flags.iter().rfind(|given| long_name(&given.name) == name)?;
-        Some(&given.value)
+    /// Returns the first operand as a path.
+    pub(super) fn file(&self) -> PathBuf {
+        PathBuf::from(&self.operands[0])
+    }
+
+    /// Returns the last value that the command line gives the flag `name`.
+    pub(super) fn given(&self, name: &str) -> Option<&str> {
+        let (_, value) = self.given.iter().rfind(|(given, _)| *given == name)?;
+        Some(value)
+    }
+
+    pub(super) fn is_given(&self, name: &str) -> bool {
+        self.given(name).is_some()
+    }
+
+    /// Returns the value of the flag `name`: from the command line, or else from its variable, or else its default. An
+    /// empty value stands for the default, if there is one.
+    pub(super) fn text(&self, name: &str) -> Option<&str> {
+        let flag = find(&self.declared, name).expect("a command reads only the flags that it declares");
+        let variable = flag.variable();
+        let inherited = self
+            .environment
+            .iter()
+            .find(|(name, _)| Some(name) == variable.as_ref());
+        match self.given(name).or(inherited.map(|(_, value)| value.as_str())) {
+            None | Some("") if !flag.default.is_empty() => Some(flag.default),
+            value => value,
+        }
+    }
+
+    /// Returns the value of the flag `name` as `parse` reads it.
+    pub(super) fn typed<T>(
+        &self,
+        name: &str,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Result<Option<T>, CommandError> {
+        let parse = |text| parse(text).map_err(|cause| invalid(name, text, &cause));
+        self.text(name).map(parse).transpose()
+    }
+
+    /// As [`Self::typed`], for a flag that has a default or must be given.
+    pub(super) fn required<T>(
+        &self,
+        name: &str,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Result<T, CommandError> {
+        match self.text(name) {
+            None | Some("") => Err(CommandError::Syntax(format!("--{name} is required"))),
+            Some(text) => parse(text).map_err(|cause| invalid(name, text, &cause)),
+        }
+    }
+
+    /// Returns the items of a flag whose values are separated by commas, and add up if it is repeated.
+    pub(super) fn list<T>(
+        &self,
+        name: &str,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Result<Vec<T>, CommandError> {
+        let given = self
+            .given
+            .iter()
+            .filter(|(given, value)| *given == name && !value.is_empty());
+        let mut values: Vec<_> = given.map(|(_, value)| value.as_str()).collect();
+        if values.is_empty() {
+            values.extend(self.text(name).filter(|text| !text.is_empty()));
+        }
+        let items = values.into_iter().flat_map(|value| value.split(','));
+        items
+            .map(|item| parse(item).map_err(|cause| invalid(name, item, &cause)))
+            .collect()
     }
 
     /// Returns the value of a flag that is a path; `None` if it is missing or empty.
-    pub(crate) fn path(&self, name: &str) -> Option<PathBuf> {
+    pub(super) fn path(&self, name: &str) -> Option<PathBuf> {
         self.text(name).filter(|text| !text.is_empty()).map(PathBuf::from)
     }
 
-    /// Returns the value of a flag that is an unsigned integer.
-    pub(crate) fn number(&self, name: &str) -> Result<Option<u64>, ToolError> {
+    /// Returns the value of a flag that is an unsigned integer, in any base that Go reads.
+    pub(super) fn number(&self, name: &str) -> Result<Option<u64>, CommandError> {
         self.typed(name, go_value::parse_uint)
     }
 
-    /// Returns the value of a boolean flag, which is `false` by default.
-    pub(crate) fn is_set(&self, name: &str) -> Result<bool, ToolError> {
-        Ok(self.typed(name, go_value::parse_bool)? == Some(true))
+    pub(super) fn is_set(&self, name: &str) -> Result<bool, CommandError> {
+        self.required(name, go_value::parse_bool)
     }
 
-    /// Returns the value of a boolean flag that is `true` by default.
-    pub(crate) fn is_on(&self, name: &str) -> Result<bool, ToolError> {
-        Ok(self.typed(name, go_value::parse_bool)? != Some(false))
+    pub(super) fn duration(&self, name: &str) -> Result<Duration, CommandError> {
+        Ok(self.required(name, go_value::parse_duration)?.length())
     }
 
-    /// Returns the value of `--write-out`, which must be one of `formats`. The first is the default.
-    pub(crate) fn format(&self, formats: &[&'static str]) -> Result<&'static str, ToolError> {
-        let format = self.typed("write-out", |text| {
-            let known = formats.iter().find(|format| **format == text);
-            known
-                .copied()
-                .ok_or_else(|| format!("expected one of {}", formats.join(", ")))
-        })?;
-        Ok(format.unwrap_or(formats[0]))
+    /// Returns the value of a flag that must be one of `words`.
+    pub(super) fn choice(&self, name: &str, words: &[&'static str]) -> Result<&'static str, CommandError> {
+        self.required(name, |text| {
+            let known = words.iter().copied().find(|word| *word == text);
+            known.ok_or_else(|| format!("expected one of {}", words.join(", ")))
+        })
     }
 
     /// Returns the value of a flag that is a key or a prefix, in which `\xNN` stands for any byte.
-    pub(crate) fn key(&self, name: &str) -> Result<Option<Vec<u8>>, ToolError> {
+    pub(super) fn key(&self, name: &str) -> Result<Option<Vec<u8>>, CommandError> {
         self.typed(name, |text| {
             unescape(text).ok_or_else(|| r"a backslash must begin \\ or \xNN".to_owned())
         })
     }
 
     /// Reads the file that `--identity` names.
-    pub(crate) fn identities(&self) -> Result<Identities, ToolError> {
-        Identities::load(self.path("identity").as_deref()).map_err(ToolError::Data)
+    pub(super) fn identities(&self) -> Result<Identities, String> {
+        Identities::load(self.path("identity").as_deref())
     }
 
-    /// Returns the connection flags, or for each that is missing etcdctl's variable.
-    pub(crate) fn connection(&self) -> Result<ConnectionFlags, ToolError> {
-        let text = |name: &str| {
-            let given = self.text(name).map(str::to_owned);
-            given
-                .or_else(|| std::env::var(variable_of(name)).ok())
-                .filter(|text| !text.is_empty())
+    /// Reads the keys of encryption at rest, at the first call. Either of their flags overrides both variables.
+    pub(super) fn keys(&self) -> Result<&Keyring, CommandError> {
+        if let Some(keys) = self.keys.get() {
+            return Ok(keys);
+        }
+        let source = match KEY_FLAGS.iter().any(|name| self.is_given(name)) {
+            true => KeySource::of(|name| self.given(name).unwrap_or_default()),
+            false => KeySource::of(|name| self.text(name).unwrap_or_default()),
         };
-        ConnectionFlags::new(text).map_err(ToolError::Syntax)
-    }
-
-    /// Returns the value of the flag `name` as `parse` reads it.
-    pub(crate) fn typed<T>(
-        &self,
-        name: &str,
-        parse: impl Fn(&str) -> Result<T, String>,
-    ) -> Result<Option<T>, ToolError> {
-        let parse = |text| {
-            parse(text)
-                .map_err(|cause| ToolError::Syntax(format!("invalid value {text:?} for --{name}: {cause}")))
-        };
-        self.text(name).map(parse).transpose()
+        let keys = source.map_err(CommandError::Syntax)?.load()?;
+        Ok(self.keys.get_or_init(|| keys))
     }
 }
 
-fn long_name(name: &str) -> &str {
-    if name == "w" { "write-out" } else { name }
+/// Parses a value as Rust does, for [`Arguments::typed`].
+pub(super) fn plain<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
+    text.parse().map_err(|error: T::Err| error.to_string())
+}
+
+fn invalid(name: &str, text: &str, cause: &str) -> CommandError {
+    CommandError::Syntax(format!("invalid value {text:?} for --{name}: {cause}"))
 }

@@ -1,57 +1,180 @@
-//! What the subcommands that call a cluster share: their output, their exit codes and their runtime.
+//! [`Command`]: the declaration from which a subcommand's command line is parsed and its help is written.
 
-use std::io::{self, Write};
-use std::process::ExitCode;
+use std::io::Write;
 
-use crate::base::key_text::printable;
-use crate::cli::connection_flags;
-use crate::config::flags::parse::GrammarError;
+use super::arguments::Arguments;
+use super::flag::Flag;
+use super::output::CommandError;
 
-/// Exit code of a command line that cannot be read, as the server's.
-const EXIT_SYNTAX: u8 = 2;
+/// Width of the help, in characters.
+const COLUMNS: usize = 110;
 
-/// Runs the subcommand `name` with its parsed `options`, and reports a failure in one line. For `--help` it prints `usage`
-/// and the connection flags.
-pub(crate) fn run<O>(
-    name: &str,
-    usage: &str,
-    options: Result<O, GrammarError>,
-    run: impl FnOnce(O) -> Result<ExitCode, String>,
-) -> ExitCode {
-    let (result, failure) = match options {
-        Ok(options) => (run(options), ExitCode::FAILURE),
-        Err(GrammarError::Help) => {
-            let printed = print(&[usage, connection_flags::USAGE].concat());
-            (printed.map(|()| ExitCode::SUCCESS), ExitCode::FAILURE)
-        }
-        Err(error) => (
-            Err(format!("{error}; see kelson {name} --help")),
-            ExitCode::from(EXIT_SYNTAX),
-        ),
-    };
-    result.unwrap_or_else(|cause| {
-        // There is no other place to report a failure of stderr.
-        let _ = writeln!(io::stderr(), "kelson {name}: {}", printable(&cause));
-        failure
-    })
+/// A subcommand, or a group of them.
+pub(super) struct Command {
+    /// The words after `kelson`.
+    pub name: &'static str,
+    /// What follows the name in the usage line.
+    pub synopsis: &'static str,
+    /// One line for the list of commands.
+    pub summary: &'static str,
+    /// The paragraphs of its help, one per line.
+    pub about: &'static str,
+    pub takes: Takes,
+    /// Of two flags with one name, the first counts.
+    pub flags: &'static [&'static [Flag]],
+    pub run: fn(&Arguments, &mut dyn Write) -> Result<(), CommandError>,
 }
 
-/// Writes `text` to standard output. A reader that has gone away has read enough.
-pub(crate) fn print(text: &str) -> Result<(), String> {
-    match io::stdout().write_all(text.as_bytes()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(format!("cannot write the output: {error}"))
+/// What a command takes besides its flags.
+#[derive(Clone, Copy)]
+pub(super) enum Takes {
+    /// Exactly these operands, by the names that messages use.
+    Operands(&'static [&'static str]),
+    /// Any words after `--`.
+    WordsAfterDashes,
+    /// Any words, which it reads itself.
+    Words,
+    /// One of these commands.
+    Subcommand(&'static [Command]),
+}
+
+impl Command {
+    /// The start of a group's declaration.
+    pub(super) const GROUP: Self = Self {
+        name: "",
+        synopsis: "",
+        summary: "",
+        about: "",
+        takes: Takes::Subcommand(&[]),
+        flags: &[],
+        run: |_, _| Err(CommandError::syntax("a command is required")),
+    };
+
+    /// The last word of its name.
+    pub(super) fn word(&self) -> &'static str {
+        self.name.rsplit(' ').next().unwrap_or_default()
+    }
+
+    pub(super) fn subcommands(&self) -> &'static [Self] {
+        match self.takes {
+            Takes::Subcommand(commands) => commands,
+            _ => &[],
         }
-        _ => Ok(()),
+    }
+
+    /// Returns its flags, each name once.
+    pub(super) fn flags(&self) -> Vec<Flag> {
+        let mut flags = Vec::<Flag>::new();
+        for flag in self.flags.concat() {
+            if flags.iter().all(|earlier| earlier.name != flag.name) {
+                flags.push(flag);
+            }
+        }
+        flags
+    }
+
+    /// Returns its flags and those of all commands below it.
+    pub(super) fn flags_of_tree(&self) -> Vec<Flag> {
+        let below = self.subcommands().iter().flat_map(Self::flags_of_tree);
+        below.chain(self.flags()).collect()
+    }
+
+    /// Parses the `words` that follow its name. Returns `None` if they ask for help.
+    pub(super) fn parse(
+        &self,
+        words: &[String],
+        environment: &[(String, String)],
+    ) -> Result<Option<Arguments>, CommandError> {
+        let (parsed, passed_on, names): (_, _, &[&str]) = match self.takes {
+            Takes::Operands(names) => (words, &[][..], names),
+            Takes::Subcommand(_) => (words, &[], &[]),
+            Takes::Words
+                if words
+                    .iter()
+                    .any(|word| ["-h", "-help", "--help"].contains(&&**word)) =>
+            {
+                return Ok(None);
+            }
+            Takes::Words => (&[], words, &[]),
+            Takes::WordsAfterDashes => match words.iter().position(|word| word == "--") {
+                Some(index) => (&words[..index], &words[index + 1..], &[]),
+                None => (words, &[], &[]),
+            },
+        };
+        let Some(mut arguments) = Arguments::parse(self.flags(), parsed, environment)? else {
+            return Ok(None);
+        };
+        if arguments.operands.len() != names.len() {
+            // A surplus word is not quoted, because it may be a password.
+            return Err(CommandError::Syntax(match names {
+                [] => "it takes only flags".to_owned(),
+                _ => format!("it requires exactly one {}", names.join(" and one ")),
+            }));
+        }
+        arguments.operands.extend_from_slice(passed_on);
+        Ok(Some(arguments))
+    }
+
+    /// Returns the output of `--help`.
+    pub(super) fn help(&self) -> String {
+        let usage = ["Usage: kelson", self.name, self.synopsis].join(" ");
+        let mut text = usage.replace("  ", " ").trim_end().to_owned() + "\n";
+        for paragraph in self.about.lines() {
+            text += &wrap(" ", paragraph);
+        }
+        let commands = self.subcommands().iter();
+        text += &table(
+            "Commands",
+            commands
+                .map(|command| (command.word().to_owned(), command.summary))
+                .collect(),
+        );
+        let mut flags = self.flags();
+        flags.retain(|flag| !flag.help.is_empty());
+        let row = |flag: &Flag| {
+            let letter = flag
+                .letter
+                .map(|letter| format!("-{letter}, "))
+                .unwrap_or_default();
+            (format!("{letter}--{} '{}'", flag.name, flag.default), flag.help)
+        };
+        text += &table("Flags", flags.iter().map(row).collect());
+        let variables: Vec<_> = flags.iter().filter_map(Flag::variable).collect();
+        if !variables.is_empty() {
+            text += "\nA flag that is not given is read from its variable:\n";
+            text += &wrap(" ", &variables.join(", "));
+        }
+        text
     }
 }
 
-/// Runs `work` on a runtime of its own.
-pub(crate) fn block_on<T>(work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| format!("cannot start the runtime: {error}"))?;
-    let result = runtime.block_on(work);
-    // A name lookup that has timed out may still block a thread.
-    runtime.shutdown_background();
-    result
+/// Returns `rows` as two columns below `heading`, or nothing if there are none.
+fn table(heading: &str, rows: Vec<(String, &str)>) -> String {
+    /// A longer name has its description in the next line.
+    const NAME_COLUMNS_MAX: usize = 34;
+    let Some(width) = rows
+        .iter()
+        .map(|(name, _)| name.len().min(NAME_COLUMNS_MAX))
+        .max()
+    else {
+        return String::new();
+    };
+    let row = |(name, description): (String, &str)| match name.len() > width {
+        true => format!("  {name}\n") + &wrap(&" ".repeat(width + 3), description),
+        false => wrap(&format!("  {name:width$} "), description),
+    };
+    format!("\n{heading}:\n{}", rows.into_iter().map(row).collect::<String>())
+}
+
+/// Returns `head` and then the words of `text`, in lines whose text begins in the same column.
+fn wrap(head: &str, text: &str) -> String {
+    let (mut lines, mut line) = (String::new(), head.to_owned());
+    for word in text.split_whitespace() {
+        if line.len() + word.len() >= COLUMNS {
+            lines += &(line + "\n");
+            line = " ".repeat(head.len());
+        }
+        line = line + " " + word;
+    }
+    lines + &line + "\n"
 }

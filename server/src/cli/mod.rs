@@ -1,17 +1,222 @@
-//! The subcommands of `kelson`.
+//! The `kelson` program: the table of its subcommands, their help, and the one place where they end.
+//!
+//! Each subcommand declares itself as a [`Command`], gets its command line as [`arguments::Arguments`], and returns a
+//! [`CommandError`]. A command line that names none starts a member (`daemon.rs`).
 
 mod archive;
 mod arguments;
-pub mod check_adoption;
+mod check_adoption;
 mod command;
-pub(crate) mod connection_flags;
-pub mod dev;
-pub mod doctor;
-mod group;
-pub mod offline;
+mod connection;
+mod daemon;
+mod dev;
+mod doctor;
+mod flag;
+mod offline;
+mod output;
 mod progress;
 mod prompt;
-pub mod shadow;
-pub mod shrink;
+pub(crate) mod released;
+mod shadow;
+mod shrink;
 mod snapshot;
-pub mod status;
+mod status;
+#[cfg(test)]
+mod tests;
+
+use std::io::{self, Write};
+use std::os::unix::process::CommandExt;
+use std::process::ExitCode;
+
+use self::arguments::first_operand;
+use self::command::{Command, Takes};
+use self::output::{CommandError, print, say};
+use crate::base::key_text::printable;
+use crate::config::flags::{suggest, usage};
+
+/// Exit code of a command line that cannot be read. Source: Go's `flag` package.
+const EXIT_SYNTAX: u8 = 2;
+
+static KELSON: Command = Command {
+    synopsis: "[COMMAND] [flags]",
+    about: "Without a command, start a member. `kelson help flags` lists its flags, which are etcd's.",
+    takes: Takes::Subcommand(&[
+        dev::COMMAND,
+        status::COMMAND,
+        doctor::COMMAND,
+        shrink::COMMAND,
+        check_adoption::COMMAND,
+        shadow::COMMAND,
+        snapshot::GROUP,
+        archive::GROUP,
+        offline::wal_dump::COMMAND,
+        offline::db_hash::COMMAND,
+        offline::reset_root::COMMAND,
+        VERSION,
+        HELP,
+    ]),
+    ..Command::GROUP
+};
+
+const VERSION: Command = Command {
+    name: "version",
+    synopsis: "",
+    summary: "Show the version.",
+    about: "Show the version of etcd's API, and Kelson's own version and commit. So do -V and --version.",
+    takes: Takes::Operands(&[]),
+    flags: &[],
+    run: |_, _| Ok(print(&usage::version())?),
+};
+
+const HELP: Command = Command {
+    name: "help",
+    synopsis: "[COMMAND | flags]",
+    summary: "Show the help of a command.",
+    about: "List the commands, or show the help of one. `kelson help flags` is `kelson --help`.",
+    takes: Takes::Words,
+    flags: &[],
+    run: |arguments, _| match &arguments.operands[..] {
+        [topic] if topic == "flags" => Ok(print(&usage::usage())?),
+        words => Ok(print(&find(words).map_err(|(_, error)| error)?.0.help())?),
+    },
+};
+
+/// The commands of etcdctl that a new user tries here first.
+const ETCDCTL_COMMANDS: &str =
+    "alarm auth compaction defrag del endpoint get lease member put role txn user watch";
+
+/// Runs the `kelson` program with this process's arguments and environment.
+pub fn main() -> ExitCode {
+    let words: Vec<String> = std::env::args_os().skip(1).map(text).collect();
+    // This program is the image's entrypoint, and etcd's image has none. So `docker run IMAGE etcd --name a` passes
+    // the program that it means as the first argument.
+    let first = words.first().filter(|first| !first.starts_with('-'));
+    let words = match first.and_then(|path| path.rsplit('/').next()) {
+        Some("etcd" | "kelson") => &words[1..],
+        Some("etcdctl" | "etcdutl") => return execute_etcd_tool(&words[0]),
+        _ => &words[..],
+    };
+    let code = match names_a_command(words) {
+        true => run(words, &environment()),
+        false => daemon::run(words, &environment()),
+    };
+    crate::logging::flush();
+    code
+}
+
+fn text(word: std::ffi::OsString) -> String {
+    word.to_string_lossy().into_owned()
+}
+
+fn environment() -> Vec<(String, String)> {
+    std::env::vars_os()
+        .map(|(name, value)| (text(name), text(value)))
+        .collect()
+}
+
+fn names_a_command(words: &[String]) -> bool {
+    match first_operand(&KELSON.flags_of_tree(), words).map(|index| (index, words[index].as_str())) {
+        // The settings refuse etcd's two proxies with a message of their own.
+        None | Some((_, "gateway" | "grpc-proxy")) => false,
+        Some((0, _)) => true,
+        Some((_, word)) => {
+            is_etcdctls(word) || KELSON.subcommands().iter().any(|command| command.name == word)
+        }
+    }
+}
+
+fn is_etcdctls(word: &str) -> bool {
+    ETCDCTL_COMMANDS.split(' ').any(|command| command == word)
+}
+
+/// Returns the command that `words` name, and the other words. An error comes with the group that lacks the command.
+fn find(words: &[String]) -> Result<(&'static Command, Vec<String>), (&'static Command, CommandError)> {
+    let (mut command, mut words) = (&KELSON, words.to_vec());
+    while let Takes::Subcommand(commands) = command.takes
+        && let Some(index) = first_operand(&command.flags_of_tree(), &words)
+    {
+        let word = words.remove(index);
+        match commands.iter().find(|command| command.word() == word) {
+            Some(subcommand) => command = subcommand,
+            None if word == "help" => words.push("--help".to_owned()),
+            None => return Err((command, unknown(command, &word))),
+        }
+    }
+    Ok((command, words))
+}
+
+fn unknown(group: &Command, word: &str) -> CommandError {
+    let names: Vec<_> = group.subcommands().iter().map(Command::word).collect();
+    let suggestion = match suggest::closest(word, &names) {
+        _ if group.name.is_empty() && is_etcdctls(word) => format!(" (did you mean etcdctl {word}?)"),
+        Some(name) => format!(" (did you mean {name}?)"),
+        None => String::new(),
+    };
+    CommandError::Syntax(format!("unknown command {word:?}{suggestion}"))
+}
+
+/// Runs the subcommand that `words` name, and reports its failure in one line.
+fn run(words: &[String], environment: &[(String, String)]) -> ExitCode {
+    let (command, result) = match find(words) {
+        Ok((command, words)) => (command, execute(command, &words, environment)),
+        Err((group, error)) => (group, Err(error)),
+    };
+    let name = format!(" {}", command.name);
+    let name = name.trim_end();
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        // A reader that has gone away, as `head` does, has read enough.
+        Err(CommandError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
+        Err(CommandError::Reported) => ExitCode::FAILURE,
+        Err(CommandError::Syntax(cause)) => {
+            say(&format!(
+                "kelson{name}: {}; see 'kelson help{name}'\n",
+                printable(&cause)
+            ));
+            ExitCode::from(EXIT_SYNTAX)
+        }
+        Err(cause) => {
+            say(&format!("kelson{name}: {}\n", printable(&cause.to_string())));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn execute(
+    command: &Command,
+    words: &[String],
+    environment: &[(String, String)],
+) -> Result<(), CommandError> {
+    let Some(arguments) = command.parse(words, environment)? else {
+        return Ok(print(&command.help())?);
+    };
+    #[cfg(debug_assertions)]
+    arm_fail_points()?;
+    let mut output = io::BufWriter::new(io::stdout());
+    (command.run)(&arguments, &mut output)?;
+    Ok(output.flush()?)
+}
+
+/// Arms the fail points that the environment names. Their panic must end the process as a crash does, without
+/// running destructors.
+#[cfg(debug_assertions)]
+fn arm_fail_points() -> Result<(), String> {
+    use kelson_storage::instrument::failpoint;
+    failpoint::arm_from_environment().map_err(|refused| refused.to_string())?;
+    if failpoint::any_armed() {
+        crate::logging::die_of_panics();
+    }
+    Ok(())
+}
+
+/// Replaces this process with `etcdctl` or `etcdutl`, which an image may have been built with. Returns only if that
+/// fails, with the shell's exit code for a missing command.
+fn execute_etcd_tool(program: &str) -> ExitCode {
+    let error = std::process::Command::new(program)
+        .args(std::env::args_os().skip(2))
+        .exec();
+    say(&format!(
+        "kelson: cannot run {program:?}, which is etcd's tool and not part of Kelson: {error}\n"
+    ));
+    ExitCode::from(127)
+}

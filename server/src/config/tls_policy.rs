@@ -79,6 +79,16 @@ pub struct Policy {
 }
 
 impl Policy {
+    /// Returns Go's default TLS versions and cipher suites, which etcdctl uses.
+    pub(crate) fn of_go_client() -> Result<Self, String> {
+        let settings = PolicySettings {
+            min: TlsVersion::Tls12,
+            max: None,
+            cipher_suites: Vec::new(),
+        };
+        Ok(Self::new(&settings)?.0)
+    }
+
     /// The policy that `settings` ask for, and the suites among them that had to be left out.
     pub fn new(settings: &PolicySettings) -> Result<(Self, Vec<String>), String> {
         let mut provider = aws_lc_rs::default_provider();

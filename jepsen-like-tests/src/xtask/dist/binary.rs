@@ -23,8 +23,10 @@ pub struct Binary {
     /// The version of etcd whose API it serves.
     pub etcd_version: String,
     pub architecture: Architecture,
-    /// The output of `kelson help`.
+    /// The output of `kelson --help`.
     pub help: String,
+    /// The output of `kelson help`.
+    pub commands: String,
 }
 
 impl Binary {
@@ -59,6 +61,7 @@ impl Binary {
             etcd_version: field("etcd Version: ")?,
             architecture,
             help: output(architecture.run(&path).arg("--help"))?,
+            commands: output(architecture.run(&path).arg("help"))?,
             path,
         })
     }

@@ -1,4 +1,4 @@
-//! The man page. Its commands and flags come from `kelson help`, so that the two cannot differ.
+//! The man page. Its commands and flags come from the help, so that the two cannot differ.
 
 use super::binary::Binary;
 
@@ -32,10 +32,16 @@ The manual.
 /// Returns `kelson.1` in the format of man(7).
 pub fn page(binary: &Binary) -> String {
     let title = format!(".TH KELSON 1 \"\" \"Kelson {}\"\n.nh\n.ad l\n", binary.version);
-    format!("{title}{HEAD}{}{TAIL}", sections(&binary.help))
+    let (_, commands) = binary.commands.split_once("\n\n").unwrap_or_default();
+    format!(
+        "{title}{HEAD}{}{}{TAIL}",
+        sections(&binary.help),
+        sections(commands)
+    )
 }
 
-/// Converts the help text: a heading ends with a colon, an item is indented by 2, and its description by 4.
+/// Converts the help text: a heading ends with a colon, an item is indented by 2, and its description by 4 or is
+/// the second column of its line.
 fn sections(help: &str) -> String {
     let convert = |line: &str| {
         // `\&` keeps a leading period or apostrophe from being read as a request.
@@ -47,7 +53,10 @@ fn sections(help: &str) -> String {
         match (line.len() - line.trim_start().len(), text.strip_suffix(':')) {
             (0, Some(heading)) => format!(".SH {}\n", heading.to_uppercase()),
             (0, None) => format!(".PP\n\\&{text}\n"),
-            (2, _) => format!(".TP\n\\fB{text}\\fR\n"),
+            (2, _) => match text.split_once("  ") {
+                Some((item, rest)) => format!(".TP\n\\fB{item}\\fR\n\\&{}\n", rest.trim_start()),
+                None => format!(".TP\n\\fB{text}\\fR\n"),
+            },
             _ => format!("\\&{text}\n"),
         }
     };
@@ -63,6 +72,7 @@ mod tests {
 
     #[test]
     fn the_help_text_becomes_sections_and_tagged_paragraphs() {
+        assert_eq!(sections("  dev    Start.\n"), ".TP\n\\fBdev\\fR\n\\&Start.\n");
         let page = sections(&kelson_server::config::flags::usage::usage());
         assert!(
             page.starts_with(".SH USAGE\n.TP\n\\fBkelson [flags]\\fR\n\\&Start a member.\n"),

@@ -24,6 +24,7 @@ use super::metrics::RequestMeters;
 use super::snapshot::SNAPSHOTS_MAX;
 use crate::api::activity::Activity;
 use crate::api::traces::Tracer;
+use crate::base::blocking::spawn_blocking;
 use crate::data::archive::member::ArchiveMetrics;
 use crate::data::backup::schedule::BackupMetrics;
 use crate::lease::LeaseKeeper;
@@ -318,7 +319,7 @@ impl ServiceContext {
             .await?;
         drop(queued);
         let _span = self.caller.span.child("long_read");
-        let reading = kelson_raft::executor::spawn_blocking(move || {
+        let reading = spawn_blocking(move || {
             let _permit = permit;
             read()
         });

@@ -8,9 +8,9 @@ use opentelemetry_otlp::WithTonicConfig;
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::{OTelSdkError, OTelSdkResult};
 use opentelemetry_sdk::trace::{SpanData, SpanExporter};
-use tokio::runtime::Runtime;
 use tonic::transport::Endpoint;
 
+use crate::base::runtime::Runtime;
 use crate::config::urls::Url;
 
 /// Time after which a batch is dropped.
@@ -20,34 +20,16 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) struct Exporter {
     otlp: opentelemetry_otlp::SpanExporter,
-    runtime: Background,
+    runtime: Runtime,
     is_failing: AtomicBool,
-}
-
-/// A runtime that may be dropped anywhere, also while a name lookup blocks one of its threads.
-#[derive(Debug)]
-struct Background(Option<Runtime>);
-
-impl Background {
-    fn get(&self) -> &Runtime {
-        self.0.as_ref().expect("the runtime is not being dropped")
-    }
-}
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
-        }
-    }
 }
 
 impl Exporter {
     pub(super) fn new(collector: &Url) -> Result<Self, Box<dyn Error>> {
         let mut builder = tokio::runtime::Builder::new_current_thread();
-        let runtime = Background(Some(builder.enable_all().max_blocking_threads(1).build()?));
+        let runtime = Runtime::from(builder.enable_all().max_blocking_threads(1).build()?);
         let otlp = {
-            let _entered = runtime.get().enter();
+            let _entered = runtime.enter();
             let endpoint = Endpoint::from_shared(collector.to_string())?.connect_timeout(EXPORT_TIMEOUT);
             let builder = opentelemetry_otlp::SpanExporter::builder().with_tonic();
             builder.with_channel(endpoint.connect_lazy()).build()?
@@ -63,7 +45,7 @@ impl Exporter {
 impl SpanExporter for Exporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let sending = async { tokio::time::timeout(EXPORT_TIMEOUT, self.otlp.export(batch)).await };
-        let sent = self.runtime.get().block_on(sending);
+        let sent = self.runtime.block_on(sending);
         let sent = sent.unwrap_or(Err(OTelSdkError::Timeout(EXPORT_TIMEOUT)));
         match (&sent, self.is_failing.swap(sent.is_err(), Ordering::Relaxed)) {
             (Err(error), false) => {

@@ -22,6 +22,7 @@ use opentelemetry_sdk::trace::{
 
 use self::export::Exporter;
 pub(crate) use self::span::Span;
+use crate::base::blocking::spawn_blocking;
 use crate::base::version::KELSON_VERSION;
 use crate::config::traces::{RATE_MAX, TraceSettings};
 
@@ -111,7 +112,7 @@ impl Tracer {
     /// Sends the spans that wait, and ends the thread.
     pub(crate) async fn stop(self) {
         // A collector that is down has been logged already.
-        let _ = tokio::task::spawn_blocking(move || self.provider.shutdown_with_timeout(STOP_TIMEOUT)).await;
+        let _ = spawn_blocking(move || self.provider.shutdown_with_timeout(STOP_TIMEOUT)).await;
     }
 }
 

@@ -9,6 +9,8 @@ use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 
+use crate::base::blocking::spawn_blocking;
+
 const DNS_PORT: u16 = 53;
 /// Name servers that are queried. Source: `MAXNS` in resolv.conf(5).
 const SERVERS_MAX: usize = 3;
@@ -30,7 +32,7 @@ pub(crate) struct Target {
 /// Returns the SRV records of `name`, which is subject to the search list of resolv.conf(5). It fails if it finds none
 /// and a query went unanswered.
 pub(crate) async fn services(name: &str) -> io::Result<Vec<Target>> {
-    let servers = tokio::task::spawn_blocking(Servers::of_system).await?;
+    let servers = spawn_blocking(Servers::of_system).await?;
     let mut outcome = Ok(Vec::new());
     for candidate in servers.candidates(name) {
         match servers.look_up(&candidate, TYPE::SRV).await {

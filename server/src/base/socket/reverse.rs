@@ -7,9 +7,9 @@ use std::fmt::Write;
 use std::net::IpAddr;
 
 use simple_dns::TYPE;
-use tokio::task::spawn_blocking;
 
 use super::dns::Servers;
+use crate::base::blocking::spawn_blocking;
 
 /// Whether `address` has a name that satisfies `wanted`: in `/etc/hosts`, in the DNS, or in another source of the
 /// C library. Names have no trailing dot.

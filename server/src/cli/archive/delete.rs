@@ -2,9 +2,11 @@
 
 use std::io::Write;
 
-use super::source::{Source, now_ms};
-use super::{Arguments, Command};
-use crate::cli::offline::ToolError;
+use super::source::{Source, TIMELINE, now_ms};
+use crate::cli::arguments::Arguments;
+use crate::cli::command::{Command, Takes};
+use crate::cli::flag::{Flag, IDENTITY};
+use crate::cli::output::CommandError;
 use crate::cli::progress;
 use crate::data::archive::name::{self, File};
 use crate::data::archive::time;
@@ -13,35 +15,33 @@ use crate::frontend::status_page::units::bytes;
 /// Age of the newest segment below which a timeline may be a running cluster's, in milliseconds. An idle one writes each minute.
 const LIVE_MS: u64 = 3 * 60_000;
 
+#[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {
-    name: "delete",
-    usage: "Usage: kelson archive delete URL --timeline ID [flags]
-  Delete all files of one timeline, such as that of the cluster before a restore.
-
-  --timeline ''    The beginning of its id.
-  --apply 'false'  Delete. Without it, only show what would be deleted.
-  --force 'false'  Delete it even if it is the newest, or was written to in the last 3 minutes.
-",
-    operands: &["URL"],
-    valued: &[],
-    boolean: &["apply", "force"],
-    connects: false,
+    name: "archive delete",
+    synopsis: "URL --timeline ID [flags]",
+    summary: "Delete a timeline.",
+    about: "Delete all files of one timeline, such as that of the cluster before a restore.",
+    takes: Takes::Operands(&["URL"]),
+    flags: &[&[
+        TIMELINE.help("The beginning of its id."),
+        Flag::switch("apply", "false", "Delete. Without it, only show what would be deleted."),
+        Flag::switch("force", "false", "Delete it even if it is the newest, or was written to in the last 3 minutes."),
+        IDENTITY.help(""),
+    ]],
     run,
 };
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
+fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let (applies, forces) = (arguments.is_set("apply")?, arguments.is_set("force")?);
     if arguments
         .text("timeline")
         .is_none_or(|id| id.is_empty() || id.contains('/'))
     {
-        return Err(ToolError::Syntax(
-            "--timeline must name a whole timeline".to_owned(),
-        ));
+        return Err(CommandError::syntax("--timeline must name a whole timeline"));
     }
     let source = Source::open(arguments, std::env::temp_dir())?;
     let [listing] = source.timelines().collect::<Vec<_>>()[..] else {
-        return Err(ToolError::Data(
+        return Err(CommandError::Failed(
             "several timelines begin with that; give more of the id".to_owned(),
         ));
     };
@@ -62,7 +62,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
         .last()
         .is_some_and(|last| last.id == listing.id);
     if !forces && (is_newest || newest.is_some_and(|newest| now_ms().saturating_sub(newest) < LIVE_MS)) {
-        return Err(ToolError::Data(format!(
+        return Err(CommandError::Failed(format!(
             "a running cluster may be using {what}; --force deletes it anyway"
         )));
     }
@@ -76,7 +76,8 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
             .bucket
             .delete(batch.iter().map(File::name).collect());
         let result = source.runtime.block_on(deleting);
-        result.map_err(|error| ToolError::Data(format!("cannot delete all of timeline {id}: {error}")))?;
+        result
+            .map_err(|error| CommandError::Failed(format!("cannot delete all of timeline {id}: {error}")))?;
         deleted = deleted.saturating_add(size(batch));
         bar(deleted);
     }

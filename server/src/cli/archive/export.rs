@@ -4,8 +4,9 @@ use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use super::source::{self, Source};
-use super::{Arguments, Command};
-use crate::cli::offline::ToolError;
+use crate::cli::arguments::Arguments;
+use crate::cli::command::{Command, Takes};
+use crate::cli::output::CommandError;
 use crate::cli::progress;
 use crate::data::archive::time;
 use crate::data::backup::file::SnapshotFile;
@@ -14,27 +15,21 @@ use crate::data::backup::file::SnapshotFile;
 const UNARCHIVED_REVISIONS: u64 = 1_000_000_000;
 
 pub(super) const COMMAND: Command = Command {
-    name: "export",
-    usage: "Usage: kelson archive export URL (--at TIME | --revision N) FILE [flags]
-  Write the keys, leases, users and roles of one moment to FILE, which must not exist. It is a snapshot that
-  `kelson snapshot restore` and `etcdutl` take. FILE's directory needs room for 3 times the database.
-
-  --at ''        A time, such as 2026-03-08T09:02:10Z or '10m ago', or `latest`. Changes at that time are included.
-  --revision ''  A revision instead.
-  --timeline ''  The beginning of a timeline's id; required if several have that moment.
-  --identity ''  File with the private age key, for an encrypted archive. FILE is not encrypted.
-",
-    operands: &["URL", "file"],
-    valued: &["at", "revision"],
-    boolean: &[],
-    connects: false,
+    name: "archive export",
+    synopsis: "URL (--at TIME | --revision N) FILE [flags]",
+    summary: "Write an etcd snapshot of one moment.",
+    about: "Write the keys, leases, users and roles of one moment to FILE, which must not exist and is not encrypted. It is \
+            a snapshot that `kelson snapshot restore` and `etcdutl` take. FILE's directory needs room for 3 times the \
+            database.",
+    takes: Takes::Operands(&["URL", "file"]),
+    flags: &[source::MOMENT],
     run,
 };
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
-    let (target, path) = (source::target(arguments)?, &arguments.second);
+fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
+    let (target, path) = (source::target(arguments)?, Path::new(&arguments.operands[1]));
     if path.symlink_metadata().is_ok() {
-        return Err(ToolError::Data(format!("{} already exists", path.display())));
+        return Err(CommandError::Failed(format!("{} already exists", path.display())));
     }
     let directory = path.parent().filter(|parent| *parent != Path::new(""));
     let mut file = SnapshotFile::create(path)?;

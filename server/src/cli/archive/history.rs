@@ -11,10 +11,12 @@ use kelson_storage::etcd::{KeyFilter, Merge};
 use kelson_storage::key_value::KeyValue;
 use serde_json::json;
 
-use super::source::{self, Source};
-use super::{Arguments, Command};
+use super::source::{self, Source, TIMELINE};
 use crate::base::key_text::escape;
-use crate::cli::offline::{ToolError, say};
+use crate::cli::arguments::Arguments;
+use crate::cli::command::{Command, Takes};
+use crate::cli::flag::{Flag, IDENTITY, PREFIX, WRITE_OUT};
+use crate::cli::output::{CommandError, say};
 use crate::cli::progress;
 use crate::data::archive::catalog::Listing;
 use crate::data::archive::name::{self, File};
@@ -22,23 +24,23 @@ use crate::data::archive::reader::ReadError;
 use crate::data::archive::route::describe_gap;
 use crate::data::archive::time;
 
+#[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {
-    name: "history",
-    usage: "Usage: kelson archive history URL [flags]
-  List the changes of keys, oldest first: time, revision, CREATE, UPDATE or DELETE, key, user, the member that
-  received the request, and its kind. To get the state before the change at revision N, use --revision N-1.
-
-  --prefix ''               List only keys with this prefix. \\xNN stands for any byte, and \\\\ for a backslash.
-  --since '', --until ''    First and last time to list, such as 2026-03-08T09:02:10Z or '2d ago'.
-  --timeline ''             List only the timelines whose id begins with this.
-  --identity ''             File with the private age key, for an encrypted archive.
-  -w, --write-out 'simple'  Output format: simple, or json for one object per line with key, value and previous value
-                            in base64. That unpacks a base in $TMPDIR.
-",
-    operands: &["URL"],
-    valued: &["prefix", "since", "until", "write-out"],
-    boolean: &[],
-    connects: false,
+    name: "archive history",
+    synopsis: "URL [flags]",
+    summary: "Show when each key changed, and by whom.",
+    about: "List the changes of keys, oldest first: time, revision, CREATE, UPDATE or DELETE, key, user, the member that \
+            received the request, and its kind. To get the state before the change at revision N, use --revision N-1.",
+    takes: Takes::Operands(&["URL"]),
+    flags: &[&[
+        PREFIX,
+        Flag::value("since", "", "First time to list, such as 2026-03-08T09:02:10Z or '2d ago'."),
+        Flag::value("until", "", "Last time to list."),
+        TIMELINE,
+        IDENTITY,
+        WRITE_OUT.help("Output format: simple, or json for one object per line with key, value and previous value \
+            in base64. That unpacks a base in $TMPDIR."),
+    ]],
     run,
 };
 
@@ -55,8 +57,8 @@ struct History<'a> {
     unreadable: u64,
 }
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
-    let is_json = arguments.format(&["simple", "json"])? == "json";
+fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
+    let is_json = arguments.choice("write-out", &["simple", "json"])? == "json";
     let filter = source::with_prefix(arguments.key("prefix")?.unwrap_or_default());
     let (since, until) = (
         source::time_of(arguments, "since")?,
@@ -83,7 +85,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
     history.note(&format!("changes listed: {}", history.changes))?;
     match history.unreadable {
         0 => Ok(()),
-        files => Err(ToolError::Data(format!(
+        files => Err(CommandError::Failed(format!(
             "the list is incomplete; files that cannot be read: {files}"
         ))),
     }
@@ -91,7 +93,12 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
 
 impl History<'_> {
     /// Lists the changes in the consecutive segments at `chain`. Unless it `is_alone`, it gets a heading.
-    async fn chain(&mut self, listing: &Listing, chain: &[usize], is_alone: bool) -> Result<(), ToolError> {
+    async fn chain(
+        &mut self,
+        listing: &Listing,
+        chain: &[usize],
+        is_alone: bool,
+    ) -> Result<(), CommandError> {
         let overlaps = |from, to| from <= *self.times.end() && *self.times.start() <= to;
         let is_wanted = |link: &usize| {
             overlaps(
@@ -154,7 +161,7 @@ impl History<'_> {
         Ok(())
     }
 
-    fn segment(&mut self, file: &File, records: Records, is_listed: bool) -> Result<(), ToolError> {
+    fn segment(&mut self, file: &File, records: Records, is_listed: bool) -> Result<(), CommandError> {
         let mut header = Record::default();
         for record in records {
             let Some(record) = self.tolerate(record.map_err(|why| ReadError::of(file, why)))? else {
@@ -176,7 +183,7 @@ impl History<'_> {
         Ok(())
     }
 
-    fn print(&mut self, file: &File, header: &Record, record: &Record) -> Result<(), ToolError> {
+    fn print(&mut self, file: &File, header: &Record, record: &Record) -> Result<(), CommandError> {
         for kv in record
             .kvs
             .iter()
@@ -215,8 +222,9 @@ impl History<'_> {
                 .as_ref()
                 .filter(|merge| record.index > merge.base_index());
             let previous = merge.map(|merge| merge.get(kv.key)).transpose();
-            let previous = previous
-                .map_err(|error| ToolError::Data(self.source.reader.scratch_failed(&error).to_string()))?;
+            let previous = previous.map_err(|error| {
+                CommandError::Failed(self.source.reader.scratch_failed(&error).to_string())
+            })?;
             let previous = previous.flatten();
             let previous = previous.as_deref().and_then(KeyValue::decode);
             let line = json!({
@@ -231,19 +239,19 @@ impl History<'_> {
     }
 
     /// Reports a damaged file and goes on without it, and without previous values until the next base.
-    fn tolerate<T>(&mut self, result: Result<T, ReadError>) -> Result<Option<T>, ToolError> {
+    fn tolerate<T>(&mut self, result: Result<T, ReadError>) -> Result<Option<T>, CommandError> {
         match result {
             Ok(value) => Ok(Some(value)),
             Err(error @ ReadError::File { .. }) => {
                 (self.merge, self.unreadable) = (None, self.unreadable + 1);
                 self.note(&format!("warning: {error}")).map(|()| None)
             }
-            Err(error) => Err(ToolError::Data(error.to_string())),
+            Err(error) => Err(CommandError::Failed(error.to_string())),
         }
     }
 
     /// Prints a line to standard error, in order with the output.
-    fn note(&mut self, line: &str) -> Result<(), ToolError> {
+    fn note(&mut self, line: &str) -> Result<(), CommandError> {
         self.output.flush()?;
         say(&format!("{line}\n"));
         Ok(())

@@ -4,33 +4,35 @@ use std::io::Write;
 
 use serde_json::json;
 
-use super::source::Source;
-use super::{Arguments, Command};
-use crate::cli::offline::ToolError;
+use super::source::{Source, TIMELINE};
+use crate::cli::arguments::Arguments;
+use crate::cli::command::{Command, Takes};
+use crate::cli::flag::{IDENTITY, WRITE_OUT};
+use crate::cli::output::CommandError;
 use crate::data::archive::catalog::{Listing, Range};
 use crate::data::archive::name::{Content, File};
 use crate::data::archive::route::describe_gap;
 use crate::data::archive::{name, time};
 use crate::frontend::status_page::units::bytes;
 
+#[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {
-    name: "list",
-    usage: "Usage: kelson archive list URL [flags]
-  Show each timeline, the one with the newest changes last, and its ranges of restorable times and revisions.
-  A restored, cloned or empty cluster has a timeline of its own.
-
-  --timeline ''             Show only the timelines whose id begins with this.
-  -w, --write-out 'simple'  Output format: simple, or json for one object per timeline and line.
-",
-    operands: &["URL"],
-    valued: &["write-out"],
-    boolean: &[],
-    connects: false,
+    name: "archive list",
+    synopsis: "URL [flags]",
+    summary: "Show the times that can be restored.",
+    about: "Show each timeline, the one with the newest changes last, and its ranges of restorable times and revisions. \
+            A restored, cloned or empty cluster has a timeline of its own.",
+    takes: Takes::Operands(&["URL"]),
+    flags: &[&[
+        TIMELINE,
+        WRITE_OUT.help("Output format: simple, or json for one object per timeline and line."),
+        IDENTITY.help(""),
+    ]],
     run,
 };
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
-    let is_json = arguments.format(&["simple", "json"])? == "json";
+fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
+    let is_json = arguments.choice("write-out", &["simple", "json"])? == "json";
     let source = Source::open(arguments, std::env::temp_dir())?;
     for listing in source.timelines() {
         let (id, ranges) = (name::directory(listing.id), listing.ranges());

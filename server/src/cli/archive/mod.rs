@@ -8,32 +8,22 @@ mod put_back;
 mod source;
 mod verify;
 
-use super::arguments::Arguments;
-use super::group::{Command, Group};
+use super::command::{Command, Takes};
 
-pub(super) const GROUP: Group = Group {
+pub(super) const GROUP: Command = Command {
     name: "archive",
-    usage: "Usage: kelson archive COMMAND URL [flags]
-
-  list       Show the times that can be restored.
-  history    Show when each key changed, and by whom.
-  export     Write an etcd snapshot of one moment.
-  put-back   Restore the keys of a prefix or of a Kubernetes namespace into a running cluster.
-  verify     Read every file, and check each base against the changes before it.
-  delete     Delete a timeline.
-
-URL is the members' --archive-url: s3://bucket/path or file:///path. S3 is configured by AWS_ACCESS_KEY_ID,
-AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.
-A time is in RFC 3339, such as 2026-03-08T09:02:10Z, or relative, such as '10m ago'.
-Run `kelson archive COMMAND --help` for the flags.
-",
-    shared: &["timeline", "identity"],
-    commands: &[
+    synopsis: "COMMAND URL [flags]",
+    summary: "Read the continuous archive, and restore a moment or some keys from it.",
+    about: "URL is the members' --archive-url: s3://bucket/path or file:///path. S3 is configured by AWS_ACCESS_KEY_ID, \
+            AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.\n\
+            A time is in RFC 3339, such as 2026-03-08T09:02:10Z, or relative, such as '10m ago'.",
+    takes: Takes::Subcommand(&[
         list::COMMAND,
         history::COMMAND,
         export::COMMAND,
         put_back::COMMAND,
         verify::COMMAND,
         delete::COMMAND,
-    ],
+    ]),
+    ..Command::GROUP
 };

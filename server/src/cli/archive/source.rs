@@ -4,11 +4,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use kelson_storage::etcd::KeyFilter;
-use tokio::runtime::Runtime;
 
-use super::Arguments;
 use crate::base::key_text::printable;
-use crate::cli::offline::{ToolError, say};
+use crate::base::runtime::Runtime;
+use crate::cli::arguments::Arguments;
+use crate::cli::flag::{Flag, IDENTITY};
+use crate::cli::output::{CommandError, say};
 use crate::cli::progress;
 use crate::config::archive::Location;
 use crate::data::archive::catalog::{Catalog, Listing};
@@ -16,6 +17,18 @@ use crate::data::archive::object_bucket::ObjectBucket;
 use crate::data::archive::reader::{Reader, Restored};
 use crate::data::archive::route::{Target, selects};
 use crate::data::archive::{name, time};
+
+pub(super) const TIMELINE: Flag =
+    Flag::value("timeline", "", "Only the timelines whose id begins with this.");
+
+/// The flags that select one moment.
+#[rustfmt::skip]
+pub(super) const MOMENT: &[Flag] = &[
+    Flag::value("at", "", "A time, such as 2026-03-08T09:02:10Z or '10m ago', or `latest`. Changes at that time are included."),
+    Flag::value("revision", "", "A revision instead."),
+    TIMELINE.help("The beginning of a timeline's id; required if several have that moment."),
+    IDENTITY,
+];
 
 /// A listed archive.
 pub(super) struct Source {
@@ -28,15 +41,12 @@ pub(super) struct Source {
 
 impl Source {
     /// Lists the archive at the operand. Scratch files go to `scratch`.
-    pub(super) fn open(arguments: &Arguments, scratch: PathBuf) -> Result<Self, ToolError> {
-        let location = Location::parse(&arguments.file.to_string_lossy());
-        let location = location.map_err(|why| ToolError::Syntax(format!("invalid URL: {why}")))?;
-        let unusable = |error| ToolError::Data(format!("cannot list {location}: {error}"));
+    pub(super) fn open(arguments: &Arguments, scratch: PathBuf) -> Result<Self, CommandError> {
+        let location = Location::parse(&arguments.operands[0]);
+        let location = location.map_err(|why| CommandError::Syntax(format!("invalid URL: {why}")))?;
+        let unusable = |error| CommandError::Failed(format!("cannot list {location}: {error}"));
         let identities = arguments.identities()?;
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(unusable)?;
+        let runtime = Runtime::new()?;
         let bucket = Arc::new(ObjectBucket::open(&location, Vec::new()).map_err(unusable)?);
         let spinner = progress::spinner("listing");
         let catalog = runtime
@@ -50,7 +60,7 @@ impl Source {
             ));
         }
         if catalog.timelines.is_empty() {
-            return Err(ToolError::Data(format!("there is no archive at {location}")));
+            return Err(CommandError::Failed(format!("there is no archive at {location}")));
         }
         let source = Self {
             reader: Reader {
@@ -64,7 +74,7 @@ impl Source {
         };
         if source.timelines().next().is_none() {
             let selector = &source.selector;
-            return Err(ToolError::Data(format!(
+            return Err(CommandError::Failed(format!(
                 "there is no timeline {selector:?}; `kelson archive list` shows those that exist"
             )));
         }
@@ -79,12 +89,12 @@ impl Source {
     }
 
     /// Returns the state of the keys that `filter` selects at `target`.
-    pub(super) fn restore(&self, target: Target, filter: &KeyFilter) -> Result<Restored, ToolError> {
+    pub(super) fn restore(&self, target: Target, filter: &KeyFilter) -> Result<Restored, CommandError> {
         let bar = |bytes| progress::bar("merging", bytes);
         let restoring = self
             .reader
             .restore(&self.catalog, &self.selector, target, filter, bar);
-        let restored = self.runtime.block_on(restoring).map_err(ToolError::Data)?;
+        let restored = self.runtime.block_on(restoring)?;
         for warning in &restored.warnings {
             say(&format!("warning: {warning}; other files have made up for it\n"));
         }
@@ -103,17 +113,17 @@ impl Source {
 }
 
 /// Reads `--at` or `--revision`.
-pub(super) fn target(arguments: &Arguments) -> Result<Target, ToolError> {
+pub(super) fn target(arguments: &Arguments) -> Result<Target, CommandError> {
     match (arguments.text("at"), arguments.number("revision")?) {
         (Some("latest"), None) => Ok(Target::Latest),
         (Some(_), None) => Ok(Target::Time(time_of(arguments, "at")?.unwrap_or_default())),
         (None, Some(revision)) => Ok(Target::Revision(revision)),
-        _ => Err(ToolError::Syntax("give either --at or --revision".to_owned())),
+        _ => Err(CommandError::syntax("give either --at or --revision")),
     }
 }
 
 /// Returns the value of a flag that is a time, in Unix milliseconds.
-pub(super) fn time_of(arguments: &Arguments, name: &str) -> Result<Option<u64>, ToolError> {
+pub(super) fn time_of(arguments: &Arguments, name: &str) -> Result<Option<u64>, CommandError> {
     arguments.typed(name, |text| time::parse(text, now_ms()))
 }
 

@@ -6,30 +6,32 @@ use futures::StreamExt;
 use kelson_storage::archive::Records;
 use kelson_storage::etcd::{KeyFilter, Merge};
 
-use super::source::{self, Source};
-use super::{Arguments, Command, list};
+use super::list;
+use super::source::{self, Source, TIMELINE};
 use crate::base::envelope::NO_MATCHING_KEY;
-use crate::cli::offline::ToolError;
+use crate::cli::arguments::Arguments;
+use crate::cli::command::{Command, Takes};
+use crate::cli::flag::{Flag, IDENTITY};
+use crate::cli::output::CommandError;
 use crate::cli::progress;
 use crate::data::archive::catalog::Listing;
 use crate::data::archive::name::{self, Base, Content, File};
 use crate::data::archive::reader::{ReadError, Reader};
 use crate::data::archive::route::{Route, Target};
 
+#[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {
-    name: "verify",
-    usage: "Usage: kelson archive verify URL [flags]
-  Read every file, and check that each base equals the one before it with the changes in between. Exit 1 if a file is
-  damaged, a base is missing or differs, or there is a gap. $TMPDIR needs room for 4 times the database.
-
-  --timeline ''         Verify only the timelines whose id begins with this.
-  --identity ''         File with the private age key, for an encrypted archive.
-  --allow-gaps 'false'  Exit 0 despite gaps, such as the one that a crash of all members leaves.
-",
-    operands: &["URL"],
-    valued: &[],
-    boolean: &["allow-gaps"],
-    connects: false,
+    name: "archive verify",
+    synopsis: "URL [flags]",
+    summary: "Read every file, and check each base against the changes before it.",
+    about: "Read every file, and check that each base equals the one before it with the changes in between. Exit 1 if a \
+            file is damaged, a base is missing or differs, or there is a gap. $TMPDIR needs room for 4 times the database.",
+    takes: Takes::Operands(&["URL"]),
+    flags: &[&[
+        TIMELINE,
+        IDENTITY,
+        Flag::switch("allow-gaps", "false", "Exit 0 despite gaps, such as the one that a crash of all members leaves."),
+    ]],
     run,
 };
 
@@ -44,7 +46,7 @@ struct Check<'a> {
     damaged: Vec<(File, String)>,
 }
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
+fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let allows_gaps = arguments.is_set("allow-gaps")?;
     let source = Source::open(arguments, std::env::temp_dir())?;
     let mut is_sound = true;
@@ -57,7 +59,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
             damaged: Vec::new(),
         };
         let checked = source.runtime.block_on(check.timeline(listing));
-        checked.map_err(|error| ToolError::Data(error.to_string()))?;
+        checked.map_err(|error| CommandError::Failed(error.to_string()))?;
         let (id, gaps) = (name::directory(listing.id), list::gaps(listing).count());
         let locked: Vec<_> = check
             .damaged
@@ -96,7 +98,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
     output.flush()?;
     is_sound
         .then_some(())
-        .ok_or_else(|| ToolError::Data("some times cannot be restored".to_owned()))
+        .ok_or_else(|| CommandError::Failed("some times cannot be restored".to_owned()))
 }
 
 impl Check<'_> {

@@ -1,5 +1,6 @@
 //! Finds all mistakes in a member's settings, where a start ends at the first.
 
+use crate::config::flags::{self, Support};
 use crate::config::{self, Ending, Settings};
 
 /// Most mistakes that are reported.
@@ -63,15 +64,14 @@ pub(super) fn check(
         let culprit = removable()
             .find(is_named)
             .or_else(|| removable().find(|place| load(&without(*place)).is_ok()));
-        // One message names all flags that are not served, so those after the first repeat it.
-        let list = |text: &str| text.split_once("not safe to ignore").is_some();
-        if !(list(&mistake) && mistakes.iter().any(|earlier| list(earlier))) {
-            mistakes.push(mistake.clone());
-        }
-        match culprit {
-            Some(place) => items = without(place),
-            None => break,
-        }
+        mistakes.push(mistake.clone());
+        let Some(place) = culprit else { break };
+        items = without(place);
+        // One message names all flags that are not served, so the others would repeat it.
+        items.retain(|item| {
+            let flag = flags::find(&item.name()).filter(|flag| flag.standing == Support::NotServed);
+            flag.is_none_or(|flag| !mistake.contains(&format!("--{}", flag.name)))
+        });
     }
     (None, mistakes)
 }

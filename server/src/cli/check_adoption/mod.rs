@@ -2,10 +2,9 @@
 
 mod flags;
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +15,10 @@ use kelson_storage::error::Fault;
 use kelson_storage::member::MemberRecord;
 
 use crate::base::key_text::printable;
+use crate::base::runtime::Runtime;
+use crate::cli::arguments::Arguments;
+use crate::cli::command::{Command, Takes};
+use crate::cli::output::{CommandError, print};
 use crate::config::tls_policy::Policy;
 use crate::config::{Config, Settings};
 use crate::data::import::adoption::{self, Source, V2_KEYS};
@@ -25,11 +28,17 @@ use crate::security::auth::{Authenticator, wall_time};
 use crate::security::tls::expiry;
 use crate::security::tls::peers::PeerTransport;
 
-const USAGE: &str = "Usage: kelson check-adoption [etcd's flags]
-  Report what would stop Kelson from taking the place of this etcd member: flags, certificates, data, members and free
-  space. Run it as etcd's user, with etcd's flags, ETCD_ variables or --config-file, while etcd serves. It changes
-  nothing, and exits 1 if it finds a problem. With --shadow-dir, it checks that copy too.
-";
+pub(super) const COMMAND: Command = Command {
+    name: "check-adoption",
+    synopsis: "[etcd's flags]",
+    summary: "Report what would stop the move of a running etcd member.",
+    about: "Report what would stop Kelson from taking the place of this etcd member: flags, certificates, data, members and \
+            free space. Run it as etcd's user, with etcd's flags, ETCD_ variables or --config-file, while etcd serves. It \
+            changes nothing, and exits 1 if it finds a problem. With --shadow-dir, it checks that copy too.",
+    takes: Takes::Words,
+    flags: &[],
+    run,
+};
 
 /// Free space that an adoption needs besides the size of etcd's database, in bytes: two WAL segments and a margin.
 const SPARE_BYTES: u64 = 256 * MIB;
@@ -44,21 +53,13 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The problems of each topic that was checked. `None` stands for a topic that an earlier problem hides.
 type Findings = Vec<(&'static str, Option<Vec<String>>)>;
 
-/// Runs the subcommand with the `arguments` after its name. Exits with 1 if something would stop the move.
-pub fn run(arguments: &[String], environment: &[(String, String)]) -> ExitCode {
-    let (text, is_ok) = match arguments
-        .iter()
-        .any(|word| ["-h", "-help", "--help"].contains(&word.as_str()))
-    {
-        true => (USAGE.to_owned(), true),
-        false => render(&check(arguments, environment)),
-    };
-    // The exit code tells the result even if no one reads the output.
-    let _ = io::stdout().write_all(text.as_bytes());
+fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
+    let (text, is_ok) = render(&check(&arguments.operands, &arguments.environment));
+    print(&text)?;
     if is_ok {
-        ExitCode::SUCCESS
+        Ok(())
     } else {
-        ExitCode::FAILURE
+        Err(CommandError::Reported)
     }
 }
 
@@ -186,14 +187,13 @@ fn members(source: &Source, transport: &PeerTransport) -> Vec<String> {
     let others = members
         .iter()
         .filter(|member| !member.is_learner && member.id != summary.member_id);
-    match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => {
-            let problems = runtime.block_on(join_all(others.map(problem)));
-            // A name lookup that has timed out may still block a thread.
-            runtime.shutdown_background();
-            problems.into_iter().flatten().collect()
-        }
-        Err(error) => vec![format!("cannot start the runtime: {error}")],
+    match Runtime::new() {
+        Ok(runtime) => runtime
+            .block_on(join_all(others.map(problem)))
+            .into_iter()
+            .flatten()
+            .collect(),
+        Err(cause) => vec![cause],
     }
 }
 

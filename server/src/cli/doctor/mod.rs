@@ -6,45 +6,40 @@ mod checks;
 mod finding;
 mod survey;
 
-use std::process::ExitCode;
+use std::io::Write;
 
 use self::finding::Diagnosis;
-use crate::cli::command;
-use crate::cli::connection_flags::{self, ConnectionFlags, is_json, value_of};
-use crate::cli::status::client::Reports;
-use crate::config::flags::parse::GrammarError;
+use super::arguments::Arguments;
+use super::command::{Command, Takes};
+use super::connection;
+use super::flag::{ETCDCTL, Flag, WRITE_OUT};
+use super::output::{CommandError, print};
+use super::status::client::Reports;
+use crate::base::runtime::Runtime;
 
-const USAGE: &str = "Usage: kelson doctor [flags]
-  Check every member of a running cluster. Exits with 1 if there is a fault, and with 0 if there is only advice.
-  With auth enabled, this needs the root role.
+pub(super) const COMMAND: Command = Command {
+    name: "doctor",
+    synopsis: "[flags]",
+    summary: "Check every member of a running cluster, and say what to do.",
+    about: "Check every member of a running cluster, which it finds through the endpoints. Exits with 1 if there is a \
+            fault, and with 0 if there is only advice. With auth enabled, this needs the root role.",
+    takes: Takes::Operands(&[]),
+    flags: &[&Flag::with_variables(ETCDCTL, [WRITE_OUT]), connection::FLAGS],
+    run,
+};
 
-  --endpoints '127.0.0.1:2379'        Client URLs, separated by commas. The other members are found through them.
-  -w, --write-out 'simple'            Output format: simple or json.
-";
-
-/// Runs the subcommand with the `arguments` after its name.
-pub fn run(arguments: &[String]) -> ExitCode {
-    let options = connection_flags::parse(arguments, &["w", "write-out"]).and_then(|flags| {
-        let text = |name: &str| value_of(&flags, name);
-        let connection = ConnectionFlags::new(text).map_err(GrammarError::Value)?;
-        Ok((
-            connection,
-            is_json(text("write-out")).map_err(GrammarError::Value)?,
-        ))
-    });
-    command::run("doctor", USAGE, options, |(connection, is_json)| {
-        let reports = Reports::new(&connection)?;
-        let survey = command::block_on(async { Ok(survey::survey(&reports, &connection.endpoints).await) })?;
-        let diagnosis = Diagnosis::new(&survey.reports, checks::check(&survey));
-        command::print(&if is_json {
-            diagnosis.json()
-        } else {
-            diagnosis.text()
-        })?;
-        Ok(if diagnosis.faults > 0 {
-            ExitCode::FAILURE
-        } else {
-            ExitCode::SUCCESS
-        })
-    })
+fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
+    let is_json = arguments.choice("write-out", &["simple", "json", "table"])? == "json";
+    let access = connection::access(arguments)?;
+    let survey = Runtime::new()?.block_on(survey::survey(&Reports::new(&access)?, &access.endpoints));
+    let diagnosis = Diagnosis::new(&survey.reports, checks::check(&survey));
+    print(&if is_json {
+        diagnosis.json()
+    } else {
+        diagnosis.text()
+    })?;
+    match diagnosis.faults {
+        0 => Ok(()),
+        _ => Err(CommandError::Reported),
+    }
 }

@@ -6,17 +6,40 @@ use kelson_storage::revision::LogPosition;
 use kelson_storage::store::ReadError;
 use serde_json::{Value, json};
 
-use super::{Flags, Member, ToolError};
+use super::{DIRECTORIES, Member};
+use crate::cli::arguments::{Arguments, plain};
+use crate::cli::command::{Command, Takes};
+use crate::cli::flag::{Flag, KEYS};
+use crate::cli::output::CommandError;
+
+#[rustfmt::skip]
+pub(in crate::cli) const COMMAND: Command = Command {
+    name: "db-hash",
+    synopsis: "--data-dir D [flags]",
+    summary: "Print the hashes of a stopped member's state.",
+    about: "Print the hashes of a stopped member's state as one line of JSON: its database after replaying the committed \
+            entries of its log.",
+    takes: Takes::Operands(&[]),
+    flags: &[DIRECTORIES, &[
+        Flag::value("to-index", "", "Last log index to apply."),
+        Flag::value("rev", "0", "Revision at which `hash` is computed, as in HashKV; 0: the newest."),
+    ], KEYS],
+    run,
+};
 
 /// Prints the state at the newest committed entry, or at the one that the flags name, as one line of JSON. The tables
 /// are counted as a checkpoint at that entry leaves them, whatever had been written of it.
-pub(super) fn print(flags: &Flags, member: &Member, output: &mut dyn Write) -> Result<(), ToolError> {
-    let to = flags.to_index.map_or(u64::MAX, |index| index.saturating_add(1));
+fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
+    let to = arguments
+        .typed("to-index", plain::<u64>)?
+        .map_or(u64::MAX, |index| index.saturating_add(1));
+    let revision = arguments.required("rev", plain::<i64>)?;
+    let member = Member::open(arguments)?;
     let (store, checkpoint) = member.log.replay(member.disk.clone(), &member.database, to)?;
     let reader = store.reader();
-    let hash = reader.hash_kv(flags.revision).map_err(|error| match error {
-        ReadError::Fault(fault) => ToolError::Fault(fault),
-        ReadError::Rejected(rejected) => ToolError::Data(format!("revision {}: {rejected}", flags.revision)),
+    let hash = reader.hash_kv(revision).map_err(|error| match error {
+        ReadError::Fault(fault) => CommandError::Fault(fault),
+        ReadError::Rejected(rejected) => CommandError::Failed(format!("revision {revision}: {rejected}")),
     })?;
     let (applied, rolling_hash) = reader.rolling_hash();
     let contents = reader.tables().contents();

@@ -10,29 +10,41 @@ use kelson_storage::disk::os::RealDisk;
 use kelson_storage::disk::{Disk, DiskFile};
 use kelson_storage::feature_level::FeatureLevel;
 
-use super::{Flags, Member, ToolError};
+use super::{DIRECTORIES, Member};
+use crate::cli::arguments::{Arguments, plain};
+use crate::cli::command::{Command, Takes};
+use crate::cli::flag::{Flag, KEYS};
+use crate::cli::output::CommandError;
+
 use crate::cli::prompt::read_password;
-use crate::config::auth::AuthSettings;
 use crate::security::auth::hash_password;
 use crate::security::auth::root_reset::{RootReset, give_to_member};
 
-pub(super) const USAGE: &str = "Usage: kelson reset-root-password --data-dir D [flags]
-  Set a new password for the user root through one stopped member. The password is read from standard input. It
-  takes effect in the whole cluster when that member is started again.
-
-  --data-dir ''       Data directory of the member.
-  --wal-dir ''        WAL directory, if it is outside the data directory.
-  --bcrypt-cost '10'  Cost of the password hash, from 4 to 31.
-  --encryption-key-file '', --encryption-key-command ''
-                      Keys of an encrypted member, as for the server.
-";
+#[rustfmt::skip]
+pub(in crate::cli) const COMMAND: Command = Command {
+    name: "reset-root-password",
+    synopsis: "--data-dir D [flags]",
+    summary: "Set a new password for root through a stopped member.",
+    about: "Set a new password for the user root through one stopped member. The password is read from standard input. It \
+            takes effect in the whole cluster when that member is started again.",
+    takes: Takes::Operands(&[]),
+    flags: &[DIRECTORIES, &[
+        Flag::value("bcrypt-cost", "10", "Cost of the password hash, from 4 to 31."),
+    ], KEYS],
+    run,
+};
 
 /// Reads the new password and writes the request.
-pub(super) fn request(flags: &Flags, member: &Member, output: &mut dyn Write) -> Result<(), ToolError> {
-    let _lock = lock(&flags.data_dir)?;
+fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
+    let cost = arguments.required("bcrypt-cost", |text| match plain(text) {
+        Ok(cost @ 4..=31) => Ok(cost),
+        _ => Err("not a number from 4 to 31".to_owned()),
+    })?;
+    let member = Member::open(arguments)?;
+    let _lock = lock(&member.data_dir)?;
     let store = member.log.replay_all(member.disk.clone(), &member.database)?;
     let (auth, level) = store.reader().auth_and_level();
-    let refuse = |cause: &str| Err(ToolError::Data(cause.to_owned()));
+    let refuse = |cause: &str| Err(CommandError::Failed(cause.to_owned()));
     let Some(root) = auth.user(ROOT).filter(|_| auth.is_enabled()) else {
         return refuse(
             "auth is not enabled in this member's data; start it and use `etcdctl user passwd root`",
@@ -44,13 +56,13 @@ pub(super) fn request(flags: &Flags, member: &Member, output: &mut dyn Write) ->
              which a client certificate with the common name root may do",
         );
     }
-    let cost = flags.bcrypt_cost.unwrap_or(AuthSettings::default().bcrypt_cost);
-    let hash = hash_password(&new_password()?, cost).map_err(|error| ToolError::Data(error.to_string()))?;
+    let hash =
+        hash_password(&new_password()?, cost).map_err(|error| CommandError::Failed(error.to_string()))?;
     let ids = member.identity;
     let request = RootReset::new(ids.cluster_id, ids.member_id, root.valid_from, &hash);
-    request.write(&flags.data_dir).map_err(|error| {
-        let path = RootReset::path(&flags.data_dir);
-        ToolError::Data(format!("cannot write {}: {error}", path.display()))
+    request.write(&member.data_dir).map_err(|error| {
+        let path = RootReset::path(&member.data_dir);
+        CommandError::Failed(format!("cannot write {}: {error}", path.display()))
     })?;
     writeln!(
         output,
@@ -61,7 +73,7 @@ pub(super) fn request(flags: &Flags, member: &Member, output: &mut dyn Write) ->
 }
 
 /// Takes the lock that a running member holds. The lock of its WAL is not enough, because a member opens that later.
-fn lock(data_dir: &Path) -> Result<Arc<dyn DiskFile>, ToolError> {
+fn lock(data_dir: &Path) -> Result<Arc<dyn DiskFile>, CommandError> {
     let path = data_dir.join("member").join("lock");
     let locked = || {
         let is_new = !path.try_exists()?;
@@ -73,7 +85,7 @@ fn lock(data_dir: &Path) -> Result<Arc<dyn DiskFile>, ToolError> {
         Ok(file)
     };
     locked().map_err(|error: io::Error| {
-        ToolError::Data(match error.kind() {
+        CommandError::Failed(match error.kind() {
             io::ErrorKind::WouldBlock => format!("{} is in use; stop the member first", data_dir.display()),
             _ => format!("cannot lock {}: {error}", path.display()),
         })
@@ -81,18 +93,13 @@ fn lock(data_dir: &Path) -> Result<Arc<dyn DiskFile>, ToolError> {
 }
 
 /// Reads the password from standard input; twice from a terminal, which does not show it.
-fn new_password() -> Result<String, ToolError> {
-    let read = |prompt| {
-        read_password(prompt).map_err(|error| ToolError::Data(format!("cannot read the password: {error}")))
-    };
-    let password = read("New password of root: ")?;
+fn new_password() -> Result<String, String> {
+    let password = read_password("New password of root: ")?;
     if password.is_empty() {
-        return Err(ToolError::Data(
-            "the password on standard input is empty".to_owned(),
-        ));
+        return Err("the password on standard input is empty".to_owned());
     }
-    if io::stdin().is_terminal() && read("Repeat the password: ")? != password {
-        return Err(ToolError::Data("the passwords differ".to_owned()));
+    if io::stdin().is_terminal() && read_password("Repeat the password: ")? != password {
+        return Err("the passwords differ".to_owned());
     }
     Ok(password)
 }

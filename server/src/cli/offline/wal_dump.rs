@@ -6,15 +6,40 @@ use std::io::Write;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kelson_raft::offline::{Content, Entry};
-use kelson_storage::command::{Command, Proposal};
+use kelson_storage::command::{self, Proposal};
 use prost::Message;
 use serde_json::{Value, json};
 
 use super::raft_request::{kind, raft_request};
-use super::{Flags, Member, ToolError, say};
+use super::{DIRECTORIES, Member};
+use crate::cli::arguments::{Arguments, plain};
+use crate::cli::command::{Command, Takes};
+use crate::cli::flag::{Flag, KEYS};
+use crate::cli::output::{CommandError, say};
+
+#[rustfmt::skip]
+pub(in crate::cli) const COMMAND: Command = Command {
+    name: "wal-dump",
+    synopsis: "--data-dir D [flags]",
+    summary: "Print a stopped member's log.",
+    about: "Print the committed entries of a stopped member's log as JSON lines, oldest first.",
+    takes: Takes::Operands(&[]),
+    flags: &[DIRECTORIES, &[
+        Flag::value("from-index", "0", "First index to print."),
+        Flag::value("to-index", "", "Last index to print."),
+        Flag::switch("all", "false", "Also print entries after the last one that the member knew to be committed."),
+    ], KEYS],
+    run,
+};
 
 /// Prints the entries that the flags ask for, and on the side which ones there are.
-pub(super) fn print(flags: &Flags, member: &Member, output: &mut dyn Write) -> Result<(), ToolError> {
+fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
+    let from = arguments.required("from-index", plain::<u64>)?;
+    let to = arguments
+        .typed("to-index", plain::<u64>)?
+        .map_or(u64::MAX, |index| index.saturating_add(1));
+    let includes_uncommitted = arguments.is_set("all")?;
+    let member = Member::open(arguments)?;
     let log = &member.log;
     say(&format!(
         "member {:x} of cluster {:x}: entries from {}, last {}, committed {}, vote {}\n",
@@ -28,11 +53,14 @@ pub(super) fn print(flags: &Flags, member: &Member, output: &mut dyn Write) -> R
                 .map(|(term, candidate)| format!("{term} for {candidate:x}"))
         ),
     ));
-    let end = if flags.all { log.last() } else { log.committed() };
+    let end = if includes_uncommitted {
+        log.last()
+    } else {
+        log.committed()
+    };
     let end = end.map_or(0, |at| at.index + 1);
-    let asked = flags.to_index.map_or(u64::MAX, |index| index.saturating_add(1));
     let mut written = Ok(());
-    log.for_each(flags.from_index.max(log.first()), end.min(asked), |entry| {
+    log.for_each(from.max(log.first()), end.min(to), |entry| {
         written = writeln!(output, "{}", line(&entry));
         Ok(written.is_ok())
     })?;
@@ -79,12 +107,12 @@ fn command(proposal: &Proposal) -> Value {
     if let Some(actor) = proposal.command.actor() {
         value["user"] = (*actor.name).into();
     }
-    if let Command::Auth(change) = proposal.command.inner() {
+    if let command::Command::Auth(change) = proposal.command.inner() {
         // `Debug` hides password hashes and the token key.
         value["change"] = format!("{change:?}").into();
     }
     // etcd's message has no place for it.
-    if let Command::LeaseRevoke {
+    if let command::Command::LeaseRevoke {
         expiry_term: Some(term),
         ..
     } = &proposal.command

@@ -1,25 +1,19 @@
 //! [`Etcd`]: blocking calls to the etcd member. None of them changes its data. A signal interrupts each.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use kelson_proto::etcdserverpb::auth_client::AuthClient;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use kelson_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use kelson_proto::etcdserverpb::watch_client::WatchClient;
 use kelson_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
-use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Status, Streaming};
 
 use super::outcome::Interruption;
-use crate::api::client::{cause, channel};
-use crate::cli::connection_flags::{ConnectionFlags, tls_policy};
-use crate::config::urls::Url;
-use crate::security::tls::peers::PeerTransport;
+use crate::api::client::{Access, Client, Dialer, Reply, cause, within};
 
 /// Largest response that is read, in bytes. etcd splits events at its request limit, and a range asks for few keys.
 const RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -32,43 +26,35 @@ pub(super) const ALL: &[u8] = b"\0";
 
 /// A client of one member.
 pub(super) struct Etcd {
-    endpoints: Vec<Url>,
-    transport: Arc<PeerTransport>,
-    credentials: Option<(String, String)>,
+    dialer: Dialer,
+    client: Client,
     /// Time limit of an ordinary call.
     pub timeout: Duration,
     runtime: Handle,
     stop: CancellationToken,
-    channel: Channel,
-    token: Option<AsciiMetadataValue>,
 }
 
 impl Etcd {
-    /// Reads the certificates and the password. Another thread must drive `runtime`.
-    pub(super) fn new(
-        flags: &ConnectionFlags,
-        runtime: Handle,
-        stop: CancellationToken,
-    ) -> Result<Self, String> {
-        let transport = Arc::new(PeerTransport::for_grpc(&flags.tls, &tls_policy()?)?);
+    /// Reads the certificates. Another thread must drive `runtime`.
+    pub(super) fn new(access: &Access, runtime: Handle, stop: CancellationToken) -> Result<Self, String> {
+        let dialer = Dialer::for_grpc(access)?;
         Ok(Self {
-            channel: channel(&runtime, &transport, &flags.endpoints[0]),
-            endpoints: flags.endpoints.clone(),
-            transport,
-            credentials: flags.credentials()?,
-            timeout: flags.timeout,
+            client: dialer.client(&runtime, &access.endpoints[0]),
+            dialer,
+            timeout: access.timeout,
             runtime,
             stop,
-            token: None,
         })
     }
 
     /// Reconnects to the endpoint of the member with these cluster and member `ids`, logs in, and returns its status.
     pub(super) fn connect(&mut self, ids: (u64, u64)) -> Result<pb::StatusResponse, Interruption> {
         let mut failure = None;
-        for url in self.endpoints.clone() {
-            self.channel = channel(&self.runtime, &self.transport, &url);
-            match self.log_in().and_then(|()| self.status()) {
+        for url in &self.dialer.access.endpoints {
+            let mut client = self.dialer.client(&self.runtime, url);
+            let logged_in = self.call(self.timeout, client.log_in());
+            self.client = client;
+            match logged_in.and_then(|()| self.status()) {
                 Ok(status) if ids_of(&status) == ids => return Ok(status),
                 Ok(_) => {}
                 Err(Interruption::Unavailable(cause)) => failure = Some(format!("{url}: {cause}")),
@@ -82,35 +68,18 @@ impl Etcd {
         Err(failure.map_or(Interruption::Denied(foreign), Interruption::Unavailable))
     }
 
-    fn log_in(&mut self) -> Result<(), Interruption> {
-        self.token = None;
-        let Some((name, password)) = self.credentials.clone() else {
-            return Ok(());
-        };
-        let mut auth = AuthClient::new(self.channel.clone());
-        let token = self.call(self.timeout, async {
-            match auth
-                .authenticate(pb::AuthenticateRequest { name, password })
-                .await
-            {
-                // Auth is not enabled.
-                Err(status) if status.code() == Code::FailedPrecondition => Ok(None),
-                response => Ok(response?.into_inner().token.parse().ok()),
-            }
-        })?;
-        self.token = token;
-        Ok(())
-    }
-
     pub(super) fn status(&self) -> Result<pb::StatusResponse, Interruption> {
         let mut client = self.maintenance();
-        let response = self.call(self.timeout, client.status(self.request(pb::StatusRequest {})))?;
+        let response = self.call(
+            self.timeout,
+            client.status(self.client.request(pb::StatusRequest {})),
+        )?;
         Ok(response.into_inner())
     }
 
     /// Returns the hash at `revision`, or at the current one for 0. Returns `None` if it is compacted.
     pub(super) fn hash(&self, revision: u64) -> Result<Option<pb::HashKvResponse>, Interruption> {
-        let request = self.request(pb::HashKvRequest {
+        let request = self.client.request(pb::HashKvRequest {
             revision: revision.cast_signed(),
         });
         self.call(SCAN_TIMEOUT, async {
@@ -126,7 +95,7 @@ impl Etcd {
         revision: u64,
         limit: i64,
     ) -> Result<Option<pb::RangeResponse>, Interruption> {
-        let request = self.request(pb::RangeRequest {
+        let request = self.client.request(pb::RangeRequest {
             key: key.to_vec().into(),
             range_end: end.to_vec().into(),
             revision: revision.cast_signed(),
@@ -134,7 +103,7 @@ impl Etcd {
             serializable: true,
             ..Default::default()
         });
-        let mut client = KvClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        let mut client = KvClient::new(self.client.channel()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         self.call(self.timeout, async {
             unless_compacted(client.range(request).await)
         })
@@ -144,7 +113,7 @@ impl Etcd {
         let mut client = self.maintenance();
         let response = self.call(
             SCAN_TIMEOUT,
-            client.snapshot(self.request(pb::SnapshotRequest {})),
+            client.snapshot(self.client.request(pb::SnapshotRequest {})),
         )?;
         Ok(response.into_inner())
     }
@@ -160,8 +129,11 @@ impl Etcd {
                 ..Default::default()
             })),
         };
-        let request = self.request(stream::iter([create]).chain(stream::pending()));
-        let mut client = WatchClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        let request = self
+            .client
+            .request(stream::iter([create]).chain(stream::pending()));
+        let mut client =
+            WatchClient::new(self.client.channel()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         Ok(self.call(self.timeout, client.watch(request))?.into_inner())
     }
 
@@ -194,28 +166,15 @@ impl Etcd {
     }
 
     fn maintenance(&self) -> MaintenanceClient<Channel> {
-        MaintenanceClient::new(self.channel.clone())
+        MaintenanceClient::new(self.client.channel())
     }
 
-    fn request<T>(&self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        if let Some(token) = &self.token {
-            request.metadata_mut().insert("token", token.clone());
-        }
-        request
-    }
-
-    fn call<T>(
-        &self,
-        limit: Duration,
-        call: impl Future<Output = Result<T, Status>>,
-    ) -> Result<T, Interruption> {
+    fn call<T>(&self, limit: Duration, call: impl Reply<T>) -> Result<T, Interruption> {
         self.runtime.block_on(async {
             tokio::select! {
                 biased;
                 () = self.stop.cancelled() => Err(Interruption::Signal),
-                result = call => result.map_err(|status| classify(&status)),
-                () = tokio::time::sleep(limit) => Err(Interruption::Unavailable(format!("no response within {limit:?}"))),
+                result = within(limit, call) => result.map_err(|status| classify(&status)),
             }
         })
     }

@@ -15,8 +15,6 @@ mod options;
 mod outcome;
 mod supervise;
 
-use std::io::{self, Write};
-use std::process::ExitCode;
 use std::sync::Arc;
 
 use tokio::task::JoinSet;
@@ -24,50 +22,37 @@ use tokio_util::sync::CancellationToken;
 
 use self::client::Etcd;
 use self::metrics::{Metrics, Phase};
-use self::options::{Options, USAGE};
-use self::outcome::warn;
-use crate::config::flags::parse::GrammarError;
+use self::options::Options;
+use crate::base::blocking::spawn_blocking;
+use crate::base::runtime::Runtime;
+use crate::cli::command::{Command, Takes};
+use crate::cli::connection;
 use crate::member::server::signals::Signals;
 
-/// Exit code of a command line that cannot be read, as the server's.
-const EXIT_SYNTAX: u8 = 2;
-
-/// Runs the subcommand with the `arguments` after its name. Exits with 0 after SIGTERM or SIGINT, and with 1 at a
-/// difference or an error.
-pub fn run(arguments: &[String]) -> ExitCode {
-    match Options::parse(arguments, |name| std::env::var(name).ok()) {
-        Ok(options) => match shadow(options) {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(cause) => {
-                warn(&cause);
-                ExitCode::FAILURE
-            }
-        },
-        Err(GrammarError::Help) => {
-            // A reader that has gone away has read enough.
-            let _ = io::stdout().write_all(USAGE.as_bytes());
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            warn(&format!("{error}; see kelson shadow --help"));
-            ExitCode::from(EXIT_SYNTAX)
-        }
-    }
-}
+pub(super) const COMMAND: Command = Command {
+    name: "shadow",
+    synopsis: "--etcd-data-dir DIR --data-dir DIR [flags]",
+    summary: "Follow a running etcd member, and compare Kelson's results with its.",
+    about: "Follow a running etcd member, replay its log into a Kelson store, and compare the two. It only reads from \
+            etcd, at the endpoint that is this member's. With auth enabled, this needs the root role.\n\
+            Exits with 0 after SIGTERM or SIGINT, and with 1 at a difference or an error.",
+    takes: Takes::Operands(&[]),
+    flags: &[options::FLAGS, connection::FLAGS],
+    run: |arguments, _| Ok(shadow(Options::of(arguments)?)?),
+};
 
 fn shadow(options: Options) -> Result<(), String> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| format!("cannot start the runtime: {error}"))?;
+    let runtime = Runtime::new()?;
     let (stop, metrics) = (CancellationToken::new(), Arc::new(Metrics::default()));
-    let etcd = Etcd::new(&options.connection, runtime.handle().clone(), stop.clone())?;
-    let result = runtime.block_on(async {
+    let etcd = Etcd::new(&options.access, runtime.handle().clone(), stop.clone())?;
+    runtime.block_on(async {
         let mut signals = Signals::listen().map_err(|error| format!("cannot handle signals: {error}"))?;
         let mut listeners = JoinSet::new();
         for url in &options.metrics_urls {
             listeners.spawn(metrics::serve(metrics::bind(url).await?, metrics.clone()));
         }
         let shown = metrics.clone();
-        let mut work = tokio::task::spawn_blocking(move || supervise::run(&options, etcd, &shown));
+        let mut work = spawn_blocking(move || supervise::run(&options, etcd, &shown));
         let ended = tokio::select! {
             ended = &mut work => ended,
             _ = signals.next() => {
@@ -80,7 +65,5 @@ fn shadow(options: Options) -> Result<(), String> {
             }
         };
         ended.map_err(|error| error.to_string())?
-    });
-    runtime.shutdown_background();
-    result
+    })
 }

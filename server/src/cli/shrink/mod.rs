@@ -5,7 +5,7 @@
 
 mod release;
 
-use std::process::ExitCode;
+use std::io::Write;
 use std::time::Duration;
 
 use kelson_proto::etcdserverpb as pb;
@@ -13,29 +13,38 @@ use kelson_proto::etcdserverpb::cluster_client::ClusterClient;
 use tokio::time::Instant;
 
 use self::release::Release;
-use crate::api::client::{Client, cause};
+use crate::api::client::{Access, cause};
 use crate::base::key_text::printable;
-use crate::cli::command::{self, print};
-use crate::cli::connection_flags::{self, ConnectionFlags, invalid, value_of};
-use crate::config::flags::go_value::parse_duration;
-use crate::config::flags::parse::GrammarError;
+use crate::base::secret;
+use crate::cli::arguments::Arguments;
+use crate::cli::command::{Command, Takes};
+use crate::cli::connection::{self, Blocking};
+use crate::cli::flag::Flag;
+use crate::cli::output::{CommandError, print};
 use crate::config::urls::Url;
 
-const USAGE: &str = "Usage: kelson shrink --peer-urls URLS [flags]
-  Remove each member that has one of these peer URLs, one at a time, and as soon as that is safe. Exits with 0 once
-  none is left, or if the cluster cannot be asked and none of their host names exists.
-
-  --peer-urls ''                      Peer URLs, separated by commas. Those of no member are ignored.
-  --timeout '2m'                      How long to keep trying.
-  --settle '10s'                      While one of the hosts exists, how long none of them must have joined.
-  --endpoints '127.0.0.1:2379'        Client URLs of members that stay, separated by commas.
-";
+#[rustfmt::skip]
+pub(super) const COMMAND: Command = Command {
+    name: "shrink",
+    synopsis: "--peer-urls URLS [flags]",
+    summary: "Remove members safely, before they are stopped.",
+    about: "Remove each member that has one of these peer URLs, one at a time, and as soon as that is safe. Exits with 0 \
+            once none is left, or if the cluster cannot be asked and none of their host names exists. The endpoints are \
+            those of members that stay.",
+    takes: Takes::Operands(&[]),
+    flags: &[&[
+        Flag::value("peer-urls", "", "Peer URLs, separated by commas. Those of no member are ignored."),
+        Flag::value("timeout", "2m", "How long to keep trying."),
+        Flag::value("settle", "10s", "While one of the hosts exists, how long none of them must have joined."),
+    ], connection::FLAGS],
+    run,
+};
 
 /// Pause between two attempts. A member must have been connected for 5 s to count towards the remaining quorum.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 struct Options {
-    connection: ConnectionFlags,
+    access: Access,
     peer_urls: Vec<Url>,
     timeout: Duration,
     /// A removal can unblock a member that waits to add itself. It needs 5 s of healthy peers, and then one more attempt.
@@ -43,37 +52,26 @@ struct Options {
     release: Release,
 }
 
-/// Runs the subcommand with the `arguments` after its name.
-pub fn run(arguments: &[String]) -> ExitCode {
-    let options = connection_flags::parse(arguments, &["peer-urls", "timeout", "settle"])
-        .and_then(|flags| read(|name| value_of(&flags, name)).map_err(GrammarError::Value));
-    command::run("shrink", USAGE, options, |options| {
-        shrink(&options).map(|()| ExitCode::SUCCESS)
-    })
-}
-
-fn read(text: impl Fn(&str) -> Option<String>) -> Result<Options, String> {
-    let peer_urls = text("peer-urls").ok_or("--peer-urls is required")?;
-    let duration = |name, default| {
-        let parsed = parse_duration(text(name).as_deref().unwrap_or(default));
-        parsed.map(|duration| duration.length()).map_err(invalid(name))
+fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
+    let mut options = Options {
+        peer_urls: arguments.required("peer-urls", Url::parse_list)?,
+        timeout: arguments.duration("timeout")?,
+        settle: arguments.duration("settle")?,
+        release: Release::from_environment().map_err(CommandError::Syntax)?,
+        access: connection::access(arguments)?,
     };
-    // The chart passes the contents of `--auth-root-password-file`, whose final line break is not part of the password.
-    let trimmed = |name: &str| Some(text(name)?.trim_end_matches(['\r', '\n']).to_owned());
-    Ok(Options {
-        peer_urls: Url::parse_list(&peer_urls).map_err(invalid("peer-urls"))?,
-        timeout: duration("timeout", "2m")?,
-        settle: duration("settle", "10s")?,
-        release: Release::from_environment()?,
-        connection: ConnectionFlags::new(trimmed)?.with_password()?,
-    })
+    // The chart passes the contents of `--auth-root-password-file`.
+    if let Some((_, password)) = &mut options.access.credentials {
+        *password = secret::bare(password).to_owned();
+    }
+    shrink(&options)
 }
 
 #[expect(
     clippy::disallowed_methods,
     reason = "the command has no runtime between its calls"
 )]
-fn shrink(options: &Options) -> Result<(), String> {
+fn shrink(options: &Options) -> Result<(), CommandError> {
     options.release.check_restore()?;
     let lowers_size = options.peer_urls.iter().any(|url| options.release.has_pod(url));
     let are_absent = || options.peer_urls.iter().all(is_absent);
@@ -82,7 +80,9 @@ fn shrink(options: &Options) -> Result<(), String> {
     let (mut clear_since, mut was_refused) = (None, false);
     loop {
         let outcome = remove_one(options);
-        clear_since = clear_since.filter(|_| matches!(outcome, Ok(None)));
+        if !matches!(outcome, Ok(None)) {
+            clear_since = None;
+        }
         was_refused |= matches!(outcome, Err(Failure::Refused(_)));
         let cause = match outcome {
             Ok(Some(removed)) => {
@@ -95,21 +95,21 @@ fn shrink(options: &Options) -> Result<(), String> {
             }
             Ok(None) => {
                 if clear_since.get_or_insert_with(Instant::now).elapsed() >= options.settle || are_absent() {
-                    return print("no member has these peer URLs\n");
+                    return Ok(print("no member has these peer URLs\n")?);
                 }
                 std::thread::sleep(RETRY_PAUSE);
                 continue;
             }
             Err(Failure::Unlisted(cause)) if !lowers_size && !was_refused && are_absent() => {
-                return print(&format!(
+                return Ok(print(&format!(
                     "none of these hosts exists, and the cluster cannot be asked: {}\n",
                     printable(&cause)
-                ));
+                ))?);
             }
             Err(Failure::Unlisted(cause) | Failure::Refused(cause)) => cause,
         };
         if began.elapsed() >= options.timeout {
-            return Err(format!("cannot remove the members, so do not stop them: {cause}"));
+            return Err(format!("cannot remove the members, so do not stop them: {cause}").into());
         }
         std::thread::sleep(RETRY_PAUSE);
     }
@@ -124,12 +124,12 @@ enum Failure {
 
 /// Removes the first of the members whose removal the cluster allows. Returns it, or `None` if none is left.
 fn remove_one(options: &Options) -> Result<Option<pb::Member>, Failure> {
-    let client = Client::connect(&options.connection).map_err(Failure::Unlisted)?;
-    let mut cluster = ClusterClient::new(client.channel.clone());
+    let client = Blocking::connect(&options.access).map_err(Failure::Unlisted)?;
+    let mut cluster = ClusterClient::new(client.channel());
     let mut list = |linearizable| {
         let list = cluster.member_list(client.request(pb::MemberListRequest { linearizable }));
-        let list = client.call(client.timeout, list).map_err(|status| cause(&status));
-        list.map(|list| list.into_inner().members)
+        let list = client.call(list).map_err(|status| cause(&status));
+        list.map(|list| list.members)
     };
     let is_named = |url: &String| options.peer_urls.iter().any(|named| named.as_str() == url);
     let is_surplus = |member: &pb::Member| member.peer_ur_ls.iter().any(is_named);
@@ -151,7 +151,7 @@ fn remove_one(options: &Options) -> Result<Option<pb::Member>, Failure> {
     let mut outcome = Ok(None);
     for member in surplus {
         let removal = cluster.member_remove(client.request(pb::MemberRemoveRequest { id: member.id }));
-        match client.call(client.timeout, removal) {
+        match client.call(removal) {
             Ok(_) => return Ok(Some(member)),
             Err(status) => {
                 outcome = Err(Failure::Refused(format!(

@@ -1,46 +1,47 @@
 //! `kelson snapshot export`: writes a snapshot from the data directory of a stopped member.
 
 use std::io::Write;
+use std::path::PathBuf;
 
 use kelson_storage::etcd::ExportError;
 
 use super::rescue::Rescue;
-use super::{Arguments, Command};
-use crate::cli::offline::ToolError;
+use crate::cli::arguments::{Arguments, plain};
+use crate::cli::command::{Command, Takes};
+use crate::cli::flag::{Flag, IDENTITY, KEYS};
+use crate::cli::output::CommandError;
 use crate::cli::progress;
 use crate::data::backup::file::SnapshotFile;
 
+#[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {
-    name: "export",
-    usage: "Usage: kelson snapshot export FILE --data-dir D [flags]
-  Write a snapshot of a stopped member to FILE, which must not exist. The data directory is not modified.
-  The snapshot includes the member's whole log, because after a crash its last entries may have been acknowledged.
-  A corrupt log is used up to the corruption, and a missing one is left out; a warning says so.
-  Among the members of one cluster, choose the export with the highest term, and then the highest index.
-
-  --data-dir ''     Data directory of the member, or a copy of its member/snap/db.
-  --wal-dir ''      WAL directory, if it is outside the data directory.
-  --encryption-key-file '', --encryption-key-command ''
-                    Keys of an encrypted member, as for the server. FILE is not encrypted.
-",
-    operands: &["file"],
-    valued: &["data-dir", "wal-dir"],
-    boolean: &[],
-    connects: false,
+    name: "snapshot export",
+    synopsis: "FILE --data-dir D [flags]",
+    summary: "Write a snapshot from the data directory of a stopped member.",
+    about: "Write a snapshot of a stopped member to FILE, which must not exist and is not encrypted. The data directory \
+            is not modified.\n\
+            The snapshot includes the member's whole log, because after a crash its last entries may have been \
+            acknowledged. A corrupt log is used up to the corruption, and a missing one is left out; a warning says so.\n\
+            Among the members of one cluster, choose the export with the highest term, and then the highest index.",
+    takes: Takes::Operands(&["file"]),
+    flags: &[&[
+        Flag::value("data-dir", "", "Data directory of the member, or a copy of its member/snap/db."),
+        Flag::value("wal-dir", "", "WAL directory, if it is outside the data directory."),
+        IDENTITY.help(""),
+    ], KEYS],
     run,
 };
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
-    let data_dir = arguments.path("data-dir");
-    let data_dir = data_dir.ok_or_else(|| ToolError::Syntax("--data-dir is required".to_owned()))?;
-    if arguments.file.symlink_metadata().is_ok() {
-        return Err(ToolError::Data(format!(
-            "{} already exists",
-            arguments.file.display()
-        )));
+fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
+    let (data_dir, path) = (
+        arguments.required("data-dir", plain::<PathBuf>)?,
+        &arguments.file(),
+    );
+    if path.symlink_metadata().is_ok() {
+        return Err(format!("{} already exists", path.display()).into());
     }
-    let rescue = Rescue::open(&data_dir, arguments.path("wal-dir").as_deref(), &arguments.keys)?;
-    let mut file = SnapshotFile::create(&arguments.file)?;
+    let rescue = Rescue::open(&data_dir, arguments.path("wal-dir").as_deref(), arguments.keys()?)?;
+    let mut file = SnapshotFile::create(path)?;
     let bytes = rescue.write(&mut file).map_err(|error| match error {
         ExportError::Read(fault) => fault,
         ExportError::Write(error) => file.write_failed(error),
@@ -50,7 +51,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
         output,
         "exported revision {} to {} ({bytes} bytes)",
         rescue.revision(),
-        arguments.file.display()
+        path.display()
     )?;
     Ok(write!(output, "{}", rescue.report())?)
 }

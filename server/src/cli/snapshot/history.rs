@@ -6,33 +6,32 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::json;
 
-use super::input::Input;
-use super::{Arguments, Command};
-use crate::cli::offline::{ToolError, say};
+use super::input::{self, Input};
+use crate::cli::arguments::Arguments;
+use crate::cli::command::{Command, Takes};
+use crate::cli::flag::{Flag, KEYS, PREFIX, WRITE_OUT};
+use crate::cli::output::{CommandError, say};
 
+#[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {
-    name: "history",
-    usage: "Usage: kelson snapshot history FILE [flags]
-  List the changes after the snapshot's compact revision, oldest first: revision, CREATE, UPDATE or DELETE, and
-  key. To undo the change at revision N and all later ones, restore with --to-revision N-1.
-
-  --prefix ''               List only keys with this prefix. \\xNN stands for any byte, and \\\\ for a backslash.
-  --from-revision '0'       First revision to list.
-  --to-revision ''          Last revision to list.
-  -w, --write-out 'simple'  Output format: simple, or json for one object per line with key and value in base64.
-  --from-wal-dir ''         WAL directory of FILE, if that is a data directory with a separate one.
-  --max-unpacked-bytes ''   Limit for compressed or piped input, which is unpacked in $TMPDIR. Empty: half of the
-                            free space, and at most 64 GiB.
-",
-    operands: &["file"],
-    valued: &["from-wal-dir", "max-unpacked-bytes", "prefix", "from-revision", "to-revision", "write-out"],
-    boolean: &[],
-    connects: false,
+    name: "snapshot history",
+    synopsis: "FILE [flags]",
+    summary: "List the changes in a snapshot.",
+    about: "List the changes after the snapshot's compact revision, oldest first: revision, CREATE, UPDATE or DELETE, and \
+            key. To undo the change at revision N and all later ones, restore with --to-revision N-1.\n\
+            Compressed or piped input is unpacked in $TMPDIR.",
+    takes: Takes::Operands(&["file"]),
+    flags: &[&[
+        PREFIX,
+        Flag::value("from-revision", "0", "First revision to list."),
+        Flag::value("to-revision", "", "Last revision to list."),
+        WRITE_OUT.help("Output format: simple, or json for one object per line with key and value in base64."),
+    ], input::FLAGS, KEYS],
     run,
 };
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
-    let format = arguments.format(&["simple", "json"])?;
+fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
+    let format = arguments.choice("write-out", &["simple", "json"])?;
     let prefix = arguments.key("prefix")?.unwrap_or_default();
     let (from, to) = (
         arguments.number("from-revision")?,

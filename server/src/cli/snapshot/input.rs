@@ -9,11 +9,20 @@ use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::error::Fault;
 use kelson_storage::etcd::{Database, ExportError};
 
-use super::Arguments;
 use super::rescue::{Rescue, refuse_wal_dir};
 use super::unpack::{Format, Unpacker};
-use crate::cli::offline::{ToolError, say};
+use crate::cli::arguments::Arguments;
+use crate::cli::flag::{Flag, IDENTITY};
+use crate::cli::output::{CommandError, say};
 use crate::cli::progress;
+
+/// The flags that say how to read the snapshot.
+#[rustfmt::skip]
+pub(super) const FLAGS: &[Flag] = &[
+    Flag::value("from-wal-dir", "", "WAL directory of FILE, if that is a data directory with a separate one."),
+    Flag::value("max-unpacked-bytes", "", "Limit for compressed or piped input; by default half of the free space, and at most 64 GiB."),
+    IDENTITY,
+];
 
 /// An open snapshot.
 pub(super) struct Input {
@@ -25,8 +34,9 @@ pub(super) struct Input {
 impl Input {
     /// Opens the file, stream or data directory that `arguments` names. All but a plain snapshot file is first
     /// written to a temporary file in `scratch`.
-    pub(crate) fn open(arguments: &Arguments, scratch: &Path) -> Result<Self, ToolError> {
-        let (path, wal_dir) = (arguments.file.as_path(), arguments.path("from-wal-dir"));
+    pub(crate) fn open(arguments: &Arguments, scratch: &Path) -> Result<Self, CommandError> {
+        let path: &Path = &arguments.file();
+        let wal_dir = arguments.path("from-wal-dir");
         let is_stdin = path == Path::new("-");
         let name = if is_stdin {
             Path::new("standard input")
@@ -41,7 +51,7 @@ impl Input {
         };
         if !is_stdin && path.is_dir() {
             return Self::export(
-                &Rescue::open(path, wal_dir.as_deref(), &arguments.keys)?,
+                &Rescue::open(path, wal_dir.as_deref(), arguments.keys()?)?,
                 &unpacker,
             );
         }
@@ -53,13 +63,13 @@ impl Input {
         };
         let file = file.map_err(|error| Fault::io("open", name, error))?;
         if file.is_terminal() {
-            return Err(ToolError::Syntax(format!("{} is a terminal", name.display())));
+            return Err(CommandError::Syntax(format!("{} is a terminal", name.display())));
         }
         let (file, format) = unpacker.unpack(file)?;
         let disk = disk_with(name, file)?;
         if format == Format::Checkpoint {
             return Self::export(
-                &Rescue::of_database(disk, name, None, &arguments.keys)?,
+                &Rescue::of_database(disk, name, None, arguments.keys()?)?,
                 &unpacker,
             );
         }
@@ -71,7 +81,7 @@ impl Input {
 
     /// As [`Input::open`] with the temporary directory of the environment, and verifies the digest if there is one.
     /// Warnings go to standard error.
-    pub(crate) fn open_verified(arguments: &Arguments) -> Result<Database, ToolError> {
+    pub(crate) fn open_verified(arguments: &Arguments) -> Result<Database, CommandError> {
         let Self { database, rescued } = Self::open(arguments, &std::env::temp_dir())?;
         say(&rescued.unwrap_or_default());
         if database.has_digest() {
@@ -82,7 +92,7 @@ impl Input {
         Ok(database)
     }
 
-    fn export(rescue: &Rescue, unpacker: &Unpacker<'_>) -> Result<Self, ToolError> {
+    fn export(rescue: &Rescue, unpacker: &Unpacker<'_>) -> Result<Self, CommandError> {
         let mut file = unpacker.temporary_file()?;
         rescue.write(&mut file).map_err(|error| match error {
             ExportError::Read(fault) => fault.into(),

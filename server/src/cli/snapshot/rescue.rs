@@ -2,7 +2,7 @@
 //!
 //! The database must be intact. The log adds its entries up to the first corrupt one, and may be missing.
 
-use std::io::{self, BufWriter, Write};
+use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use kelson_storage::etcd::{DIGEST_BYTES, Export, ExportError};
 use kelson_storage::revision::LogPosition;
 
 use crate::base::encryption;
-use crate::cli::offline::{ToolError, say};
+use crate::cli::output::{CommandError, say};
 use crate::cli::progress;
 use crate::data::data_dir;
 
@@ -30,7 +30,7 @@ pub(super) struct Rescue {
 
 impl Rescue {
     /// Opens a data directory with its log, or a copy of `member/snap/db`. Nothing is modified.
-    pub(crate) fn open(path: &Path, wal_dir: Option<&Path>, keys: &Keyring) -> Result<Self, ToolError> {
+    pub(crate) fn open(path: &Path, wal_dir: Option<&Path>, keys: &Keyring) -> Result<Self, CommandError> {
         if path.is_file() {
             return Self::of_database(ReadOnlyDisk::new(), path, wal_dir, keys);
         }
@@ -39,7 +39,7 @@ impl Rescue {
         if !database.exists() {
             let path = path.display();
             let what = format!("{path} is not a member's data directory: it has no member/snap/db");
-            return Err(ToolError::Data(what));
+            return Err(CommandError::Failed(what));
         }
         refuse_diverged(Arc::new(ReadOnlyDisk::new()), path)?;
         let wal = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
@@ -49,7 +49,7 @@ impl Rescue {
             None
         });
         if identity.is_some() {
-            data_dir::check_wal_id(&member, &wal).map_err(ToolError::Data)?;
+            data_dir::check_wal_id(&member, &wal)?;
         }
         let owner = identity.map(|identity| (identity.cluster_id, identity.member_id));
         Self::new(
@@ -67,7 +67,7 @@ impl Rescue {
         database: &Path,
         wal_dir: Option<&Path>,
         keys: &Keyring,
-    ) -> Result<Self, ToolError> {
+    ) -> Result<Self, CommandError> {
         refuse_wal_dir(database, wal_dir)?;
         Self::new(encryption::read_only(disk, keys), database, None, None)
     }
@@ -77,11 +77,11 @@ impl Rescue {
         database: &Path,
         wal: Option<&Path>,
         owner: Option<(u64, u64)>,
-    ) -> Result<Self, ToolError> {
+    ) -> Result<Self, CommandError> {
         let rescued = Rescued::open(disk, database, wal, owner).map_err(|fault| {
             if data_dir::is_bbolt(database).unwrap_or(false) {
                 let database = database.display();
-                ToolError::Data(format!(
+                CommandError::Failed(format!(
                     "{database} is etcd's; restore that file with --skip-hash-check"
                 ))
             } else {
@@ -96,7 +96,7 @@ impl Rescue {
         }
         let Some(position) = rescued.store.applied() else {
             let why = rescued.loss.map(|loss| format!(" ({loss})")).unwrap_or_default();
-            return Err(ToolError::Data(format!(
+            return Err(CommandError::Failed(format!(
                 "the member has not received any data yet, or had it only in its log{why}; use another"
             )));
         };
@@ -136,43 +136,19 @@ impl Rescue {
             Ok(())
         })?;
         let bytes = export.bytes() + DIGEST_BYTES;
-        let counted = Counted {
-            output,
-            bytes: 0,
-            progress: progress::bar("writing", bytes),
-        };
+        let counted = progress::Counted::new(output, progress::bar("writing", bytes));
         export.write(&mut BufWriter::with_capacity(BUFFER_BYTES, counted))?;
         Ok(bytes)
     }
 }
 
 /// Refuses a WAL directory that is given with `file`, which is not a data directory.
-pub(super) fn refuse_wal_dir(file: &Path, wal_dir: Option<&Path>) -> Result<(), ToolError> {
+pub(super) fn refuse_wal_dir(file: &Path, wal_dir: Option<&Path>) -> Result<(), CommandError> {
     wal_dir.map_or(Ok(()), |wal_dir| {
-        Err(ToolError::Syntax(format!(
+        Err(CommandError::Syntax(format!(
             "the log in {} can only be read with a data directory, and {} is a file",
             wal_dir.display(),
             file.display()
         )))
     })
-}
-
-/// Reports the bytes written so far to `progress`.
-struct Counted<'a, F> {
-    output: &'a mut dyn Write,
-    bytes: u64,
-    progress: F,
-}
-
-impl<F: FnMut(u64)> Write for Counted<'_, F> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.output.write(bytes)?;
-        self.bytes += written as u64;
-        (self.progress)(self.bytes);
-        Ok(written)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.output.flush()
-    }
 }

@@ -8,8 +8,8 @@ use std::time::SystemTime;
 
 use kelson_storage::etcd::{Database, Rewrite};
 
-use super::Arguments;
-use crate::cli::offline::ToolError;
+use crate::cli::arguments::Arguments;
+use crate::cli::output::CommandError;
 use crate::config::bootstrap::Bootstrap;
 
 /// Revisions that a rollback without a clock leaves for the writes of the snapshot's cluster, and for those of each
@@ -35,15 +35,15 @@ enum Target {
 
 impl Raise {
     /// Reads the revision flags; `None` if they keep the snapshot's revision and history.
-    pub(crate) fn parse(arguments: &Arguments) -> Result<Option<Self>, ToolError> {
+    pub(crate) fn parse(arguments: &Arguments) -> Result<Option<Self>, CommandError> {
         let (new, bump, to_revision) = (
             arguments.number("new-revision")?,
             arguments.number("bump-revision")?,
             arguments.number("to-revision")?,
         );
         let marks = arguments.is_set("mark-compacted")?;
-        let declines = bump == Some(0) || (!marks && arguments.text("mark-compacted").is_some());
-        let refuse = |text: &str| Err(ToolError::Syntax(text.to_owned()));
+        let declines = bump == Some(0) || (!marks && arguments.is_given("mark-compacted"));
+        let refuse = |text: &str| Err(CommandError::syntax(text));
         let target = match (new, bump, to_revision) {
             (_, _, Some(0)) => return refuse("--to-revision must be at least 1"),
             (Some(_), Some(_), _) => return refuse("--new-revision and --bump-revision exclude each other"),
@@ -68,13 +68,13 @@ impl Raise {
         self,
         source: &Database,
         cluster: &Bootstrap,
-    ) -> Result<(Rewrite, bool), ToolError> {
+    ) -> Result<(Rewrite, bool), CommandError> {
         let (bump, is_absolute) = match self.target {
             Target::Relative(bump) => (bump, false),
             Target::Absolute(revision) => {
                 let (newest, _) = source.newest()?;
                 if revision <= newest {
-                    return Err(ToolError::Data(format!(
+                    return Err(CommandError::Failed(format!(
                         "--new-revision must be above {newest}, the revision of the snapshot, and above all that \
                          clients have seen"
                     )));

@@ -4,30 +4,29 @@ use std::io::{self, Write};
 
 use kelson_storage::etcd::Status;
 
-use super::input::Input;
-use super::{Arguments, Command};
-use crate::cli::offline::ToolError;
+use super::input::{self, Input};
+use crate::cli::arguments::Arguments;
+use crate::cli::command::{Command, Takes};
+use crate::cli::flag::{KEYS, WRITE_OUT};
+use crate::cli::output::CommandError;
 use crate::cli::progress;
 
+#[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {
-    name: "status",
-    usage: "Usage: kelson snapshot status FILE [flags]
-  Verify the digest and the rows of a snapshot. Print its hash, revision, live keys, size and storage version.
-
-  -w, --write-out 'simple'  Output format: simple, json, table or fields.
-  --from-wal-dir ''         WAL directory of FILE, if that is a data directory with a separate one.
-  --max-unpacked-bytes ''   Limit for compressed or piped input, which is unpacked in $TMPDIR. Empty: half of the
-                            free space, and at most 64 GiB.
-",
-    operands: &["file"],
-    valued: &["from-wal-dir", "max-unpacked-bytes", "write-out"],
-    boolean: &[],
-    connects: false,
+    name: "snapshot status",
+    synopsis: "FILE [flags]",
+    summary: "Verify a snapshot, and print its hash, revision, keys and size.",
+    about: "Verify the digest and the rows of a snapshot. Print its hash, revision, live keys, size and storage version. \
+            Compressed or piped input is unpacked in $TMPDIR.",
+    takes: Takes::Operands(&["file"]),
+    flags: &[&[
+        WRITE_OUT.help("Output format: simple, json, table or fields."),
+    ], input::FLAGS, KEYS],
     run,
 };
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
-    let format = arguments.format(&["simple", "json", "table", "fields"])?;
+fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
+    let format = arguments.choice("write-out", &["simple", "json", "table", "fields"])?;
     let database = Input::open_verified(arguments)?;
     let bytes = database.bytes();
     let Status {

@@ -13,7 +13,7 @@ use flate2::read::MultiGzDecoder;
 use zip::ZipArchive;
 
 use crate::base::envelope::{AGE_MAGIC, Identities, ZSTD_WINDOW_LOG_MAX};
-use crate::cli::offline::ToolError;
+use crate::cli::output::CommandError;
 use crate::data::backup::space::free_bytes;
 use crate::data::data_dir::{HEAD_BYTES, starts_like_bbolt};
 
@@ -66,7 +66,7 @@ pub(super) struct Unpacker<'a> {
 
 impl Unpacker<'_> {
     /// Returns the content of `input` and its format. An uncompressed regular file is returned as it is.
-    pub(crate) fn unpack(&self, mut input: File) -> Result<(File, Format), ToolError> {
+    pub(crate) fn unpack(&self, mut input: File) -> Result<(File, Format), CommandError> {
         let metadata = input.metadata().map_err(|error| self.unreadable(error))?;
         // Standard input can be a regular file of which a part has been read.
         let is_seekable = metadata.is_file() && input.stream_position().is_ok_and(|at| at == 0);
@@ -94,24 +94,24 @@ impl Unpacker<'_> {
     }
 
     /// Creates a file without a name.
-    pub(crate) fn temporary_file(&self) -> Result<File, ToolError> {
+    pub(crate) fn temporary_file(&self) -> Result<File, CommandError> {
         tempfile::tempfile_in(self.scratch).map_err(|error| self.unwritable(error))
     }
 
     /// Returns the error for a failed write to a temporary file.
-    pub(crate) fn unwritable(&self, error: io::Error) -> ToolError {
+    pub(crate) fn unwritable(&self, error: io::Error) -> CommandError {
         let scratch = self.scratch.display();
-        ToolError::Data(format!("cannot write a temporary file in {scratch}: {error}"))
+        CommandError::Failed(format!("cannot write a temporary file in {scratch}: {error}"))
     }
 
-    fn unzstd(&self, content: impl Read) -> Result<(File, Format), ToolError> {
+    fn unzstd(&self, content: impl Read) -> Result<(File, Format), CommandError> {
         let mut decoder = zstd::Decoder::new(content).map_err(|error| self.unreadable(error))?;
         let limited = decoder.window_log_max(ZSTD_WINDOW_LOG_MAX);
         limited.map_err(|error| self.unreadable(error))?;
         self.copy_database(decoder)
     }
 
-    fn unzip(&self, archive: File) -> Result<(File, Format), ToolError> {
+    fn unzip(&self, archive: File) -> Result<(File, Format), CommandError> {
         let mut archive = ZipArchive::new(archive).map_err(|error| self.unreadable(error))?;
         let names = archive.file_names_raw().enumerate();
         let files: Vec<_> = names.filter(|(_, name)| !name.ends_with(b"/")).collect();
@@ -124,7 +124,7 @@ impl Unpacker<'_> {
         self.copy_database(archive.by_index(index).map_err(|error| self.unreadable(error))?)
     }
 
-    fn copy_database(&self, mut content: impl Read) -> Result<(File, Format), ToolError> {
+    fn copy_database(&self, mut content: impl Read) -> Result<(File, Format), CommandError> {
         let head = self.head(&mut content)?;
         match Format::of(&head) {
             format @ (Format::Bbolt | Format::Checkpoint) => {
@@ -134,7 +134,7 @@ impl Unpacker<'_> {
         }
     }
 
-    fn head(&self, content: &mut impl Read) -> Result<Vec<u8>, ToolError> {
+    fn head(&self, content: &mut impl Read) -> Result<Vec<u8>, CommandError> {
         let mut head = Vec::new();
         let read = content.take(HEAD_BYTES).read_to_end(&mut head);
         read.map_err(|error| self.unreadable(error))?;
@@ -142,7 +142,7 @@ impl Unpacker<'_> {
     }
 
     /// Copies `content` to its end, where a decoder verifies its checksum.
-    fn copy(&self, mut content: impl Read) -> Result<File, ToolError> {
+    fn copy(&self, mut content: impl Read) -> Result<File, CommandError> {
         let (file, bytes_max) = (self.temporary_file()?, self.limit());
         let (mut buffer, mut bytes) = (vec![0; BUFFER_BYTES], 0);
         loop {
@@ -172,7 +172,7 @@ impl Unpacker<'_> {
             .unwrap_or_else(|| free.map_or(UNPACKED_BYTES_MAX, |free| UNPACKED_BYTES_MAX.min(free / 2)))
     }
 
-    fn unreadable(&self, why: impl std::fmt::Display) -> ToolError {
-        ToolError::Data(format!("cannot read {}: {why}", self.name.display()))
+    fn unreadable(&self, why: impl std::fmt::Display) -> CommandError {
+        CommandError::Failed(format!("cannot read {}: {why}", self.name.display()))
     }
 }

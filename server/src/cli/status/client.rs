@@ -1,23 +1,17 @@
-//! Fetches a member's report over HTTP/1.1. It dials and verifies certificates as members do among themselves, so it
-//! accepts the same keys, chains and Unix sockets.
+//! Fetches a member's report over HTTP/1.1.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::error::Error;
-use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper_util::rt::TokioIo;
-use kelson_raft::network::transport::Transport;
 use parking_lot::Mutex;
 
-use crate::cli::connection_flags::{ConnectionFlags, tls_policy};
+use crate::api::client::{Access, Dialer};
 use crate::config::urls::Url;
 use crate::frontend::status_page::report::{Failure, Login, Report, Session};
 use crate::frontend::status_page::{LOGIN_PATH, REPORT_PATH};
-use crate::security::tls::peers::PeerTransport;
 
 /// Largest response that is read, in bytes. A report has less than 2 MiB.
 const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -26,24 +20,16 @@ type AnyError = Box<dyn Error + Send + Sync>;
 
 /// Fetches reports with one set of credentials.
 pub(crate) struct Reports {
-    endpoints: Vec<Url>,
-    timeout: Duration,
-    transport: PeerTransport,
-    login: Option<Login>,
+    dialer: Dialer,
     /// Kept between requests, because a login takes a member tens of milliseconds of CPU.
     tokens: Mutex<BTreeMap<Url, String>>,
 }
 
 impl Reports {
-    /// Reads the certificates, and a missing password from standard input.
-    pub(crate) fn new(flags: &ConnectionFlags) -> Result<Self, String> {
+    /// Reads the certificates.
+    pub(crate) fn new(access: &Access) -> Result<Self, String> {
         Ok(Self {
-            endpoints: flags.endpoints.clone(),
-            timeout: flags.timeout,
-            login: flags
-                .credentials()?
-                .map(|(name, password)| Login { name, password }),
-            transport: PeerTransport::new(&flags.tls, &tls_policy()?, Arc::default(), HashSet::new())?,
+            dialer: Dialer::for_http(access)?,
             tokens: Mutex::default(),
         })
     }
@@ -51,7 +37,7 @@ impl Reports {
     /// Returns the report of the first endpoint that serves one. The error has the cause for each endpoint.
     pub(super) async fn first(&self, prefix: &str) -> Result<Bytes, String> {
         let mut failures = Vec::new();
-        for url in &self.endpoints {
+        for url in &self.dialer.access.endpoints {
             match self.of(url, prefix).await {
                 Ok(report) => return Ok(report),
                 Err(cause) => failures.push(format!("{url}: {cause}")),
@@ -62,8 +48,9 @@ impl Reports {
 
     /// Returns the report of the member at `url`, as JSON.
     pub(crate) async fn of(&self, url: &Url, prefix: &str) -> Result<Bytes, String> {
-        let fetched = tokio::time::timeout(self.timeout, self.fetch(url, prefix)).await;
-        let fetched = fetched.map_err(|_| format!("no response within {:?}", self.timeout))?;
+        let limit = self.dialer.access.timeout;
+        let fetched = tokio::time::timeout(limit, self.fetch(url, prefix)).await;
+        let fetched = fetched.map_err(|_| format!("no response within {limit:?}"))?;
         fetched.map_err(|error| {
             let causes = std::iter::successors(Some(&*error as &dyn Error), |error| (*error).source());
             causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
@@ -77,10 +64,11 @@ impl Reports {
             if let Some(token) = token {
                 request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
             }
-            exchange(&self.transport, url, request, Vec::new())
+            exchange(&self.dialer, url, request, Vec::new())
         };
-        let Some(login) = &self.login else {
-            return get(None).await;
+        let Some((name, password)) = self.dialer.access.credentials.clone() else {
+            let token = self.dialer.access.token.as_ref();
+            return get(token.and_then(|token| token.to_str().ok())).await;
         };
         let kept = self.tokens.lock().get(url).cloned();
         if let Some(token) = kept
@@ -89,7 +77,13 @@ impl Reports {
             return Ok(report);
         }
         let post = Request::post(LOGIN_PATH).header(header::CONTENT_TYPE, "application/json");
-        let session = exchange(&self.transport, url, post, serde_json::to_vec(login)?).await?;
+        let session = exchange(
+            &self.dialer,
+            url,
+            post,
+            serde_json::to_vec(&Login { name, password })?,
+        )
+        .await?;
         let Session { token } = serde_json::from_slice(&session)?;
         self.tokens
             .lock()
@@ -105,7 +99,7 @@ pub(crate) fn parse(json: &[u8]) -> Result<Report, String> {
 
 /// Sends one request on a new connection, and returns the body of a successful response.
 async fn exchange(
-    transport: &PeerTransport,
+    dialer: &Dialer,
     url: &Url,
     request: http::request::Builder,
     body: Vec<u8>,
@@ -118,8 +112,7 @@ async fn exchange(
     let request = request
         .header(header::HOST, host)
         .body(Full::new(Bytes::from(body)))?;
-    let (reader, writer) = transport.connect(url.as_str()).await?;
-    let stream = TokioIo::new(tokio::io::join(reader, writer));
+    let stream = dialer.clone().dial(url.clone()).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
     let receiving = async {
         let (head, body) = sender.send_request(request).await?.into_parts();

@@ -1,33 +1,54 @@
 //! `kelson status`: prints the data of a running member's status page, or serves that page on loopback.
 //!
-//! `options.rs` reads the flags, `client.rs` fetches the report, `text.rs` formats it, and `serve.rs` shows it to a browser.
+//! `client.rs` fetches the report, `text.rs` formats it, and `serve.rs` shows it to a browser.
 
-pub(crate) mod client;
-mod options;
+pub(super) mod client;
 mod serve;
 mod text;
 
-use std::process::ExitCode;
+use std::io::Write;
 
 use self::client::{Reports, parse};
-use self::options::{Options, USAGE};
-use crate::cli::command;
+use super::arguments::{Arguments, plain};
+use super::command::{Command, Takes};
+use super::connection;
+use super::flag::{ETCDCTL, Flag, PREFIX, WRITE_OUT};
+use super::output::CommandError;
+use crate::base::runtime::Runtime;
 
-/// Runs the subcommand with the `arguments` after its name. Exits with 0 if it has printed a report, whatever that says.
-pub fn run(arguments: &[String]) -> ExitCode {
-    command::run("status", USAGE, Options::parse(arguments), |options| {
-        let reports = Reports::new(&options.connection)?;
-        if let Some(port) = options.serve {
-            command::block_on(serve::serve(reports, port))?;
-        } else {
-            let json = command::block_on(reports.first(&options.prefix))?;
-            let report = parse(&json)?;
-            command::print(&if options.is_json {
-                String::from_utf8_lossy(&json).into_owned()
-            } else {
-                text::render(&report)
-            })?;
-        }
-        Ok(ExitCode::SUCCESS)
-    })
+#[rustfmt::skip]
+pub(super) const COMMAND: Command = Command {
+    name: "status",
+    synopsis: "[flags]",
+    summary: "Show the status of a running member, or serve its status page on loopback.",
+    about: "Print the status page's data of the first endpoint that responds. With auth enabled, this needs the root role.",
+    takes: Takes::Operands(&[]),
+    flags: &[&Flag::with_variables(ETCDCTL, [
+        PREFIX.help(r"Break down the keys and writes below this prefix. \xNN stands for any byte."),
+        WRITE_OUT,
+    ]), &[
+        Flag::switch("serve", "false", "Serve the page on 127.0.0.1 with these credentials, until Ctrl-C."),
+        Flag::value("port", "0", "The port for --serve; 0: a free one."),
+    ], connection::FLAGS],
+    run,
+};
+
+/// Succeeds if it has printed a report, whatever that says.
+fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
+    let is_json = arguments.choice("write-out", &["simple", "json", "table"])? == "json";
+    let (serves, port) = (arguments.is_set("serve")?, arguments.required("port", plain)?);
+    if port != 0 && !serves {
+        return Err(CommandError::syntax("--port needs --serve"));
+    }
+    let (reports, runtime) = (Reports::new(&connection::access(arguments)?)?, Runtime::new()?);
+    if serves {
+        return runtime.block_on(serve::serve(reports, port));
+    }
+    let json = runtime.block_on(reports.first(arguments.text("prefix").unwrap_or_default()))?;
+    let report = parse(&json)?;
+    match is_json {
+        true => output.write_all(String::from_utf8_lossy(&json).as_bytes())?,
+        false => output.write_all(text::render(&report).as_bytes())?,
+    }
+    Ok(())
 }

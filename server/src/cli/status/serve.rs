@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use super::client::{Reports, parse};
-use crate::cli::command;
+use crate::cli::output::{CommandError, print};
 use crate::frontend::http::query::Query;
 use crate::frontend::http::{Reply, not_found};
 use crate::frontend::status_page::{REPORT_PATH, failure, file, json, protect};
@@ -36,7 +36,7 @@ struct Site {
 }
 
 /// Serves the page on `port` of 127.0.0.1 until the process ends. It fails if no endpoint serves a report at first.
-pub(super) async fn serve(reports: Reports, port: u16) -> Result<(), String> {
+pub(super) async fn serve(reports: Reports, port: u16) -> Result<(), CommandError> {
     parse(&reports.first("").await?)?;
     let failed = |error| format!("cannot listen on 127.0.0.1:{port}: {error}");
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
@@ -46,7 +46,7 @@ pub(super) async fn serve(reports: Reports, port: u16) -> Result<(), String> {
         listener.local_addr().map_err(failed)?,
         format!("{:032x}", rand::random::<u128>()),
     );
-    command::print(&format!(
+    print(&format!(
         "The status page is at http://{address}/{secret}/status\nCtrl-C stops it.\n"
     ))?;
     let (site, mut connections) = (Arc::new(Site { reports, secret }), JoinSet::new());

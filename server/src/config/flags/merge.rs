@@ -8,6 +8,7 @@ use super::file::{self, Entry, Setting};
 use super::go_value::{self, GoDuration};
 use super::meaning::{Meaning, meaning};
 use super::parse::{self, GrammarError};
+use crate::base::secret;
 use crate::config::Ending;
 use crate::config::diagnostics::Note;
 use crate::config::feature_gates::FeatureGates;
@@ -69,6 +70,11 @@ impl Values {
         values.read_file()?;
         values.read_defaults(environment);
         values.check_support()?;
+        for (name, value) in &values.given {
+            if let Value::Text(text) = value {
+                secret::check_path(name, text).map_err(Ending::Invalid)?;
+            }
+        }
         Ok(values)
     }
 

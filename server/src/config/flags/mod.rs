@@ -20,6 +20,7 @@ use self::go_value::GoDuration;
 use self::parse::Arity;
 use super::feature_gates::FeatureGates;
 use super::urls::Url;
+use crate::base::secret;
 pub use table::TABLE;
 
 /// The type of a flag's value.
@@ -164,7 +165,7 @@ const SECRETS: [&str; 4] = [
 
 /// The value of the flag `name` as it may be logged.
 fn loggable<'a>(name: &str, value: &'a str) -> &'a str {
-    if SECRETS.contains(&name) {
+    if SECRETS.contains(&name) || secret::check_path(name, value).is_err() {
         "<redacted>"
     } else {
         value

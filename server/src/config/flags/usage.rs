@@ -6,53 +6,20 @@ use crate::base::version::{KELSON_COMMIT, KELSON_VERSION, SERVER_VERSION};
 use crate::config::flags::{self, Support};
 
 /// The part of `--help` before the flags.
-const COMMANDS: &str = "Usage:
+const HEAD: &str = "Usage:
 
   kelson [flags]
     Start a member.
 
-  kelson dev [--members N]
-    Start a throwaway cluster on this machine.
+  kelson help [COMMAND]
+    List the commands, or show the help of one.
 
-  kelson status [--endpoints URL]
-    Show the status of a running member, or serve its status page on loopback.
-
-  kelson doctor [--endpoints URL]
-    Check every member of a running cluster, and say what to do.
-
-  kelson shrink --peer-urls URLS [--endpoints URL]
-    Remove members safely, before they are stopped.
-
-  kelson check-adoption [flags]
-    Report what would stop the move of a running etcd member.
-
-  kelson shadow --etcd-data-dir DIR --data-dir DIR [--endpoints URL]
-    Follow a running etcd member, and compare Kelson's results with its.
-
-  kelson snapshot save | status | restore | history | export
-    Fetch, inspect, restore or write a snapshot file.
-
-  kelson archive list | history | export | put-back | verify | delete
-    Read the continuous archive, and restore a moment or some keys from it.
-
-  kelson wal-dump | db-hash
-    Inspect the data of a stopped member.
-
-  kelson reset-root-password
-    Set a new password for root through a stopped member.
-
-  kelson version | -V | --version
-    Show the version.
-
-  kelson help [COMMAND] | -h | --help
-    Show this help, or that of a command.
-
-Every flag can be set as an environment variable: ETCD_ and its name in upper case, with _ for -.
+Every flag below can be set as an environment variable: ETCD_ and its name in upper case, with _ for -.
 ";
 
-/// What `--help` prints: the commands and the served flags. Tolerated ones are in the compatibility notes.
+/// What `--help` prints: the served flags. Tolerated ones are in the compatibility notes.
 pub fn usage() -> String {
-    let mut text = String::from(COMMANDS);
+    let mut text = String::from(HEAD);
     for (group, flags) in flags::TABLE {
         let mut heading = Some(group);
         for flag in flags.iter().filter(|flag| !flag.usage.is_empty()) {

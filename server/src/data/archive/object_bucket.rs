@@ -17,6 +17,7 @@ use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
 
 use super::bucket::Bucket;
 use super::directory::{self, is_staged};
+use crate::base::blocking::spawn_blocking;
 use crate::base::key_text::printable;
 use crate::config::archive::Location;
 use crate::data::backup::space::check_reserve;
@@ -108,7 +109,7 @@ impl ObjectBucket {
             }
             check_reserve(&parent, &spared, bytes as u64).map_err(io::Error::other)
         };
-        tokio::task::spawn_blocking(prepare).await?
+        spawn_blocking(prepare).await?
     }
 }
 
@@ -214,7 +215,7 @@ impl Bucket for ObjectBucket {
             }
             Ok(())
         };
-        Box::pin(async move { tokio::task::spawn_blocking(tidy).await? })
+        Box::pin(async move { spawn_blocking(tidy).await? })
     }
 }
 

@@ -10,6 +10,7 @@ use hyper::body::{Body, Frame};
 use super::json::scan::Scanner;
 use super::json::schema::{MessageType, Rpc};
 use super::json::to_wire;
+use crate::base::blocking::spawn_blocking;
 use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::fairness::Intake;
 use crate::rpc::grpc::PREFIX_BYTES;
@@ -133,7 +134,7 @@ impl Requests {
         if is_short {
             return Ok(Some(convert()?));
         }
-        let converted = tokio::task::spawn_blocking(convert).await;
+        let converted = spawn_blocking(convert).await;
         Ok(Some(converted.map_err(|_| {
             ClientError::other(Code::Internal, "cannot convert the request")
         })??))

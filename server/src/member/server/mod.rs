@@ -12,7 +12,7 @@
 //! what only a whole process may do from what an embedded member does.
 
 mod auto_compaction;
-mod discovery;
+pub(crate) mod discovery;
 #[cfg(debug_assertions)]
 pub mod fail_points;
 mod host;
@@ -30,6 +30,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use kelson_raft::network::transport::Transport;
 use kelson_raft::node::Node;
 use kelson_raft::runtime::wakeups::batched;
@@ -46,6 +47,7 @@ use self::startup::{Bound, start_node};
 use crate::api::router::Router;
 use crate::api::services::{Limits, ServiceContext, quota};
 use crate::api::traces::Tracer;
+use crate::base::encryption::KeySource;
 use crate::base::version::{KELSON_VERSION, SERVER_VERSION};
 use crate::base::workers::{Pool, Workers};
 use crate::config::{Config, Settings, urls};
@@ -108,7 +110,7 @@ pub(crate) type Exit = Result<(), String>;
 
 /// Runs a member until `host` stops it, it is removed from its cluster, or it fails.
 pub(crate) async fn run_in(mut host: Host, settings: Settings) -> Exit {
-    log_configuration(&settings.config);
+    log_configuration(&settings);
     let mut is_refused = false;
     loop {
         match Server::start(&settings, &mut host, is_refused).await {
@@ -319,7 +321,7 @@ impl Server {
     fn spawn_until_drained(&self, task: impl Future<Output: Send> + Send + 'static) {
         let drain = self.stop.drain.clone();
         self.service_tasks
-            .spawn(async move { drop(drain.run_until_cancelled(task).await) });
+            .spawn(async move { drop(drain.run_until_cancelled(task).await) }.boxed());
     }
 
     /// Starts the tasks that look after this member's quota, backups and archive.
@@ -388,13 +390,14 @@ impl Server {
         let mut publication = std::pin::pin!(async {
             publish::publish(node.clone(), config.clone()).await;
             crate::security::auth::startup::settle(&node, &config).await;
-            if let Some(root) = &root {
-                root.enable_auth(&node).await;
+            match &root {
+                Some(root) => root.enable_auth(&node).await,
+                None => Ok(()),
             }
         });
         loop {
             tokio::select! {
-                () = &mut publication => return Ok(true),
+                published = &mut publication => return published.map(|()| true).map_err(ServerError::Start),
                 () = plan::founded_in_vain(settings, &node, transport), if !self.data_dir.has_joined() => {
                     let what = "the peers run a cluster that this member does not belong to".to_owned();
                     return Err(Fault::Unusable { path: config.data_dir.clone(), what }.into());
@@ -581,12 +584,15 @@ fn services(
             Err(fault) => fault.into(),
         }
     };
-    vital.spawn_on(batched(watching), &runtime);
+    vital.spawn_on(batched(watching).boxed(), &runtime);
     let (leases, expiring) = LeaseKeeper::start_with(node.clone(), settings.lease_checkpoint_interval());
-    vital.spawn(batched(async move {
-        expiring.await;
-        std::future::pending().await
-    }));
+    vital.spawn(
+        batched(async move {
+            expiring.await;
+            std::future::pending().await
+        })
+        .boxed(),
+    );
     let limits = Limits {
         max_request_bytes: config.limits.max_request_bytes,
         max_txn_ops: config.limits.max_txn_ops,
@@ -629,7 +635,8 @@ async fn fault_other_than_removal(node: &Node) -> Fault {
     }
 }
 
-fn log_configuration(config: &Config) {
+fn log_configuration(settings: &Settings) {
+    let config = &settings.config;
     info!(
         "etcd-version" = SERVER_VERSION,
         "kelson-version" = KELSON_VERSION,
@@ -652,6 +659,10 @@ fn log_configuration(config: &Config) {
         "max-txn-ops" = config.limits.max_txn_ops,
         "max-concurrent-streams" = config.limits.max_concurrent_streams,
         "unsafe-no-fsync" = config.unsafe_no_fsync,
+        compression = settings.storage.compresses,
+        "encryption-keys" = settings.storage.keys != KeySource::None,
+        fairness = settings.is_fair,
+        "archive-url" = settings.archive.location.as_ref().map(tracing::field::display),
         "starting an etcd server"
     );
     if config.unsafe_no_fsync {

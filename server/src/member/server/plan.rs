@@ -13,6 +13,7 @@ use tracing::{info, warn};
 
 use super::discovery;
 use super::join::{self, Entry, Instance, Known, NEVER_FOUNDS, RESOLVE_TIMEOUT};
+use crate::base::blocking::spawn_blocking;
 use crate::config::bootstrap::{Bootstrap, BootstrapError};
 use crate::config::{Config, Settings};
 use crate::data::data_dir::{DataDir, Identity};
@@ -139,7 +140,7 @@ async fn initial_cluster(settings: &Settings) -> Result<Bootstrap, String> {
     let deadline = Instant::now() + RESOLVE_TIMEOUT;
     loop {
         let (name, cluster) = (config.name.clone(), cluster.clone());
-        let attempt = tokio::task::spawn_blocking(move || Bootstrap::attempt(&name, &cluster)).await;
+        let attempt = spawn_blocking(move || Bootstrap::attempt(&name, &cluster)).await;
         match attempt.map_err(|error| error.to_string())? {
             Err(BootstrapError::Unresolved(_, cause)) if Instant::now() < deadline => warn!(
                 url = cause.url.as_str(),

@@ -16,6 +16,7 @@ use super::join::Removed;
 use super::listeners::{self, Listeners};
 use super::{Host, ServerError, plan};
 use crate::api::router::Router;
+use crate::base::blocking::spawn_blocking;
 use crate::base::encryption;
 use crate::base::workers::Workers;
 use crate::config::tls_policy::Policy;
@@ -151,7 +152,7 @@ async fn load_encoding(settings: &Settings) -> Result<Encoding, String> {
         .wal_dir
         .clone()
         .unwrap_or_else(|| member.join("wal"));
-    let loading = tokio::task::spawn_blocking(move || {
+    let loading = spawn_blocking(move || {
         let keys = storage.keys.load()?;
         encryption::check_keys(&keys, &member.join("snap").join("db"), &wal)
             .map_err(|fault| fault.to_string())?;

@@ -16,6 +16,7 @@ use prost::Message;
 use super::PREFIX_BYTES;
 use super::metrics::CallMeter;
 use super::repeated::{CHUNK_BYTES, FIELD_PREFIX_BYTES_MAX, RepeatedField};
+use crate::base::blocking::spawn_blocking;
 use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::fairness::Unread;
 use crate::rpc::response_budget::Reservation;
@@ -203,7 +204,7 @@ pub async fn encode<M: Message + 'static>(message: M) -> Result<Bytes, ClientErr
         append(&message, length, &mut frame)?;
         return Ok(frame.freeze());
     }
-    let encoding = kelson_raft::executor::spawn_blocking(move || {
+    let encoding = spawn_blocking(move || {
         let mut frame = BytesMut::with_capacity(PREFIX_BYTES + length);
         append(&message, length, &mut frame)?;
         Ok(frame.freeze())

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use flate2::bufread::MultiGzDecoder;
 use tokio::sync::Semaphore;
 
+use crate::base::blocking::spawn_blocking;
 use crate::rpc::errors::{ClientError, Code};
 
 /// The longest message that is decompressed on the runtime, in bytes before and after.
@@ -26,7 +27,7 @@ pub(super) async fn decompress(message: Bytes, limit: usize) -> Result<Bytes, Cl
         }
     }
     let permit = LONG_DECOMPRESSIONS.acquire().await;
-    let inflating = tokio::task::spawn_blocking(move || {
+    let inflating = spawn_blocking(move || {
         let _permit = permit;
         inflate(&message, limit)
     });

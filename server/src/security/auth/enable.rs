@@ -1,16 +1,18 @@
 //! `--auth-root-password-file`: enables auth before the member serves its first client.
 
-use std::io::Read;
 use std::time::Duration;
 
 use kelson_raft::node::Node;
 use kelson_storage::auth::{AuthChange, ROOT, Secret};
 use kelson_storage::command::Command;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::new_token_key;
 use super::passwords::hash_password;
+use crate::base::secret;
 use crate::config::Settings;
+
+const FLAG: &str = "auth-root-password-file";
 
 /// Most bytes that are read of the file. A password has at most 72.
 const FILE_BYTES_MAX: u64 = 1024;
@@ -18,34 +20,53 @@ const FILE_BYTES_MAX: u64 = 1024;
 /// Pause before a step that has failed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// The hash of the password for a user root that does not exist yet.
-pub(crate) struct RootPassword(Secret);
+/// The password for a user root that does not exist yet.
+pub(crate) struct RootPassword {
+    hash: Secret,
+    /// Why it must not be set. That stops no member of a cluster that has its root already.
+    refusal: Option<String>,
+    /// Whether it has what looks like a comment, which is part of it nevertheless.
+    has_comment: bool,
+}
+
+/// The state after one step.
+enum Progress {
+    Enabled,
+    Disabled,
+    Refused(String),
+}
 
 impl RootPassword {
-    /// Reads and hashes the password, which blocks; `None` without the flag. A final line break is not part of it.
+    /// Reads and hashes the password, which blocks; `None` without the flag. A byte order mark and a final line break are
+    /// not part of it.
     pub(crate) fn read(settings: &Settings) -> Result<Option<Self>, String> {
         let Some(path) = &settings.root_password_file else {
             return Ok(None);
         };
-        let failed = |why: String| format!("cannot use --auth-root-password-file {}: {why}", path.display());
-        let mut text = String::new();
-        let read =
-            std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text));
-        read.map_err(|error| failed(error.to_string()))?;
-        let password = text.trim_end_matches(['\r', '\n']);
+        let failed = |why: &str| secret::unusable(FLAG, path, why);
+        let text = String::from_utf8(secret::read(FLAG, path, FILE_BYTES_MAX)?)
+            .map_err(|_| failed("it is not UTF-8"))?;
+        let password = secret::bare(&text);
         if password.is_empty() {
-            return Err(failed("it is empty".to_owned()));
+            return Err(failed("it is empty"));
         }
         let hash = hash_password(password, settings.config.auth.bcrypt_cost);
-        Ok(Some(Self(hash.map_err(|error| failed(error.to_string()))?)))
+        Ok(Some(Self {
+            hash: hash.map_err(|error| failed(&error.to_string()))?,
+            refusal: password
+                .contains('\n')
+                .then(|| failed("it has a second line; it must hold only the password")),
+            has_comment: password.contains(" #"),
+        }))
     }
 
     /// Resolves once auth is enabled. Each step follows from the current state, so members may do this concurrently.
-    pub(crate) async fn enable_auth(&self, node: &Node) {
+    pub(crate) async fn enable_auth(&self, node: &Node) -> Result<(), String> {
         loop {
             match self.step(node).await {
-                Ok(true) => return,
-                Ok(false) => {}
+                Ok(Progress::Enabled) => return Ok(()),
+                Ok(Progress::Disabled) => {}
+                Ok(Progress::Refused(why)) => return Err(why),
                 Err(reason) => {
                     info!(reason, "waiting to enable auth");
                     tokio::time::sleep(RETRY_PAUSE).await;
@@ -54,19 +75,25 @@ impl RootPassword {
         }
     }
 
-    /// Returns `true` if auth is enabled, and otherwise makes the next change towards that.
-    async fn step(&self, node: &Node) -> Result<bool, String> {
+    /// Makes the next change towards enabled auth. An error is transient.
+    async fn step(&self, node: &Node) -> Result<Progress, String> {
         node.read_index().await.map_err(|error| error.to_string())?;
         let (auth, level) = node.reader().auth_and_level();
         if auth.is_enabled() {
-            return Ok(true);
+            return Ok(Progress::Enabled);
         }
         let user = ROOT.to_owned();
         let change = match auth.user(ROOT) {
-            None => AuthChange::UserAdd {
-                user,
-                hash: Some(self.0.clone()),
-            },
+            None => {
+                if let Some(why) = &self.refusal {
+                    return Ok(Progress::Refused(why.clone()));
+                }
+                if self.has_comment {
+                    warn!("--{FLAG} has no comments; the whole line is the password");
+                }
+                let hash = Some(self.hash.clone());
+                AuthChange::UserAdd { user, hash }
+            }
             Some(root) if !root.has_role(ROOT) => AuthChange::UserGrantRole {
                 user,
                 role: ROOT.to_owned(),
@@ -89,6 +116,6 @@ impl RootPassword {
         if enables {
             info!("enabled authentication");
         }
-        Ok(false)
+        Ok(Progress::Disabled)
     }
 }

@@ -12,6 +12,7 @@ use rustls_pki_types::CertificateDer;
 use super::Acceptor;
 use super::certificate::parse;
 use super::peers::PeerTransport;
+use crate::base::blocking::spawn_blocking;
 use crate::config::tls::Security;
 use crate::security::auth::wall_time;
 
@@ -128,7 +129,7 @@ impl Certificates {
         async move {
             loop {
                 let sources = sources.clone();
-                if let Ok(expiries) = tokio::task::spawn_blocking(move || sources.check()).await {
+                if let Ok(expiries) = spawn_blocking(move || sources.check()).await {
                     report(expiries.first().map(|expiry| expiry.not_after));
                     *this.0.lock() = expiries;
                 }

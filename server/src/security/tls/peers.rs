@@ -60,9 +60,13 @@ impl PeerTransport {
         Self::offering(None, settings, policy, rejections, secure)
     }
 
-    /// Returns a transport that only dials, and offers HTTP/2 in its handshakes, as etcd's client port requires of gRPC.
-    pub(crate) fn for_grpc(settings: &TlsSettings, policy: &Policy) -> Result<Self, String> {
-        Self::offering(Some(b"h2"), settings, policy, Arc::default(), HashSet::new())
+    /// Returns a transport that only dials, and offers `protocol` in its handshakes.
+    pub(crate) fn dialing(
+        protocol: Option<&'static [u8]>,
+        settings: &TlsSettings,
+        policy: &Policy,
+    ) -> Result<Self, String> {
+        Self::offering(protocol, settings, policy, Arc::default(), HashSet::new())
     }
 
     fn offering(

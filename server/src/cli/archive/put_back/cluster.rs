@@ -9,8 +9,8 @@ use kelson_proto::etcdserverpb::{self as pb};
 use kelson_storage::key_value::KeyValue;
 use tonic::{Code, Status};
 
-use crate::api::client::{Client, cause};
-use crate::cli::offline::ToolError;
+use crate::cli::connection::Blocking;
+use crate::cli::output::CommandError;
 
 /// Most keys in one transaction. Source: the default of `--max-txn-ops`.
 const KEYS_MAX: usize = 128;
@@ -23,12 +23,12 @@ const RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// A connection, and the limits of a transaction that the member has accepted so far.
 pub(super) struct Cluster {
-    client: Client,
+    client: Blocking,
     keys_max: usize,
 }
 
 impl Cluster {
-    pub(super) fn new(client: Client) -> Self {
+    pub(super) fn new(client: Blocking) -> Self {
         Self {
             client,
             keys_max: KEYS_MAX,
@@ -45,7 +45,7 @@ impl Cluster {
     }
 
     /// Returns the present `mvccpb.KeyValue` of each key, encoded; `None` if fewer keys must be tried.
-    pub(super) fn get(&mut self, keys: Vec<Bytes>) -> Result<Option<Vec<Option<Bytes>>>, ToolError> {
+    pub(super) fn get(&mut self, keys: Vec<Bytes>) -> Result<Option<Vec<Option<Bytes>>>, CommandError> {
         let count = keys.len();
         let ranges = keys.into_iter().map(|key| {
             Request::RequestRange(pb::RangeRequest {
@@ -65,7 +65,7 @@ impl Cluster {
             });
         match records.collect::<Vec<_>>() {
             records if records.len() == count => Ok(Some(records)),
-            _ => Err(ToolError::Data(format!(
+            _ => Err(CommandError::Failed(format!(
                 "{}: the response does not fit the request",
                 self.client.url
             ))),
@@ -74,7 +74,7 @@ impl Cluster {
 
     /// Puts each key and value, if all keys still have the mod revision given with them, which is 0 for a missing one. Returns
     /// whether they had; `None` if fewer keys must be tried.
-    pub(super) fn put(&mut self, writes: Vec<(Bytes, Bytes, i64)>) -> Result<Option<bool>, ToolError> {
+    pub(super) fn put(&mut self, writes: Vec<(Bytes, Bytes, i64)>) -> Result<Option<bool>, CommandError> {
         let guarded = writes.into_iter().map(|(key, value, revision)| {
             let compare = pb::Compare {
                 result: CompareResult::Equal.into(),
@@ -97,7 +97,7 @@ impl Cluster {
     }
 
     /// Whether a value of a key with `prefix` begins with `start`.
-    pub(super) fn has_value(&mut self, prefix: &[u8], start: &[u8]) -> Result<bool, ToolError> {
+    pub(super) fn has_value(&mut self, prefix: &[u8], start: &[u8]) -> Result<bool, CommandError> {
         // A prefix is empty or ends with a slash.
         let range_end = prefix
             .split_last()
@@ -129,7 +129,7 @@ impl Cluster {
         &mut self,
         compare: Vec<pb::Compare>,
         requests: Vec<Request>,
-    ) -> Result<Option<pb::TxnResponse>, ToolError> {
+    ) -> Result<Option<pb::TxnResponse>, CommandError> {
         let success: Vec<_> = requests
             .into_iter()
             .map(|request| pb::RequestOp {
@@ -161,19 +161,12 @@ impl Cluster {
                 self.keys_max = operations / 2;
                 Ok(None)
             }
-            Err(status) => Err(ToolError::Data(format!(
-                "{}: {}",
-                self.client.url,
-                cause(&status)
-            ))),
+            Err(status) => Err(self.client.failure(&status).into()),
         }
     }
 
     fn call(&self, txn: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
-        let mut kv = KvClient::new(self.client.channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
-        Ok(self
-            .client
-            .call(self.client.timeout, kv.txn(self.client.request(txn)))?
-            .into_inner())
+        let mut kv = KvClient::new(self.client.channel()).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        self.client.call(kv.txn(self.client.request(txn)))
     }
 }

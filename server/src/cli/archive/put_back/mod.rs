@@ -16,49 +16,36 @@ use kelson_storage::key_value::KeyValue;
 use self::cluster::Cluster;
 use self::kubernetes::Namespace;
 use super::source::{self, Source};
-use super::{Arguments, Command};
-use crate::api::client::Client;
 use crate::base::key_text::escape;
-use crate::cli::offline::{ToolError, say};
+use crate::cli::arguments::Arguments;
+use crate::cli::command::{Command, Takes};
+use crate::cli::connection::{self, Blocking};
+use crate::cli::flag::{Flag, PREFIX};
+use crate::cli::output::{CommandError, say};
 use crate::cli::progress;
 use crate::data::archive::time;
 
 /// What a key takes in a transaction besides itself and its value, in bytes.
 const OPERATION_BYTES: usize = 64;
 
+#[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {
-    name: "put-back",
-    usage: r"Usage: kelson archive put-back URL (--at TIME | --revision N) (--prefix P | --namespace N) [flags]
-  Restore keys as of one moment into a running cluster. No other key is changed, none is deleted, and keys with a lease
-  are skipped. It is safe to repeat. For Kubernetes, stop kube-controller-manager and all operators first.
-
-  --at ''                             A time, such as 2026-03-08T09:02:10Z or '10m ago', or `latest`.
-  --revision ''                       A revision instead.
-  --prefix ''                         Restore the keys with this prefix. \xNN stands for any byte.
-  --namespace ''                      Restore this Kubernetes namespace and its objects instead.
-  --etcd-prefix '/registry'           kube-apiserver's --etcd-prefix.
-  --apply 'false'                     Write. Without it, only show the plan.
-  --replace 'false'                   Overwrite keys that exist with other values.
-  --skip-existing 'false'             Leave those keys as they are.
-  --force 'false'                     Write although the namespace was terminating, or kube-apiserver may no longer
-                                      have an encryption key.
-  --timeline ''                       The beginning of a timeline's id; required if several have that moment.
-  --identity ''                       File with the private age key, for an encrypted archive.
-  --endpoints '127.0.0.1:2379'        Client URLs, separated by commas. The first that knows a leader is used.
-  --cacert ''                         CA bundle that verifies the member; by default the system's.
-  --cert '', --key ''                 Client certificate and its key.
-  --insecure-skip-tls-verify 'false'  Accept any certificate from the member.
-  --user ''                           NAME or NAME:PASSWORD. A missing password is read from standard input.
-  --password ''                       Password; --user is then only a name.
-  --command-timeout '10s'             Time limit for each call.
-
-  A connection flag that is not given is read from etcdctl's variable for it, such as ETCDCTL_ENDPOINTS.
-  A base is unpacked in $TMPDIR.
-",
-    operands: &["URL"],
-    valued: &["at", "revision", "prefix", "namespace", "etcd-prefix"],
-    boolean: &["apply", "replace", "skip-existing", "force"],
-    connects: true,
+    name: "archive put-back",
+    synopsis: "URL (--at TIME | --revision N) (--prefix P | --namespace N) [flags]",
+    summary: "Restore the keys of a prefix or of a Kubernetes namespace into a running cluster.",
+    about: "Restore keys as of one moment into a running cluster, through the first endpoint that knows a leader. No other \
+            key is changed, none is deleted, and keys with a lease are skipped. It is safe to repeat. For Kubernetes, \
+            stop kube-controller-manager and all operators first. A base is unpacked in $TMPDIR.",
+    takes: Takes::Operands(&["URL"]),
+    flags: &[&[
+        PREFIX,
+        Flag::value("namespace", "", "Restore this Kubernetes namespace and its objects instead."),
+        Flag::value("etcd-prefix", "/registry", "kube-apiserver's --etcd-prefix."),
+        Flag::switch("apply", "false", "Write. Without it, only show the plan."),
+        Flag::switch("replace", "false", "Overwrite keys that exist with other values."),
+        Flag::switch("skip-existing", "false", "Leave those keys as they are."),
+        Flag::switch("force", "false", "Write although the namespace was terminating, or kube-apiserver may no longer have an encryption key."),
+    ], source::MOMENT, connection::FLAGS],
     run,
 };
 
@@ -92,23 +79,26 @@ impl Step {
     }
 }
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
-    let (target, flags) = (source::target(arguments)?, arguments.connection()?);
+fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
+    let target = source::target(arguments)?;
     let (applies, forces) = (arguments.is_set("apply")?, arguments.is_set("force")?);
     let on_difference = match (arguments.is_set("replace")?, arguments.is_set("skip-existing")?) {
         (true, true) => {
-            return Err(ToolError::Syntax(
-                "--replace and --skip-existing exclude each other".to_owned(),
+            return Err(CommandError::syntax(
+                "--replace and --skip-existing exclude each other",
             ));
         }
         (true, false) => Action::Replace,
         (false, true) => Action::Skip,
         (false, false) => Action::Conflict,
     };
-    let mut root = arguments
-        .key("etcd-prefix")?
-        .unwrap_or_else(|| b"/registry".to_vec());
-    root.extend((!root.ends_with(b"/")).then_some(b'/'));
+    let mut root = match arguments.given("etcd-prefix") {
+        Some("") => Vec::new(),
+        _ => arguments.key("etcd-prefix")?.unwrap_or_default(),
+    };
+    if !root.ends_with(b"/") {
+        root.push(b'/');
+    }
     let namespace = arguments.typed("namespace", |name| match kubernetes::is_namespace_name(name) {
         true => Ok(Namespace {
             root: root.clone(),
@@ -120,12 +110,12 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
         (Some(prefix), None) if !prefix.is_empty() => source::with_prefix(prefix),
         (None, Some(namespace)) => namespace.filter(),
         _ => {
-            return Err(ToolError::Syntax(
-                "give either a --prefix that is not empty, or --namespace".to_owned(),
+            return Err(CommandError::syntax(
+                "give either a --prefix that is not empty, or --namespace",
             ));
         }
     };
-    let mut cluster = Cluster::new(Client::connect(&flags).map_err(ToolError::Data)?);
+    let mut cluster = Cluster::new(Blocking::connect(&connection::access(arguments)?)?);
     let restored = Source::open(arguments, std::env::temp_dir())?.restore(target, &filter)?;
     let (merge, time) = (&restored.merge, time::format(restored.time_ms));
     let moment = format!(
@@ -143,7 +133,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
         } else {
             "any key with that prefix"
         };
-        return Err(ToolError::Data(format!(
+        return Err(CommandError::Failed(format!(
             "{moment}, does not have {what}; `kelson archive history` shows when it existed"
         )));
     }
@@ -152,7 +142,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
     let hazards = hazards(merge, &steps, &mut cluster, &root)?;
     // A reader that has gone away must not make a command that wrote nothing look successful.
     print_plan(output, &steps, &moment)
-        .map_err(|error| ToolError::Data(format!("cannot write the plan: {error}")))?;
+        .map_err(|error| CommandError::Failed(format!("cannot write the plan: {error}")))?;
     if count(Action::Leased) > 0 {
         say(
             "warning: keys with a lease are skipped, because their lease has ended or will; their owners write them again\n",
@@ -178,7 +168,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
         )),
     };
     if let Some(refusal) = refusal {
-        return Err(ToolError::Data(refusal));
+        return Err(CommandError::Failed(refusal));
     }
     let (created, replaced) = (count(Action::Create), count(Action::Replace));
     let rest = format!(
@@ -201,7 +191,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), ToolError> {
 }
 
 /// Compares the archived keys with the cluster's. The steps are in the order of creation, so owners precede what they own.
-fn plan(merge: &Merge, cluster: &mut Cluster, on_difference: Action) -> Result<Vec<Step>, ToolError> {
+fn plan(merge: &Merge, cluster: &mut Cluster, on_difference: Action) -> Result<Vec<Step>, CommandError> {
     let mut steps = Vec::new();
     for record in merge.records() {
         let record = record.map_err(scratch_failed)?;
@@ -254,7 +244,7 @@ fn hazards(
     steps: &[Step],
     cluster: &mut Cluster,
     root: &[u8],
-) -> Result<Vec<String>, ToolError> {
+) -> Result<Vec<String>, CommandError> {
     let (mut hazards, mut encryption_keys) = (Vec::new(), BTreeSet::new());
     for step in steps.iter().filter(|step| step.is_terminating && !step.writes()) {
         if kubernetes::resource_of(&step.key, root).strip_prefix(root) == Some(b"namespaces/") {
@@ -306,7 +296,7 @@ fn print_plan(output: &mut dyn Write, steps: &[Step], moment: &str) -> std::io::
     output.flush()
 }
 
-fn write(merge: &Merge, steps: &[Step], cluster: &mut Cluster) -> Result<(), ToolError> {
+fn write(merge: &Merge, steps: &[Step], cluster: &mut Cluster) -> Result<(), CommandError> {
     let steps: Vec<_> = steps.iter().filter(|step| step.writes()).collect();
     let mut bar = progress::bar("writing", steps.iter().map(|step| step.bytes as u64).sum());
     let (mut written, mut done) = (0, 0);
@@ -318,12 +308,12 @@ fn write(merge: &Merge, steps: &[Step], cluster: &mut Cluster) -> Result<(), Too
             .map(|step| Ok((step.key.clone(), value_of(merge, &step.key)?, step.guard)));
         let failed = |why: String| {
             let (first, total) = (escape(&batch[0].key), steps.len());
-            ToolError::Data(format!(
+            CommandError::Failed(format!(
                 "stopped at {first}, after {written} of {total} keys: {why}; it is safe to repeat the command"
             ))
         };
         match cluster
-            .put(writes.collect::<Result<_, ToolError>>()?)
+            .put(writes.collect::<Result<_, CommandError>>()?)
             .map_err(|error| failed(error.to_string()))?
         {
             Some(true) => {
@@ -342,13 +332,13 @@ fn write(merge: &Merge, steps: &[Step], cluster: &mut Cluster) -> Result<(), Too
     Ok(())
 }
 
-fn value_of(merge: &Merge, key: &[u8]) -> Result<Bytes, ToolError> {
+fn value_of(merge: &Merge, key: &[u8]) -> Result<Bytes, CommandError> {
     let record = merge.get(key).map_err(scratch_failed)?.unwrap_or_default();
     Ok(Bytes::copy_from_slice(
         KeyValue::decode(&record).unwrap_or_default().value,
     ))
 }
 
-fn scratch_failed(error: std::io::Error) -> ToolError {
-    ToolError::Data(format!("cannot read a temporary file: {error}"))
+fn scratch_failed(error: std::io::Error) -> CommandError {
+    CommandError::Failed(format!("cannot read a temporary file: {error}"))
 }

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use kelson_raft::runtime::executor::spawn_blocking;
 use kelson_storage::archive::Boundary;
 use kelson_storage::etcd::{Export, ExportError};
 use kelson_storage::store::StoreReader;
@@ -18,6 +17,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::Archiver;
+use crate::base::blocking::spawn_blocking;
 use crate::base::envelope::{Packer, Recipients};
 use crate::data::archive::name::{Base, Content};
 use crate::data::backup::stream::Pacer;

@@ -9,12 +9,12 @@ use std::io::{self, Write};
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use kelson_raft::runtime::executor::spawn_blocking;
 use kelson_storage::archive::Span;
 use kelson_storage::mutant;
 use tokio::time::{Instant, sleep};
 
 use super::{Archiver, Streak};
+use crate::base::blocking::spawn_blocking;
 use crate::base::envelope::Packer;
 use crate::data::archive::name::Content;
 

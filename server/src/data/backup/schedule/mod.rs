@@ -29,6 +29,7 @@ use super::file::SnapshotFile;
 use super::freshness::Freshness;
 use super::space::own_directories;
 use super::stream::{SnapshotError, SnapshotStream};
+use crate::base::blocking::spawn_blocking;
 use crate::base::envelope::{Packer, Recipients};
 use crate::config::{AutoBackup, Settings};
 
@@ -248,7 +249,7 @@ impl Schedule {
             packer.finish().map_err(failed)?;
             Ok(file.commit_opaque()?)
         };
-        tokio::task::spawn_blocking(save)
+        spawn_blocking(save)
             .await
             .map_err(|_| SnapshotError::Unavailable)?
     }
@@ -269,7 +270,7 @@ async fn unused_time(found: &[Backup]) -> u64 {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
 ) -> Result<T, BackupError> {
-    Ok(tokio::task::spawn_blocking(work)
+    Ok(spawn_blocking(work)
         .await
         .map_err(|_| SnapshotError::Unavailable)??)
 }

@@ -34,6 +34,7 @@ pub(crate) use self::force::responds_at;
 pub(crate) use self::source::Source;
 use self::swap::Swap;
 use super::unusable;
+use crate::base::blocking::spawn_blocking;
 use crate::config::{Config, Settings};
 use crate::data::data_dir::{self, is_bbolt};
 use crate::lease::minimum_ttl;
@@ -127,6 +128,6 @@ async fn blocking<T: Send + 'static>(
     config: &Config,
     work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
 ) -> Result<T, Fault> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = spawn_blocking(work).await;
     done.map_err(|_| unusable(&config.data_dir, "the adoption was interrupted"))?
 }

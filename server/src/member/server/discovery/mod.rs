@@ -2,7 +2,7 @@
 //! protocol (`service.rs`).
 
 mod service;
-mod srv;
+pub(crate) mod srv;
 
 use crate::config::discovery::Discovery;
 use crate::config::{ClusterSettings, Config};

@@ -3,24 +3,18 @@
 //! Below `/_etcd/registry/TOKEN/`, the operator sets `_config/size`, and a member puts `name=url,...` at `members/ID`. The
 //! first `size` keys by creation are the cluster. Source: etcd's `api/v3discovery`.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use kelson_proto::etcdserverpb as pb;
-use kelson_proto::etcdserverpb::auth_client::AuthClient;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use kelson_proto::mvccpb::KeyValue;
 use prost::Message;
-use tonic::metadata::AsciiMetadataValue;
-use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Status};
 use tracing::{info, warn};
 
-use crate::api::client::{cause, channel};
-use crate::cli::connection_flags::tls_policy;
+use crate::api::client::{Access, Client, Dialer, cause};
 use crate::config::discovery::Service;
 use crate::config::{Config, ids};
-use crate::security::tls::peers::PeerTransport;
 
 /// Pause between two reads of the registry.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -55,13 +49,17 @@ pub(super) async fn members(config: &Config, service: &Service) -> Result<String
     if config.cluster.joins_existing {
         return Err("discovery URL should not be set when joining existing initial cluster".to_owned());
     }
-    let transport = Arc::new(PeerTransport::for_grpc(&service.tls, &tls_policy()?)?);
+    let dialer = Dialer::for_grpc(&Access {
+        endpoints: service.endpoints.clone(),
+        tls: service.tls.clone(),
+        credentials: service.credentials.clone(),
+        timeout: service.timeout,
+        ..Access::default()
+    })?;
     for url in service.endpoints.iter().cycle() {
         let registry = Registry {
-            channel: channel(&tokio::runtime::Handle::current(), &transport, url),
+            client: dialer.client(&tokio::runtime::Handle::current(), url),
             prefix: format!("/_etcd/registry/{}", service.token.trim_matches('/')),
-            timeout: service.timeout,
-            token: None,
         };
         match registry.join(config, service).await {
             Ok(members) => return Ok(members),
@@ -80,17 +78,13 @@ pub(super) async fn members(config: &Config, service: &Service) -> Result<String
 
 /// One cluster's keys at one endpoint of the service.
 struct Registry {
-    channel: Channel,
+    client: Client,
     prefix: String,
-    timeout: Duration,
-    token: Option<AsciiMetadataValue>,
 }
 
 impl Registry {
     async fn join(mut self, config: &Config, service: &Service) -> Result<String, Failure> {
-        if let Some((name, password)) = service.credentials.clone() {
-            self.log_in(pb::AuthenticateRequest { name, password }).await?;
-        }
+        self.client.log_in().await?;
         let id = ids::member_id(&config.cluster.advertise_peer_urls, &service.token);
         let own_key = format!("{}/members/{id:x}", self.prefix);
         let (mut is_registered, mut logged) = (false, 0);
@@ -109,8 +103,8 @@ impl Registry {
                     value: config.cluster.initial_cluster.clone().into(),
                     ..pb::PutRequest::default()
                 };
-                self.call(KvClient::new(self.channel.clone()).put(self.request(put)))
-                    .await?;
+                let mut kv = KvClient::new(self.client.channel());
+                self.client.call(kv.put(self.client.request(put))).await?;
                 is_registered = true;
                 continue;
             }
@@ -129,18 +123,6 @@ impl Registry {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-    }
-
-    async fn log_in(&mut self, request: pb::AuthenticateRequest) -> Result<(), Status> {
-        self.token = match self
-            .call(AuthClient::new(self.channel.clone()).authenticate(request))
-            .await
-        {
-            // Auth is not enabled.
-            Err(status) if status.code() == Code::FailedPrecondition => None,
-            response => response?.token.parse().ok(),
-        };
-        Ok(())
     }
 
     async fn size(&self) -> Result<usize, Failure> {
@@ -169,26 +151,11 @@ impl Registry {
             sort_target: pb::range_request::SortTarget::Create.into(),
             ..pb::RangeRequest::default()
         };
-        let response = self
-            .call(KvClient::new(self.channel.clone()).range(self.request(range)))
-            .await?;
+        let mut kv = KvClient::new(self.client.channel());
+        let response = self.client.call(kv.range(self.client.request(range))).await?;
         let found = response.kvs.into_iter().map(KeyValue::decode);
         found
             .collect::<Result<_, _>>()
             .map_err(|error| Failure::Transient(error.to_string()))
-    }
-
-    fn request<T>(&self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        if let Some(token) = &self.token {
-            request.metadata_mut().insert("token", token.clone());
-        }
-        request
-    }
-
-    async fn call<T>(&self, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
-        let response = tokio::time::timeout(self.timeout, call).await;
-        let late = |_| Status::deadline_exceeded(format!("no response within {:?}", self.timeout));
-        Ok(response.map_err(late)??.into_inner())
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::warn;
 
+use crate::base::blocking::spawn_blocking;
 use crate::base::socket::dns;
 use crate::config::Config;
 use crate::config::urls::{Url, same_endpoints};
@@ -28,10 +29,15 @@ pub(super) async fn members(config: &Config, domain: &str, suffix: &str) -> Resu
     }
 }
 
-async fn attempt(config: &Config, domain: &str, suffix: &str) -> Result<String, String> {
-    let (mut urls, mut failures) = (BTreeSet::new(), Vec::new());
-    for (scheme, service) in [("https", "etcd-server-ssl"), ("http", "etcd-server")] {
-        let name = format!("_{service}{suffix}._tcp.{domain}");
+/// Returns the URLs in the SRV records of `service`, with TLS and then without, and the failures of the two queries.
+pub(crate) async fn look_up(
+    service: &str,
+    suffix: &str,
+    domain: &str,
+) -> Result<(Vec<Url>, Vec<String>), String> {
+    let (mut urls, mut failures) = (Vec::new(), Vec::new());
+    for (scheme, ssl) in [("https", "-ssl"), ("http", "")] {
+        let name = format!("_{service}{ssl}{suffix}._tcp.{domain}");
         let targets = dns::services(&name).await.unwrap_or_else(|error| {
             failures.push(format!("error querying DNS SRV records for {name}: {error}"));
             Vec::new()
@@ -41,11 +47,17 @@ async fn attempt(config: &Config, domain: &str, suffix: &str) -> Result<String, 
             if host.contains([',', '=']) {
                 return Err(format!("{name} has the invalid target {host:?}"));
             }
-            urls.insert(Url::parse(&format!("{scheme}://{host}:{port}"))?);
+            urls.push(Url::parse(&format!("{scheme}://{host}:{port}"))?);
         }
     }
+    Ok((urls, failures))
+}
+
+async fn attempt(config: &Config, domain: &str, suffix: &str) -> Result<String, String> {
+    let (urls, mut failures) = look_up("etcd-server", suffix, domain).await?;
+    let urls = BTreeSet::from_iter(urls);
     let (name, own) = (config.name.clone(), config.cluster.advertise_peer_urls.clone());
-    let members = tokio::task::spawn_blocking(move || label(&name, &own, &urls)).await;
+    let members = spawn_blocking(move || label(&name, &own, &urls)).await;
     let Some(members) = members.map_err(|error| error.to_string())? else {
         failures.insert(
             0,

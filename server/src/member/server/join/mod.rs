@@ -25,6 +25,7 @@ use self::decide::{Adding, Applicant, Step};
 pub(super) use self::instance::Instance;
 pub(super) use self::known::{Known, NEVER_FOUNDS};
 pub(super) use self::removed::Removed;
+use crate::base::blocking::spawn_blocking;
 use crate::config::bootstrap::Bootstrap;
 use crate::config::urls::Url;
 use crate::config::{Config, Settings};
@@ -147,7 +148,7 @@ async fn negotiate(
                     (cluster.cluster_id, cluster.is_current, applicant.clone());
                 // Comparing URLs may resolve names.
                 let deciding = move || (asking.next_step(&cluster), asking.must_not_found(&cluster));
-                let decided = tokio::task::spawn_blocking(deciding).await;
+                let decided = spawn_blocking(deciding).await;
                 let (step, must_not_found) = decided.map_err(|error| error.to_string())?;
                 if must_not_found && !applicant.is_known {
                     known.set()?;

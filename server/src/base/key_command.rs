@@ -1,0 +1,119 @@
+//! Runs `--encryption-key-command` as a shell script would: with a pipe for its output, and in this process's group, so
+//! that it can use the terminal. It ends when this process does, even by SIGKILL.
+
+use std::io::{self, IsTerminal, Read, Write};
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// Time that a command gets, unless a person may be typing a passphrase.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A script that reads a process id, and kills that process and its descendants if its input ends without a second line.
+/// The kernel's parent-death signal would reach the shell alone, and a signal to the group would reach this process.
+const WATCHDOG: &str = r#"
+end() {
+  kill -STOP "$1" || return
+  for list in /proc/"$1"/task/*/children; do
+    children=
+    read -r children < "$list"
+    for child in $children; do end "$child"; done
+  done
+  kill -KILL "$1"
+}
+read -r pid && { read -r _ || end "$pid"; }
+"#;
+
+/// Returns the output of `command`, of which it reads at most one byte more than `bytes_max`. The command shares standard
+/// error, and standard input if that is a terminal; other input, such as a piped snapshot, is not meant for it.
+pub(super) fn run(command: &str, bytes_max: u64) -> Result<Vec<u8>, String> {
+    let has_terminal = std::fs::File::open("/dev/tty").is_ok();
+    run_within(
+        command,
+        bytes_max,
+        if has_terminal { Duration::MAX } else { TIMEOUT },
+    )
+}
+
+fn run_within(command: &str, bytes_max: u64, limit: Duration) -> Result<Vec<u8>, String> {
+    let shell = |script| {
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", script]);
+        shell
+    };
+    let supervise = || {
+        // In a group of its own, it outlives Ctrl-C.
+        let mut watchdog = shell(WATCHDOG);
+        watchdog
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        let spawned = watchdog.process_group(0).spawn();
+        let mut watchdog =
+            spawned.map_err(|error| io::Error::other(format!("cannot run /bin/sh: {error}")))?;
+        let mut orders = watchdog.stdin.take().expect("the input is piped");
+        let input = if io::stdin().is_terminal() {
+            Stdio::inherit()
+        } else {
+            Stdio::null()
+        };
+        let mut child = shell(command).stdin(input).stdout(Stdio::piped()).spawn()?;
+        writeln!(orders, "{}", child.id())?;
+        let result = collect(&mut child, bytes_max, limit);
+        if child.try_wait()?.is_some() {
+            writeln!(orders)?;
+        }
+        drop(orders);
+        watchdog.wait()?;
+        child.wait()?;
+        result
+    };
+    supervise().map_err(|error: io::Error| error.to_string())
+}
+
+/// Reads the output of `child` until it exits. A daemon that it has started may keep the pipe open for longer.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "it waits for another process, off the runtime"
+)]
+fn collect(child: &mut Child, bytes_max: u64, limit: Duration) -> io::Result<Vec<u8>> {
+    let (began, mut text) = (Instant::now(), Vec::new());
+    let output = child.stdout.take().expect("the output is piped");
+    rustix::io::ioctl_fionbio(&output, true)?;
+    let mut output = output.take(bytes_max + 1);
+    while began.elapsed() < limit {
+        let status = child.try_wait()?;
+        // It fails when nothing more has arrived, and keeps what it has read.
+        let _ = output.read_to_end(&mut text);
+        match status {
+            Some(status) if !status.success() => {
+                return Err(io::Error::other(format!("the command failed ({status})")));
+            }
+            None if output.limit() > 0 => std::thread::sleep(Duration::from_millis(5)),
+            _ => return Ok(text),
+        }
+    }
+    Err(io::Error::other(format!(
+        "the command did not finish in {limit:?}"
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_must_succeed_in_time_with_bounded_output() {
+        assert_eq!(run("echo key > /dev/stdout", 9).unwrap(), b"key\n");
+        assert_eq!(run("sleep 2 2>&- & echo key", 9).unwrap(), b"key\n");
+        assert_eq!(run("yes", 9).unwrap().len(), 10);
+        assert_eq!(
+            run("echo key; exit 3", 9).unwrap_err(),
+            "the command failed (exit status: 3)"
+        );
+        let late = run_within("sleep 600 | cat", 9, Duration::from_millis(100));
+        assert_eq!(late.unwrap_err(), "the command did not finish in 100ms");
+    }
+}

@@ -1,0 +1,183 @@
+//! etcdctl's flags for reaching a cluster, and [`Blocking`], with which a subcommand calls it.
+
+use std::ops::Deref;
+use std::time::Duration;
+
+use kelson_proto::etcdserverpb as pb;
+use kelson_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use tonic::{Code, Response, Status};
+
+use super::arguments::Arguments;
+use super::flag::{ETCDCTL, Flag, WRITE_OUT};
+use super::output::CommandError;
+use super::prompt::read_password;
+use crate::api::client::{Access, Client, Dialer, Reply, cause, within};
+use crate::base::runtime::Runtime;
+use crate::base::secret;
+use crate::config::tls::{KeyPairFiles, TlsSettings};
+use crate::config::urls::Url;
+use crate::member::server::discovery::srv;
+
+/// Shortest interval of pings, as in gRPC's Go client. etcd closes a connection that pings more often than every 5 s.
+const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
+
+/// The flags that every command of etcdctl takes.
+#[rustfmt::skip]
+pub(super) const FLAGS: &[Flag] = &Flag::with_variables(ETCDCTL, [
+    Flag::value("endpoints", "127.0.0.1:2379", "Client URLs, separated by commas. Each repetition adds to them."),
+    Flag::value("discovery-srv", "", "Take the endpoints from this domain's SRV records instead.").letter("d"),
+    Flag::value("discovery-srv-name", "", "Suffix of the service name in those records."),
+    Flag::switch("insecure-discovery", "true", "Also use records without TLS."),
+    Flag::value("cacert", "", "CA bundle that verifies the members; by default the system's."),
+    Flag::value("cert", "", "Client certificate."),
+    Flag::value("key", "", "Key of the client certificate."),
+    Flag::switch("insecure-transport", "true", "Use no TLS for an endpoint without a scheme, unless a TLS flag is set."),
+    Flag::switch("insecure-skip-tls-verify", "false", "Accept any certificate from the members."),
+    Flag::value("user", "", "NAME or NAME:PASSWORD. A missing password is read from standard input."),
+    Flag::value("password", "", "Password; --user is then only a name."),
+    Flag::value("auth-jwt-token", "", "A token to send if there is no --user."),
+    Flag::value("command-timeout", "10s", "Time limit for each call, apart from snapshots and scans."),
+    Flag::value("dial-timeout", "0s", "Time limit for each connection; 0s: it counts towards --command-timeout."),
+    Flag::value("keepalive-time", "0s", "Interval of pings during a call, at least 10s; 0s: none."),
+    Flag::value("keepalive-timeout", "6s", "Time limit for each ping."),
+    Flag::switch("debug", "false", ""),
+    Flag::switch("hex", "false", ""),
+    Flag::value("max-recv-bytes", "", ""),
+    Flag::value("max-request-bytes", "", ""),
+    WRITE_OUT.help(""),
+]);
+
+/// Reads [`FLAGS`]. It may query DNS, and read a password from standard input.
+pub(super) fn access(arguments: &Arguments) -> Result<Access, CommandError> {
+    let text = |name| arguments.text(name).filter(|text| !text.is_empty());
+    let duration =
+        |name| Ok::<_, CommandError>(Some(arguments.duration(name)?).filter(|time| !time.is_zero()));
+    secret::check_path("key", text("key").unwrap_or_default())?;
+    let mut tls = TlsSettings {
+        key_pair: match (arguments.path("cert"), arguments.path("key")) {
+            (Some(certificate), Some(key)) => Some(KeyPairFiles { certificate, key }),
+            (None, None) => None,
+            _ => return Err(CommandError::syntax("--cert and --key must be given together")),
+        },
+        trusted_ca_file: arguments.path("cacert"),
+        self_signed: arguments.is_set("insecure-skip-tls-verify")?,
+        ..TlsSettings::default()
+    };
+    let token = text("auth-jwt-token")
+        .map(|token| token.trim().parse())
+        .transpose();
+    let dial_timeout = duration("dial-timeout")?;
+    let keepalive = duration("keepalive-time")?.map(|time| time.max(KEEPALIVE_TIME_MIN));
+    Ok(Access {
+        token: token.map_err(|_| CommandError::syntax("--auth-jwt-token is not printable ASCII"))?,
+        timeout: arguments.duration("command-timeout")? + dial_timeout.unwrap_or_default(),
+        dial_timeout,
+        keepalive: keepalive.zip(duration("keepalive-timeout")?),
+        endpoints: endpoints(arguments, &mut tls)?,
+        tls,
+        credentials: text("user")
+            .map(|user| credentials(user, text("password")))
+            .transpose()?,
+    })
+}
+
+fn endpoints(arguments: &Arguments, tls: &mut TlsSettings) -> Result<Vec<Url>, CommandError> {
+    let domain = arguments.text("discovery-srv").unwrap_or_default();
+    // A variable that is left over must not lead a command line with endpoints to another cluster.
+    if domain.is_empty() || (arguments.is_given("endpoints") && !arguments.is_given("discovery-srv")) {
+        let is_secure = tls.is_set_for_dialing() || !arguments.is_set("insecure-transport")?;
+        return arguments.list("endpoints", |endpoint| Url::of_endpoint(endpoint, is_secure));
+    }
+    let suffix = match arguments.text("discovery-srv-name") {
+        None | Some("") => String::new(),
+        Some(name) => format!("-{name}"),
+    };
+    let (mut urls, mut failures) = Runtime::new()?.block_on(srv::look_up("etcd-client", &suffix, domain))?;
+    if !arguments.is_set("insecure-discovery")? {
+        urls.retain(Url::is_tls);
+        // A forged record can name any host, so its certificate must name the domain.
+        tls.allowed_hostnames
+            .push(domain.trim_end_matches('.').to_owned());
+    }
+    if urls.is_empty() {
+        failures.insert(0, format!("the SRV records of {domain} name no usable endpoint"));
+        return Err(failures.join("; ").into());
+    }
+    Ok(urls)
+}
+
+fn credentials(user: &str, password: Option<&str>) -> Result<(String, String), String> {
+    Ok(match (password, user.split_once(':')) {
+        (Some(password), _) => (user.to_owned(), password.to_owned()),
+        (None, Some((name, password))) => (name.to_owned(), password.to_owned()),
+        (None, None) => (user.to_owned(), read_password("Password: ")?),
+    })
+}
+
+/// A [`Client`] with a runtime of its own, whose calls block.
+pub(super) struct Blocking {
+    client: Client,
+    /// Whether the member knew a leader when it was chosen.
+    pub has_leader: bool,
+    runtime: Runtime,
+}
+
+impl Blocking {
+    /// Connects to the first endpoint that knows a leader, or else to the first that responds, and logs in.
+    pub(super) fn connect(access: &Access) -> Result<Self, String> {
+        let dialer = Dialer::for_grpc(access)?;
+        let (mut failures, mut leaderless) = (Vec::new(), None);
+        for url in &access.endpoints {
+            let runtime = Runtime::new()?;
+            let mut client = Self {
+                client: dialer.client(runtime.handle(), url),
+                has_leader: false,
+                runtime,
+            };
+            match client.log_in().and_then(|()| client.check_leader()) {
+                Ok(()) if client.has_leader => return Ok(client),
+                Ok(()) => leaderless = leaderless.or(Some(client)),
+                Err(status) => failures.push(client.failure(&status)),
+            }
+        }
+        leaderless.ok_or_else(|| failures.join("; "))
+    }
+
+    fn check_leader(&mut self) -> Result<(), Status> {
+        let mut maintenance = MaintenanceClient::new(self.channel());
+        self.has_leader = match self.call(maintenance.status(self.request(pb::StatusRequest {}))) {
+            // A user who may write keys may not be allowed to ask.
+            Err(status) if status.code() == Code::PermissionDenied => true,
+            response => response?.leader != 0,
+        };
+        Ok(())
+    }
+
+    /// See [`Client::log_in`].
+    pub(super) fn log_in(&mut self) -> Result<(), Status> {
+        self.runtime.block_on(self.client.log_in())
+    }
+
+    /// See [`Client::call`].
+    pub(super) fn call<T>(&self, call: impl Reply<Response<T>>) -> Result<T, Status> {
+        self.runtime.block_on(self.client.call(call))
+    }
+
+    /// Waits for `reply`, for at most `limit`.
+    pub(super) fn within<T>(&self, limit: Duration, reply: impl Reply<T>) -> Result<T, Status> {
+        self.runtime.block_on(within(limit, reply))
+    }
+
+    /// Returns the message for a failed call, which names the endpoint.
+    pub(super) fn failure(&self, status: &Status) -> String {
+        format!("{}: {}", self.url, cause(status))
+    }
+}
+
+impl Deref for Blocking {
+    type Target = Client;
+
+    fn deref(&self) -> &Client {
+        &self.client
+    }
+}

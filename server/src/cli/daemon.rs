@@ -1,0 +1,82 @@
+//! `kelson` without a subcommand: loads the settings, starts logging and the runtime, and runs a member.
+
+use std::process::ExitCode;
+
+use super::EXIT_SYNTAX;
+use super::output::{print, say};
+use crate::base::descriptors;
+use crate::base::runtime::Runtime;
+use crate::config::diagnostics::Note;
+use crate::config::flags::usage;
+use crate::config::{self, Ending, LogSettings, Settings};
+use crate::logging::{self, FATAL};
+use crate::member::server;
+
+pub(super) fn run(arguments: &[String], environment: &[(String, String)]) -> ExitCode {
+    if arguments.first().is_some_and(|first| first == "-V") {
+        return end(Ending::Version);
+    }
+    match Settings::load(arguments, environment, config::default_route_address) {
+        Ok((settings, notes)) => serve(settings, &notes),
+        Err(ending) => end(ending),
+    }
+}
+
+fn serve(settings: Settings, notes: &[Note]) -> ExitCode {
+    let config = &settings.config;
+    if let Err(cause) = logging::start_with_rotation(&config.log, config.log_rotation.as_ref()) {
+        return end(Ending::Invalid(cause));
+    }
+    logging::die_of_panics();
+    for note in notes {
+        note.log();
+    }
+    tracing::info!(args = ?settings.arguments, "Running: ");
+    #[cfg(debug_assertions)]
+    if let Err(cause) = server::fail_points::start() {
+        return end(Ending::Invalid(cause));
+    }
+    descriptors::start(config.extra_descriptors());
+    match Runtime::new() {
+        Ok(runtime) => runtime.block_on(server::run_with(settings)),
+        Err(error) => {
+            tracing::error!(target: FATAL, error, "cannot start the runtime");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Ends without a member.
+fn end(ending: Ending) -> ExitCode {
+    let printed = |text: &str| print(text).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    match ending {
+        Ending::Version => printed(&usage::version()),
+        Ending::Help => printed(&usage::usage()),
+        Ending::Syntax(cause) => {
+            say(&format!("kelson: {cause}; see 'kelson help flags'\n"));
+            ExitCode::from(EXIT_SYNTAX)
+        }
+        Ending::Shadowed { variable } => {
+            log_to_stderr();
+            tracing::error!(
+                target: FATAL,
+                { "environment-variable" = variable },
+                "conflicting environment variable is shadowed by corresponding command-line flag \
+                 (either unset environment variable or disable flag)"
+            );
+            ExitCode::FAILURE
+        }
+        Ending::Invalid(message) => {
+            log_to_stderr();
+            // A warning, as in etcd: Bitnami's start script deletes the data directory after a fatal line.
+            tracing::warn!(error = message, "failed to verify flags");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn log_to_stderr() {
+    if let Err(cause) = logging::start(&LogSettings::default()) {
+        say(&format!("{cause}\n"));
+    }
+}

@@ -1,0 +1,149 @@
+//! The table of commands and the grammar of their lines. `server/tests/daemon/command_line.rs` runs the program.
+
+use std::time::Duration;
+
+use super::arguments::Arguments;
+use super::*;
+
+fn all(command: &'static Command) -> Vec<&'static Command> {
+    command
+        .subcommands()
+        .iter()
+        .flat_map(all)
+        .chain([command])
+        .collect()
+}
+
+fn parse(line: &str, environment: &[(&str, &str)]) -> (&'static str, Arguments) {
+    let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
+    let environment: Vec<_> = environment
+        .iter()
+        .map(|&(name, value)| (name.into(), value.into()))
+        .collect();
+    assert!(names_a_command(&words), "{line}");
+    let (command, words) = find(&words).map_err(|(_, error)| error).unwrap();
+    (
+        command.name,
+        command.parse(&words, &environment).unwrap().unwrap(),
+    )
+}
+
+fn endpoints(line: &str, environment: &[(&str, &str)]) -> String {
+    crate::config::urls::join(&connection::access(&parse(line, environment).1).unwrap().endpoints)
+}
+
+#[test]
+fn the_list_of_commands_fits_a_screen() {
+    let help = KELSON.help();
+    assert!(
+        help.lines().count() <= 24 && help.lines().all(|line| line.len() <= 100),
+        "{help}"
+    );
+}
+
+/// A flag before the command is skipped without knowing the command.
+#[test]
+fn a_flag_takes_a_value_in_all_commands_or_in_none() {
+    let flags = KELSON.flags_of_tree();
+    for flag in &flags {
+        let of_server = crate::config::flags::find(flag.name).map(|flag| flag.arity());
+        let arities = flags
+            .iter()
+            .filter(|other| other.name == flag.name)
+            .map(|other| other.arity);
+        assert!(
+            arities.chain(of_server).all(|arity| arity == flag.arity),
+            "{}",
+            flag.name
+        );
+    }
+}
+
+#[test]
+fn flags_stand_anywhere_and_endpoints_add_up() {
+    for line in [
+        "snapshot save f --endpoints=a:1,b:2",
+        "--endpoints a:1 snapshot -wjson --debug save --endpoints b:2 f",
+        "-w json -endpoints=a:1 --endpoints= --endpoints=b:2 snapshot save -- f",
+    ] {
+        let (name, arguments) = parse(line, &[]);
+        assert_eq!((name, arguments.file()), ("snapshot save", "f".into()), "{line}");
+        let left_over = [("ETCDCTL_ENDPOINTS", "c:3"), ("ETCDCTL_DISCOVERY_SRV", "invalid")];
+        assert_eq!(endpoints(line, &left_over), "http://a:1,http://b:2");
+    }
+    assert_eq!(parse("status -wjson", &[]).1.text("write-out"), Some("json"));
+    assert_eq!(parse("db-hash -wal-dir w", &[]).1.text("wal-dir"), Some("w"));
+    assert_eq!(parse("status --password -h", &[]).1.text("password"), Some("-h"));
+}
+
+#[test]
+fn a_members_command_line_names_no_command() {
+    for line in [
+        "--name status",
+        "--name=a stray",
+        "--client-cert-auth --name dev",
+        "gateway start",
+    ] {
+        assert!(
+            !names_a_command(&line.split(' ').map(str::to_owned).collect::<Vec<_>>()),
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn connection_flags_mean_what_they_mean_to_etcdctl() {
+    assert_eq!(endpoints("doctor", &[]), "http://127.0.0.1:2379");
+    assert_eq!(
+        endpoints(
+            "doctor --insecure-transport=false",
+            &[("ETCDCTL_ENDPOINTS", "c:3")]
+        ),
+        "https://c:3"
+    );
+    let (_, arguments) = parse(
+        "doctor --user a:b:c --keepalive-time=2s",
+        &[("ETCDCTL_DIAL_TIMEOUT", "3s")],
+    );
+    let (access, seconds) = (connection::access(&arguments).unwrap(), Duration::from_secs);
+    assert_eq!(access.credentials, Some(("a".into(), "b:c".into())));
+    assert_eq!(
+        (access.dial_timeout, access.timeout),
+        (Some(seconds(3)), seconds(13))
+    );
+    assert_eq!(access.keepalive, Some((seconds(10), seconds(6))));
+}
+
+#[test]
+fn a_commands_own_flags_have_no_variable() {
+    // `etcdctl member add` may have left it, and it must not select a member to remove.
+    assert_eq!(
+        parse("shrink", &[("ETCDCTL_PEER_URLS", "http://a:1")])
+            .1
+            .text("peer-urls"),
+        None
+    );
+}
+
+#[test]
+fn every_tool_that_takes_keys_reads_the_members_variables() {
+    let environment = [("ETCD_ENCRYPTION_KEY_COMMAND", "head -c 32 /dev/zero | base64")];
+    let takes_keys = |command: &&Command| {
+        command
+            .flags()
+            .iter()
+            .any(|flag| flag.name == "encryption-key-file")
+    };
+    let tools: Vec<_> = all(&KELSON).into_iter().filter(takes_keys).collect();
+    assert_eq!(tools.len(), 8);
+    for Command { name, .. } in tools {
+        let line = format!("{name}{}", if name.starts_with("snapshot") { " f" } else { "" });
+        assert_eq!(
+            parse(&line, &environment).1.keys().unwrap().ids().count(),
+            1,
+            "{line}"
+        );
+        let (_, overridden) = parse(&format!("{line} --encryption-key-file="), &environment);
+        assert_eq!(overridden.keys().unwrap().ids().count(), 0, "{line}");
+    }
+}
