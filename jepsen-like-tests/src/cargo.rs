@@ -37,7 +37,7 @@ pub fn server_binary() -> Result<PathBuf> {
             // A test of the server brings its binary.
             let mut build = command();
             build.args(["test", "--quiet", "--locked", "--workspace"]);
-            build.args(["--test", "daemon", "--no-run"]);
+            build.args(["--test", "integration", "--no-run"]);
             if !cfg!(debug_assertions) {
                 build.arg("--release");
             }

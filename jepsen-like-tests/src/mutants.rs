@@ -26,7 +26,7 @@ pub enum Hunt {
 /// Tests of one test binary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Checker {
-    /// The cargo target: `kelson_storage` is that crate's unit tests, `crash` an integration test.
+    /// The cargo target: `kelson_storage` is that crate's unit tests, `storage` its integration tests.
     pub binary: &'static str,
     /// Part of the names of the tests to run.
     pub tests: &'static str,
@@ -44,7 +44,7 @@ impl Mutant {
 impl Checker {
     /// Whether it hunts with whole members, which must then be built with the bugs too.
     pub fn takes_members(&self) -> bool {
-        [LEFT_ALONE.binary, SIMULATION.binary, procedures("").binary].contains(&self.binary)
+        [LEFT_ALONE.binary, SIMULATION.binary].contains(&self.binary)
     }
 }
 
@@ -60,26 +60,26 @@ const fn tests(binary: &'static str, tests: &'static str) -> Checker {
 const fn procedures(names: &'static str) -> Checker {
     Checker {
         settings: &["KELSON_BIN="],
-        ..tests("procedures", names)
+        ..tests("jepsen", names)
     }
 }
 
 /// The store beside a plain model of it.
-const MODEL: Checker = tests("model", "store_answers_as_the_model_does");
+const MODEL: Checker = tests("storage", "store_answers_as_the_model_does");
 /// The log on a disk that loses power at any moment.
 const LOG_CRASHES: Checker = Checker {
     settings: &["KELSON_CRASH_IMAGES=2000"],
-    ..tests("crash", "what_was_acknowledged_survives_a_crash_at_any_call")
+    ..tests("storage", "what_was_acknowledged_survives_a_crash_at_any_call")
 };
 /// The log on a disk that fails.
-const LOG_FAILURES: Checker = tests("crash", "a_call_that_fails_stops_the_log");
+const LOG_FAILURES: Checker = tests("storage", "a_call_that_fails_stops_the_log");
 /// The log on a disk that changes what it holds.
 const LOG_DAMAGE: Checker = Checker {
     settings: &["KELSON_FLIPS=300"],
-    ..tests("crash", "wal::damage")
+    ..tests("storage", "wal::damage")
 };
 /// The database on a disk that loses power at any moment.
-const TABLES_CRASHES: Checker = tests("crash", "a_crash_leaves_what_one_write_left");
+const TABLES_CRASHES: Checker = tests("storage", "a_crash_leaves_what_one_write_left");
 /// What is said of the log before its thread has done anything.
 const LOG_QUEUE: Checker = tests("kelson_raft", "log::");
 /// The bookkeeping of linearizable reads.
@@ -89,16 +89,16 @@ const WATCH: Checker = tests("kelson_server", "watch::");
 /// Leases under make-believe elections.
 const LEASE: Checker = tests("kelson_server", "lease::");
 /// A real leader whose followers are dead.
-const LEFT_ALONE: Checker = tests("api", "a_leader_without_its_followers");
+const LEFT_ALONE: Checker = tests("integration", "a_leader_without_its_followers");
 
 /// Whole members on make-believe machines whose leaders die.
 const SIMULATION: Checker = Checker {
     settings: &["KELSON_SIM_READ_SEEDS=16"],
-    ..tests("sim", "reads_at_new_leaders")
+    ..tests("jepsen", "reads_at_new_leaders")
 };
 
 /// A simulated cluster that grows and shrinks.
-const MEMBER_CHANGES: Checker = tests("sim", "member_changes");
+const MEMBER_CHANGES: Checker = tests("jepsen", "member_changes");
 
 const fn by(number: &'static str, breaks: &'static str, checker: Checker, seconds: u64) -> Mutant {
     Mutant {
@@ -302,13 +302,13 @@ pub const MUTANTS: &[Mutant] = &[
     by(
         "M48",
         "a member with a wiped or reverted disk votes",
-        tests("sim", "lost_disks"),
+        tests("jepsen", "lost_disks"),
         240,
     ),
     by(
         "M49",
         "a delayed response confirms a later read",
-        tests("sim", "held_responses"),
+        tests("jepsen", "held_responses"),
         240,
     ),
     by("M50", "a removed member is never told", MEMBER_CHANGES, 240),
@@ -339,19 +339,19 @@ pub const MUTANTS: &[Mutant] = &[
     by(
         "M55",
         "a leader with a hung disk does not give way",
-        tests("sim", "availability::a_hung_disk"),
+        tests("jepsen", "availability::a_hung_disk"),
         240,
     ),
     by(
         "M56",
         "a leader without a quorum does not step down",
-        tests("sim", "availability::a_partial_partition"),
+        tests("jepsen", "availability::a_partial_partition"),
         240,
     ),
     by(
         "M57",
         "a membership entry that has left the log still blocks reads",
-        tests("sim", "availability::a_lost_member_change"),
+        tests("jepsen", "availability::a_lost_member_change"),
         240,
     ),
     by(
@@ -369,19 +369,19 @@ pub const MUTANTS: &[Mutant] = &[
     by(
         "M60",
         "a follower leaves the archive's uploads to the leader",
-        tests("sim", "archive::followers_keep"),
+        tests("jepsen", "archive::followers_keep"),
         120,
     ),
     by(
         "M61",
         "a copy of a cluster goes on in the original's timeline",
-        tests("sim", "archive::a_clone_gets"),
+        tests("jepsen", "archive::a_clone_gets"),
         120,
     ),
     by(
         "M62",
         "writes are proposed in their order of arrival",
-        tests("sim", "flood::"),
+        tests("jepsen", "flood::"),
         120,
     ),
 ];

@@ -34,7 +34,7 @@ enum Action {
         targets: &'static [&'static str],
         settings: &'static [(&'static str, &'static str)],
     },
-    /// The `sim` test, on seeds that depend on the commit.
+    /// The `sim` suite, on seeds that depend on the commit.
     Simulation,
     /// The tests of adoptions and shadows, with each older release of etcd.
     OldEtcd,
@@ -61,7 +61,7 @@ const STEPS: &[Step] = &[
         name: "storage",
         help: "crash images, flipped bits, and the store against its model",
         action: Action::Test {
-            targets: &["--test", "crash", "--test", "model"],
+            targets: &["--test", "storage"],
             settings: &[
                 ("KELSON_CRASH_IMAGES", "20000"),
                 ("KELSON_FLIPS", "5000"),
@@ -86,7 +86,7 @@ const STEPS: &[Step] = &[
         name: "cluster",
         help: "three real members under kills, leader transfers and corruption",
         action: Action::Test {
-            targets: &["--test", "cluster"],
+            targets: &["--test", "integration", "cluster::"],
             settings: &[
                 ("KELSON_KILL_ROUNDS", "10"),
                 ("KELSON_LEADER_KILLS", "10"),
@@ -100,7 +100,7 @@ const STEPS: &[Step] = &[
         name: "procedures",
         help: "the manual's recovery procedures, with more start orders and kills",
         action: Action::Test {
-            targets: &["--test", "procedures"],
+            targets: &["--test", "jepsen", "procedures::"],
             settings: &[("KELSON_PROCEDURE_SEEDS", "5")],
         },
     },
@@ -260,7 +260,7 @@ impl Runner {
         let mut fetch = Command::new("bash");
         fetch.args([".ci/fetch-etcd", "old"]);
         let tests = ["3.4", "3.5", "3.6"].map(|version| {
-            let mut test = cargo_test(&["--test", "backup", "any_version", "--", "--ignored"], &[]);
+            let mut test = cargo_test(&["--test", "integration", "any_version", "--", "--ignored"], &[]);
             test.env("KELSON_ETCD_DIR", self.root.join("target/peers").join(version));
             test
         });
@@ -271,12 +271,10 @@ impl Runner {
     fn outages(&self) -> Vec<Command> {
         let mut fetch = Command::new("bash");
         fetch.args([".ci/fetch-etcd", "reference"]);
-        // Building one of the server's integration tests also builds the server, next to this program.
-        let build = cargo_test(&["--test", "daemon", "--no-run"], &[]);
         let mut suite = Command::new("python3");
         suite.args(["jepsen-like-tests/outages/suite.py", "--seeds", "1..60"]);
         suite.arg("--kelson").arg(self.xtask.with_file_name("kelson"));
-        vec![fetch, build, suite]
+        vec![fetch, build_server(), suite]
     }
 
     fn semver(&self) -> Command {
@@ -307,7 +305,7 @@ impl Runner {
             ("KELSON_SIM_ARCHIVE_SEEDS", "64"),
             ("KELSON_SIM_TWICE", "20"),
         ];
-        cargo_test(&["--test", "sim"], &settings)
+        cargo_test(&["--test", "jepsen", "sim::"], &settings)
     }
 
     /// Returns the first 6 hex digits of the commit's hash as a number, or `None` outside a git repository.
@@ -327,15 +325,13 @@ impl Runner {
         const REFERENCE: &str = "target/peers/etcd";
         let mut fetch = Command::new("bash");
         fetch.args([".ci/fetch-etcd", "control"]);
-        // Building one of the server's integration tests also builds the server, next to this program.
-        let build = cargo_test(&["--test", "daemon", "--no-run"], &[]);
         let mut cut = self.xtask(&["power-cut", "--dir", "target"]);
         cut.args(["--control", "target/peers/etcd-3.5.1", "--binary"]);
         cut.arg(self.xtask.with_file_name("kelson"));
         if self.root.join(REFERENCE).exists() {
             cut.args(["--binary", REFERENCE]);
         }
-        vec![fetch, build, cut]
+        vec![fetch, build_server(), cut]
     }
 
     fn xtask(&self, arguments: &[&str]) -> Command {
@@ -354,6 +350,11 @@ fn cargo_test(arguments: &[&str], settings: &[(&str, &str)]) -> Command {
         command.env(name, std::env::var_os(name).unwrap_or_else(|| value.into()));
     }
     command
+}
+
+/// Returns the command that builds the server next to this program, as a part of its integration tests.
+fn build_server() -> Command {
+    cargo_test(&["--test", "integration", "--no-run"], &[])
 }
 
 /// Formats a command as it would be typed, with the variables that it sets.

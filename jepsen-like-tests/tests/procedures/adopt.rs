@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use crate::drill::{ALL, Drill, KELSON, seeds};
-use crate::force::{FORCE, NOT_FORCED};
+use crate::procedures::drill::{ALL, Drill, KELSON, seeds};
+use crate::procedures::force::{FORCE, NOT_FORCED};
 
 const WAITING: &str = "waiting for a member before adopting etcd's data";
 

@@ -1,6 +1,6 @@
 //! `docs/operations.md`, "Restore all members from copies".
 
-use crate::drill::{ALL, Drill, seeds};
+use crate::procedures::drill::{ALL, Drill, seeds};
 
 /// Why a member stops whose copy has writes that the running cluster lacks.
 const IS_AHEAD: &str = "has another history";
@@ -201,14 +201,14 @@ async fn with_a_forgotten_member_that_returns_after_the_log_was_purged() {
                 files.filter(|file| file.file_name().to_string_lossy().starts_with("before-restore-"));
             source = kept.next().expect("the former database").path();
         }
-        let mut export = std::process::Command::new(&*crate::drill::KELSON);
+        let mut export = std::process::Command::new(&*crate::procedures::drill::KELSON);
         export
             .args(["snapshot", "export"])
             .arg(drill.path("kept.db"))
             .arg("--data-dir")
             .arg(source);
         let output = export.output().expect("the binary starts");
-        let revision = crate::snapshots::number_after("revision ", &output);
+        let revision = crate::procedures::snapshots::number_after("revision ", &output);
         assert!(revision >= lost as u64, "{output:?}");
         if !serves {
             drill.replace(forgotten, oldest).await;

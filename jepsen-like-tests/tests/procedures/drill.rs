@@ -16,8 +16,8 @@ use rand::{Rng, SeedableRng};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-use crate::clients::Clients;
-use crate::verdict::{Fork, Loss, assert_passes, without_loss};
+use crate::procedures::clients::Clients;
+use crate::procedures::verdict::{Fork, Loss, assert_passes, without_loss};
 
 /// The members of every drill.
 pub const ALL: [usize; 3] = [0, 1, 2];

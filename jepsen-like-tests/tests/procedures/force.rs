@@ -1,6 +1,6 @@
 //! `docs/membership.md`, "After losing the quorum".
 
-use crate::drill::{ALL, Drill, REMOVED, seeds};
+use crate::procedures::drill::{ALL, Drill, REMOVED, seeds};
 
 /// The flag under test.
 pub const FORCE: &str = "--force-new-cluster";

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::drill::{Drill, REMOVED, seeds};
-use crate::force::FORCE;
+use crate::procedures::drill::{Drill, REMOVED, seeds};
+use crate::procedures::force::FORCE;
 
 const SELF_HEAL: &str = "--self-heal";
 

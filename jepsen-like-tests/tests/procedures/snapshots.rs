@@ -8,7 +8,7 @@ use kelson_jepsen::process::client::connect;
 use kelson_proto::etcdserverpb::{SnapshotRequest, maintenance_client::MaintenanceClient};
 use rand::Rng;
 
-use crate::drill::{ALL, Drill, KELSON, seeds};
+use crate::procedures::drill::{ALL, Drill, KELSON, seeds};
 
 /// The token that the cluster was founded with.
 const OLD_TOKEN: &str = "--initial-cluster-token=kelson-jepsen";

@@ -74,7 +74,7 @@ use prost::encoding::{DecodeContext, WireType};
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use crate::any;
+use crate::released_api::any;
 
 async fn crate_root() {
     use kelson_proto::{

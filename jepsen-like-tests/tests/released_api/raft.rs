@@ -26,7 +26,7 @@ use kelson_storage::limits::CacheBudget;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::store::{Store, StoreReader};
 
-use crate::any;
+use crate::released_api::any;
 
 async fn crate_root() {
     use kelson_raft::{

@@ -85,7 +85,7 @@ use kelson_storage::error::Fault;
 use kelson_storage::store::{MemberRecord, ReadError, StoreReader};
 use prost::Message;
 
-use crate::any;
+use crate::released_api::any;
 
 async fn crate_root() {
     #[cfg(debug_assertions)]

@@ -41,7 +41,7 @@ use kelson_storage::txn::{Before, Decisions, Undecided};
 use kelson_storage::wal::{FlushStep, Recovered, Wal, WalEntry, WalOptions, WalReader};
 use kelson_storage::{background, codec, key_value, limits, snapshot, store, tables, txn};
 
-use crate::any;
+use crate::released_api::any;
 
 async fn crate_root() {
     use kelson_storage::{

@@ -3,7 +3,7 @@
 use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction::{Cancel, Enable, Validate};
 use tonic::Code;
 
-use crate::harness::{Cluster, assert_refused, eventually};
+use crate::api::harness::{Cluster, assert_refused, eventually};
 
 /// Waits until every member reports this job and storage version.
 async fn all_report(cluster: &Cluster, target_version: &str, storage_version: &str) {

@@ -6,10 +6,10 @@ use kelson_proto::v3electionpb::{
 };
 use tonic::{Code, Status};
 
-use crate::harness::client::{bytes, text};
-use crate::harness::replies::Replies;
-use crate::harness::watching::on_range;
-use crate::harness::{Client, Cluster, assert_refused, in_time, pair};
+use crate::api::harness::client::{bytes, text};
+use crate::api::harness::replies::Replies;
+use crate::api::harness::watching::on_range;
+use crate::api::harness::{Client, Cluster, assert_refused, in_time, pair};
 
 /// Life of leases in these tests, in seconds: none of them may expire meanwhile.
 const TTL: i64 = 600;

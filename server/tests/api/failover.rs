@@ -7,9 +7,9 @@ use kelson_proto::etcdserverpb::{
 };
 use tonic::Code;
 
-use crate::harness::client::{everything, put, single, text};
-use crate::harness::{Client, Cluster, eventually, kv_pairs};
-use crate::txn::{compare, txn};
+use crate::api::harness::client::{everything, put, single, text};
+use crate::api::harness::{Client, Cluster, eventually, kv_pairs};
+use crate::api::txn::{compare, txn};
 
 /// Puts until it works; returns the revision.
 async fn put_in_the_end(client: &Client, key: &str, value: &str) -> i64 {

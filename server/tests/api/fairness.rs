@@ -14,11 +14,11 @@ use tokio::task::JoinSet;
 use tokio_util::task::TaskTracker;
 use tonic::Code;
 
-use crate::differences::Difference;
-use crate::gateway::client::{Connection, base64};
-use crate::harness::client::{assert_refused, between, delete_between, put, request_op};
-use crate::harness::{Client, Cluster, eventually};
-use crate::http::exchange;
+use crate::api::differences::Difference;
+use crate::api::gateway::client::{Connection, base64};
+use crate::api::harness::client::{assert_refused, between, delete_between, put, request_op};
+use crate::api::harness::{Client, Cluster, eventually};
+use crate::api::http::exchange;
 
 const TOO_MANY: &str = "etcdserver: too many requests";
 

@@ -5,9 +5,9 @@ use kelson_proto::v3lockpb::{LockRequest, UnlockRequest};
 use tonic::Code;
 use tonic_prost::ProstCodec;
 
-use crate::harness::client::{bytes, delete, put, single, with_metadata};
-use crate::harness::watching::on_key;
-use crate::harness::{Client, Cluster, eventually};
+use crate::api::harness::client::{bytes, delete, put, single, with_metadata};
+use crate::api::harness::watching::on_key;
+use crate::api::harness::{Client, Cluster, eventually};
 
 /// The header of one reply of every unary call that has one, by name.
 async fn headers_of(client: &Client) -> Vec<(&'static str, Option<pb::ResponseHeader>)> {

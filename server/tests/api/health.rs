@@ -5,8 +5,8 @@ use kelson_proto::health::{
 };
 use tonic::Code;
 
-use crate::harness::replies::Replies;
-use crate::harness::{Cluster, in_time};
+use crate::api::harness::replies::Replies;
+use crate::api::harness::{Cluster, in_time};
 
 #[tokio::test]
 async fn the_server_as_a_whole_is_serving() {

@@ -3,7 +3,7 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::harness::{Cluster, in_time};
+use crate::api::harness::{Cluster, in_time};
 
 /// Status code, head and body of one HTTP/1.1 exchange.
 pub async fn exchange(cluster: &Cluster, member: usize, method: &str, path: &str) -> (u16, String, String) {

@@ -14,9 +14,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use crate::bad_input::raw_http2::{self as raw, frame, literal, opening};
-use crate::harness::client::{put, single};
-use crate::harness::{Cluster, in_time};
+use crate::api::bad_input::raw_http2::{self as raw, frame, literal, opening};
+use crate::api::harness::client::{put, single};
+use crate::api::harness::{Cluster, in_time};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 

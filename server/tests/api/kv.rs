@@ -3,8 +3,8 @@
 use kelson_proto::etcdserverpb as pb;
 use tonic::Code;
 
-use crate::harness::client::{bytes, delete, delete_all, delete_between, everything, put, single, text};
-use crate::harness::{Client, Cluster, assert_refused, kv_pairs, pair};
+use crate::api::harness::client::{bytes, delete, delete_all, delete_between, everything, put, single, text};
+use crate::api::harness::{Client, Cluster, assert_refused, kv_pairs, pair};
 
 /// `(create_revision, mod_revision, version)` of a key.
 async fn history_of(client: &Client, key: &str) -> (i64, i64, i64) {

@@ -5,10 +5,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
-use crate::harness::client::{bytes, everything, put};
-use crate::harness::replies::Replies;
-use crate::harness::watching::{on_range, short};
-use crate::harness::{Client, Cluster, assert_refused, eventually, in_time, watching};
+use crate::api::harness::client::{bytes, everything, put};
+use crate::api::harness::replies::Replies;
+use crate::api::harness::watching::{on_range, short};
+use crate::api::harness::{Client, Cluster, assert_refused, eventually, in_time, watching};
 
 /// Shortest TTL, in seconds: one and a half election timeouts, rounded up.
 const MIN_TTL: i64 = 2;

@@ -3,9 +3,9 @@
 use kelson_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use tonic::Status;
 
-use crate::harness::client::{bytes, text};
-use crate::harness::watching::on_range;
-use crate::harness::{Client, Cluster, eventually, in_time};
+use crate::api::harness::client::{bytes, text};
+use crate::api::harness::watching::on_range;
+use crate::api::harness::{Client, Cluster, eventually, in_time};
 
 /// Life of leases in these tests, in seconds: none of them may expire meanwhile.
 const TTL: i64 = 600;

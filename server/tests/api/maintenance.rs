@@ -5,9 +5,9 @@ use kelson_proto::etcdserverpb::{
 };
 use tonic::{Code, Status};
 
-use crate::differences::Difference;
-use crate::harness::client::{delete, put, single};
-use crate::harness::{Client, Cluster, assert_refused, eventually};
+use crate::api::differences::Difference;
+use crate::api::harness::client::{delete, put, single};
+use crate::api::harness::{Client, Cluster, assert_refused, eventually};
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 

@@ -3,7 +3,7 @@
 use kelson_proto::etcdserverpb as pb;
 use tonic::Code;
 
-use crate::harness::{Cluster, assert_refused, eventually};
+use crate::api::harness::{Cluster, assert_refused, eventually};
 
 #[tokio::test]
 async fn members_are_listed_in_the_order_of_their_ids() {

@@ -3,12 +3,12 @@
 use kelson_proto::etcdserverpb as pb;
 use tonic::Code;
 
-use crate::differences::Difference;
-use crate::harness::client::{put, single};
-use crate::harness::membership::{added_id, ids, unused_url};
-use crate::harness::{Client, Cluster, assert_refused, eventually, kv_pairs};
-use crate::http::exchange;
-use crate::metrics::Scrape;
+use crate::api::differences::Difference;
+use crate::api::harness::client::{put, single};
+use crate::api::harness::membership::{added_id, ids, unused_url};
+use crate::api::harness::{Client, Cluster, assert_refused, eventually, kv_pairs};
+use crate::api::http::exchange;
+use crate::api::metrics::Scrape;
 
 /// Flags of members that accept a change without first being connected for 5 s.
 const LENIENT: &[&str] = &["--strict-reconfig-check=false"];

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use kelson_proto::etcdserverpb::{self as pb, LeaseKeepAliveRequest, RangeRequest};
 use tokio_stream::StreamExt;
 
-use crate::harness::Cluster;
-use crate::harness::client::put;
-use crate::http::exchange;
+use crate::api::harness::Cluster;
+use crate::api::harness::client::put;
+use crate::api::http::exchange;
 
 /// Families that the official dashboard, the alert rules and common charts read: name, type.
 const FAMILIES: [(&str, &str); 72] = [
@@ -165,7 +165,7 @@ async fn what_dashboards_and_alerts_read_is_there_from_the_start() {
     cluster.client(0).get("nothing").await;
     exchange(&cluster, 0, "GET", "/readyz").await;
     // Members serve before they have agreed on the cluster's version; on a busy machine the first scrape came between.
-    let scrape = crate::harness::in_time("the cluster's version", async {
+    let scrape = crate::api::harness::in_time("the cluster's version", async {
         loop {
             let scrape = Scrape::of(&cluster, 0).await;
             if scrape.types.contains_key("etcd_cluster_version") {
@@ -260,7 +260,7 @@ async fn an_open_stream_has_started_and_is_not_handled() {
     drop(requests);
     while replies.next().await.is_some() {}
     // The client sees the end of the stream when the server has sent it, a moment before it is counted.
-    crate::harness::in_time("the end of the call", async {
+    crate::api::harness::in_time("the end of the call", async {
         while handled(&Scrape::of(&cluster, 0).await) == 0.0 {
             tokio::task::yield_now().await;
         }
@@ -305,14 +305,14 @@ async fn operations_and_requests_are_counted_by_kind() {
 /// What a pause can be put down to: the database is synced in a while, not with each put.
 #[tokio::test]
 async fn durable_checkpoints_are_timed() {
-    if !crate::differences::is_kelson() {
+    if !crate::api::differences::is_kelson() {
         return;
     }
     let cluster = Cluster::fresh(1, &[]).await;
     let series = "kelson_disk_checkpoint_duration_seconds_count";
     let before = Scrape::of(&cluster, 0).await.value(series);
     cluster.client(0).put("k", "v").await;
-    crate::harness::in_time("a checkpoint", async {
+    crate::api::harness::in_time("a checkpoint", async {
         while Scrape::of(&cluster, 0).await.value(series) == before {
             tokio::task::yield_now().await;
         }
@@ -358,7 +358,7 @@ async fn compactions_leases_and_label_values_are_reported_as_etcd_does() {
         ),
     ];
     // Some of them are updated after the response.
-    let scrape = crate::harness::eventually("the expected values", || async {
+    let scrape = crate::api::harness::eventually("the expected values", || async {
         let scrape = Scrape::of(&cluster, 0).await;
         let differing = expected
             .iter()
@@ -380,7 +380,7 @@ async fn compactions_leases_and_label_values_are_reported_as_etcd_does() {
 
 #[tokio::test]
 async fn every_metric_of_the_dashboard_and_the_alert_rules_is_served() {
-    if !crate::differences::is_kelson() {
+    if !crate::api::differences::is_kelson() {
         return;
     }
     let cluster = Cluster::three().await;
@@ -428,5 +428,5 @@ async fn changes_to_auth_have_their_own_labels() {
         "kelson_build_info{{version=\"{}\",commit=",
         env!("CARGO_PKG_VERSION")
     );
-    assert_eq!(text.contains(&version), crate::differences::is_kelson());
+    assert_eq!(text.contains(&version), crate::api::differences::is_kelson());
 }

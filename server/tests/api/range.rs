@@ -7,8 +7,8 @@ use kelson_proto::etcdserverpb::{
 use tonic::{Code, Request, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::harness::client::{between, bytes, everything, keys, put, single, text};
-use crate::harness::{Client, Cluster, assert_refused, kv_pairs};
+use crate::api::harness::client::{between, bytes, everything, keys, put, single, text};
+use crate::api::harness::{Client, Cluster, assert_refused, kv_pairs};
 
 async fn keys_of(client: &Client, request: pb::RangeRequest) -> Vec<String> {
     keys(&client.range(request).await.expect("range succeeds"))

@@ -6,8 +6,8 @@ use kelson_proto::etcdserverpb::{
 };
 use tonic::{Code, Status};
 
-use crate::harness::client::{everything, put, single};
-use crate::harness::{Client, Cluster, assert_refused};
+use crate::api::harness::client::{everything, put, single};
+use crate::api::harness::{Client, Cluster, assert_refused};
 
 async fn pieces(client: &Client, request: pb::RangeRequest) -> Result<Vec<pb::RangeResponse>, Status> {
     let mut stream = client.kv().range_stream(request).await?.into_inner();
@@ -107,7 +107,7 @@ async fn large_values_behind_small_ones_come_in_short_pieces() {
     let whole = client.range(everything()).await.expect("range succeeds");
     let kvs: Vec<_> = pieces.iter().flat_map(|piece| piece.kvs.clone()).collect();
     assert_eq!(kvs, whole.kvs);
-    if crate::differences::is_kelson() {
+    if crate::api::differences::is_kelson() {
         let longest = pieces
             .iter()
             .map(|piece| piece.kvs.iter().map(|kv| kv.len()).sum::<usize>());
@@ -161,7 +161,7 @@ async fn refusals_are_those_of_range() {
 async fn a_sort_target_without_an_order_sorts_as_range_does() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
-    let is_whole = crate::differences::Difference::RangeStreamSortsAll.applies();
+    let is_whole = crate::api::differences::Difference::RangeStreamSortsAll.applies();
     for n in 0..if is_whole { 40 } else { 6 } {
         client
             .put(&format!("{n:02}"), &format!("{:02}", n * 17 % 23))
@@ -175,7 +175,7 @@ async fn a_sort_target_without_an_order_sorts_as_range_does() {
         .await
         .expect("the stream succeeds");
     let streamed: Vec<_> = streamed.into_iter().flat_map(|piece| piece.kvs).collect();
-    assert!(crate::harness::kv_pairs(&streamed).is_sorted_by_key(|pair| pair.value.clone()));
+    assert!(crate::api::harness::kv_pairs(&streamed).is_sorted_by_key(|pair| pair.value.clone()));
     assert_eq!(
         streamed,
         client.range(by_value).await.expect("range succeeds").kvs

@@ -8,8 +8,8 @@ use kelson_proto::reflection::server_reflection_response::MessageResponse;
 use prost::Message;
 use prost_types::FileDescriptorProto;
 
-use crate::differences::Difference;
-use crate::harness::{Cluster, in_time};
+use crate::api::differences::Difference;
+use crate::api::harness::{Cluster, in_time};
 
 #[tokio::test]
 async fn reflection_describes_the_api_with_etcds_types() {

@@ -10,10 +10,10 @@ use prost::Message;
 use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::differences::Difference;
-use crate::harness::client::{between, bytes, delete_between, put, request_op, single, text};
-use crate::harness::{Client, Cluster, assert_refused, eventually, kv_pairs, pair};
-use crate::http::exchange;
+use crate::api::differences::Difference;
+use crate::api::harness::client::{between, bytes, delete_between, put, request_op, single, text};
+use crate::api::harness::{Client, Cluster, assert_refused, eventually, kv_pairs, pair};
+use crate::api::http::exchange;
 
 const MIB: u64 = 1 << 20;
 const VALUE_BYTES: usize = 100_000;

@@ -8,8 +8,8 @@ use kelson_proto::etcdserverpb::{
     response_op::Response as Answer,
 };
 
-use crate::harness::client::{between, bytes, delete, put, request_op, single, text};
-use crate::harness::{Client, Cluster, kv_pairs, pair};
+use crate::api::harness::client::{between, bytes, delete, put, request_op, single, text};
+use crate::api::harness::{Client, Cluster, kv_pairs, pair};
 
 /// A comparison of one key.
 pub fn compare(key: &str, result: CompareResult, operand: TargetUnion) -> pb::Compare {

@@ -7,9 +7,9 @@ use kelson_proto::etcdserverpb::{
 };
 use tonic::{Code, Status};
 
-use crate::harness::client::{delete, delete_between, put, single};
-use crate::harness::{Client, Cluster, assert_refused};
-use crate::txn::{compare, txn};
+use crate::api::harness::client::{delete, delete_between, put, single};
+use crate::api::harness::{Client, Cluster, assert_refused};
+use crate::api::txn::{compare, txn};
 
 const DUPLICATE: &str = "etcdserver: duplicate key given in txn request";
 const TOO_MANY: &str = "etcdserver: too many operations in txn request";

@@ -4,9 +4,9 @@ use kelson_proto::etcdserverpb::{self as pb, watch_create_request::FilterType};
 use kelson_proto::mvccpb::event::EventType;
 use tonic::Code;
 
-use crate::harness::client::{bytes, delete_between, put, text};
-use crate::harness::watching::{events, on_key, on_range, short};
-use crate::harness::{Cluster, Watching, eventually};
+use crate::api::harness::client::{bytes, delete_between, put, text};
+use crate::api::harness::watching::{events, on_key, on_range, short};
+use crate::api::harness::{Cluster, Watching, eventually};
 
 /// The first two replies are for watchers created in this order; each failure answers like this.
 fn assert_not_created(reply: &pb::WatchResponse, reason: &str) {

@@ -2,9 +2,9 @@
 
 use kelson_proto::etcdserverpb as pb;
 
-use crate::harness::client::put;
-use crate::harness::watching::{events, on_key, on_range, short};
-use crate::harness::{Client, Cluster, Watching};
+use crate::api::harness::client::put;
+use crate::api::harness::watching::{events, on_key, on_range, short};
+use crate::api::harness::{Client, Cluster, Watching};
 
 fn from(start_revision: i64, request: pb::WatchCreateRequest) -> pb::WatchCreateRequest {
     pb::WatchCreateRequest {
@@ -234,7 +234,7 @@ async fn a_watch_resumes_on_another_member_without_a_gap() {
         seen.extend(events(&reply).iter().map(short));
     }
     let client = cluster.client(writer);
-    let second = crate::harness::eventually("a write", || async {
+    let second = crate::api::harness::eventually("a write", || async {
         Some(
             client
                 .put_request(put("k", "again"))

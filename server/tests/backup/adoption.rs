@@ -7,10 +7,10 @@ use std::path::Path;
 use kelson_proto::etcdserverpb as pb;
 use pb::lease_client::LeaseClient;
 
-use crate::data::{Client, State, put_request, save, state};
-use crate::member::{Member, cluster, eventually, start_all};
-use crate::restore::saved;
-use crate::tools::{command, etcd, etcdutl, import_points, kelson, run, shell, tree};
+use crate::backup::data::{Client, State, put_request, save, state};
+use crate::backup::member::{Member, cluster, eventually, start_all};
+use crate::backup::restore::saved;
+use crate::backup::tools::{command, etcd, etcdutl, import_points, kelson, run, shell, tree};
 
 /// Makes etcd commit its database only when it must, so that a kill leaves writes that only its WAL has.
 const LAZY: &[&str] = &["--backend-batch-interval=1h"];

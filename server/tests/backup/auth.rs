@@ -8,8 +8,8 @@ use futures::{StreamExt, stream};
 use kelson_proto::etcdserverpb as pb;
 use tonic::transport::Channel;
 
-use crate::member::{Member, cluster, eventually, start_all};
-use crate::tools::{command, etcd, etcdutl, kelson, outcome, run};
+use crate::backup::member::{Member, cluster, eventually, start_all};
+use crate::backup::tools::{command, etcd, etcdutl, kelson, outcome, run};
 
 pub fn etcdctl(member: &Member, line: &str) -> Result<String, String> {
     let flags = format!(
@@ -95,7 +95,7 @@ async fn the_tail_of_etcds_log_is_applied_with_the_permissions_of_its_time() {
     member.kill();
     member.start(&kelson(), &[]);
     member.ready().await;
-    assert!(crate::adoption::tail_length(&member) >= 6);
+    assert!(crate::backup::adoption::tail_length(&member) >= 6);
     let words = |line| {
         let output = etcdctl(&member, line).unwrap();
         output.split_whitespace().collect::<Vec<_>>().join(" ")

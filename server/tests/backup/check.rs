@@ -3,9 +3,9 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use crate::data::Client;
-use crate::member::{Member, cluster, start_all};
-use crate::tools::{command, etcd, kelson, run, shell, tree};
+use crate::backup::data::Client;
+use crate::backup::member::{Member, cluster, start_all};
+use crate::backup::tools::{command, etcd, kelson, run, shell, tree};
 
 /// Returns the exit code and the report for `member` with the further `flags`.
 fn check(member: &Member, flags: &str) -> (Option<i32>, String) {
@@ -63,7 +63,7 @@ async fn everything_that_stops_the_move_of_any_version_is_reported_at_once() {
 #[ignore = "needs etcd"]
 async fn a_full_disk_is_reported() {
     let scratch = tempfile::tempdir().unwrap();
-    let mut member = crate::shadow::lone_etcd(scratch.path(), "m", &[]).await;
+    let mut member = crate::backup::shadow::lone_etcd(scratch.path(), "m", &[]).await;
     member.stop().await;
     if run("unshare".as_ref(), scratch.path(), "--mount true").is_err() {
         return kelson_launcher::skip("a small file system needs a mount namespace");
@@ -92,7 +92,7 @@ async fn v2_keys_are_reported_for_any_version_that_has_them() {
         .iter()
         .any(|old| version.contains(old));
     let flags = Vec::from_iter(has_v2.then_some("--enable-v2"));
-    let mut member = crate::shadow::lone_etcd(scratch.path(), "m", &flags).await;
+    let mut member = crate::backup::shadow::lone_etcd(scratch.path(), "m", &flags).await;
     assert_eq!(check(&member, "").0, Some(0));
     let mut stream = TcpStream::connect(member.client_url.trim_start_matches("http://")).unwrap();
     stream

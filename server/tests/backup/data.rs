@@ -11,7 +11,7 @@ use pb::maintenance_client::MaintenanceClient;
 use pb::watch_client::WatchClient;
 use tonic::transport::Channel;
 
-use crate::member::{Member, eventually};
+use crate::backup::member::{Member, eventually};
 
 /// The leases that [`Client::fill`] leaves.
 const LEASES: [i64; 2] = [7, 1 << 60];

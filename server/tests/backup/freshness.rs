@@ -5,9 +5,9 @@ use std::fs;
 use futures::TryStreamExt;
 use kelson_proto::etcdserverpb as pb;
 
-use crate::data::Client;
-use crate::member::{Member, cluster, eventually, leader_first, start_all};
-use crate::tools::{command, kelson, number_after, run};
+use crate::backup::data::Client;
+use crate::backup::member::{Member, cluster, eventually, leader_first, start_all};
+use crate::backup::tools::{command, kelson, number_after, run};
 
 const STALE: &str = "sending a stale snapshot";
 

@@ -6,11 +6,11 @@ use kelson_proto::etcdserverpb as pb;
 use pb::cluster_client::ClusterClient;
 use tokio::time::timeout;
 
-use crate::auth::etcdctl;
-use crate::data::{Client, state};
-use crate::member::{Member, cluster, eventually, leader_first, start_all};
-use crate::shadow::{damage, lone_etcd};
-use crate::tools::{etcd, etcdutl, kelson};
+use crate::backup::auth::etcdctl;
+use crate::backup::data::{Client, state};
+use crate::backup::member::{Member, cluster, eventually, leader_first, start_all};
+use crate::backup::shadow::{damage, lone_etcd};
+use crate::backup::tools::{etcd, etcdutl, kelson};
 
 /// Without a `.snap` file that follows the changes, and with one.
 const SNAPSHOT_COUNTS: [&str; 2] = ["--snapshot-count=100000", "--snapshot-count=5"];
@@ -124,7 +124,7 @@ async fn the_damage_of_one_member_of_any_version_is_replaced_and_a_tie_is_refuse
         for member in &*members {
             // A snapshot makes etcd commit.
             expected.push(state(member).await);
-            crate::data::save(member, "unused.db").await;
+            crate::backup::data::save(member, "unused.db").await;
             ids.push(Client::of(member).await.ids_and_alarms().await.0);
         }
         members.iter_mut().for_each(Member::kill);
@@ -155,7 +155,7 @@ async fn a_restart_of_the_member_with_the_longest_log_costs_the_others_no_vote()
     client.fill(40).await;
     let expected = state(&members[1]).await.keys;
     for member in &members {
-        crate::data::save(member, "unused.db").await;
+        crate::backup::data::save(member, "unused.db").await;
     }
     members[1..].iter_mut().for_each(Member::kill);
     etcdctl(&members[0], "--command-timeout 300ms del unacknowledged").unwrap_err();

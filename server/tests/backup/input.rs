@@ -6,10 +6,10 @@ use std::path::Path;
 
 use zip::write::SimpleFileOptions;
 
-use crate::data::state;
-use crate::member::{cluster, start_all};
-use crate::restore::saved;
-use crate::tools::{command, kelson, outcome, run, tree};
+use crate::backup::data::state;
+use crate::backup::member::{cluster, start_all};
+use crate::backup::restore::saved;
+use crate::backup::tools::{command, kelson, outcome, run, tree};
 
 fn gzip(content: &[u8]) -> Vec<u8> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use kelson_proto::etcdserverpb::{self as pb, lease_client::LeaseClient};
 
-use crate::data::save;
-use crate::member::{cluster, start_all};
-use crate::tools::kelson;
+use crate::backup::data::save;
+use crate::backup::member::{cluster, start_all};
+use crate::backup::tools::kelson;
 
 #[tokio::test]
 async fn a_restored_lease_continues_from_its_checkpoint() {

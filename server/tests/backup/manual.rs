@@ -6,11 +6,11 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::data::{Client, state};
-use crate::member::{Member, cluster, eventually, start_all};
-use crate::shadow_process::{EQUAL, Shadow};
-use crate::short_move::TAKEN;
-use crate::tools::{command, etcd, kelson, number_after, outcome, shell};
+use crate::backup::data::{Client, state};
+use crate::backup::member::{Member, cluster, eventually, start_all};
+use crate::backup::shadow_process::{EQUAL, Shadow};
+use crate::backup::short_move::TAKEN;
+use crate::backup::tools::{command, etcd, kelson, number_after, outcome, shell};
 
 /// The shell blocks of a page that have yet to run.
 struct Page {

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::tools::{command, outcome};
+use crate::backup::tools::{command, outcome};
 
 /// How long anything that a test waits for may take on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(90);

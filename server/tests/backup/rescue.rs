@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use kelson_proto::etcdserverpb as pb;
 
-use crate::data::{Client, put_request, state};
-use crate::member::{Member, cluster, leader_first, start_all};
-use crate::restore::saved;
-use crate::tools::{command, kelson, number_after, run, shell, tree};
+use crate::backup::data::{Client, put_request, state};
+use crate::backup::member::{Member, cluster, leader_first, start_all};
+use crate::backup::restore::saved;
+use crate::backup::tools::{command, kelson, number_after, run, shell, tree};
 
 const INCOMPLETE: &str = "warning: the log is incomplete";
 

@@ -6,9 +6,9 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use kelson_proto::etcdserverpb as pb;
 use tempfile::TempDir;
 
-use crate::data::{Client, State, save, state};
-use crate::member::{Member, cluster, eventually, start_all};
-use crate::tools::{import_points, kelson, outcome, run, tree};
+use crate::backup::data::{Client, State, save, state};
+use crate::backup::member::{Member, cluster, eventually, start_all};
+use crate::backup::tools::{import_points, kelson, outcome, run, tree};
 
 /// Returns a running member with data, whose snapshot is `s.db`, and its state.
 pub async fn saved() -> (TempDir, Member, State) {
@@ -198,7 +198,7 @@ async fn bad_input_is_named_and_leaves_nothing_behind() {
     assert!(error.contains("digest does not match"), "{error}");
 
     for line in ["restore s.db", "export e.db --data-dir ../source0"] {
-        let mut command = crate::tools::command(&kelson(), &directory);
+        let mut command = crate::backup::tools::command(&kelson(), &directory);
         let limit = libc::rlimit {
             rlim_cur: 1 << 20,
             rlim_max: 1 << 20,

@@ -1,9 +1,9 @@
 //! The revision of a cluster that is restored from one file several times.
 
-use crate::data::{Client, state};
-use crate::member::{Member, cluster, start_all};
-use crate::restore::saved;
-use crate::tools::{kelson, number_after};
+use crate::backup::data::{Client, state};
+use crate::backup::member::{Member, cluster, start_all};
+use crate::backup::restore::saved;
+use crate::backup::tools::{kelson, number_after};
 
 /// Restores `members` from `s.db`, and returns their common revision and whether they were warned.
 fn restore(members: &[Member], flags: &str) -> (i64, bool) {

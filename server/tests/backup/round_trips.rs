@@ -4,9 +4,9 @@ use std::path::Path;
 
 use kelson_proto::etcdserverpb as pb;
 
-use crate::data::{Client, save, state};
-use crate::member::{Member, cluster, start_all};
-use crate::tools::{etcd, etcdutl, kelson, run};
+use crate::backup::data::{Client, save, state};
+use crate::backup::member::{Member, cluster, start_all};
+use crate::backup::tools::{etcd, etcdutl, kelson, run};
 
 /// Restores `file` with `tool` as a single member, and starts `server` on it.
 async fn restored(scratch: &Path, name: &str, tool: &Path, file: &str, server: &Path) -> Member {

@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use crate::data::{Client, state};
-use crate::member::{cluster, eventually, start_all};
-use crate::tools::{kelson, run};
+use crate::backup::data::{Client, state};
+use crate::backup::member::{cluster, eventually, start_all};
+use crate::backup::tools::{kelson, run};
 
 #[tokio::test]
 async fn a_save_skips_dead_endpoints_and_replaces_no_file_with_a_stale_one() {

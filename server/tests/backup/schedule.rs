@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::PathBuf;
 
-use crate::data::{Client, state};
-use crate::member::{Member, cluster, eventually, leader_first, start_all};
-use crate::tools::{kelson, run, shell, tree};
+use crate::backup::data::{Client, state};
+use crate::backup::member::{Member, cluster, eventually, leader_first, start_all};
+use crate::backup::tools::{kelson, run, shell, tree};
 
 const LAST_SUCCESS: &str = "kelson_backup_last_success_timestamp_seconds";
 const FAILURES: &str = "kelson_backup_failures_total";

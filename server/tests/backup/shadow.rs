@@ -4,12 +4,12 @@ use std::fs;
 
 use kelson_proto::etcdserverpb as pb;
 
-use crate::auth::{enable, etcdctl};
-use crate::data::Client;
-use crate::member::{Member, cluster, leader_first, metric, start_all};
-use crate::shadow_process::{EQUAL, Shadow, directory, shadow_command};
-use crate::tools::{etcd, etcdutl, outcome, tree};
-use crate::traffic::Traffic;
+use crate::backup::auth::{enable, etcdctl};
+use crate::backup::data::Client;
+use crate::backup::member::{Member, cluster, leader_first, metric, start_all};
+use crate::backup::shadow_process::{EQUAL, Shadow, directory, shadow_command};
+use crate::backup::tools::{etcd, etcdutl, outcome, tree};
+use crate::backup::traffic::Traffic;
 
 /// Sends mixed requests through `member` and compacts. Each of `shadows` must find that revision equal.
 async fn stay_equal(shadows: &mut [Shadow], member: &Member, seed: u64, has_auth: bool) {
@@ -189,7 +189,7 @@ async fn a_difference_is_named_and_keeps_the_copy_from_being_used() {
     );
     member.stop().await;
     member.start(
-        &crate::tools::kelson(),
+        &crate::backup::tools::kelson(),
         &[&format!("--shadow-dir={}", directory(&member).display())],
     );
     member.logs("it differs from etcd").await;
@@ -232,7 +232,7 @@ async fn a_bug_in_apply_ends_the_shadow() {
         request: Some(request),
     };
     let put = |key, value: &str| {
-        operation(Request::RequestPut(crate::data::put_request(
+        operation(Request::RequestPut(crate::backup::data::put_request(
             key,
             value.into(),
             0,

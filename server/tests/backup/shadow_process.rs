@@ -6,8 +6,8 @@ use std::process::Command;
 
 use kelson_launcher::Process;
 
-use crate::member::{Member, eventually};
-use crate::tools::{command, kelson};
+use crate::backup::member::{Member, eventually};
+use crate::backup::tools::{command, kelson};
 
 pub const EQUAL: &str = "equal to etcd";
 

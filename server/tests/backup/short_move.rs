@@ -4,13 +4,13 @@ use std::fs;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 
-use crate::auth::{enable, etcdctl};
-use crate::data::{Client, state};
-use crate::member::{Member, cluster, start_all};
-use crate::shadow::lone_etcd;
-use crate::shadow_process::{Shadow, directory};
-use crate::tools::{command, etcd, import_points, kelson, shell};
-use crate::traffic::Traffic;
+use crate::backup::auth::{enable, etcdctl};
+use crate::backup::data::{Client, state};
+use crate::backup::member::{Member, cluster, start_all};
+use crate::backup::shadow::lone_etcd;
+use crate::backup::shadow_process::{Shadow, directory};
+use crate::backup::tools::{command, etcd, import_points, kelson, shell};
+use crate::backup::traffic::Traffic;
 
 pub const TAKEN: &str = "took over the shadow's copy";
 const IGNORED: &str = "ignoring the shadow's copy";

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction;
 
-use crate::data::{Client, save, state};
-use crate::member::{Member, cluster, eventually, start_all};
-use crate::tools::{command, kelson, outcome, run, tree};
+use crate::backup::data::{Client, save, state};
+use crate::backup::member::{Member, cluster, eventually, start_all};
+use crate::backup::tools::{command, kelson, outcome, run, tree};
 
 const KEY: &str = "Qz7/Xw9Kp2-vN4mJ";
 const VALUE: &str = "Rt5+Yb8Lc3_hG6sD";

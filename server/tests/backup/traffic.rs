@@ -11,8 +11,8 @@ use pb::lease_client::LeaseClient;
 use pb::request_op::Request;
 use tonic::transport::Channel;
 
-use crate::data::put_request;
-use crate::member::{Member, eventually};
+use crate::backup::data::put_request;
+use crate::backup::member::{Member, eventually};
 
 /// The users that `auth::enable` creates.
 const USERS: [(&str, &str); 2] = [("root", "r00t"), ("app", "s3cret")];

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use crate::data::{Client, save, state};
-use crate::member::cluster;
-use crate::tools::{etcd, etcdutl, kelson, run, shell, tree};
+use crate::backup::data::{Client, save, state};
+use crate::backup::member::cluster;
+use crate::backup::tools::{etcd, etcdutl, kelson, run, shell, tree};
 
 /// Runs `server` with a separate WAL, restores it with `tool` without that flag, and starts Kelson.
 async fn restore_without_the_flag(server: &Path, tool: &Path) {

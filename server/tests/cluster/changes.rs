@@ -7,9 +7,9 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::harness::membership::{added_id, initial_cluster};
-use crate::members::{Members, wait_for};
-use crate::settings::kelson;
+use crate::api::harness::membership::{added_id, initial_cluster};
+use crate::cluster::members::{Members, wait_for};
+use crate::cluster::settings::kelson;
 
 /// The flag with which a member accepts a change without first being connected for 5 s.
 pub const LENIENT: &str = "--strict-reconfig-check=false";

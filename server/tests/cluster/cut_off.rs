@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::harness::client::single;
-use crate::harness::kv_pairs;
-use crate::load::{Load, Route, errors, fresh_writers};
-use crate::members::Members;
-use crate::settings::{MEMBERS, kelson};
-use crate::verdict::judge;
+use crate::api::harness::client::single;
+use crate::api::harness::kv_pairs;
+use crate::cluster::load::{Load, Route, errors, fresh_writers};
+use crate::cluster::members::Members;
+use crate::cluster::settings::{MEMBERS, kelson};
+use crate::cluster::verdict::judge;
 
 /// How long the leader does nothing: several election timeouts.
 const STOPPED_FOR: Duration = Duration::from_secs(5);

@@ -10,9 +10,9 @@ use rand::{Rng, SeedableRng};
 
 use tokio::time::Instant;
 
-use crate::harness::client::put;
-use crate::members::{Members, PATIENCE, wait_for};
-use crate::settings::{MEMBERS, kelson, number};
+use crate::api::harness::client::put;
+use crate::cluster::members::{Members, PATIENCE, wait_for};
+use crate::cluster::settings::{MEMBERS, kelson, number};
 
 /// Writes before the member is stopped.
 const WRITES: usize = 400;

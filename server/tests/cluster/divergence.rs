@@ -13,11 +13,11 @@ use kelson_storage::store::{Store, StoreOptions};
 use kelson_storage::wal::{Wal, WalOptions};
 use tokio::time::Instant;
 
-use crate::load::{Load, Route, errors, fresh_writers};
-use crate::members::{Members, wait_for};
-use crate::settings::{MEMBERS, kelson};
-use crate::verdict::judge;
-use crate::writer::Writer;
+use crate::cluster::load::{Load, Route, errors, fresh_writers};
+use crate::cluster::members::{Members, wait_for};
+use crate::cluster::settings::{MEMBERS, kelson};
+use crate::cluster::verdict::judge;
+use crate::cluster::writer::Writer;
 
 /// Writes before the fault go on for longer than the database may lag behind, so that there is a checkpoint, however
 /// quick they are. It used to be a number of writes, and a faster server was killed before its first checkpoint each time.

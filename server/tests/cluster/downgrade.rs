@@ -8,12 +8,12 @@ use kelson_storage::feature_level::FeatureLevel;
 use kelson_storage::tables::Tables;
 use tonic::Code;
 
-use crate::changes::LENIENT;
-use crate::harness::assert_refused;
-use crate::harness::membership::{added_id, unused_url};
-use crate::members::Members;
-use crate::offline::lines;
-use crate::settings::{MEMBERS, kelson};
+use crate::api::harness::assert_refused;
+use crate::api::harness::membership::{added_id, unused_url};
+use crate::cluster::changes::LENIENT;
+use crate::cluster::members::Members;
+use crate::cluster::offline::lines;
+use crate::cluster::settings::{MEMBERS, kelson};
 
 const LEVEL: &str = "kelson_cluster_feature_level";
 

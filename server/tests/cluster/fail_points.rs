@@ -7,13 +7,13 @@ use kelson_storage::fail_point::POINTS;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::harness::client::put;
-use crate::harness::watching::on_range;
-use crate::left_behind::{SHORT_LOG, write_past};
-use crate::load::{Load, Route, fresh_writers};
-use crate::members::{Members, PATIENCE, wait_for};
-use crate::settings::{MEMBERS, kelson, number};
-use crate::verdict::judge;
+use crate::api::harness::client::put;
+use crate::api::harness::watching::on_range;
+use crate::cluster::left_behind::{SHORT_LOG, write_past};
+use crate::cluster::load::{Load, Route, fresh_writers};
+use crate::cluster::members::{Members, PATIENCE, wait_for};
+use crate::cluster::settings::{MEMBERS, kelson, number};
+use crate::cluster::verdict::judge;
 
 /// Writes before a point is armed and after its member is back.
 const WRITES_AROUND: u64 = 300;

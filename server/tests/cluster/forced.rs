@@ -1,10 +1,10 @@
 //! `--force-new-cluster` after the permanent loss of a quorum.
 
-use crate::harness::membership::ids;
-use crate::load::{Load, Route, fresh_writers};
-use crate::members::Members;
-use crate::settings::{MEMBERS, kelson};
-use crate::verdict::judge;
+use crate::api::harness::membership::ids;
+use crate::cluster::load::{Load, Route, fresh_writers};
+use crate::cluster::members::Members;
+use crate::cluster::settings::{MEMBERS, kelson};
+use crate::cluster::verdict::judge;
 
 #[tokio::test]
 async fn a_forced_follower_keeps_every_acknowledged_write_and_grows_again() {

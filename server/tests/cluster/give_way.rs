@@ -7,12 +7,12 @@ use std::time::Duration;
 use kelson_storage::disk::Disk;
 use kelson_storage::disk::os::RealDisk;
 
-use crate::fail_points::ask;
-use crate::harness::client::{put, single};
-use crate::left_behind::{INSTALLED, SHORT_LOG, write_past};
-use crate::members::{Members, wait_for};
-use crate::netns;
-use crate::settings::{MEMBERS, kelson};
+use crate::api::harness::client::{put, single};
+use crate::cluster::fail_points::ask;
+use crate::cluster::left_behind::{INSTALLED, SHORT_LOG, write_past};
+use crate::cluster::members::{Members, wait_for};
+use crate::cluster::netns;
+use crate::cluster::settings::{MEMBERS, kelson};
 
 /// Longer than any of these tests.
 const HANG: &str = "sleep(600000)";
@@ -124,7 +124,7 @@ async fn writes_behind_a_long_apply_are_logged_once() {
     )
     .await;
     let client = cluster.client((leader + 1) % MEMBERS);
-    let delete = crate::harness::client::delete_between("a", "b");
+    let delete = crate::api::harness::client::delete_between("a", "b");
     client.delete_request(delete).await.expect("a quorum has it");
     let puts = (0..PUTS).map(|n| {
         let client = &client;

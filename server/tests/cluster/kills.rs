@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::load::{Load, Route, Shared, errors, fresh_writers};
-use crate::members::Members;
-use crate::pulse::distribution;
-use crate::settings::{MEMBERS, etcd, kelson, number};
-use crate::verdict::judge;
+use crate::cluster::load::{Load, Route, Shared, errors, fresh_writers};
+use crate::cluster::members::Members;
+use crate::cluster::pulse::distribution;
+use crate::cluster::settings::{MEMBERS, etcd, kelson, number};
+use crate::cluster::verdict::judge;
 
 /// Writes before a kill, and after it, that make a round worth its name.
 const WRITES_AROUND: u64 = 1_000;

@@ -6,12 +6,12 @@ use std::time::Duration;
 use kelson_proto::etcdserverpb::MoveLeaderRequest;
 use tokio::time::Instant;
 
-use crate::harness::watching::on_key;
-use crate::load::{Load, Route, Summary, errors, fresh_writers};
-use crate::members::{Members, wait_for};
-use crate::pulse::distribution;
-use crate::settings::{MEMBERS, WRITERS, etcd, kelson, number};
-use crate::verdict::judge;
+use crate::api::harness::watching::on_key;
+use crate::cluster::load::{Load, Route, Summary, errors, fresh_writers};
+use crate::cluster::members::{Members, wait_for};
+use crate::cluster::pulse::distribution;
+use crate::cluster::settings::{MEMBERS, WRITERS, etcd, kelson, number};
+use crate::cluster::verdict::judge;
 
 /// Time between two moves. Part of the load, not a wait for anything.
 const MOVE_EVERY: Duration = Duration::from_secs(2);

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction::Enable;
 
-use crate::members::{Members, wait_for};
-use crate::offline::lines;
-use crate::settings::{MEMBERS, kelson};
-use crate::slow_apply_leases::{renew, stall};
+use crate::cluster::members::{Members, wait_for};
+use crate::cluster::offline::lines;
+use crate::cluster::settings::{MEMBERS, kelson};
+use crate::cluster::slow_apply_leases::{renew, stall};
 
 const TTL: i64 = 600;
 

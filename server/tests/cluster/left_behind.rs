@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use kelson_proto::etcdserverpb as pb;
 
-use crate::harness::client::put;
-use crate::harness::watching::{events, on_range};
-use crate::members::{Members, wait_for};
-use crate::settings::{MEMBERS, kelson};
+use crate::api::harness::client::put;
+use crate::api::harness::watching::{events, on_range};
+use crate::cluster::members::{Members, wait_for};
+use crate::cluster::settings::{MEMBERS, kelson};
 
 /// Writes before it is looked whether the log has been purged. One at a time, so that each is an entry of its own.
 const WRITES_AWAY: usize = 500;
@@ -126,7 +126,7 @@ pub fn purges(log: &str, index: u64) -> usize {
     purged.filter(|purged| *purged > index).count()
 }
 
-async fn write(client: &crate::harness::Client, prefix: &str) {
+async fn write(client: &crate::api::harness::Client, prefix: &str) {
     for n in 0..WRITES_AWAY {
         let request = put(&format!("{prefix}/{n:05}"), "v");
         client

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use crate::harness::Client;
-use crate::members::{Members, wait_for};
-use crate::pulse::Pulse;
-use crate::settings::WRITERS;
-use crate::writer::Writer;
+use crate::api::harness::Client;
+use crate::cluster::members::{Members, wait_for};
+use crate::cluster::pulse::Pulse;
+use crate::cluster::settings::WRITERS;
+use crate::cluster::writer::Writer;
 
 /// Pause of a writer after an error, so that a refused connection is not a busy loop.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(20);

@@ -7,11 +7,11 @@ use std::time::Duration;
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::request_op::Request as Op;
 
-use crate::fail_points::ask;
-use crate::harness::client::{delete_between, put, single};
-use crate::harness::watching::{events, on_range};
-use crate::members::{Members, wait_for};
-use crate::settings::{MEMBERS, kelson};
+use crate::api::harness::client::{delete_between, put, single};
+use crate::api::harness::watching::{events, on_range};
+use crate::cluster::fail_points::ask;
+use crate::cluster::members::{Members, wait_for};
+use crate::cluster::settings::{MEMBERS, kelson};
 
 /// Stalls the first hit of a fail point for several election timeouts.
 const STALL: &str = "1*sleep(12000)->off";

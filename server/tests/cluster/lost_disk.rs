@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::members::{Members, PATIENCE, wait_for};
-use crate::settings::{MEMBERS, kelson};
+use crate::cluster::members::{Members, PATIENCE, wait_for};
+use crate::cluster::settings::{MEMBERS, kelson};
 
 /// Time in which an empty member that is alone would campaign twice.
 const TWO_ELECTIONS: Duration = Duration::from_millis(2500);

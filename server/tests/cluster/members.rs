@@ -11,10 +11,10 @@ use tempfile::TempDir;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use crate::harness::Client;
-use crate::harness::client::single;
-use crate::netns::Networks;
-use crate::settings::{MEMBERS, keeps_data, scratch};
+use crate::api::harness::Client;
+use crate::api::harness::client::single;
+use crate::cluster::netns::Networks;
+use crate::cluster::settings::{MEMBERS, keeps_data, scratch};
 
 /// Longest that anything a test waits for may take, on a busy machine with an unoptimised build.
 pub const PATIENCE: Duration = Duration::from_secs(60);

@@ -1,12 +1,12 @@
 //! Members are added, moved and removed while the cluster serves.
 
-use crate::changes::{BACKLOG, LENIENT, SLOW_APPLY};
-use crate::harness::membership::{ids, unused_url};
-use crate::left_behind::{SHORT_LOG, purges};
-use crate::load::{Load, Route, errors, fresh_writers};
-use crate::members::{Members, wait_for};
-use crate::settings::{MEMBERS, kelson};
-use crate::verdict::judge;
+use crate::api::harness::membership::{ids, unused_url};
+use crate::cluster::changes::{BACKLOG, LENIENT, SLOW_APPLY};
+use crate::cluster::left_behind::{SHORT_LOG, purges};
+use crate::cluster::load::{Load, Route, errors, fresh_writers};
+use crate::cluster::members::{Members, wait_for};
+use crate::cluster::settings::{MEMBERS, kelson};
+use crate::cluster::verdict::judge;
 
 /// Writes between two changes.
 const WRITES_BETWEEN: u64 = 500;

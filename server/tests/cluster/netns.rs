@@ -8,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 use kelson_launcher::skip;
 use tokio::sync::{Mutex, MutexGuard};
 
-use crate::settings::MEMBERS;
+use crate::cluster::settings::MEMBERS;
 
 /// Prefix of the names of the namespaces; the id of the process that made them follows.
 const PREFIX: &str = "kelsontest";

@@ -9,9 +9,9 @@ use std::process::{Command, Output};
 use kelson_proto::etcdserverpb as pb;
 use serde_json::Value;
 
-use crate::harness::client::{delete, put};
-use crate::members::Members;
-use crate::settings::{MEMBERS, kelson};
+use crate::api::harness::client::{delete, put};
+use crate::cluster::members::Members;
+use crate::cluster::settings::{MEMBERS, kelson};
 
 /// Writes before the members are killed.
 const WRITES: usize = 300;

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::harness::client::{put, single};
-use crate::harness::kv_pairs;
-use crate::load::{Load, Route, errors, fresh_writers};
-use crate::members::{Members, wait_for};
-use crate::netns;
-use crate::settings::{MEMBERS, kelson};
-use crate::verdict::judge;
+use crate::api::harness::client::{put, single};
+use crate::api::harness::kv_pairs;
+use crate::cluster::load::{Load, Route, errors, fresh_writers};
+use crate::cluster::members::{Members, wait_for};
+use crate::cluster::netns;
+use crate::cluster::settings::{MEMBERS, kelson};
+use crate::cluster::verdict::judge;
 
 /// How long the link stays dead: several election timeouts, and longer than a client's request may take.
 const CUT_FOR: Duration = Duration::from_secs(9);

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use kelson_proto::etcdserverpb::{self as pb, AlarmType, alarm_request::AlarmAction};
 
-use crate::fail_points::ask;
-use crate::harness::client::{delete_between, put};
-use crate::members::{Members, wait_for};
-use crate::settings::kelson;
+use crate::api::harness::client::{delete_between, put};
+use crate::cluster::fail_points::ask;
+use crate::cluster::members::{Members, wait_for};
+use crate::cluster::settings::kelson;
 
 /// The member with the small quota. The others have the default.
 const RAISER: usize = 2;

@@ -1,9 +1,9 @@
 //! `--self-heal`: a member whose volume is lost returns under a new id, with the flags that it always had.
 
-use crate::changes::{LENIENT, SLOW_APPLY};
-use crate::harness::membership::ids;
-use crate::members::{Members, wait_for};
-use crate::settings::{MEMBERS, kelson};
+use crate::api::harness::membership::ids;
+use crate::cluster::changes::{LENIENT, SLOW_APPLY};
+use crate::cluster::members::{Members, wait_for};
+use crate::cluster::settings::{MEMBERS, kelson};
 
 const REPLACED: &str = "the data directory was empty; replaced the lost member by a new one";
 

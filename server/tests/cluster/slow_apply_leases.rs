@@ -7,10 +7,10 @@ use kelson_proto::etcdserverpb::auth_client::AuthClient;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::fail_points::ask;
-use crate::harness::client::{delete_between, put, single, with_metadata};
-use crate::members::{Members, wait_for};
-use crate::settings::{MEMBERS, kelson};
+use crate::api::harness::client::{delete_between, put, single, with_metadata};
+use crate::cluster::fail_points::ask;
+use crate::cluster::members::{Members, wait_for};
+use crate::cluster::settings::{MEMBERS, kelson};
 
 const POINT: &str = "beforeApplyOneEntryNormal";
 

@@ -3,10 +3,10 @@
 use kelson_proto::mvccpb::KeyValue;
 use tokio::time::Instant;
 
-use crate::harness::client::{between, text};
-use crate::harness::{Client, kv_pairs};
-use crate::members::PATIENCE;
-use crate::writer::{Counted, Outcome, Writer, number, unique_value};
+use crate::api::harness::client::{between, text};
+use crate::api::harness::{Client, kv_pairs};
+use crate::cluster::members::PATIENCE;
+use crate::cluster::writer::{Counted, Outcome, Writer, number, unique_value};
 
 /// Keys per page of a long read.
 const PAGE_KEYS: i64 = 5_000;
@@ -208,7 +208,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::writer::{put_key, swap_key, unique_key};
+    use crate::cluster::writer::{put_key, swap_key, unique_key};
 
     /// One writer with an acknowledged and an unknown unique put, and three acknowledged steps of each counter.
     fn writers() -> Vec<Writer> {

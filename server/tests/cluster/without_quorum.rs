@@ -7,11 +7,11 @@ use std::time::Duration;
 use kelson_proto::etcdserverpb::{self as pb, auth_client::AuthClient};
 use tonic::Code;
 
-use crate::fail_points::ask;
-use crate::harness::client::{put, single, with_metadata};
-use crate::harness::{Client, assert_refused};
-use crate::members::{Members, wait_for};
-use crate::settings::{MEMBERS, kelson};
+use crate::api::harness::client::{put, single, with_metadata};
+use crate::api::harness::{Client, assert_refused};
+use crate::cluster::fail_points::ask;
+use crate::cluster::members::{Members, wait_for};
+use crate::cluster::settings::{MEMBERS, kelson};
 
 const SERVING: &str = "no quorum; serving serializable reads";
 const READY: &str = "ready to serve client requests";

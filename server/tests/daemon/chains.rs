@@ -14,8 +14,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::pki::{Certificate, Change, LEAF_NAME, pem_bundle, sound, tls_flags, use_https};
-use crate::process::{Daemon, PATIENCE, Ports, eventually, healthy, replace};
+use crate::daemon::pki::{Certificate, Change, LEAF_NAME, pem_bundle, sound, tls_flags, use_https};
+use crate::daemon::process::{Daemon, PATIENCE, Ports, eventually, healthy, replace};
 
 /// The serial numbers on the CRL. The high bit of the first makes DER pad it with a zero byte.
 const REVOKED: [u64; 3] = [0x81, 2, 3];

@@ -1,6 +1,6 @@
 //! Command lines that end without a server.
 
-use crate::process::run;
+use crate::daemon::process::run;
 
 #[tokio::test]
 async fn the_version_has_etcds_four_lines_and_then_kelsons_own() {

@@ -8,8 +8,8 @@ use rcgen::{DnType, DnValue};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::transport::Channel;
 
-use crate::process::{Daemon, Ports, eventually};
-use crate::secure::{Authority, channel, connector, put, secured, shake_hands};
+use crate::daemon::process::{Daemon, Ports, eventually};
+use crate::daemon::secure::{Authority, channel, connector, put, secured, shake_hands};
 
 /// A member under mutual TLS with auth enabled, whose only user is root.
 struct Member {

@@ -4,7 +4,7 @@ use std::fs;
 
 use tokio::net::TcpSocket;
 
-use crate::process::{Daemon, Ports, eventually};
+use crate::daemon::process::{Daemon, Ports, eventually};
 
 /// The file has the idle keys that etcd's sample leaves in most files, and what k3s adds.
 #[tokio::test]

@@ -8,11 +8,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 use tonic::transport::Channel;
 
-use crate::chains::{exchange, hello};
-use crate::life::client;
-use crate::pki::{Certificate, sound, tls_flags, use_https};
-use crate::process::{Daemon, PATIENCE, Ports, command, eventually, get, healthy, metric, set_soft_limit};
-use crate::secure::put;
+use crate::daemon::chains::{exchange, hello};
+use crate::daemon::life::client;
+use crate::daemon::pki::{Certificate, sound, tls_flags, use_https};
+use crate::daemon::process::{
+    Daemon, PATIENCE, Ports, command, eventually, get, healthy, metric, set_soft_limit,
+};
+use crate::daemon::secure::put;
 
 /// The hard limit on open files of the members. Their soft limit starts at a quarter of it.
 const LIMIT: u64 = 128;

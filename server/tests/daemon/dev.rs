@@ -7,8 +7,8 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Child;
 use tokio::time::timeout;
 
-use crate::embedded::{read, write};
-use crate::process::{PATIENCE, command, get, run, skip};
+use crate::daemon::embedded::{read, write};
+use crate::daemon::process::{PATIENCE, command, get, run, skip};
 
 /// Starts `kelson dev` with `temporary` as its `TMPDIR`. Returns the process, its output so far and its endpoints.
 async fn start(members: usize, temporary: &Path) -> (Child, String, Vec<String>) {

@@ -3,8 +3,8 @@
 use kelson_proto::etcdserverpb::PutRequest;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 
-use crate::embedded::{read, write};
-use crate::process::{Daemon, Ports, run_owned};
+use crate::daemon::embedded::{read, write};
+use crate::daemon::process::{Daemon, Ports, run_owned};
 
 const READY: &str = "ready to serve client requests";
 

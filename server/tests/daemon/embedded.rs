@@ -9,7 +9,7 @@ use kelson_proto::mvccpb::KeyValue;
 use kelson_server::embed::{Cluster, Error};
 use prost::Message;
 
-use crate::process::{PATIENCE, eventually, metric};
+use crate::daemon::process::{PATIENCE, eventually, metric};
 
 async fn try_write(endpoint: &str, value: &str) -> Result<(), tonic::Status> {
     let mut client = KvClient::connect(endpoint.to_owned()).await.expect("a member");

@@ -3,7 +3,7 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::process::{Daemon, PATIENCE, Ports, get};
+use crate::daemon::process::{Daemon, PATIENCE, Ports, get};
 
 const CREATE: &str = r#"{"create_request":{"key":"aw=="}}"#;
 const HANDSHAKE: &str = "GET /v3/watch HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\

@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use crate::process::{Daemon, Ports, get};
-use crate::secure::{Authority, Pair, channel, connector, put};
+use crate::daemon::process::{Daemon, Ports, get};
+use crate::daemon::secure::{Authority, Pair, channel, connector, put};
 
 /// What kubeadm writes for etcd 3.5 (Kubernetes 1.29 to 1.33).
 const BEFORE_ETCD_3_6: [&str; 2] = [

@@ -13,7 +13,7 @@ use serde_json::Value;
 use tokio_stream::StreamExt;
 use tonic::transport::Channel;
 
-use crate::process::{Daemon, PATIENCE, Ports, get};
+use crate::daemon::process::{Daemon, PATIENCE, Ports, get};
 
 pub async fn client(ports: Ports) -> Channel {
     let endpoint = Channel::from_shared(format!("http://127.0.0.1:{}", ports.client)).expect("a URI");

@@ -9,8 +9,8 @@ use tempfile::TempDir;
 use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};
 
-use crate::pki::{Certificate, sound, tls_flags};
-use crate::process::{Daemon, Ports, skip};
+use crate::daemon::pki::{Certificate, sound, tls_flags};
+use crate::daemon::process::{Daemon, Ports, skip};
 
 const READY: &str = "ready to serve client requests";
 

@@ -13,8 +13,8 @@ use rustls_pki_types::UnixTime;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::pki::{Certificate, Change, pem_bundle, sound, tls_flags};
-use crate::process::{Ports, eventually, replace};
+use crate::daemon::pki::{Certificate, Change, pem_bundle, sound, tls_flags};
+use crate::daemon::process::{Ports, eventually, replace};
 
 const SERIAL: u64 = 7;
 const ISSUER_SERIAL: u64 = 9;

@@ -7,8 +7,8 @@ use std::process::Stdio;
 use tempfile::TempDir;
 use tokio::process::Command;
 
-use crate::pki::use_https;
-use crate::process::{Daemon, PATIENCE, Ports, healthy, replace, run_owned, skip};
+use crate::daemon::pki::use_https;
+use crate::daemon::process::{Daemon, PATIENCE, Ports, healthy, replace, run_owned, skip};
 
 const P256: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
 const P384: &str = "ec -pkeyopt ec_paramgen_curve:P-384";

@@ -14,7 +14,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::process::replace;
+use crate::daemon::process::replace;
 
 /// The common name of every leaf, unless a test changes it.
 pub const LEAF_NAME: &str = "member";

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::process::{Daemon, Ended, Ports, run_owned, run_without_space};
+use crate::daemon::process::{Daemon, Ended, Ports, run_owned, run_without_space};
 
 /// The `error` of the fatal line a start ends with.
 async fn refusal(flags: &[String]) -> String {

@@ -22,7 +22,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use crate::process::{Daemon, PATIENCE, Ports, get, replace};
+use crate::daemon::process::{Daemon, PATIENCE, Ports, get, replace};
 
 /// A certificate authority and the directory where it puts what it issues.
 pub struct Authority {
@@ -644,7 +644,7 @@ async fn a_start_without_usable_certificates_says_what_is_missing() {
         ),
     ] {
         let flags: Vec<String> = https.iter().chain(&more).cloned().collect();
-        let ended = crate::process::run_owned(&flags, &[]).await;
+        let ended = crate::daemon::process::run_owned(&flags, &[]).await;
         assert_eq!(ended.code, Some(1), "{more:?}: {}", ended.stderr);
         assert!(ended.stderr.contains(words), "{more:?}: {}", ended.stderr);
     }

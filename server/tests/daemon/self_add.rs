@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use kelson_proto::etcdserverpb::cluster_client::ClusterClient;
 use kelson_proto::etcdserverpb::{MemberAddRequest, MemberListRequest};
 
-use crate::embedded::{read, write};
-use crate::pki::{Certificate, sound, tls_flags, use_https};
-use crate::process::{Daemon, Ended, Ports, eventually, get, run};
+use crate::daemon::embedded::{read, write};
+use crate::daemon::pki::{Certificate, sound, tls_flags, use_https};
+use crate::daemon::process::{Daemon, Ended, Ports, eventually, get, run};
 
 const READY: &str = "ready to serve client requests";
 const SELF_ADD: &str = "--self-add";

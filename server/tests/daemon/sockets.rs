@@ -6,9 +6,9 @@ use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 
-use crate::chains::{exchange, hello};
-use crate::pki::{Certificate, sound, tls_flags, use_https};
-use crate::process::{Daemon, PATIENCE, Ports, healthy};
+use crate::daemon::chains::{exchange, hello};
+use crate::daemon::pki::{Certificate, sound, tls_flags, use_https};
+use crate::daemon::process::{Daemon, PATIENCE, Ports, healthy};
 
 const REQUEST: &[u8] = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n";
 
@@ -124,7 +124,7 @@ async fn members_talk_over_unix_sockets_with_and_without_tls() {
                 format!("--initial-cluster=a={},b={}", urls[0], urls[1]),
             ];
             let flags = Ports::free().flags(&scratch.path().join(format!("{scheme}-{name}")));
-            let mut command = crate::process::command(&[flags, tls.clone(), own].concat());
+            let mut command = crate::daemon::process::command(&[flags, tls.clone(), own].concat());
             command.current_dir(scratch.path());
             Daemon::spawn(command)
         });

@@ -13,9 +13,9 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::net::unix::pipe::Receiver;
 use tokio::process::Child;
 
-use crate::life::client;
-use crate::process::{PATIENCE, Ports, command, eventually, healthy, metric, set_soft_limit};
-use crate::secure::put;
+use crate::daemon::life::client;
+use crate::daemon::process::{PATIENCE, Ports, command, eventually, healthy, metric, set_soft_limit};
+use crate::daemon::secure::put;
 
 const DROPPED: &str = "kelson_log_dropped_lines_total";
 

@@ -17,7 +17,7 @@ use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Channel, Server};
 use tonic::{Request, Response, Status};
 
-use crate::process::{Daemon, Ports, eventually};
+use crate::daemon::process::{Daemon, Ports, eventually};
 
 const VALUE: &str = "a-secret-value";
 

@@ -4,10 +4,10 @@ use kelson_proto::etcdserverpb as pb;
 use tonic::Code;
 use tonic::transport::Endpoint;
 
-use crate::differences::Difference;
-use crate::harness::client::single;
-use crate::harness::{Client, Cluster, PATIENCE, assert_refused};
-use crate::registry::Registry;
+use crate::api::differences::Difference;
+use crate::api::harness::client::single;
+use crate::api::harness::{Client, Cluster, PATIENCE, assert_refused};
+use crate::kubernetes::registry::Registry;
 
 /// (major, minor, patch) of a version that may have a suffix.
 fn parsed(version: &str) -> (u64, u64, u64) {

@@ -9,10 +9,10 @@ use kelson_proto::etcdserverpb::{
 };
 use tonic::Code;
 
-use crate::harness::client::{put, request_op, single};
-use crate::harness::watching::{events, on_key, short};
-use crate::harness::{Cluster, assert_refused, kv_pairs};
-use crate::registry::{Registry, revision, watch_after};
+use crate::api::harness::client::{put, request_op, single};
+use crate::api::harness::watching::{events, on_key, short};
+use crate::api::harness::{Cluster, assert_refused, kv_pairs};
+use crate::kubernetes::registry::{Registry, revision, watch_after};
 
 const KEY: &str = "compact_rev_key";
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";

@@ -3,10 +3,10 @@
 use kelson_proto::etcdserverpb::{self as pb, request_op::Request as Op};
 use tonic::Code;
 
-use crate::harness::client::put;
-use crate::harness::watching::events;
-use crate::harness::{Cluster, assert_refused};
-use crate::registry::{Registry, watch_after};
+use crate::api::harness::client::put;
+use crate::api::harness::watching::events;
+use crate::api::harness::{Cluster, assert_refused};
+use crate::kubernetes::registry::{Registry, watch_after};
 
 const EVENTS: &[u8] = b"/registry/events/";
 

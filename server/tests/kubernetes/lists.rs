@@ -3,8 +3,8 @@
 use kelson_proto::etcdserverpb as pb;
 use tonic::{Code, Status};
 
-use crate::harness::{Client, Cluster, assert_refused, kv_pairs};
-use crate::registry::{Registry, page_request, revision};
+use crate::api::harness::{Client, Cluster, assert_refused, kv_pairs};
+use crate::kubernetes::registry::{Registry, page_request, revision};
 
 const PODS: &[u8] = b"/registry/pods/";
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";

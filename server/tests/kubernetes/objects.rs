@@ -1,8 +1,8 @@
 //! One object: contract 1.1, 1.2, 1.6, 1.7, 1.8.
 
-use crate::harness::Cluster;
-use crate::harness::watching::events;
-use crate::registry::{Outcome, Registry, watch_after};
+use crate::api::harness::Cluster;
+use crate::api::harness::watching::events;
+use crate::kubernetes::registry::{Outcome, Registry, watch_after};
 
 const KEY: &[u8] = b"/registry/pods/default/p1";
 

@@ -11,8 +11,8 @@ use kelson_proto::etcdserverpb::{
 use kelson_proto::mvccpb::KeyValue;
 use tonic::Status;
 
-use crate::harness::client::request_op;
-use crate::harness::{Client, kv_pairs};
+use crate::api::harness::client::request_op;
+use crate::api::harness::{Client, kv_pairs};
 
 /// One apiserver's client of one member.
 #[derive(Clone)]

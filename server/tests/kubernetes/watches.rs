@@ -7,9 +7,9 @@ use bytes::Bytes;
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::mvccpb::{Event, event::EventType};
 
-use crate::harness::watching::{events, on_key, short};
-use crate::harness::{Cluster, Watching, in_time};
-use crate::registry::{Registry, revision, watch_after};
+use crate::api::harness::watching::{events, on_key, short};
+use crate::api::harness::{Cluster, Watching, in_time};
+use crate::kubernetes::registry::{Registry, revision, watch_after};
 
 const PODS: &[u8] = b"/registry/pods/";
 /// How long a cacher waits for progress before it asks once more.

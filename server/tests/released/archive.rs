@@ -8,10 +8,10 @@ use kelson_proto::etcdserverpb::alarm_request::AlarmAction;
 use kelson_proto::etcdserverpb::auth_client::AuthClient;
 use kelson_proto::etcdserverpb::{AuthRoleAddRequest, LeaseGrantRequest};
 
-use crate::fixtures::Fixtures;
-use crate::member::{Member, TIMEOUT};
-use crate::report::report;
-use crate::{BINARY, assert_same};
+use crate::released::fixtures::Fixtures;
+use crate::released::member::{Member, TIMEOUT};
+use crate::released::report::report;
+use crate::released::{BINARY, assert_same};
 
 const ARCHIVE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use kelson_proto::etcdserverpb::CompactionRequest;
 
-use crate::fixtures::Fixtures;
-use crate::member::Member;
-use crate::report::report;
-use crate::{BINARY, assert_same};
+use crate::released::fixtures::Fixtures;
+use crate::released::member::Member;
+use crate::released::report::report;
+use crate::released::{BINARY, assert_same};
 
 const ARCHIVE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),

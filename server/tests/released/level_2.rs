@@ -8,10 +8,10 @@ use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::feature_level::FeatureLevel;
 use kelson_storage::tables::Tables;
 
-use crate::fixtures::{Fixtures, database};
-use crate::member::Member;
-use crate::report::report;
-use crate::{BINARY, assert_same};
+use crate::released::fixtures::{Fixtures, database};
+use crate::released::member::Member;
+use crate::released::report::report;
+use crate::released::{BINARY, assert_same};
 
 const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/level-2/data.tar.gz");
 const REPORT: &str = include_str!("level-2/stopped.txt");

@@ -13,9 +13,9 @@ use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::feature_level::FeatureLevel;
 use kelson_storage::tables::Tables;
 
-use crate::BINARY;
-use crate::fixtures::{Fixtures, database};
-use crate::member::{Member, put};
+use crate::released::BINARY;
+use crate::released::fixtures::{Fixtures, database};
+use crate::released::member::{Member, put};
 
 const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/level-3/data.tar.gz");
 

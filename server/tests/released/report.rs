@@ -8,7 +8,7 @@ use kelson_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use kelson_proto::mvccpb::{Event, KeyValue};
 use prost::Message;
 
-use crate::member::{Member, TIMEOUT};
+use crate::released::member::{Member, TIMEOUT};
 
 /// Longer values are reported by length and checksum.
 const VALUE_BYTES_MAX: usize = 32;

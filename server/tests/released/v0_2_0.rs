@@ -7,11 +7,11 @@ use kelson_proto::authpb::{Permission, permission::Type};
 use kelson_proto::etcdserverpb::{self as pb, auth_client::AuthClient, cluster_client::ClusterClient};
 use tonic::{Code, Request};
 
-use crate::fixtures::Fixtures;
-use crate::member::{Member, put};
-use crate::report::{report, revision_in};
-use crate::write::copy;
-use crate::{BINARY, assert_same, checkpoint_revision};
+use crate::released::fixtures::Fixtures;
+use crate::released::member::{Member, put};
+use crate::released::report::{report, revision_in};
+use crate::released::write::copy;
+use crate::released::{BINARY, assert_same, checkpoint_revision};
 
 const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.2.0/data.tar.gz");
 const STOPPED_REPORT: &str = include_str!("0.2.0/stopped.txt");

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use kelson_proto::etcdserverpb::LeaseGrantRequest;
 
-use crate::fixtures::Fixtures;
-use crate::member::Member;
-use crate::report::{report, revision_in};
-use crate::{BINARY, archive, assert_same};
+use crate::released::fixtures::Fixtures;
+use crate::released::member::Member;
+use crate::released::report::{report, revision_in};
+use crate::released::{BINARY, archive, assert_same};
 
 const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.3.0/data.tar.gz");
 

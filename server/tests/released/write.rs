@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kelson_proto::etcdserverpb::{self as pb, alarm_request::AlarmAction, request_op::Request};
 
-use crate::member::{Member, put};
-use crate::report::{report, revision_in};
+use crate::released::member::{Member, put};
+use crate::released::report::{report, revision_in};
 
 /// The lease of the keys `leased/1` and `leased/2`.
 pub const LEASE_WITH_KEYS: i64 = 1001;
@@ -46,7 +46,7 @@ async fn fixtures() {
     tail(&member, compact_at + 1).await;
     let acknowledged = report(&member).await;
     member.kill();
-    let checkpoint = crate::checkpoint_revision(&killed);
+    let checkpoint = crate::released::checkpoint_revision(&killed);
     assert!(
         checkpoint < revision_in(&acknowledged),
         "a checkpoint covered the tail; run it again"

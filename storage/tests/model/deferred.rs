@@ -10,7 +10,7 @@ use kelson_storage::revision::LogPosition;
 use kelson_storage::store::outcome::{Applied, Outcome};
 use kelson_storage::store::{ApplySink, RangeQuery, ResponseReads, Store};
 
-use crate::{Entry, apply, open};
+use crate::model::{Entry, apply, open};
 
 struct Sink {
     reads: ResponseReads,

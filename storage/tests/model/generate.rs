@@ -10,7 +10,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use crate::model::{Model, in_range};
+use crate::model::reference::{Model, in_range};
 
 /// One step of a run.
 #[derive(Clone, Debug)]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use kelson_storage::key_value::KeyValue;
 use kelson_storage::store::outcome::{Event, EventBatch};
 
-use crate::model::Model;
+use crate::model::reference::Model;
 
 impl Model {
     /// The events for a watcher that starts at `from`. At the compact revision, only those that compaction

@@ -27,7 +27,7 @@ pub fn test_binaries(scope: Scope) -> anyhow::Result<BTreeMap<String, PathBuf>> 
     command.args(["test", "--no-run", "--message-format=json-render-diagnostics"]);
     command.args(["--workspace", "--features", FEATURE]);
     match scope {
-        Scope::Parts => command.args(["--lib", "--test", "model", "--test", "crash"]),
+        Scope::Parts => command.args(["--lib", "--test", "storage"]),
         Scope::Everything => command.arg("--target-dir").arg(own_directory()?),
     };
     let output = command

@@ -5,11 +5,11 @@ use kelson_proto::etcdserverpb::{self as pb, request_op::Request as Op};
 use tonic::Code;
 
 use super::session::{Session, assert_denied, assert_invalid_token, password_of, start};
-use crate::differences::Difference;
-use crate::harness::client::{between, bytes, delete, put, request_op, single};
-use crate::harness::membership::{added_id, unused_url};
-use crate::harness::watching::{on_key, on_range};
-use crate::harness::{assert_refused, eventually};
+use crate::api::differences::Difference;
+use crate::api::harness::client::{between, bytes, delete, put, request_op, single};
+use crate::api::harness::membership::{added_id, unused_url};
+use crate::api::harness::watching::{on_key, on_range};
+use crate::api::harness::{assert_refused, eventually};
 
 /// A transaction that has `op` in the branch that is not taken, `depth` levels down.
 fn hiding(op: Op, depth: usize) -> pb::TxnRequest {

@@ -7,8 +7,8 @@ use kelson_proto::etcdserverpb as pb;
 use tonic::Code::{FailedPrecondition, InvalidArgument, Unknown};
 
 use super::session::{LOW_COST, Session, assert_denied, start};
-use crate::differences::Difference;
-use crate::harness::{Cluster, assert_refused};
+use crate::api::differences::Difference;
+use crate::api::harness::{Cluster, assert_refused};
 
 async fn status(session: &Session) -> (bool, u64) {
     let status: pb::AuthStatusResponse = session.call("Auth/AuthStatus", ()).await.expect("status");
@@ -204,7 +204,7 @@ async fn users_block_a_downgrade_and_a_downgrade_blocks_users() {
     };
     admin.add_user("u").await.unwrap();
     // The cluster version is set in the background.
-    let refusal = crate::harness::eventually("the cluster version", || async {
+    let refusal = crate::api::harness::eventually("the cluster version", || async {
         let refusal = admin
             .send("Maintenance/Downgrade", request.clone())
             .await

@@ -5,8 +5,8 @@ use kelson_proto::etcdserverpb as pb;
 use prost::Message;
 use tonic::{Code, Status};
 
-use crate::harness::client::{bytes, put, with_metadata};
-use crate::harness::{Client, Cluster, Watching, assert_refused};
+use crate::api::harness::client::{bytes, put, with_metadata};
+use crate::api::harness::{Client, Cluster, Watching, assert_refused};
 
 /// Makes logins cheap.
 pub const LOW_COST: &str = "--bcrypt-cost=4";

@@ -3,9 +3,9 @@
 use kelson_proto::etcdserverpb as pb;
 
 use super::session::{Session, assert_invalid_token, start};
-use crate::differences::Difference;
-use crate::harness::client::{put, with_metadata};
-use crate::harness::eventually;
+use crate::api::differences::Difference;
+use crate::api::harness::client::{put, with_metadata};
+use crate::api::harness::eventually;
 
 #[tokio::test]
 async fn a_token_ends_with_the_password_the_user_or_auth_itself() {

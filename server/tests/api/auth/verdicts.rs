@@ -13,11 +13,11 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 use self::Needs::{Nothing, Permission, User};
 use super::session::{Session, password_of, start};
-use crate::differences::Difference;
-use crate::harness::client::{put, request_op, single, with_metadata};
-use crate::harness::membership::{added_id, unused_url};
-use crate::harness::watching::on_key;
-use crate::harness::{Cluster, eventually, in_time};
+use crate::api::differences::Difference;
+use crate::api::harness::client::{put, request_op, single, with_metadata};
+use crate::api::harness::membership::{added_id, unused_url};
+use crate::api::harness::watching::on_key;
+use crate::api::harness::{Cluster, eventually, in_time};
 
 /// The least that a caller must have to be allowed a request.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]

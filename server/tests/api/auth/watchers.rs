@@ -8,10 +8,10 @@ use kelson_proto::v3electionpb::LeaderResponse;
 use kelson_proto::v3lockpb::LockResponse;
 
 use super::session::{LOW_COST, Session, start};
-use crate::differences::Difference;
-use crate::harness::client::between;
-use crate::harness::watching::on_key;
-use crate::harness::{Client, Cluster, Watching, eventually, in_time};
+use crate::api::differences::Difference;
+use crate::api::harness::client::between;
+use crate::api::harness::watching::on_key;
+use crate::api::harness::{Client, Cluster, Watching, eventually, in_time};
 
 async fn assert_cancelled(watch: &mut Watching, id: i64) {
     let response = watch.next().await;

@@ -6,8 +6,8 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Code, Request, Status};
 
-use crate::harness::Client;
-use crate::txn::txn;
+use crate::api::harness::Client;
+use crate::api::txn::txn;
 
 /// One call.
 #[derive(Clone, Debug)]

@@ -4,10 +4,10 @@ use kelson_proto::etcdserverpb as pb;
 use tonic::{Code, Request, Status};
 
 use super::{Door, wanted};
-use crate::differences::Difference;
-use crate::harness::client::{delete, put, single, with_metadata};
-use crate::harness::{Client, Cluster, eventually};
-use crate::txn::txn;
+use crate::api::differences::Difference;
+use crate::api::harness::client::{delete, put, single, with_metadata};
+use crate::api::harness::{Client, Cluster, eventually};
+use crate::api::txn::txn;
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 const NO_LEADER: &str = "etcdserver: no leader";

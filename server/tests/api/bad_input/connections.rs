@@ -8,8 +8,8 @@ use tokio::net::TcpStream;
 use super::raw_http2::{self as h2, frame, opening};
 use super::state::Footprint;
 use super::{Door, state, wanted};
-use crate::differences::Difference;
-use crate::harness::{Cluster, in_time};
+use crate::api::differences::Difference;
+use crate::api::harness::{Cluster, in_time};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 

@@ -3,9 +3,9 @@
 use tonic::Code;
 
 use super::state;
-use crate::differences::Difference;
-use crate::harness::membership::unused_url;
-use crate::harness::{Cluster, assert_refused};
+use crate::api::differences::Difference;
+use crate::api::harness::membership::unused_url;
+use crate::api::harness::{Cluster, assert_refused};
 
 #[tokio::test]
 async fn invalid_changes_are_refused_by_a_single_member() {

@@ -17,7 +17,7 @@ mod streams;
 
 use tonic::Status;
 
-use crate::harness::Cluster;
+use crate::api::harness::Cluster;
 use rows::{Answer, Given, Row, rows};
 use state::Footprint;
 

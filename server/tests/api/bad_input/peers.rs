@@ -7,8 +7,8 @@ use tokio::net::TcpStream;
 
 use super::state::{self, Footprint};
 use super::{Door, wanted};
-use crate::differences::Difference;
-use crate::harness::{Cluster, in_time};
+use crate::api::differences::Difference;
+use crate::api::harness::{Cluster, in_time};
 
 /// Kinds of frames. Source: `raft/src/network/frame.rs`.
 const HELLO: u8 = 1;

@@ -10,10 +10,10 @@ use tonic::Code;
 
 use super::Door;
 use super::call::{Call, nested, nested_message, of};
-use crate::differences::Difference;
-use crate::harness::Client;
-use crate::harness::client::{between, delete, everything, put, single};
-use crate::txn::{compare, txn};
+use crate::api::differences::Difference;
+use crate::api::harness::Client;
+use crate::api::harness::client::{between, delete, everything, put, single};
+use crate::api::txn::{compare, txn};
 
 const EMPTY_KEY: &str = "etcdserver: key is not provided";
 const ABSENT_KEY: &str = "etcdserver: key not found";

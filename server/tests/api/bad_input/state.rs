@@ -2,9 +2,9 @@
 
 use kelson_proto::etcdserverpb as pb;
 
-use crate::differences::Difference;
-use crate::harness::client::single;
-use crate::harness::{Client, Cluster, eventually};
+use crate::api::differences::Difference;
+use crate::api::harness::client::single;
+use crate::api::harness::{Client, Cluster, eventually};
 
 /// What one member says of its state.
 #[derive(Clone, Debug, PartialEq, Eq)]

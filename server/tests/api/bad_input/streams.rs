@@ -6,10 +6,10 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::state::Footprint;
 use super::{Door, wanted};
-use crate::differences::Difference;
-use crate::harness::client::single;
-use crate::harness::watching::{events, on_key, on_range, short};
-use crate::harness::{Client, Cluster, Watching, in_time};
+use crate::api::differences::Difference;
+use crate::api::harness::client::single;
+use crate::api::harness::watching::{events, on_key, on_range, short};
+use crate::api::harness::{Client, Cluster, Watching, in_time};
 
 /// Asserts that the stream has no reply under way and still works.
 async fn assert_alive(watching: &mut Watching, client: &Client, what: &str) {

@@ -1,9 +1,9 @@
 //! `--cors`, `--host-whitelist` and `--enable-grpc-gateway`.
 
 use super::client::Connection;
-use crate::differences::Difference;
-use crate::harness::Cluster;
-use crate::harness::membership::unused_url;
+use crate::api::differences::Difference;
+use crate::api::harness::Cluster;
+use crate::api::harness::membership::unused_url;
 
 const ALLOW_ORIGIN: &str = "access-control-allow-origin";
 

@@ -8,7 +8,7 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-use crate::harness::{Cluster, in_time};
+use crate::api::harness::{Cluster, in_time};
 
 /// One connection to the first member of a cluster.
 pub struct Connection {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::client::{Connection, base64, json, unbase64};
-use crate::differences::Difference;
-use crate::harness::Cluster;
+use crate::api::differences::Difference;
+use crate::api::harness::Cluster;
 
 /// Python's HTTP client, and so Patroni, writes the head and the body separately.
 #[tokio::test]

@@ -3,10 +3,10 @@
 use serde_json::json;
 
 use super::client::{Connection, base64, json, unbase64};
-use crate::differences::Difference;
-use crate::harness::client::between;
-use crate::harness::{Cluster, eventually};
-use crate::http::exchange;
+use crate::api::differences::Difference;
+use crate::api::harness::client::between;
+use crate::api::harness::{Cluster, eventually};
+use crate::api::http::exchange;
 
 #[tokio::test]
 async fn a_watch_outlives_its_request_body_and_sends_each_response_as_one_chunk() {

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::client::{Connection, json};
-use crate::differences::is_kelson;
-use crate::harness::Cluster;
+use crate::api::differences::is_kelson;
+use crate::api::harness::Cluster;
 
 const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/api/gateway/transcript.txt");
 

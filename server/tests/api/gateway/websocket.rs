@@ -9,8 +9,8 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::Role;
 
 use super::client::{Connection, Head, base64, json, unbase64};
-use crate::differences::Difference;
-use crate::harness::{Cluster, in_time};
+use crate::api::differences::Difference;
+use crate::api::harness::{Cluster, in_time};
 
 struct Socket(WebSocketStream<BufReader<TcpStream>>);
 

@@ -4,8 +4,8 @@ use std::fs;
 use std::time::Duration;
 
 use super::{Archive, text};
-use crate::data::state;
-use crate::tools::{kelson, run};
+use crate::backup::data::state;
+use crate::backup::tools::{kelson, run};
 
 #[tokio::test]
 async fn a_moment_before_a_compaction_is_exported_by_its_time_or_revision() {
@@ -155,13 +155,13 @@ async fn an_empty_cluster_on_the_same_url_leaves_the_history_alone() {
     let old = archive.reaches(revision).await;
     let (id, files) = (
         text(&old["timeline"]),
-        crate::tools::tree(&scratch.path().join("archive")),
+        crate::backup::tools::tree(&scratch.path().join("archive")),
     );
     member.wipe();
     archive.start(std::slice::from_mut(&mut member), &[]).await;
     member.logs("archived a base").await;
     member.stop().await;
-    let now = crate::tools::tree(&scratch.path().join("archive"));
+    let now = crate::backup::tools::tree(&scratch.path().join("archive"));
     assert!(
         files
             .iter()

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use super::{Archive, text};
-use crate::data::Client;
-use crate::member::cluster;
-use crate::tools::{command, etcd, etcdutl, kelson, outcome};
+use crate::backup::data::Client;
+use crate::backup::member::cluster;
+use crate::backup::tools::{command, etcd, etcdutl, kelson, outcome};
 
 #[tokio::test]
 #[ignore = "needs etcd, and age and zstd beside it"]
@@ -31,7 +31,7 @@ async fn the_manual_of_the_archive() {
         .single("m", &["--archive-recipient", recipient.trim()])
         .await;
     client.fill(1).await;
-    crate::auth::etcdctl(&member, "user add app:s3cret").unwrap();
+    crate::backup::auth::etcdctl(&member, "user add app:s3cret").unwrap();
     client.put("/registry/namespaces/shop", b"active", 0).await;
     let revision = client.put("/registry/pods/shop/a", b"a pod", 0).await;
     let before = client.state().await;
@@ -55,7 +55,10 @@ async fn the_manual_of_the_archive() {
         (restored.revision, restored.keys, restored.leases),
         (deleted, after.keys, after.leases)
     );
-    assert_eq!(crate::auth::etcdctl(&control, "user list").unwrap(), "app\n");
+    assert_eq!(
+        crate::backup::auth::etcdctl(&control, "user list").unwrap(),
+        "app\n"
+    );
 
     run(&[("BASE", archive.files("/base/")[0].to_str().unwrap())]).unwrap();
     control.kill();

@@ -7,9 +7,9 @@ use kelson_proto::etcdserverpb::DowngradeRequest;
 use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction;
 
 use super::{Archive, text};
-use crate::data::{Client, state};
-use crate::member::{cluster, eventually};
-use crate::tools::{kelson, run, tree};
+use crate::backup::data::{Client, state};
+use crate::backup::member::{cluster, eventually};
+use crate::backup::tools::{kelson, run, tree};
 
 #[tokio::test]
 async fn a_graceful_restart_leaves_no_gap_and_a_crash_is_followed_by_a_base() {

@@ -12,9 +12,9 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::data::Client;
-use crate::member::{Member, cluster, eventually};
-use crate::tools::{command, kelson, outcome};
+use crate::backup::data::Client;
+use crate::backup::member::{Member, cluster, eventually};
+use crate::backup::tools::{command, kelson, outcome};
 
 /// An archive, and how to reach it.
 struct Archive {
@@ -96,7 +96,7 @@ impl Archive {
     /// Returns the files of an archive in a directory whose path has `part`, in order.
     fn files(&self, part: &str) -> Vec<PathBuf> {
         let root = self.scratch.join("archive");
-        let files = crate::tools::tree(&root)
+        let files = crate::backup::tools::tree(&root)
             .into_iter()
             .filter(|(_, checksum)| checksum.is_some());
         let paths = files.map(|(path, _)| root.join(path));

@@ -12,9 +12,9 @@ use rand::{RngCore, SeedableRng};
 use tokio::time::Instant;
 
 use super::Archive;
-use crate::data::{Client, put_request};
-use crate::member::{Member, cluster, eventually, leader_first, start_all};
-use crate::tools::{command, etcd, kelson, outcome};
+use crate::backup::data::{Client, put_request};
+use crate::backup::member::{Member, cluster, eventually, leader_first, start_all};
+use crate::backup::tools::{command, etcd, kelson, outcome};
 
 const KEY_ID: &str = "KELSONKEYID";
 const SECRET: &str = "kelson-secret-key";

@@ -12,7 +12,7 @@ use prost::Message;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::process::{Daemon, PATIENCE, Ports, eventually, metric};
+use crate::daemon::process::{Daemon, PATIENCE, Ports, eventually, metric};
 
 const KELSON: &str = env!("CARGO_BIN_EXE_kelson");
 

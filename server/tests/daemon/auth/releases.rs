@@ -7,7 +7,7 @@ use kelson_storage::tables::Tables;
 
 use super::root_reset::reset_through_one_member;
 use super::*;
-use crate::process::run;
+use crate::daemon::process::run;
 
 async fn downgrade(member: &Member, password: &str, action: DowngradeAction) {
     let (action, version) = (action.into(), "0.2".to_owned());

@@ -4,7 +4,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::*;
-use crate::secure::{Authority, channel, connector, secured};
+use crate::daemon::secure::{Authority, channel, connector, secured};
 
 /// Sends a request with `headers`, each of which ends its line. Returns the whole response.
 async fn exchange(member: &Member, target: &str, headers: &str, body: &str) -> String {

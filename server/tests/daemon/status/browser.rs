@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
-use crate::process::{PATIENCE, eventually};
+use crate::daemon::process::{PATIENCE, eventually};
 
 const FLAGS: [&str; 10] = [
     "--headless",

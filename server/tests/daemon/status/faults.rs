@@ -14,8 +14,8 @@ use tokio::task::JoinSet;
 
 use super::browser::Browser;
 use super::*;
-use crate::pki::{Certificate, pem_bundle, sound, tls_flags, use_https};
-use crate::process::{PATIENCE, metric, replace, skip};
+use crate::daemon::pki::{Certificate, pem_bundle, sound, tls_flags, use_https};
+use crate::daemon::process::{PATIENCE, metric, replace, skip};
 
 const READY: &str = "ready to serve client requests";
 

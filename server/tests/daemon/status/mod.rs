@@ -14,7 +14,7 @@ use kelson_proto::etcdserverpb::kv_client::KvClient;
 use serde_json::Value;
 use tonic::transport::Channel;
 
-use crate::process::{Daemon, Ended, Ports, eventually, get, run};
+use crate::daemon::process::{Daemon, Ended, Ports, eventually, get, run};
 
 /// A key with markup, a terminal escape sequence, and a byte that is not UTF-8; and the text that shows it.
 const HOSTILE_KEY: &[u8] = b"<img src=x onerror=alert(1)>\x1b[2J\xff/k";

@@ -6,7 +6,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 use super::*;
-use crate::process::command;
+use crate::daemon::process::command;
 
 #[tokio::test]
 async fn the_page_is_served_with_the_commands_credentials_only_to_its_own_url() {

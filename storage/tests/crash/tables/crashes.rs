@@ -6,7 +6,7 @@ use kelson_storage::snapshot::{ImageReader, ImageWriter, install, temporary_besi
 use kelson_storage::testing::{DiskError, Recording};
 
 use super::*;
-use crate::{images, seeds};
+use crate::crash::{images, seeds};
 
 /// States after each write, the fresh one first.
 struct Run {

@@ -4,7 +4,7 @@
 //! `KELSON_FLIPS` sets the number of positions to try.
 
 use super::*;
-use crate::{number, seeds};
+use crate::crash::{number, seeds};
 
 const SECTOR_BYTES: usize = 512;
 /// Where the engine's header starts and how long it is; see docs/internals/file-format.md.

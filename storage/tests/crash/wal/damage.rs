@@ -79,12 +79,12 @@ fn a_flipped_bit_anywhere_in_a_small_log_never_changes_data() {
 
 #[test]
 fn a_flipped_bit_in_a_larger_log_never_changes_data() {
-    for seed in crate::seeds(3) {
+    for seed in crate::crash::seeds(3) {
         let (disk, model) = written(seed, 400, 16 * 1024, seed % 2 == 0);
         let files = files(&disk);
         let mut random = Random::new(seed);
         let mut refused = 0;
-        let count = crate::images() / 20;
+        let count = crate::crash::images() / 20;
         for _ in 0..count {
             let (path, bytes) = &files[random.place(files.len())];
             let (byte, bit) = (random.below(*bytes), random.below(8) as u8);

@@ -19,7 +19,7 @@ use model::{Model, script};
 fn what_was_acknowledged_survives_a_crash_at_any_call() {
     let mut images = 0;
     let mut cuts = 0;
-    for seed in crate::seeds(u64::MAX) {
+    for seed in crate::crash::seeds(u64::MAX) {
         let mut explorer = Explorer::new(seed);
         if let Err(failure) = explorer.script(60, 2) {
             panic!(
@@ -29,7 +29,7 @@ fn what_was_acknowledged_survives_a_crash_at_any_call() {
         }
         images += explorer.images;
         cuts += explorer.cuts;
-        if images >= crate::images() {
+        if images >= crate::crash::images() {
             break;
         }
     }
@@ -42,7 +42,7 @@ fn what_was_acknowledged_survives_a_crash_at_any_call() {
 
 #[test]
 fn a_call_that_fails_stops_the_log_and_loses_nothing_acknowledged() {
-    for seed in crate::seeds(crate::images().div_ceil(4000)) {
+    for seed in crate::crash::seeds(crate::crash::images().div_ceil(4000)) {
         for nth in 1..=300 {
             for error in [DiskError::Broken, DiskError::Full] {
                 if let Err(failure) = fail_at(seed, nth, None, error) {

@@ -3,13 +3,11 @@
 //!
 //! `KELSON_MODEL_RUNS` sets the number of runs.
 
-#![allow(clippy::unwrap_used, reason = "all of this is a test")]
-
 mod coverage;
 mod deferred;
 mod generate;
 mod history;
-mod model;
+mod reference;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -33,7 +31,7 @@ use proptest::test_runner::{Config, TestRunner};
 
 use coverage::COVERAGE;
 use generate::{Step, is_legal, resolve, step};
-use model::Model;
+use reference::Model;
 
 const STEPS_MAX: usize = 60;
 

@@ -3,8 +3,6 @@
 //! `KELSON_CRASH_IMAGES` sets the approximate number of crash images to try, and `KELSON_CRASH_SEED` runs a
 //! single seed. A failure prints its seed.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot be set up has failed")]
-
 mod tables;
 mod wal;
 

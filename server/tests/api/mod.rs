@@ -10,13 +10,13 @@
 
 mod auth;
 mod bad_input;
-mod differences;
+pub mod differences;
 mod downgrade;
 mod election;
 mod failover;
 mod fairness;
 mod gateway;
-mod harness;
+pub mod harness;
 mod headers;
 mod health;
 mod http;

@@ -1,6 +1,6 @@
 //! What kube-apiserver requires of its store, row by row, sent exactly as it sends it.
 //!
-//! `cargo test -p kelson-server --test kubernetes` runs against the `kelson` of this build; with
+//! `cargo test --workspace --test integration kubernetes::` runs against the `kelson` of this build; with
 //! `KELSON_API_TARGET_BIN=etcd` the same tests run against a real etcd, which must pass them too. The real apiserver is
 //! driven by the scripts beside this file.
 //!
@@ -12,13 +12,6 @@
 //! | leases of events | `leases` |
 //! | `compact_rev_key` | `compactor` |
 //! | version gate, health, many connections, all members in turn, error texts | `clients` |
-
-#[path = "../api/differences.rs"]
-#[allow(dead_code, reason = "the tests of the API use the rest")]
-mod differences;
-#[path = "../api/harness/mod.rs"]
-#[allow(dead_code, unused_imports, reason = "the tests of the API use the rest")]
-mod harness;
 
 mod clients;
 mod compactor;

@@ -26,9 +26,6 @@ mod downgrade;
 mod fail_points;
 mod forced;
 mod give_way;
-#[path = "../api/harness/mod.rs"]
-#[allow(dead_code, unused_imports, reason = "the tests of the API use the rest")]
-mod harness;
 mod kills;
 mod leader_changes;
 mod lease_checkpoints;

@@ -1,0 +1,6 @@
+//! The suites of this package that use libtest. They share one binary, which saves linking the server for each.
+//! A module's name selects its suite: `cargo test --workspace --test jepsen sim::`.
+
+mod procedures;
+mod released_api;
+mod sim;
