@@ -40,6 +40,8 @@ enum Action {
     OldEtcd,
     /// `jepsen-like-tests/outages/suite.py` on seeds 1 to 60.
     Outages,
+    /// `cargo xtask upgrade` from the newest release, and the tests that need the binary of release 0.2.0.
+    Upgrade,
     /// `cargo xtask mutants`.
     Mutants,
     /// `cargo xtask power-cut` at its default size, with the control.
@@ -103,6 +105,11 @@ const STEPS: &[Step] = &[
             targets: &["--test", "jepsen", "procedures::"],
             settings: &[("KELSON_PROCEDURE_SEEDS", "5")],
         },
+    },
+    Step {
+        name: "upgrade",
+        help: "a rolling upgrade from the newest release and back, and the tests with release 0.2.0",
+        action: Action::Upgrade,
     },
     Step {
         name: "old-etcd",
@@ -240,6 +247,7 @@ impl Runner {
         let mut commands = match action {
             Action::Test { targets, settings } => vec![cargo_test(targets, settings)],
             Action::Simulation => vec![self.simulation()],
+            Action::Upgrade => self.upgrade(),
             Action::OldEtcd => self.old_etcd(),
             Action::Outages => self.outages(),
             Action::Mutants => vec![self.xtask(&["mutants"])],
@@ -254,6 +262,21 @@ impl Runner {
             command.current_dir(&self.root);
         }
         commands
+    }
+
+    /// Returns the commands that upgrade from the newest release, then build release 0.2.0 and run the tests that need it.
+    fn upgrade(&self) -> Vec<Command> {
+        let mut rolling = self.xtask(&["upgrade", "--from", &self.release, "--binary"]);
+        rolling.arg(self.xtask.with_file_name("kelson"));
+        let old = self.root.join("target/upgrade/kelson-0.2.0");
+        let mut build_old = self.xtask(&["upgrade", "--from", "0.2.0", "--copy-to"]);
+        build_old.arg(&old);
+        let mut tests = cargo_test(
+            &["--test", "integration", "release_0_2_0", "--", "--ignored"],
+            &[],
+        );
+        tests.env("KELSON_0_2_0", old);
+        vec![build_server(), rolling, build_old, tests]
     }
 
     fn old_etcd(&self) -> Vec<Command> {

@@ -16,6 +16,7 @@ const USAGE: &str = "usage: cargo xtask upgrade (--from VERSION | --from-binary 
   --binary PATH       the server to upgrade to                          [a debug build of the working tree]
   --seed N            order of the members, and the clients' requests   [1]
   --keep              keep data and logs if the run passes, too
+  --copy-to PATH      only copy the server to start on to PATH, for tests that need it
 Partitions need root, and are left out without it.";
 
 /// The first release of each feature level, from level 1 on.
@@ -28,6 +29,7 @@ const FIRST_RELEASES: [&str; 3] = ["0.1.0", "0.2.0", "0.3.0"];
 /// If a flag is wrong, a build fails, or a checker does.
 pub fn run(arguments: Vec<String>) -> Result<()> {
     let (mut from, mut from_binary, mut binary, mut seed, mut keep) = (None, None, None, 1, false);
+    let mut copy_to = None;
     let mut arguments = arguments.into_iter();
     while let Some(flag) = arguments.next() {
         let mut value = || arguments.next().with_context(|| format!("{flag} needs a value"));
@@ -37,6 +39,7 @@ pub fn run(arguments: Vec<String>) -> Result<()> {
             "--binary" => binary = Some(PathBuf::from(value()?)),
             "--seed" => seed = value()?.parse()?,
             "--keep" => keep = true,
+            "--copy-to" => copy_to = Some(value()?),
             _ => bail!("{USAGE}"),
         }
     }
@@ -56,6 +59,10 @@ pub fn run(arguments: Vec<String>) -> Result<()> {
         }
         _ => bail!("{USAGE}"),
     };
+    if let Some(path) = copy_to {
+        std::fs::copy(&old.binary, &path).with_context(|| format!("cannot write {path}"))?;
+        return Ok(());
+    }
     let new = Server::of(&binary.map_or_else(|| build(&root), Ok)?)?;
     println!(
         "from {} (feature level {old_level}) to {} and back",
