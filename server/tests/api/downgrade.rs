@@ -1,9 +1,10 @@
 //! Maintenance.Downgrade: its validation, and the job as Status reports it.
 
+use kelson_launcher::client::assert_refused;
 use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction::{Cancel, Enable, Validate};
 use tonic::Code;
 
-use crate::api::harness::{Cluster, assert_refused, eventually};
+use crate::api::harness::{Cluster, eventually};
 
 /// Waits until every member reports this job and storage version.
 async fn all_report(cluster: &Cluster, target_version: &str, storage_version: &str) {

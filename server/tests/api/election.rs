@@ -1,15 +1,16 @@
 //! The Election service.
 
+use kelson_launcher::client::{assert_refused, bytes, pair, text};
+use kelson_launcher::replies::Replies;
+use kelson_launcher::watching::on_range;
+use kelson_launcher::{Client, in_time};
 use kelson_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ResignRequest,
 };
 use tonic::{Code, Status};
 
-use crate::api::harness::client::{bytes, text};
-use crate::api::harness::replies::Replies;
-use crate::api::harness::watching::on_range;
-use crate::api::harness::{Client, Cluster, assert_refused, in_time, pair};
+use crate::api::harness::Cluster;
 
 /// Life of leases in these tests, in seconds: none of them may expire meanwhile.
 const TTL: i64 = 600;

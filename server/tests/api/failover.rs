@@ -1,5 +1,7 @@
 //! Three members: any of them serves, one of them may die.
 
+use kelson_launcher::Client;
+use kelson_launcher::client::{everything, kv_pairs, put, single, text};
 use kelson_proto::etcdserverpb::{
     self as pb,
     compare::{CompareResult, TargetUnion},
@@ -7,8 +9,7 @@ use kelson_proto::etcdserverpb::{
 };
 use tonic::Code;
 
-use crate::api::harness::client::{everything, put, single, text};
-use crate::api::harness::{Client, Cluster, eventually, kv_pairs};
+use crate::api::harness::{Cluster, eventually};
 use crate::api::txn::{compare, txn};
 
 /// Puts until it works; returns the revision.

@@ -6,6 +6,8 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
+use kelson_launcher::Client;
+use kelson_launcher::client::{assert_refused, between, delete_between, put, request_op};
 use kelson_proto::etcdserverpb as pb;
 use pb::request_op::Request as Op;
 use serde_json::Value;
@@ -16,8 +18,7 @@ use tonic::Code;
 
 use crate::api::differences::Difference;
 use crate::api::gateway::client::{Connection, base64};
-use crate::api::harness::client::{assert_refused, between, delete_between, put, request_op};
-use crate::api::harness::{Client, Cluster, eventually};
+use crate::api::harness::{Cluster, eventually};
 use crate::api::http::exchange;
 
 const TOO_MANY: &str = "etcdserver: too many requests";

@@ -1,13 +1,14 @@
 //! What the header of each reply says: who answered, and at which revision.
 
+use kelson_launcher::Client;
+use kelson_launcher::client::{bytes, delete, put, single, with_metadata};
+use kelson_launcher::watching::on_key;
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::v3lockpb::{LockRequest, UnlockRequest};
 use tonic::Code;
 use tonic_prost::ProstCodec;
 
-use crate::api::harness::client::{bytes, delete, put, single, with_metadata};
-use crate::api::harness::watching::on_key;
-use crate::api::harness::{Client, Cluster, eventually};
+use crate::api::harness::{Cluster, eventually};
 
 /// The header of one reply of every unary call that has one, by name.
 async fn headers_of(client: &Client) -> Vec<(&'static str, Option<pb::ResponseHeader>)> {

@@ -1,12 +1,13 @@
 //! The standard gRPC health service.
 
+use kelson_launcher::in_time;
+use kelson_launcher::replies::Replies;
 use kelson_proto::health::{
     HealthCheckRequest, HealthListRequest, HealthListResponse, health_check_response::ServingStatus,
 };
 use tonic::Code;
 
-use crate::api::harness::replies::Replies;
-use crate::api::harness::{Cluster, in_time};
+use crate::api::harness::Cluster;
 
 #[tokio::test]
 async fn the_server_as_a_whole_is_serving() {

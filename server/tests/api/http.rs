@@ -1,9 +1,10 @@
 //! The plain HTTP endpoints that share the client port.
 
+use kelson_launcher::in_time;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::api::harness::{Cluster, in_time};
+use crate::api::harness::Cluster;
 
 /// Status code, head and body of one HTTP/1.1 exchange.
 pub async fn exchange(cluster: &Cluster, member: usize, method: &str, path: &str) -> (u16, String, String) {

@@ -8,6 +8,8 @@ use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use h2::SendStream;
 use h2::client::{ResponseFuture, SendRequest};
+use kelson_launcher::client::{put, single};
+use kelson_launcher::in_time;
 use kelson_proto::etcdserverpb as pb;
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -15,8 +17,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use crate::api::bad_input::raw_http2::{self as raw, frame, literal, opening};
-use crate::api::harness::client::{put, single};
-use crate::api::harness::{Cluster, in_time};
+use crate::api::harness::Cluster;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 

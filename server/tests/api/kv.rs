@@ -1,10 +1,13 @@
 //! Put and DeleteRange: revisions, versions, leases of keys, previous pairs.
 
+use kelson_launcher::Client;
+use kelson_launcher::client::{
+    assert_refused, bytes, delete, delete_all, delete_between, everything, kv_pairs, pair, put, single, text,
+};
 use kelson_proto::etcdserverpb as pb;
 use tonic::Code;
 
-use crate::api::harness::client::{bytes, delete, delete_all, delete_between, everything, put, single, text};
-use crate::api::harness::{Client, Cluster, assert_refused, kv_pairs, pair};
+use crate::api::harness::Cluster;
 
 /// `(create_revision, mod_revision, version)` of a key.
 async fn history_of(client: &Client, key: &str) -> (i64, i64, i64) {

@@ -1,14 +1,15 @@
 //! Leases: grant, revoke, keep alive, time to live, expiry.
 
+use kelson_launcher::client::{assert_refused, bytes, everything, put};
+use kelson_launcher::replies::Replies;
+use kelson_launcher::watching::{on_range, short};
+use kelson_launcher::{Client, in_time, watching};
 use kelson_proto::etcdserverpb as pb;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
-use crate::api::harness::client::{bytes, everything, put};
-use crate::api::harness::replies::Replies;
-use crate::api::harness::watching::{on_range, short};
-use crate::api::harness::{Client, Cluster, assert_refused, eventually, in_time, watching};
+use crate::api::harness::{Cluster, eventually};
 
 /// Shortest TTL, in seconds: one and a half election timeouts, rounded up.
 const MIN_TTL: i64 = 2;

@@ -1,11 +1,12 @@
 //! The Lock service.
 
+use kelson_launcher::client::{bytes, text};
+use kelson_launcher::watching::on_range;
+use kelson_launcher::{Client, in_time};
 use kelson_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use tonic::Status;
 
-use crate::api::harness::client::{bytes, text};
-use crate::api::harness::watching::on_range;
-use crate::api::harness::{Client, Cluster, eventually, in_time};
+use crate::api::harness::{Cluster, eventually};
 
 /// Life of leases in these tests, in seconds: none of them may expire meanwhile.
 const TTL: i64 = 600;

@@ -1,13 +1,14 @@
 //! Maintenance: status, hashes, alarms, the quota, defragmentation.
 
+use kelson_launcher::Client;
+use kelson_launcher::client::{assert_refused, delete, put, single};
 use kelson_proto::etcdserverpb::{
     self as pb, AlarmType, alarm_request::AlarmAction, request_op::Request as Op,
 };
 use tonic::{Code, Status};
 
 use crate::api::differences::Difference;
-use crate::api::harness::client::{delete, put, single};
-use crate::api::harness::{Client, Cluster, assert_refused, eventually};
+use crate::api::harness::{Cluster, eventually};
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 

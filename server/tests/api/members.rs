@@ -1,9 +1,10 @@
 //! Cluster: who the members are; and who leads them.
 
+use kelson_launcher::client::assert_refused;
 use kelson_proto::etcdserverpb as pb;
 use tonic::Code;
 
-use crate::api::harness::{Cluster, assert_refused, eventually};
+use crate::api::harness::{Cluster, eventually};
 
 #[tokio::test]
 async fn members_are_listed_in_the_order_of_their_ids() {

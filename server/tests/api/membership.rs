@@ -1,12 +1,13 @@
 //! Valid membership changes, the restrictions of a learner, and the checks of `--strict-reconfig-check`.
 
+use kelson_launcher::Client;
+use kelson_launcher::client::{assert_refused, kv_pairs, put, single};
+use kelson_launcher::membership::{added_id, ids, unused_url};
 use kelson_proto::etcdserverpb as pb;
 use tonic::Code;
 
 use crate::api::differences::Difference;
-use crate::api::harness::client::{put, single};
-use crate::api::harness::membership::{added_id, ids, unused_url};
-use crate::api::harness::{Client, Cluster, assert_refused, eventually, kv_pairs};
+use crate::api::harness::{Cluster, eventually};
 use crate::api::http::exchange;
 use crate::api::metrics::Scrape;
 

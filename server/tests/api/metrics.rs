@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use kelson_launcher::client::put;
 use kelson_proto::etcdserverpb::{self as pb, LeaseKeepAliveRequest, RangeRequest};
 use tokio_stream::StreamExt;
 
 use crate::api::harness::Cluster;
-use crate::api::harness::client::put;
 use crate::api::http::exchange;
 
 /// Families that the official dashboard, the alert rules and common charts read: name, type.
@@ -165,7 +165,7 @@ async fn what_dashboards_and_alerts_read_is_there_from_the_start() {
     cluster.client(0).get("nothing").await;
     exchange(&cluster, 0, "GET", "/readyz").await;
     // Members serve before they have agreed on the cluster's version; on a busy machine the first scrape came between.
-    let scrape = crate::api::harness::in_time("the cluster's version", async {
+    let scrape = kelson_launcher::in_time("the cluster's version", async {
         loop {
             let scrape = Scrape::of(&cluster, 0).await;
             if scrape.types.contains_key("etcd_cluster_version") {
@@ -260,7 +260,7 @@ async fn an_open_stream_has_started_and_is_not_handled() {
     drop(requests);
     while replies.next().await.is_some() {}
     // The client sees the end of the stream when the server has sent it, a moment before it is counted.
-    crate::api::harness::in_time("the end of the call", async {
+    kelson_launcher::in_time("the end of the call", async {
         while handled(&Scrape::of(&cluster, 0).await) == 0.0 {
             tokio::task::yield_now().await;
         }
@@ -312,7 +312,7 @@ async fn durable_checkpoints_are_timed() {
     let series = "kelson_disk_checkpoint_duration_seconds_count";
     let before = Scrape::of(&cluster, 0).await.value(series);
     cluster.client(0).put("k", "v").await;
-    crate::api::harness::in_time("a checkpoint", async {
+    kelson_launcher::in_time("a checkpoint", async {
         while Scrape::of(&cluster, 0).await.value(series) == before {
             tokio::task::yield_now().await;
         }

@@ -1,5 +1,9 @@
 //! Range: bounds, limits, orders, filters and revisions.
 
+use kelson_launcher::Client;
+use kelson_launcher::client::{
+    assert_refused, between, bytes, everything, keys, kv_pairs, put, single, text,
+};
 use kelson_proto::etcdserverpb::{
     self as pb,
     range_request::{SortOrder, SortTarget},
@@ -7,8 +11,7 @@ use kelson_proto::etcdserverpb::{
 use tonic::{Code, Request, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::api::harness::client::{between, bytes, everything, keys, put, single, text};
-use crate::api::harness::{Client, Cluster, assert_refused, kv_pairs};
+use crate::api::harness::Cluster;
 
 async fn keys_of(client: &Client, request: pb::RangeRequest) -> Vec<String> {
     keys(&client.range(request).await.expect("range succeeds"))

@@ -1,13 +1,14 @@
 //! RangeStream: Range in pieces.
 
+use kelson_launcher::Client;
+use kelson_launcher::client::{assert_refused, everything, put, single};
 use kelson_proto::etcdserverpb::{
     self as pb,
     range_request::{SortOrder, SortTarget},
 };
 use tonic::{Code, Status};
 
-use crate::api::harness::client::{everything, put, single};
-use crate::api::harness::{Client, Cluster, assert_refused};
+use crate::api::harness::Cluster;
 
 async fn pieces(client: &Client, request: pb::RangeRequest) -> Result<Vec<pb::RangeResponse>, Status> {
     let mut stream = client.kv().range_stream(request).await?.into_inner();
@@ -175,7 +176,7 @@ async fn a_sort_target_without_an_order_sorts_as_range_does() {
         .await
         .expect("the stream succeeds");
     let streamed: Vec<_> = streamed.into_iter().flat_map(|piece| piece.kvs).collect();
-    assert!(crate::api::harness::kv_pairs(&streamed).is_sorted_by_key(|pair| pair.value.clone()));
+    assert!(kelson_launcher::client::kv_pairs(&streamed).is_sorted_by_key(|pair| pair.value.clone()));
     assert_eq!(
         streamed,
         client.range(by_value).await.expect("range succeeds").kvs

@@ -1,6 +1,7 @@
 //! gRPC server reflection, which etcd does not serve.
 
 use futures::TryStreamExt;
+use kelson_launcher::in_time;
 use kelson_proto::reflection::ServerReflectionRequest;
 use kelson_proto::reflection::server_reflection_client::ServerReflectionClient;
 use kelson_proto::reflection::server_reflection_request::MessageRequest;
@@ -9,7 +10,7 @@ use prost::Message;
 use prost_types::FileDescriptorProto;
 
 use crate::api::differences::Difference;
-use crate::api::harness::{Cluster, in_time};
+use crate::api::harness::Cluster;
 
 #[tokio::test]
 async fn reflection_describes_the_api_with_etcds_types() {

@@ -1,6 +1,10 @@
 //! Long responses: their content, and the memory that they take on the member that responds and on the others.
 
 use bytes::Bytes;
+use kelson_launcher::Client;
+use kelson_launcher::client::{
+    assert_refused, between, bytes, delete_between, kv_pairs, pair, put, request_op, single, text,
+};
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kelson_proto::etcdserverpb::request_op::Request as Op;
@@ -11,8 +15,7 @@ use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use crate::api::differences::Difference;
-use crate::api::harness::client::{between, bytes, delete_between, put, request_op, single, text};
-use crate::api::harness::{Client, Cluster, assert_refused, eventually, kv_pairs, pair};
+use crate::api::harness::{Cluster, eventually};
 use crate::api::http::exchange;
 
 const MIB: u64 = 1 << 20;

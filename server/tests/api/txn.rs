@@ -1,6 +1,8 @@
 //! Txn: comparisons, branches, nesting, what its operations see and answer.
 
 use CompareResult::{Equal, Greater, Less, NotEqual};
+use kelson_launcher::Client;
+use kelson_launcher::client::{between, bytes, delete, kv_pairs, pair, put, request_op, single, text};
 use kelson_proto::etcdserverpb::{
     self as pb,
     compare::{CompareResult, CompareTarget, TargetUnion},
@@ -8,8 +10,7 @@ use kelson_proto::etcdserverpb::{
     response_op::Response as Answer,
 };
 
-use crate::api::harness::client::{between, bytes, delete, put, request_op, single, text};
-use crate::api::harness::{Client, Cluster, kv_pairs, pair};
+use crate::api::harness::Cluster;
 
 /// A comparison of one key.
 pub fn compare(key: &str, result: CompareResult, operand: TargetUnion) -> pb::Compare {

@@ -1,5 +1,7 @@
 //! Txn: what is refused, and that a refusal changes nothing.
 
+use kelson_launcher::Client;
+use kelson_launcher::client::{assert_refused, delete, delete_between, put, single};
 use kelson_proto::etcdserverpb::{
     self as pb,
     compare::{CompareResult, TargetUnion},
@@ -7,8 +9,7 @@ use kelson_proto::etcdserverpb::{
 };
 use tonic::{Code, Status};
 
-use crate::api::harness::client::{delete, delete_between, put, single};
-use crate::api::harness::{Client, Cluster, assert_refused};
+use crate::api::harness::Cluster;
 use crate::api::txn::{compare, txn};
 
 const DUPLICATE: &str = "etcdserver: duplicate key given in txn request";

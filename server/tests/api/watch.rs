@@ -1,12 +1,12 @@
 //! Watch: the stream, its watchers, live events, progress.
 
+use kelson_launcher::client::{bytes, delete_between, put, text};
+use kelson_launcher::watching::{Watching, events, on_key, on_range, short};
 use kelson_proto::etcdserverpb::{self as pb, watch_create_request::FilterType};
 use kelson_proto::mvccpb::event::EventType;
 use tonic::Code;
 
-use crate::api::harness::client::{bytes, delete_between, put, text};
-use crate::api::harness::watching::{events, on_key, on_range, short};
-use crate::api::harness::{Cluster, Watching, eventually};
+use crate::api::harness::{Cluster, eventually};
 
 /// The first two replies are for watchers created in this order; each failure answers like this.
 fn assert_not_created(reply: &pb::WatchResponse, reason: &str) {

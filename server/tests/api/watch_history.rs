@@ -1,10 +1,11 @@
 //! Watch from a revision: replay, compaction, catching up, nothing lost and nothing twice.
 
+use kelson_launcher::Client;
+use kelson_launcher::client::put;
+use kelson_launcher::watching::{Watching, events, on_key, on_range, short};
 use kelson_proto::etcdserverpb as pb;
 
-use crate::api::harness::client::put;
-use crate::api::harness::watching::{events, on_key, on_range, short};
-use crate::api::harness::{Client, Cluster, Watching};
+use crate::api::harness::Cluster;
 
 fn from(start_revision: i64, request: pb::WatchCreateRequest) -> pb::WatchCreateRequest {
     pb::WatchCreateRequest {

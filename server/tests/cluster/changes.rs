@@ -2,12 +2,12 @@
 
 use std::future::ready;
 
+use kelson_launcher::membership::{added_id, initial_cluster};
 use kelson_proto::etcdserverpb as pb;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::api::harness::membership::{added_id, initial_cluster};
 use crate::cluster::members::{Members, wait_for};
 use crate::cluster::settings::kelson;
 

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use kelson_launcher::client::{kv_pairs, single};
 use tokio::time::Instant;
 
-use crate::api::harness::client::single;
-use crate::api::harness::kv_pairs;
 use crate::cluster::load::{Load, Route, errors, fresh_writers};
 use crate::cluster::members::Members;
 use crate::cluster::settings::{MEMBERS, kelson};

@@ -5,12 +5,12 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kelson_launcher::client::put;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use tokio::time::Instant;
 
-use crate::api::harness::client::put;
 use crate::cluster::members::{Members, PATIENCE, wait_for};
 use crate::cluster::settings::{MEMBERS, kelson, number};
 

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use kelson_launcher::client::assert_refused;
+use kelson_launcher::membership::{added_id, unused_url};
 use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction::{Cancel, Enable};
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::feature_level::FeatureLevel;
 use kelson_storage::tables::Tables;
 use tonic::Code;
 
-use crate::api::harness::assert_refused;
-use crate::api::harness::membership::{added_id, unused_url};
 use crate::cluster::changes::LENIENT;
 use crate::cluster::members::Members;
 use crate::cluster::offline::lines;

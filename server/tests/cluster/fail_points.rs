@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
+use kelson_launcher::client::put;
+use kelson_launcher::watching::on_range;
 use kelson_storage::fail_point::POINTS;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::api::harness::client::put;
-use crate::api::harness::watching::on_range;
 use crate::cluster::left_behind::{SHORT_LOG, write_past};
 use crate::cluster::load::{Load, Route, fresh_writers};
 use crate::cluster::members::{Members, PATIENCE, wait_for};

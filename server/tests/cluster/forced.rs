@@ -1,6 +1,7 @@
 //! `--force-new-cluster` after the permanent loss of a quorum.
 
-use crate::api::harness::membership::ids;
+use kelson_launcher::membership::ids;
+
 use crate::cluster::load::{Load, Route, fresh_writers};
 use crate::cluster::members::Members;
 use crate::cluster::settings::{MEMBERS, kelson};

@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
+use kelson_launcher::client::{put, single};
 use kelson_storage::disk::Disk;
 use kelson_storage::disk::os::RealDisk;
 
-use crate::api::harness::client::{put, single};
 use crate::cluster::fail_points::ask;
 use crate::cluster::left_behind::{INSTALLED, SHORT_LOG, write_past};
 use crate::cluster::members::{Members, wait_for};
@@ -124,7 +124,7 @@ async fn writes_behind_a_long_apply_are_logged_once() {
     )
     .await;
     let client = cluster.client((leader + 1) % MEMBERS);
-    let delete = crate::api::harness::client::delete_between("a", "b");
+    let delete = kelson_launcher::client::delete_between("a", "b");
     client.delete_request(delete).await.expect("a quorum has it");
     let puts = (0..PUTS).map(|n| {
         let client = &client;

@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
+use kelson_launcher::watching::on_key;
 use kelson_proto::etcdserverpb::MoveLeaderRequest;
 use tokio::time::Instant;
 
-use crate::api::harness::watching::on_key;
 use crate::cluster::load::{Load, Route, Summary, errors, fresh_writers};
 use crate::cluster::members::{Members, wait_for};
 use crate::cluster::pulse::distribution;

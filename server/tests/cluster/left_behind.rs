@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use kelson_launcher::client::put;
+use kelson_launcher::watching::{events, on_range};
 use kelson_proto::etcdserverpb as pb;
 
-use crate::api::harness::client::put;
-use crate::api::harness::watching::{events, on_range};
 use crate::cluster::members::{Members, wait_for};
 use crate::cluster::settings::{MEMBERS, kelson};
 
@@ -126,7 +126,7 @@ pub fn purges(log: &str, index: u64) -> usize {
     purged.filter(|purged| *purged > index).count()
 }
 
-async fn write(client: &crate::api::harness::Client, prefix: &str) {
+async fn write(client: &kelson_launcher::Client, prefix: &str) {
     for n in 0..WRITES_AWAY {
         let request = put(&format!("{prefix}/{n:05}"), "v");
         client

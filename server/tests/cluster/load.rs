@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use kelson_launcher::Client;
 use tokio::task::JoinSet;
 
-use crate::api::harness::Client;
 use crate::cluster::members::{Members, wait_for};
 use crate::cluster::pulse::Pulse;
 use crate::cluster::settings::WRITERS;

@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
+use kelson_launcher::client::{delete_between, put, single};
+use kelson_launcher::watching::{events, on_range};
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::request_op::Request as Op;
 
-use crate::api::harness::client::{delete_between, put, single};
-use crate::api::harness::watching::{events, on_range};
 use crate::cluster::fail_points::ask;
 use crate::cluster::members::{Members, wait_for};
 use crate::cluster::settings::{MEMBERS, kelson};

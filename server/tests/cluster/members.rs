@@ -4,15 +4,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
-use kelson_launcher::{Process, command, member_flags, tail};
+use kelson_launcher::client::single;
+use kelson_launcher::{Client, Process, command, member_flags, tail};
 use kelson_ports::free_ports;
 use kelson_proto::etcdserverpb as pb;
 use tempfile::TempDir;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use crate::api::harness::Client;
-use crate::api::harness::client::single;
 use crate::cluster::netns::Networks;
 use crate::cluster::settings::{MEMBERS, keeps_data, scratch};
 

@@ -1,6 +1,7 @@
 //! Members are added, moved and removed while the cluster serves.
 
-use crate::api::harness::membership::{ids, unused_url};
+use kelson_launcher::membership::{ids, unused_url};
+
 use crate::cluster::changes::{BACKLOG, LENIENT, SLOW_APPLY};
 use crate::cluster::left_behind::{SHORT_LOG, purges};
 use crate::cluster::load::{Load, Route, errors, fresh_writers};

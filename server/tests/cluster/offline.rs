@@ -6,10 +6,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use kelson_launcher::client::{delete, put};
 use kelson_proto::etcdserverpb as pb;
 use serde_json::Value;
 
-use crate::api::harness::client::{delete, put};
 use crate::cluster::members::Members;
 use crate::cluster::settings::{MEMBERS, kelson};
 

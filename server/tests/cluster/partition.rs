@@ -3,10 +3,9 @@
 
 use std::time::Duration;
 
+use kelson_launcher::client::{kv_pairs, put, single};
 use tokio::time::Instant;
 
-use crate::api::harness::client::{put, single};
-use crate::api::harness::kv_pairs;
 use crate::cluster::load::{Load, Route, errors, fresh_writers};
 use crate::cluster::members::{Members, wait_for};
 use crate::cluster::netns;

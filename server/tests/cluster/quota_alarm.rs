@@ -3,9 +3,9 @@
 use std::process::Command;
 use std::time::Duration;
 
+use kelson_launcher::client::{delete_between, put};
 use kelson_proto::etcdserverpb::{self as pb, AlarmType, alarm_request::AlarmAction};
 
-use crate::api::harness::client::{delete_between, put};
 use crate::cluster::fail_points::ask;
 use crate::cluster::members::{Members, wait_for};
 use crate::cluster::settings::kelson;

@@ -1,6 +1,7 @@
 //! `--self-heal`: a member whose volume is lost returns under a new id, with the flags that it always had.
 
-use crate::api::harness::membership::ids;
+use kelson_launcher::membership::ids;
+
 use crate::cluster::changes::{LENIENT, SLOW_APPLY};
 use crate::cluster::members::{Members, wait_for};
 use crate::cluster::settings::{MEMBERS, kelson};

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use kelson_launcher::client::{delete_between, put, single, with_metadata};
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::auth_client::AuthClient;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::api::harness::client::{delete_between, put, single, with_metadata};
 use crate::cluster::fail_points::ask;
 use crate::cluster::members::{Members, wait_for};
 use crate::cluster::settings::{MEMBERS, kelson};

@@ -4,11 +4,11 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use kelson_launcher::Client;
+use kelson_launcher::client::{assert_refused, put, single, with_metadata};
 use kelson_proto::etcdserverpb::{self as pb, auth_client::AuthClient};
 use tonic::Code;
 
-use crate::api::harness::client::{put, single, with_metadata};
-use crate::api::harness::{Client, assert_refused};
 use crate::cluster::fail_points::ask;
 use crate::cluster::members::{Members, wait_for};
 use crate::cluster::settings::{MEMBERS, kelson};

@@ -11,15 +11,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kelson_launcher::Client;
+use kelson_launcher::client::{put, request_op, text};
 use kelson_proto::etcdserverpb::{
     self as pb,
     compare::{CompareResult, CompareTarget, TargetUnion},
     request_op::Request as Op,
 };
 use tonic::Status;
-
-use crate::api::harness::Client;
-use crate::api::harness::client::{put, request_op, text};
 
 /// Longest a writer waits for an answer: more than the server's own limit (5 s and two election timeouts), so that
 /// the server's answer is seen.
@@ -198,9 +197,9 @@ impl Writer {
     /// Reads where the counter stands after an attempt of unknown outcome.
     async fn look(&mut self, client: &Client) -> Result<(), Status> {
         let key = swap_key(self.id);
-        let request = crate::api::harness::client::single(&key);
+        let request = kelson_launcher::client::single(&key);
         let reply = in_time(client.range(request)).await?;
-        let found = crate::api::harness::kv_pairs(&reply.kvs).pop();
+        let found = kelson_launcher::client::kv_pairs(&reply.kvs).pop();
         let (value, mod_revision) = found.map_or((0, 0), |pair| (number(&pair.value), pair.mod_revision));
         let before = &self.swapped;
         let stayed = (value, mod_revision) == (before.value, before.mod_revision);

@@ -1,12 +1,13 @@
 //! Connections, members in turn, health, errors: contract 1.13, 1.15, 3.4, 4.
 
+use kelson_launcher::Client;
+use kelson_launcher::client::{assert_refused, single};
 use kelson_proto::etcdserverpb as pb;
 use tonic::Code;
 use tonic::transport::Endpoint;
 
 use crate::api::differences::Difference;
-use crate::api::harness::client::single;
-use crate::api::harness::{Client, Cluster, PATIENCE, assert_refused};
+use crate::api::harness::{Cluster, PATIENCE};
 use crate::kubernetes::registry::Registry;
 
 /// (major, minor, patch) of a version that may have a suffix.

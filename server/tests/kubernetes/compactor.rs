@@ -1,6 +1,8 @@
 //! The apiservers' compactor: contract 2.
 
 use bytes::Bytes;
+use kelson_launcher::client::{assert_refused, kv_pairs, put, request_op, single};
+use kelson_launcher::watching::{events, on_key, short};
 use kelson_proto::etcdserverpb::{
     self as pb,
     compare::{CompareResult, CompareTarget, TargetUnion},
@@ -9,9 +11,7 @@ use kelson_proto::etcdserverpb::{
 };
 use tonic::Code;
 
-use crate::api::harness::client::{put, request_op, single};
-use crate::api::harness::watching::{events, on_key, short};
-use crate::api::harness::{Cluster, assert_refused, kv_pairs};
+use crate::api::harness::Cluster;
 use crate::kubernetes::registry::{Registry, revision, watch_after};
 
 const KEY: &str = "compact_rev_key";

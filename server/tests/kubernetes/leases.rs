@@ -1,11 +1,11 @@
 //! Leases, as events and master leases have them: contract 1.12.
 
+use kelson_launcher::client::{assert_refused, put};
+use kelson_launcher::watching::events;
 use kelson_proto::etcdserverpb::{self as pb, request_op::Request as Op};
 use tonic::Code;
 
-use crate::api::harness::client::put;
-use crate::api::harness::watching::events;
-use crate::api::harness::{Cluster, assert_refused};
+use crate::api::harness::Cluster;
 use crate::kubernetes::registry::{Registry, watch_after};
 
 const EVENTS: &[u8] = b"/registry/events/";

@@ -1,9 +1,11 @@
 //! Lists: contract 1.3, 1.4, 1.5, 1.9.
 
+use kelson_launcher::Client;
+use kelson_launcher::client::{assert_refused, kv_pairs};
 use kelson_proto::etcdserverpb as pb;
 use tonic::{Code, Status};
 
-use crate::api::harness::{Client, Cluster, assert_refused, kv_pairs};
+use crate::api::harness::Cluster;
 use crate::kubernetes::registry::{Registry, page_request, revision};
 
 const PODS: &[u8] = b"/registry/pods/";

@@ -1,7 +1,8 @@
 //! One object: contract 1.1, 1.2, 1.6, 1.7, 1.8.
 
+use kelson_launcher::watching::events;
+
 use crate::api::harness::Cluster;
-use crate::api::harness::watching::events;
 use crate::kubernetes::registry::{Outcome, Registry, watch_after};
 
 const KEY: &[u8] = b"/registry/pods/default/p1";

@@ -2,6 +2,8 @@
 //! reads.
 
 use bytes::Bytes;
+use kelson_launcher::Client;
+use kelson_launcher::client::{kv_pairs, request_op};
 use kelson_proto::etcdserverpb::{
     self as pb,
     compare::{CompareResult, CompareTarget, TargetUnion},
@@ -10,9 +12,6 @@ use kelson_proto::etcdserverpb::{
 };
 use kelson_proto::mvccpb::KeyValue;
 use tonic::Status;
-
-use crate::api::harness::client::request_op;
-use crate::api::harness::{Client, kv_pairs};
 
 /// One apiserver's client of one member.
 #[derive(Clone)]

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kelson_launcher::in_time;
+use kelson_launcher::watching::{Watching, events, on_key, short};
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::mvccpb::{Event, event::EventType};
 
-use crate::api::harness::watching::{events, on_key, short};
-use crate::api::harness::{Cluster, Watching, in_time};
+use crate::api::harness::Cluster;
 use crate::kubernetes::registry::{Registry, revision, watch_after};
 
 const PODS: &[u8] = b"/registry/pods/";

@@ -1,13 +1,13 @@
 //! The audit log.
 
+use kelson_launcher::client::put;
+use kelson_launcher::watching::on_range;
 use kelson_proto::etcdserverpb as pb;
 use serde_json::{Value, json};
 
 use super::session::{Session, start};
 use crate::api::differences::Difference;
-use crate::api::harness::client::put;
 use crate::api::harness::eventually;
-use crate::api::harness::watching::on_range;
 
 #[tokio::test]
 async fn each_request_has_one_line_that_its_key_cannot_forge() {

@@ -1,15 +1,15 @@
 //! etcd's past security holes, one test each. The TLS tests of `tests/daemon` cover those that involve certificates.
 
+use kelson_launcher::client::{assert_refused, between, bytes, delete, put, request_op, single};
+use kelson_launcher::membership::{added_id, unused_url};
+use kelson_launcher::watching::{on_key, on_range};
 use kelson_proto::authpb::permission::Type;
 use kelson_proto::etcdserverpb::{self as pb, request_op::Request as Op};
 use tonic::Code;
 
 use super::session::{Session, assert_denied, assert_invalid_token, password_of, start};
 use crate::api::differences::Difference;
-use crate::api::harness::client::{between, bytes, delete, put, request_op, single};
-use crate::api::harness::membership::{added_id, unused_url};
-use crate::api::harness::watching::{on_key, on_range};
-use crate::api::harness::{assert_refused, eventually};
+use crate::api::harness::eventually;
 
 /// A transaction that has `op` in the branch that is not taken, `depth` levels down.
 fn hiding(op: Op, depth: usize) -> pb::TxnRequest {

@@ -2,13 +2,14 @@
 //!
 //! A request whose only field is a name is sent as a `String`, which has the same encoding.
 
+use kelson_launcher::client::assert_refused;
 use kelson_proto::authpb::{UserAddOptions, permission::Type};
 use kelson_proto::etcdserverpb as pb;
 use tonic::Code::{FailedPrecondition, InvalidArgument, Unknown};
 
 use super::session::{LOW_COST, Session, assert_denied, start};
 use crate::api::differences::Difference;
-use crate::api::harness::{Cluster, assert_refused};
+use crate::api::harness::Cluster;
 
 async fn status(session: &Session) -> (bool, u64) {
     let status: pb::AuthStatusResponse = session.call("Auth/AuthStatus", ()).await.expect("status");

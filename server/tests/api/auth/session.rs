@@ -1,12 +1,14 @@
 //! [`Session`]: calls with a token, and the cluster that the auth tests start from.
 
+use kelson_launcher::Client;
+use kelson_launcher::client::{assert_refused, bytes, put, with_metadata};
+use kelson_launcher::watching::Watching;
 use kelson_proto::authpb::{self, permission::Type};
 use kelson_proto::etcdserverpb as pb;
 use prost::Message;
 use tonic::{Code, Status};
 
-use crate::api::harness::client::{bytes, put, with_metadata};
-use crate::api::harness::{Client, Cluster, Watching, assert_refused};
+use crate::api::harness::Cluster;
 
 /// Makes logins cheap.
 pub const LOW_COST: &str = "--bcrypt-cost=4";

@@ -1,10 +1,10 @@
 //! What a simple token survives, and what ends it.
 
+use kelson_launcher::client::{put, with_metadata};
 use kelson_proto::etcdserverpb as pb;
 
 use super::session::{Session, assert_invalid_token, start};
 use crate::api::differences::Difference;
-use crate::api::harness::client::{put, with_metadata};
 use crate::api::harness::eventually;
 
 #[tokio::test]

@@ -3,6 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::{Buf, BufMut};
+use kelson_launcher::client::{put, request_op, single, with_metadata};
+use kelson_launcher::in_time;
+use kelson_launcher::membership::{added_id, unused_url};
+use kelson_launcher::watching::on_key;
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::{authpb, v3electionpb as election};
 use prost::Message;
@@ -14,10 +18,7 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use self::Needs::{Nothing, Permission, User};
 use super::session::{Session, password_of, start};
 use crate::api::differences::Difference;
-use crate::api::harness::client::{put, request_op, single, with_metadata};
-use crate::api::harness::membership::{added_id, unused_url};
-use crate::api::harness::watching::on_key;
-use crate::api::harness::{Cluster, eventually, in_time};
+use crate::api::harness::{Cluster, eventually};
 
 /// The least that a caller must have to be allowed a request.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]

@@ -1,5 +1,8 @@
 //! Watchers, locks and observers that lose their permission while they wait.
 
+use kelson_launcher::client::between;
+use kelson_launcher::watching::{Watching, on_key};
+use kelson_launcher::{Client, in_time};
 use kelson_proto::authpb::permission::Type;
 use kelson_proto::etcdserverpb::WatchCreateRequest;
 use kelson_proto::etcdserverpb::watch_request::RequestUnion;
@@ -9,9 +12,7 @@ use kelson_proto::v3lockpb::LockResponse;
 
 use super::session::{LOW_COST, Session, start};
 use crate::api::differences::Difference;
-use crate::api::harness::client::between;
-use crate::api::harness::watching::on_key;
-use crate::api::harness::{Client, Cluster, Watching, eventually, in_time};
+use crate::api::harness::{Cluster, eventually};
 
 async fn assert_cancelled(watch: &mut Watching, id: i64) {
     let response = watch.next().await;

@@ -1,12 +1,12 @@
 //! Requests as data: unary calls with their arguments, and calls whose message is made by hand.
 
 use bytes::{Buf, BufMut, Bytes};
+use kelson_launcher::Client;
 use kelson_proto::etcdserverpb::{self as pb, request_op::Request as Op};
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Code, Request, Status};
 
-use crate::api::harness::Client;
 use crate::api::txn::txn;
 
 /// One call.

@@ -1,12 +1,13 @@
 //! Requests that are bad only at that moment: over quota, and without a leader.
 
+use kelson_launcher::Client;
+use kelson_launcher::client::{delete, put, single, with_metadata};
 use kelson_proto::etcdserverpb as pb;
 use tonic::{Code, Request, Status};
 
 use super::{Door, wanted};
 use crate::api::differences::Difference;
-use crate::api::harness::client::{delete, put, single, with_metadata};
-use crate::api::harness::{Client, Cluster, eventually};
+use crate::api::harness::{Cluster, eventually};
 use crate::api::txn::txn;
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kelson_launcher::in_time;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -9,7 +10,7 @@ use super::raw_http2::{self as h2, frame, opening};
 use super::state::Footprint;
 use super::{Door, state, wanted};
 use crate::api::differences::Difference;
-use crate::api::harness::{Cluster, in_time};
+use crate::api::harness::Cluster;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 

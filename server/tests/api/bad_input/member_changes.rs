@@ -1,11 +1,12 @@
 //! Invalid membership changes.
 
+use kelson_launcher::client::assert_refused;
+use kelson_launcher::membership::unused_url;
 use tonic::Code;
 
 use super::state;
 use crate::api::differences::Difference;
-use crate::api::harness::membership::unused_url;
-use crate::api::harness::{Cluster, assert_refused};
+use crate::api::harness::Cluster;
 
 #[tokio::test]
 async fn invalid_changes_are_refused_by_a_single_member() {

@@ -1,5 +1,6 @@
 //! Row 42: strangers and broken members on the port that members use among themselves. This protocol is Kelson's own.
 
+use kelson_launcher::in_time;
 use kelson_proto::peer;
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -8,7 +9,7 @@ use tokio::net::TcpStream;
 use super::state::{self, Footprint};
 use super::{Door, wanted};
 use crate::api::differences::Difference;
-use crate::api::harness::{Cluster, in_time};
+use crate::api::harness::Cluster;
 
 /// Kinds of frames. Source: `raft/src/network/frame.rs`.
 const HELLO: u8 = 1;

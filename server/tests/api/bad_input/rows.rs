@@ -1,6 +1,8 @@
 //! The table: unary calls and what each must be answered, under the numbers that `KELSON_BAD_INPUT_ROW` takes.
 
 use bytes::Bytes;
+use kelson_launcher::Client;
+use kelson_launcher::client::{between, delete, everything, put, single};
 use kelson_proto::etcdserverpb::{
     self as pb,
     compare::{CompareResult, TargetUnion},
@@ -11,8 +13,6 @@ use tonic::Code;
 use super::Door;
 use super::call::{Call, nested, nested_message, of};
 use crate::api::differences::Difference;
-use crate::api::harness::Client;
-use crate::api::harness::client::{between, delete, everything, put, single};
 use crate::api::txn::{compare, txn};
 
 const EMPTY_KEY: &str = "etcdserver: key is not provided";

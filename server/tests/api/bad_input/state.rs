@@ -1,10 +1,11 @@
 //! What bad input must not change: the state that every member answers from, and what its process takes.
 
+use kelson_launcher::Client;
+use kelson_launcher::client::single;
 use kelson_proto::etcdserverpb as pb;
 
 use crate::api::differences::Difference;
-use crate::api::harness::client::single;
-use crate::api::harness::{Client, Cluster, eventually};
+use crate::api::harness::{Cluster, eventually};
 
 /// What one member says of its state.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,5 +1,8 @@
 //! Rows 21 to 24: watch streams. A refusal is a reply on the stream, and the stream stays.
 
+use kelson_launcher::client::single;
+use kelson_launcher::watching::{Watching, events, on_key, on_range, short};
+use kelson_launcher::{Client, in_time};
 use kelson_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -7,9 +10,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::state::Footprint;
 use super::{Door, wanted};
 use crate::api::differences::Difference;
-use crate::api::harness::client::single;
-use crate::api::harness::watching::{events, on_key, on_range, short};
-use crate::api::harness::{Client, Cluster, Watching, in_time};
+use crate::api::harness::Cluster;
 
 /// Asserts that the stream has no reply under way and still works.
 async fn assert_alive(watching: &mut Watching, client: &Client, what: &str) {

@@ -1,9 +1,10 @@
 //! `--cors`, `--host-whitelist` and `--enable-grpc-gateway`.
 
+use kelson_launcher::membership::unused_url;
+
 use super::client::Connection;
 use crate::api::differences::Difference;
 use crate::api::harness::Cluster;
-use crate::api::harness::membership::unused_url;
 
 const ALLOW_ORIGIN: &str = "access-control-allow-origin";
 

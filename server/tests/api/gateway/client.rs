@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kelson_launcher::in_time;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-use crate::api::harness::{Cluster, in_time};
+use crate::api::harness::Cluster;
 
 /// One connection to the first member of a cluster.
 pub struct Connection {

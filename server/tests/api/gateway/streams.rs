@@ -1,10 +1,10 @@
 //! Calls that last: what they deliver later, and how they end.
 
+use kelson_launcher::client::between;
 use serde_json::json;
 
 use super::client::{Connection, base64, json, unbase64};
 use crate::api::differences::Difference;
-use crate::api::harness::client::between;
 use crate::api::harness::{Cluster, eventually};
 use crate::api::http::exchange;
 

@@ -1,6 +1,7 @@
 //! The gateway over WebSocket.
 
 use futures::{SinkExt, StreamExt};
+use kelson_launcher::in_time;
 use serde_json::{Value, json};
 use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -10,7 +11,7 @@ use tokio_tungstenite::tungstenite::protocol::Role;
 
 use super::client::{Connection, Head, base64, json, unbase64};
 use crate::api::differences::Difference;
-use crate::api::harness::{Cluster, in_time};
+use crate::api::harness::Cluster;
 
 struct Socket(WebSocketStream<BufReader<TcpStream>>);
 

@@ -8,10 +8,10 @@ use kelson_proto::etcdserverpb as pb;
 use tempfile::TempDir;
 use tokio::sync::{Mutex, MutexGuard};
 
-use super::client::Client;
-use super::membership::{initial_cluster, unused_url};
 use super::process::{self, Process};
 use super::{PATIENCE, eventually};
+use kelson_launcher::Client;
+use kelson_launcher::membership::{initial_cluster, unused_url};
 
 /// Times a cluster is started anew because another process took one of its ports.
 const START_ATTEMPTS: usize = 5;

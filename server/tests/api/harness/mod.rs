@@ -1,15 +1,9 @@
 //! Starts servers and talks to them. What a test needs to know of the machine is in here.
 
-pub mod client;
 pub mod cluster;
-pub mod membership;
 pub mod process;
-pub mod replies;
-pub mod watching;
 
-pub use client::{Client, assert_refused, kv_pairs, pair};
 pub use cluster::Cluster;
-pub use watching::Watching;
 
 use std::future::Future;
 use std::time::Duration;
@@ -34,13 +28,5 @@ where
         assert!(tokio::time::Instant::now() < deadline, "gave up waiting: {what}");
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(LONGEST_PAUSE);
-    }
-}
-
-/// Fails the test if `future` takes longer than [`PATIENCE`].
-pub async fn in_time<T>(what: &str, future: impl Future<Output = T>) -> T {
-    match tokio::time::timeout(PATIENCE, future).await {
-        Ok(answer) => answer,
-        Err(_) => panic!("gave up waiting: {what}"),
     }
 }

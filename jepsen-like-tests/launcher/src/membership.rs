@@ -4,7 +4,7 @@ use kelson_ports::free_ports;
 use kelson_proto::etcdserverpb::{self as pb, downgrade_request::DowngradeAction};
 use tonic::{Response, Status};
 
-use super::Client;
+use crate::Client;
 
 impl Client {
     /// Returns the id of the member that this client talks to.
@@ -13,10 +13,12 @@ impl Client {
         status.header.expect("header").member_id
     }
 
+    /// Calls MemberAdd for a voter with these peer URLs.
     pub async fn add_voter(&self, urls: &[&str]) -> Result<pb::MemberAddResponse, Status> {
         self.add_member(urls, false).await
     }
 
+    /// Calls MemberAdd for a learner with these peer URLs.
     pub async fn add_learner(&self, urls: &[&str]) -> Result<pb::MemberAddResponse, Status> {
         self.add_member(urls, true).await
     }
@@ -29,6 +31,7 @@ impl Client {
         self.cluster().member_add(request).await.map(Response::into_inner)
     }
 
+    /// Calls MemberPromote.
     pub async fn promote_member(&self, id: u64) -> Result<pb::MemberPromoteResponse, Status> {
         let request = pb::MemberPromoteRequest { id };
         self.cluster()
@@ -37,6 +40,7 @@ impl Client {
             .map(Response::into_inner)
     }
 
+    /// Calls MemberRemove.
     pub async fn remove_member(&self, id: u64) -> Result<pb::MemberRemoveResponse, Status> {
         let request = pb::MemberRemoveRequest { id };
         self.cluster()
@@ -45,6 +49,7 @@ impl Client {
             .map(Response::into_inner)
     }
 
+    /// Calls MemberUpdate.
     pub async fn update_member(&self, id: u64, urls: &[&str]) -> Result<pb::MemberUpdateResponse, Status> {
         let request = pb::MemberUpdateRequest {
             id,
@@ -56,6 +61,7 @@ impl Client {
             .map(Response::into_inner)
     }
 
+    /// Calls Downgrade.
     pub async fn downgrade(
         &self,
         action: DowngradeAction,

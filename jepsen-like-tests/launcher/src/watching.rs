@@ -7,9 +7,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::client::{Client, bytes, text, with_metadata};
-use super::in_time;
-use super::replies::Replies;
+use crate::client::{Client, bytes, text, with_metadata};
+use crate::in_time;
+use crate::replies::Replies;
 
 /// Requests a test may have in flight before the stream takes them.
 const PENDING_REQUESTS: usize = 1024;
@@ -86,11 +86,13 @@ impl Watching {
         reply.watch_id
     }
 
+    /// Sends a request to cancel a watcher.
     pub async fn cancel(&self, watch_id: i64) {
         self.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }))
             .await;
     }
 
+    /// Sends a request for a progress notification.
     pub async fn ask_progress(&self) {
         self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}))
             .await;

@@ -14,8 +14,8 @@ use prost::Message;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
-use super::PATIENCE;
-use super::watching::Watching;
+use crate::PROMPTLY;
+use crate::watching::Watching;
 
 /// A lazily connected client of one member.
 #[derive(Clone)]
@@ -24,13 +24,13 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client of `endpoint` (`host:port`). Every unary call fails after [`PATIENCE`].
+    /// A client of `endpoint` (`host:port`). Every unary call fails after [`PROMPTLY`].
     pub fn of(endpoint: &str) -> Client {
         let endpoint = Endpoint::from_shared(format!("http://{endpoint}")).expect("host:port is a valid URI");
         Client {
             channel: endpoint
-                .connect_timeout(PATIENCE)
-                .timeout(PATIENCE)
+                .connect_timeout(PROMPTLY)
+                .timeout(PROMPTLY)
                 .connect_lazy(),
         }
     }
@@ -43,40 +43,49 @@ impl Client {
         }
     }
 
+    /// Returns the connection, for a service that has no method here.
     pub fn channel(&self) -> Channel {
         self.channel.clone()
     }
 
+    /// Returns the KV service, without limits on the size of messages.
     pub fn kv(&self) -> KvClient<Channel> {
         KvClient::new(self.channel())
             .max_decoding_message_size(usize::MAX)
             .max_encoding_message_size(usize::MAX)
     }
 
+    /// Returns the Watch service, without a limit on the size of responses.
     pub fn watch_service(&self) -> WatchClient<Channel> {
         WatchClient::new(self.channel()).max_decoding_message_size(usize::MAX)
     }
 
+    /// Returns the Lease service.
     pub fn lease(&self) -> LeaseClient<Channel> {
         LeaseClient::new(self.channel())
     }
 
+    /// Returns the Cluster service.
     pub fn cluster(&self) -> ClusterClient<Channel> {
         ClusterClient::new(self.channel())
     }
 
+    /// Returns the Maintenance service.
     pub fn maintenance(&self) -> MaintenanceClient<Channel> {
         MaintenanceClient::new(self.channel())
     }
 
+    /// Returns the Lock service.
     pub fn lock(&self) -> LockClient<Channel> {
         LockClient::new(self.channel())
     }
 
+    /// Returns the Election service.
     pub fn election(&self) -> ElectionClient<Channel> {
         ElectionClient::new(self.channel())
     }
 
+    /// Returns gRPC's Health service.
     pub fn health(&self) -> HealthClient<Channel> {
         HealthClient::new(self.channel())
     }
@@ -96,10 +105,12 @@ impl Client {
             .revision
     }
 
+    /// Calls Put.
     pub async fn put_request(&self, request: pb::PutRequest) -> Result<pb::PutResponse, Status> {
         self.kv().put(request).await.map(Response::into_inner)
     }
 
+    /// Calls Range.
     pub async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
         self.kv().range(request).await.map(Response::into_inner)
     }
@@ -120,6 +131,7 @@ impl Client {
             .revision
     }
 
+    /// Calls DeleteRange.
     pub async fn delete_request(
         &self,
         request: pb::DeleteRangeRequest,
@@ -127,6 +139,7 @@ impl Client {
         self.kv().delete_range(request).await.map(Response::into_inner)
     }
 
+    /// Calls Txn.
     pub async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
         self.kv().txn(request).await.map(Response::into_inner)
     }
@@ -140,6 +153,7 @@ impl Client {
         .await
     }
 
+    /// Calls Compact, without waiting for the rows to be deleted.
     pub async fn compact(&self, revision: i64) -> Result<pb::CompactionResponse, Status> {
         self.kv()
             .compact(pb::CompactionRequest {
@@ -165,6 +179,7 @@ impl Client {
         self.grant_request(ttl, 0).await.expect("grant succeeds").id
     }
 
+    /// Calls LeaseGrant. `ttl` is in seconds.
     pub async fn grant_request(&self, ttl: i64, id: i64) -> Result<pb::LeaseGrantResponse, Status> {
         self.lease()
             .lease_grant(pb::LeaseGrantRequest { ttl, id })
@@ -172,6 +187,7 @@ impl Client {
             .map(Response::into_inner)
     }
 
+    /// Calls LeaseRevoke.
     pub async fn revoke(&self, id: i64) -> Result<pb::LeaseRevokeResponse, Status> {
         self.lease()
             .lease_revoke(pb::LeaseRevokeRequest { id })
@@ -188,6 +204,7 @@ impl Client {
             .map(Response::into_inner)
     }
 
+    /// Calls Status.
     pub async fn status(&self) -> Result<pb::StatusResponse, Status> {
         self.maintenance()
             .status(pb::StatusRequest {})
@@ -195,6 +212,7 @@ impl Client {
             .map(Response::into_inner)
     }
 
+    /// Lists the members, linearizably.
     pub async fn member_list(&self) -> pb::MemberListResponse {
         let request = pb::MemberListRequest { linearizable: true };
         self.cluster()
@@ -204,6 +222,7 @@ impl Client {
             .into_inner()
     }
 
+    /// Calls HashKV.
     pub async fn hash_kv(&self, revision: i64) -> Result<pb::HashKvResponse, Status> {
         self.maintenance()
             .hash_kv(pb::HashKvRequest { revision })
@@ -283,6 +302,7 @@ pub fn request_op(op: Op) -> pb::RequestOp {
     pb::RequestOp { request: Some(op) }
 }
 
+/// Returns a copy of `text` as bytes.
 pub fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
@@ -300,6 +320,7 @@ pub fn keys(reply: &pb::RangeResponse) -> Vec<String> {
     kv_pairs(&reply.kvs).iter().map(|pair| text(&pair.key)).collect()
 }
 
+/// Returns `bytes`, which must be UTF-8, as text.
 pub fn text(bytes: &Bytes) -> String {
     String::from_utf8(bytes.to_vec()).expect("tests use text")
 }
