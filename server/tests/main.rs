@@ -3,9 +3,31 @@
 //!
 //! All suites run in one process, so no test may set an environment variable, a signal handler or a global logger.
 
+/// Lets a suite's type, which adds methods to one of the launcher's, be used as that type.
+macro_rules! extends {
+    ($outer:ty, $field:tt: $inner:ty) => {
+        impl std::ops::Deref for $outer {
+            type Target = $inner;
+
+            fn deref(&self) -> &$inner {
+                &self.$field
+            }
+        }
+
+        impl std::ops::DerefMut for $outer {
+            fn deref_mut(&mut self) -> &mut $inner {
+                &mut self.$field
+            }
+        }
+    };
+}
+
 mod api;
 mod backup;
 mod cluster;
 mod daemon;
 mod kubernetes;
 mod released;
+
+/// The server binary of this build.
+const KELSON: &str = env!("CARGO_BIN_EXE_kelson");

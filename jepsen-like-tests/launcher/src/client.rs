@@ -1,13 +1,14 @@
 //! The generated clients of one member, and the few calls nearly every test makes.
 
 use bytes::Bytes;
+use kelson_proto::authpb::UserAddOptions;
 use kelson_proto::etcdserverpb::{self as pb, request_op::Request as Op};
 use kelson_proto::health::health_client::HealthClient;
 use kelson_proto::mvccpb::KeyValue;
 use kelson_proto::v3electionpb::election_client::ElectionClient;
 use kelson_proto::v3lockpb::lock_client::LockClient;
 use pb::{
-    cluster_client::ClusterClient, kv_client::KvClient, lease_client::LeaseClient,
+    auth_client::AuthClient, cluster_client::ClusterClient, kv_client::KvClient, lease_client::LeaseClient,
     maintenance_client::MaintenanceClient, watch_client::WatchClient,
 };
 use prost::Message;
@@ -21,6 +22,12 @@ use crate::watching::Watching;
 #[derive(Clone)]
 pub struct Client {
     channel: Channel,
+}
+
+impl From<Channel> for Client {
+    fn from(channel: Channel) -> Self {
+        Self { channel }
+    }
 }
 
 impl Client {
@@ -58,6 +65,11 @@ impl Client {
     /// Returns the Watch service, without a limit on the size of responses.
     pub fn watch_service(&self) -> WatchClient<Channel> {
         WatchClient::new(self.channel()).max_decoding_message_size(usize::MAX)
+    }
+
+    /// Returns the Auth service.
+    pub fn auth(&self) -> AuthClient<Channel> {
+        AuthClient::new(self.channel())
     }
 
     /// Returns the Lease service.
@@ -230,6 +242,39 @@ impl Client {
             .map(Response::into_inner)
     }
 
+    /// Adds root, without a password if `password` is empty, and enables auth.
+    pub async fn enable_auth(&self, password: &str) {
+        let request = pb::AuthUserAddRequest {
+            name: "root".into(),
+            password: password.into(),
+            options: password
+                .is_empty()
+                .then_some(UserAddOptions { no_password: true }),
+            ..Default::default()
+        };
+        self.auth().user_add(request).await.expect("a new user");
+        let (user, role) = ("root".into(), "root".into());
+        let request = pb::AuthUserGrantRoleRequest { user, role };
+        self.auth()
+            .user_grant_role(request)
+            .await
+            .expect("the user exists");
+        self.auth()
+            .auth_enable(pb::AuthEnableRequest {})
+            .await
+            .expect("root exists");
+    }
+
+    /// Logs in, and returns the token.
+    pub async fn log_in(&self, user: &str, password: &str) -> Result<String, Status> {
+        let (name, password) = (user.into(), password.into());
+        let response = self
+            .auth()
+            .authenticate(pb::AuthenticateRequest { name, password })
+            .await?;
+        Ok(response.into_inner().token)
+    }
+
     /// Empties a store that other tests have used.
     pub async fn wipe(&self) {
         self.delete_request(delete_all()).await.expect("delete succeeds");
@@ -250,6 +295,15 @@ pub fn put(key: &str, value: &str) -> pb::PutRequest {
         key: bytes(key),
         value: bytes(value),
         ..Default::default()
+    }
+}
+
+/// A put of any bytes, attached to `lease` unless that is 0.
+pub fn put_leased(key: &str, value: impl Into<Bytes>, lease: i64) -> pb::PutRequest {
+    pb::PutRequest {
+        value: value.into(),
+        lease,
+        ..put(key, "")
     }
 }
 

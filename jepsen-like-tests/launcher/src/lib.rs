@@ -1,9 +1,13 @@
 //! The launcher of the members that the server's integration tests run, whether they are Kelson or etcd.
 //!
-//! [`command`] and [`member_flags`] build a command line, and [`Process`] owns what it starts. Every function panics
-//! where it fails, because only tests call it.
+//! A [`Member`] is one server with its ports, data and log, a [`Cluster`] is several, and a [`Client`] calls one.
+//! [`command`] and [`Process`] run any other command line. Every function panics where it fails, because only tests
+//! call it.
 
 pub mod client;
+mod cluster;
+pub mod http;
+mod member;
 pub mod membership;
 mod process;
 pub mod replies;
@@ -15,19 +19,44 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 pub use client::Client;
-pub use process::{Process, tail};
-pub use wait::{PROMPTLY, in_time};
+pub use cluster::{Cluster, Health};
+pub use member::Member;
+pub use process::Process;
+pub use wait::{Condition, PATIENCE, PROMPTLY, eventually, in_time, soon, within};
 
-/// Returns a command for `program` that has no input and inherits no `ETCD_*` setting.
+/// Returns a command for `program` that has no input and inherits no `ETCD_*` or `ETCDCTL_*` setting.
 pub fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     command.stdin(Stdio::null());
     for (name, _) in std::env::vars_os() {
-        if name.as_encoded_bytes().starts_with(b"ETCD_") {
+        if name.as_encoded_bytes().starts_with(b"ETCD") {
             command.env_remove(name);
         }
     }
     command
+}
+
+/// Like [`command`], for a program that runs in `directory`.
+pub fn command_in(program: &Path, directory: &Path) -> Command {
+    let mut command = command(program);
+    command.current_dir(directory);
+    command
+}
+
+/// Runs `command`. Returns its standard output if it succeeds, and otherwise its status and standard error.
+pub fn outcome(command: &mut Command) -> Result<String, String> {
+    let output = command.output().expect("the program starts");
+    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+    if output.status.success() {
+        Ok(text(&output.stdout))
+    } else {
+        Err(format!("{}: {}", output.status, text(&output.stderr)))
+    }
+}
+
+/// Copies a directory with `cp -a`.
+pub fn copy(from: &Path, to: &Path) {
+    outcome(command("cp").arg("-a").args([from, to])).expect("a copy");
 }
 
 /// Returns the flags of a member that listens on the URLs which it advertises.

@@ -10,9 +10,18 @@ use rustix::process::{Pid, Signal, kill_process};
 const TAIL_LINES: usize = 15;
 
 /// Returns the last lines of `log`, for the message of a failing test.
-pub fn tail(log: &str) -> String {
+pub(crate) fn tail(log: &str) -> String {
     let lines: Vec<&str> = log.lines().collect();
     lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
+}
+
+/// Prints the [`tail`] of the file `log` if the test is failing.
+pub(crate) fn print_tail_on_panic(log: &Path) {
+    if std::thread::panicking()
+        && let Ok(text) = std::fs::read_to_string(log)
+    {
+        eprintln!("the last lines of {}:\n{}", log.display(), tail(&text));
+    }
 }
 
 /// A member's process. Dropping it sends SIGKILL, which a member must survive, so a failing test leaves none behind.
@@ -100,11 +109,6 @@ impl Process {
         let path = self.log.as_ref().expect("the log is a file");
         std::fs::read_to_string(path).unwrap_or_default()
     }
-
-    /// Returns the [`tail`] of the log file.
-    pub fn log_tail(&self) -> String {
-        tail(&self.log())
-    }
 }
 
 impl Drop for Process {
@@ -112,6 +116,9 @@ impl Drop for Process {
         // Both fail only if the process has ended already.
         drop(self.child.kill());
         drop(self.child.wait());
+        if let Some(log) = &self.log {
+            print_tail_on_panic(log);
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 use std::process::Command;
 use std::sync::OnceLock;
 
-use crate::api::harness::process::target_binary;
+use crate::api::harness::target_binary;
 
 /// One answer that differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,15 +1,16 @@
 //! Maintenance.Downgrade: its validation, and the job as Status reports it.
 
 use kelson_launcher::client::assert_refused;
+use kelson_launcher::soon;
 use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction::{Cancel, Enable, Validate};
 use tonic::Code;
 
-use crate::api::harness::{Cluster, eventually};
+use crate::api::harness::Cluster;
 
 /// Waits until every member reports this job and storage version.
 async fn all_report(cluster: &Cluster, target_version: &str, storage_version: &str) {
     for member in 0..cluster.size() {
-        eventually(&format!("storage version {storage_version}"), || async {
+        soon(&format!("storage version {storage_version}"), || async {
             let status = cluster.client(member).status().await.ok()?;
             let job = status.downgrade_info.unwrap_or_default();
             let is_enabled = !target_version.is_empty();
@@ -24,7 +25,7 @@ async fn all_report(cluster: &Cluster, target_version: &str, storage_version: &s
 
 /// As in etcd, a new member serves before the cluster version is decided.
 async fn await_cluster_version(cluster: &Cluster, member: usize) {
-    eventually("a cluster version", || async {
+    soon("a cluster version", || async {
         cluster.client(member).downgrade(Validate, "3.6").await.ok()
     })
     .await;

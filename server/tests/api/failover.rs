@@ -1,7 +1,7 @@
 //! Three members: any of them serves, one of them may die.
 
-use kelson_launcher::Client;
 use kelson_launcher::client::{everything, kv_pairs, put, single, text};
+use kelson_launcher::{Client, soon};
 use kelson_proto::etcdserverpb::{
     self as pb,
     compare::{CompareResult, TargetUnion},
@@ -9,12 +9,12 @@ use kelson_proto::etcdserverpb::{
 };
 use tonic::Code;
 
-use crate::api::harness::{Cluster, eventually};
+use crate::api::harness::Cluster;
 use crate::api::txn::{compare, txn};
 
 /// Puts until it works; returns the revision.
 async fn put_in_the_end(client: &Client, key: &str, value: &str) -> i64 {
-    eventually("a write", || async {
+    soon("a write", || async {
         Some(
             client
                 .put_request(put(key, value))
@@ -142,10 +142,10 @@ async fn a_lease_survives_the_loss_of_the_leader() {
         .await
         .expect("put succeeds");
     cluster.kill(victim);
-    let left = eventually("an answer", || async { client.time_to_live(lease).await.ok() }).await;
+    let left = soon("an answer", || async { client.time_to_live(lease).await.ok() }).await;
     // The new leader starts with the whole life and an election timeout.
     assert!((TTL - 1..=TTL + 1).contains(&left.ttl), "{}", left.ttl);
-    eventually("the expiry", || async {
+    soon("the expiry", || async {
         client.get("k").await.is_none().then_some(())
     })
     .await;

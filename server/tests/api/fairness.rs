@@ -6,8 +6,9 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use kelson_launcher::Client;
 use kelson_launcher::client::{assert_refused, between, delete_between, put, request_op};
+use kelson_launcher::http::get;
+use kelson_launcher::{Client, soon};
 use kelson_proto::etcdserverpb as pb;
 use pb::request_op::Request as Op;
 use serde_json::Value;
@@ -18,20 +19,13 @@ use tonic::Code;
 
 use crate::api::differences::Difference;
 use crate::api::gateway::client::{Connection, base64};
-use crate::api::harness::{Cluster, eventually};
-use crate::api::http::exchange;
+use crate::api::harness::Cluster;
 
 const TOO_MANY: &str = "etcdserver: too many requests";
 
 async fn clients(cluster: &Cluster) -> Value {
-    let (_, _, report) = exchange(cluster, 0, "GET", "/status/json").await;
+    let (_, report) = get(cluster.endpoint(0), "/status/json").await;
     serde_json::from_str::<Value>(&report).expect("a report")["clients"].take()
-}
-
-async fn metric(cluster: &Cluster, start: &str) -> Option<f64> {
-    let (_, _, page) = exchange(cluster, 0, "GET", "/metrics").await;
-    let line = page.lines().find(|line| line.starts_with(start))?;
-    line.rsplit(' ').next()?.parse().ok()
 }
 
 #[tokio::test]
@@ -58,13 +52,13 @@ async fn a_full_queue_refuses_the_floods_writes_unwritten_and_keeps_a_light_one(
         })
     });
     let flood: Vec<_> = flood.collect();
-    eventually("a refusal", || async {
-        (metric(&cluster, "kelson_fairness_refusals_total").await? > 0.0).then_some(())
+    soon("a refusal", || async {
+        cluster[0].metric("kelson_fairness_refusals_total").await > 0
     })
     .await;
     let larger = light.put_request(put("light", &"v".repeat(1_200_000)));
     let (larger, flood) = tokio::join!(larger, async {
-        cluster.start_again(1);
+        cluster.spawn(1);
         join_all(flood).await
     });
     // On a slow machine the quorum returns too late, which says nothing about fairness.
@@ -77,7 +71,7 @@ async fn a_full_queue_refuses_the_floods_writes_unwritten_and_keeps_a_light_one(
         .iter()
         .any(|result| result.as_ref().is_err_and(has_timed_out));
     assert!(larger.is_ok() || is_late, "{larger:?}");
-    eventually("a quorum", || async {
+    soon("a quorum", || async {
         light.put_request(put("light", "after")).await.ok()
     })
     .await;
@@ -104,7 +98,7 @@ async fn a_full_queue_refuses_the_floods_writes_unwritten_and_keeps_a_light_one(
         "kelson_client_refusals_total{{client=\"{}\",address=\"127.0.0.1\"}}",
         heaviest["number"]
     );
-    assert_eq!(metric(&cluster, &series).await, heaviest["refusals"].as_f64());
+    assert_eq!(heaviest["refusals"], cluster[0].metric(&series).await);
 }
 
 #[tokio::test]
@@ -133,8 +127,8 @@ async fn a_write_that_waits_in_vain_for_a_leader_is_refused_unwritten_with_no_le
     };
     assert_refused(refused, Code::Unavailable, "etcdserver: no leader");
     drop(writes);
-    cluster.start_again(others[0]);
-    eventually("a quorum", || async {
+    cluster.spawn(others[0]);
+    soon("a quorum", || async {
         client.put_request(put("after", "")).await.ok()
     })
     .await;
@@ -155,26 +149,26 @@ async fn lists_are_served_beside_one_hung_connection_and_beside_many() {
         let _unread = client.kv().range_stream(between("k/", "k0")).await;
         std::future::pending::<()>().await;
     };
-    let closed = async || metric(&cluster, "kelson_fairness_closed_connections_total").await;
-    let has_waiters =
-        async || (metric(&cluster, "kelson_response_memory_waiting_requests").await? > 0.0).then_some(());
+    let closed = async || {
+        cluster[0]
+            .metric("kelson_fairness_closed_connections_total")
+            .await
+    };
+    let has_waiters = async || cluster[0].metric("kelson_response_memory_waiting_requests").await > 0;
 
     let one = cluster.client(0);
     let mut hung: JoinSet<()> = (0..40).map(|_| hang(one.clone())).collect();
-    eventually("lists that wait", has_waiters).await;
+    soon("lists that wait", has_waiters).await;
     assert_eq!(
         other.range(between("k/", "k0")).await.expect("a list").kvs.len(),
         120
     );
-    assert_eq!(closed().await, Some(0.0));
+    assert_eq!(closed().await, 0);
 
     for _ in 0..25 {
         hung.spawn(hang(cluster.client(0)));
     }
-    eventually("a closed connection", || async {
-        (closed().await? > 0.0).then_some(())
-    })
-    .await;
+    soon("a closed connection", || async { closed().await > 0 }).await;
     assert_eq!(
         other.range(between("k/", "k0")).await.expect("a list").kvs.len(),
         120
@@ -192,7 +186,7 @@ async fn a_client_that_writes_one_key_at_a_time_never_waits_and_the_flag_turns_f
         for bytes in [1, 1_400_000, 1_400_000, 1] {
             cluster.client(0).put("k", &"v".repeat(bytes)).await;
         }
-        assert_eq!(metric(&cluster, "kelson_fairness_waits_total").await, Some(0.0));
+        assert_eq!(cluster[0].metric("kelson_fairness_waits_total").await, 0);
         assert_eq!(
             clients(&cluster).await["heaviest"][0]["remote"].is_string(),
             is_on
@@ -249,9 +243,8 @@ async fn a_connection_that_reads_slowly_or_only_small_responses_stays_open_while
             std::future::pending::<()>().await;
         });
     }
-    let has_waiters =
-        async || (metric(&cluster, "kelson_response_memory_waiting_requests").await? > 0.0).then_some(());
-    eventually("lists that wait", has_waiters).await;
+    let has_waiters = async || cluster[0].metric("kelson_response_memory_waiting_requests").await > 0;
+    soon("lists that wait", has_waiters).await;
     for _ in 0..50 {
         slow.stream
             .read_exact(&mut [0; 40_000])
@@ -262,8 +255,10 @@ async fn a_connection_that_reads_slowly_or_only_small_responses_stays_open_while
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert_eq!(
-        metric(&cluster, "kelson_fairness_closed_connections_total").await,
-        Some(0.0)
+        cluster[0]
+            .metric("kelson_fairness_closed_connections_total")
+            .await,
+        0
     );
 }
 
@@ -300,8 +295,7 @@ async fn incomplete_requests_of_the_gateway_and_of_streams_are_bounded_too() {
         return;
     }
     const PART_BYTES: usize = 1_400_000;
-    let refuses =
-        async |cluster| (metric(cluster, "kelson_fairness_refusals_total").await? > 0.0).then_some(());
+    let refuses = async |cluster: &Cluster| cluster[0].metric("kelson_fairness_refusals_total").await > 0;
     let (cluster, mut open) = (Cluster::fresh(1, &[]).await, Vec::new());
     let head = "POST /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1500000\r\n\r\n";
     let part = format!("{head}{{\"value\":\"{}", "A".repeat(PART_BYTES));
@@ -309,7 +303,7 @@ async fn incomplete_requests_of_the_gateway_and_of_streams_are_bounded_too() {
         open.push(Connection::open(&cluster).await);
         open.last_mut().expect("just added").write(&part).await;
     }
-    eventually("a refusal of the gateway", || refuses(&cluster)).await;
+    soon("a refusal of the gateway", || refuses(&cluster)).await;
 
     let (streams, mut open) = (Cluster::fresh(1, &[]).await, Vec::new());
     let head =
@@ -320,5 +314,5 @@ async fn incomplete_requests_of_the_gateway_and_of_streams_are_bounded_too() {
         open.push(Connection::open(&streams).await);
         open.last_mut().expect("just added").write(&part).await;
     }
-    eventually("a refusal of a stream", || refuses(&streams)).await;
+    soon("a refusal of a stream", || refuses(&streams)).await;
 }

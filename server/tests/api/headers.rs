@@ -1,14 +1,14 @@
 //! What the header of each reply says: who answered, and at which revision.
 
-use kelson_launcher::Client;
 use kelson_launcher::client::{bytes, delete, put, single, with_metadata};
 use kelson_launcher::watching::on_key;
+use kelson_launcher::{Client, soon};
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::v3lockpb::{LockRequest, UnlockRequest};
 use tonic::Code;
 use tonic_prost::ProstCodec;
 
-use crate::api::harness::{Cluster, eventually};
+use crate::api::harness::Cluster;
 
 /// The header of one reply of every unary call that has one, by name.
 async fn headers_of(client: &Client) -> Vec<(&'static str, Option<pb::ResponseHeader>)> {
@@ -218,7 +218,7 @@ async fn a_call_that_needs_a_leader_is_refused_at_once_without_one() {
     ask("true").await.expect("there is a leader");
     cluster.kill(0);
     cluster.kill(1);
-    let status = eventually("the loss of the leader", || async { ask("true").await.err() }).await;
+    let status = soon("the loss of the leader", || async { ask("true").await.err() }).await;
     assert_eq!(
         (status.code(), status.message()),
         (Code::Unavailable, "etcdserver: no leader")

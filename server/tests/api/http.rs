@@ -1,38 +1,16 @@
 //! The plain HTTP endpoints that share the client port.
 
+use kelson_launcher::http::{get, request};
 use kelson_launcher::in_time;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::api::harness::Cluster;
 
-/// Status code, head and body of one HTTP/1.1 exchange.
-pub async fn exchange(cluster: &Cluster, member: usize, method: &str, path: &str) -> (u16, String, String) {
-    let endpoint = cluster.endpoint(member);
-    let mut stream = TcpStream::connect(endpoint).await.expect("the port is open");
-    let request = format!("{method} {path} HTTP/1.1\r\nHost: {endpoint}\r\nConnection: close\r\n\r\n");
-    stream
-        .write_all(request.as_bytes())
-        .await
-        .expect("the connection is open");
-    let mut reply = String::new();
-    in_time("the reply", stream.read_to_string(&mut reply))
-        .await
-        .expect("a reply in text");
-    let (head, body) = reply.split_once("\r\n\r\n").expect("a head and a body");
-    let code = head
-        .split(' ')
-        .nth(1)
-        .expect("a status line")
-        .parse()
-        .expect("a status code");
-    (code, head.to_lowercase(), body.to_owned())
-}
-
 #[tokio::test]
 async fn version_names_server_cluster_and_storage() {
     let cluster = Cluster::single().await;
-    let (code, head, body) = exchange(&cluster, 0, "GET", "/version").await;
+    let (code, head, body) = request(cluster.endpoint(0), "GET", "/version", "").await;
     assert_eq!(code, 200);
     assert!(head.contains("content-type: application/json"), "{head}");
     for field in ["\"etcdserver\":\"3.", "\"etcdcluster\":\"", "\"storage\":\""] {
@@ -44,7 +22,7 @@ async fn version_names_server_cluster_and_storage() {
 async fn health_is_true_in_words() {
     let cluster = Cluster::single().await;
     for path in ["/health", "/health?serializable=true"] {
-        let (code, _, body) = exchange(&cluster, 0, "GET", path).await;
+        let (code, body) = get(cluster.endpoint(0), path).await;
         assert_eq!(
             (code, body.trim()),
             (200, "{\"health\":\"true\",\"reason\":\"\"}"),
@@ -62,10 +40,10 @@ async fn probes_answer_ok() {
         "/livez/serializable_read",
         "/readyz/linearizable_read",
     ] {
-        let (code, _, body) = exchange(&cluster, 0, "GET", path).await;
+        let (code, body) = get(cluster.endpoint(0), path).await;
         assert_eq!((code, body.trim()), (200, "ok"), "{path}");
     }
-    let (code, _, _) = exchange(&cluster, 0, "GET", "/readyz/nonsense").await;
+    let (code, _) = get(cluster.endpoint(0), "/readyz/nonsense").await;
     assert_eq!(code, 404);
 }
 
@@ -73,7 +51,7 @@ async fn probes_answer_ok() {
 async fn other_methods_are_not_allowed() {
     let cluster = Cluster::single().await;
     for path in ["/health", "/version"] {
-        let (code, head, _) = exchange(&cluster, 0, "POST", path).await;
+        let (code, head, _) = request(cluster.endpoint(0), "POST", path, "").await;
         assert_eq!(code, 405, "{path}");
         assert!(head.contains("allow: get"), "{head}");
     }
@@ -82,7 +60,7 @@ async fn other_methods_are_not_allowed() {
 #[tokio::test]
 async fn metrics_are_in_the_text_format_and_tell_of_the_leader() {
     let cluster = Cluster::single().await;
-    let (code, head, body) = exchange(&cluster, 0, "GET", "/metrics").await;
+    let (code, head, body) = request(cluster.endpoint(0), "GET", "/metrics", "").await;
     assert_eq!(code, 200);
     assert!(head.contains("content-type: text/plain"), "{head}");
     assert!(body.contains("\netcd_server_has_leader 1\n"));
@@ -106,7 +84,7 @@ async fn garbage_does_not_harm_the_others() {
         drop(stream);
         assert!(client.get("k").await.is_some());
     }
-    let (code, _, _) = exchange(&cluster, 0, "POST", "/etcdserverpb.KV/Range").await;
+    let (code, _, _) = request(cluster.endpoint(0), "POST", "/etcdserverpb.KV/Range", "").await;
     assert!((400..500).contains(&code), "{code}");
 }
 

@@ -3,13 +3,13 @@
 use kelson_launcher::client::{assert_refused, bytes, everything, put};
 use kelson_launcher::replies::Replies;
 use kelson_launcher::watching::{on_range, short};
-use kelson_launcher::{Client, in_time, watching};
+use kelson_launcher::{Client, in_time, soon, watching};
 use kelson_proto::etcdserverpb as pb;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
-use crate::api::harness::{Cluster, eventually};
+use crate::api::harness::Cluster;
 
 /// Shortest TTL, in seconds: one and a half election timeouts, rounded up.
 const MIN_TTL: i64 = 2;
@@ -266,7 +266,7 @@ async fn a_lease_without_keys_expires_without_a_revision() {
     let client = cluster.client(0);
     let before = client.put("k", "v").await;
     let lease = client.grant(MIN_TTL).await;
-    eventually("the expiry", || async {
+    soon("the expiry", || async {
         let gone = client.time_to_live(lease).await.expect("an answer").ttl == -1;
         gone.then_some(())
     })
@@ -328,7 +328,7 @@ async fn any_member_serves_leases() {
         }
         let last = cluster.client((granting + 1) % cluster.size());
         last.revoke(lease).await.expect("revoke succeeds");
-        eventually("every member has dropped it", || async {
+        soon("every member has dropped it", || async {
             for member in 0..cluster.size() {
                 if ids(&cluster.client(member)).await.contains(&lease) {
                     return None;

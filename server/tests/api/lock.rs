@@ -2,11 +2,11 @@
 
 use kelson_launcher::client::{bytes, text};
 use kelson_launcher::watching::on_range;
-use kelson_launcher::{Client, in_time};
+use kelson_launcher::{Client, in_time, soon};
 use kelson_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use tonic::Status;
 
-use crate::api::harness::{Cluster, eventually};
+use crate::api::harness::Cluster;
 
 /// Life of leases in these tests, in seconds: none of them may expire meanwhile.
 const TTL: i64 = 600;
@@ -127,13 +127,13 @@ async fn a_waiter_that_gives_up_leaves_the_line() {
     let key = format!("name/{waiter:x}");
     {
         let waiting = lock(&client, "name", waiter);
-        let in_line = eventually("the waiter's key", || async { client.get(&key).await });
+        let in_line = soon("the waiter's key", || async { client.get(&key).await });
         tokio::select! {
             reply = waiting => panic!("the lock is held by another: {reply:?}"),
             _ = in_line => {}
         }
     }
-    eventually("the key is gone", || async {
+    soon("the key is gone", || async {
         client.get(&key).await.is_none().then_some(())
     })
     .await;

@@ -1,14 +1,14 @@
 //! Maintenance: status, hashes, alarms, the quota, defragmentation.
 
-use kelson_launcher::Client;
 use kelson_launcher::client::{assert_refused, delete, put, single};
+use kelson_launcher::{Client, soon};
 use kelson_proto::etcdserverpb::{
     self as pb, AlarmType, alarm_request::AlarmAction, request_op::Request as Op,
 };
 use tonic::{Code, Status};
 
 use crate::api::differences::Difference;
-use crate::api::harness::{Cluster, eventually};
+use crate::api::harness::Cluster;
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
@@ -103,7 +103,7 @@ async fn members_at_one_revision_have_one_hash() {
             let client = cluster.client(index);
             // Linearizable, so the member has applied the writes.
             client.get("k").await;
-            let reply = eventually("the compaction", || async {
+            let reply = soon("the compaction", || async {
                 let reply = client.hash_kv(revision).await.expect("hash succeeds");
                 (reply.compact_revision == first).then_some(reply)
             })
@@ -348,7 +348,7 @@ async fn crossing_the_quota_raises_an_alarm_that_only_a_client_clears() {
     if Difference::PutOverQuotaIsNotStored.applies() {
         assert_eq!(client.get(&format!("k{}", accepted.len())).await, None);
     }
-    let raised = eventually("the alarm", || async {
+    let raised = soon("the alarm", || async {
         let listed = alarm(&client, AlarmAction::Get, 0, AlarmType::None)
             .await
             .expect("get succeeds");
@@ -417,7 +417,7 @@ async fn room_below_the_quota_clears_its_alarm() {
     assert_eq!(raised, [id], "only the member that refused raises it");
     let revision = client.revision().await;
     client.compact(revision).await.expect("compaction succeeds");
-    eventually("the alarm to go", || async {
+    soon("the alarm to go", || async {
         alarms().await.is_empty().then_some(())
     })
     .await;
@@ -440,7 +440,7 @@ async fn fill_with_history(client: &Client, quota: usize) {
         assert!(puts * large.len() < 64 * quota, "the quota does not hold");
     };
     assert_eq!(refused.message(), NO_SPACE);
-    eventually("the alarm", || async {
+    soon("the alarm", || async {
         let listed = alarm(client, AlarmAction::Get, 0, AlarmType::None).await;
         listed.expect("get succeeds").pop()
     })
@@ -542,11 +542,7 @@ async fn defragment_returns_after_the_file_has_shrunk_with_and_without_hole_punc
             .expect("compaction succeeds");
         let defragmented = client.maintenance().defragment(pb::DefragmentRequest {}).await;
         defragmented.expect("defragment succeeds");
-        let data_dir = cluster
-            .flags(0)
-            .iter()
-            .find_map(|flag| flag.strip_prefix("--data-dir="));
-        let database = format!("{}/member/snap/db", data_dir.expect("the harness sets it"));
+        let database = cluster[0].data_dir.join("member/snap/db");
         let taken = std::fs::metadata(database).expect("the database exists").blocks() * 512;
         assert!(taken < 2 * VALUE_BYTES, "{taken} bytes on disk");
     }

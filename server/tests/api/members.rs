@@ -1,10 +1,11 @@
 //! Cluster: who the members are; and who leads them.
 
 use kelson_launcher::client::assert_refused;
+use kelson_launcher::soon;
 use kelson_proto::etcdserverpb as pb;
 use tonic::Code;
 
-use crate::api::harness::{Cluster, eventually};
+use crate::api::harness::Cluster;
 
 #[tokio::test]
 async fn members_are_listed_in_the_order_of_their_ids() {
@@ -52,8 +53,7 @@ async fn names_and_urls_are_those_of_the_flags() {
     assert_eq!(names, ["m0", "m1", "m2"]);
     for member in cluster.client(0).member_list().await.members {
         let index: usize = member.name[1..].parse().expect("names end in the index");
-        let flag = format!("--initial-advertise-peer-urls={}", member.peer_ur_ls[0]);
-        assert!(cluster.flags(index).contains(&flag));
+        assert_eq!(member.peer_ur_ls[0], cluster[index].peer_url);
     }
 }
 
@@ -129,7 +129,7 @@ async fn the_lead_moves_to_the_member_named() {
     assert_eq!(cluster.leader(from).await, from);
     let reply = move_to(from, id_of(to).await).await.expect("the lead moves");
     assert!(reply.into_inner().header.is_none());
-    eventually("every member knows the new leader", || async {
+    soon("every member knows the new leader", || async {
         for index in 0..cluster.size() {
             if cluster.leader(index).await != to {
                 return None;

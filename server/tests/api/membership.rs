@@ -1,14 +1,14 @@
 //! Valid membership changes, the restrictions of a learner, and the checks of `--strict-reconfig-check`.
 
-use kelson_launcher::Client;
 use kelson_launcher::client::{assert_refused, kv_pairs, put, single};
+use kelson_launcher::http::get;
 use kelson_launcher::membership::{added_id, ids, unused_url};
+use kelson_launcher::{Client, in_time, soon};
 use kelson_proto::etcdserverpb as pb;
 use tonic::Code;
 
 use crate::api::differences::Difference;
-use crate::api::harness::{Cluster, eventually};
-use crate::api::http::exchange;
+use crate::api::harness::Cluster;
 use crate::api::metrics::Scrape;
 
 /// Flags of members that accept a change without first being connected for 5 s.
@@ -80,7 +80,7 @@ async fn a_voter_is_added_and_removed_through_a_follower() {
 
     let removed = client.remove_member(id).await.expect("the removal");
     assert_eq!(removed.members, before.members);
-    assert_eq!(cluster.exit_of(joiner).await.code(), Some(0));
+    assert_eq!(in_time("its exit", cluster[joiner].ended()).await.code(), Some(0));
     let log = cluster.log(joiner);
     assert!(log.contains("removed"), "{log}");
     assert_refused(client.remove_member(id).await, Code::NotFound, NOT_FOUND);
@@ -137,10 +137,7 @@ async fn a_learner_serves_only_local_reads_until_it_is_promoted() {
         Scrape::of(&cluster, index).await.value("etcd_server_is_learner"),
         1.0
     );
-    assert_eq!(
-        exchange(&cluster, index, "GET", "/readyz/non_learner").await.0,
-        503
-    );
+    assert_eq!(get(cluster.endpoint(index), "/readyz/non_learner").await.0, 503);
     let leader = cluster.client(cluster.leader(0).await);
     assert_refused(
         leader
@@ -151,9 +148,9 @@ async fn a_learner_serves_only_local_reads_until_it_is_promoted() {
         "etcdserver: bad leader transferee",
     );
 
-    let promoted = eventually("the promotion", || async { client.promote_member(id).await.ok() }).await;
+    let promoted = soon("the promotion", || async { client.promote_member(id).await.ok() }).await;
     assert!(!find(&promoted.members, id).is_learner);
-    eventually("the former learner to take a write", || async {
+    soon("the former learner to take a write", || async {
         learner.put_request(put("k", "w")).await.ok()
     })
     .await;
@@ -162,10 +159,7 @@ async fn a_learner_serves_only_local_reads_until_it_is_promoted() {
         Scrape::of(&cluster, index).await.value("etcd_server_is_learner"),
         0.0
     );
-    assert_eq!(
-        exchange(&cluster, index, "GET", "/readyz/non_learner").await.0,
-        200
-    );
+    assert_eq!(get(cluster.endpoint(index), "/readyz/non_learner").await.0, 200);
 }
 
 #[tokio::test]
@@ -185,7 +179,7 @@ async fn the_leader_counts_promotions_and_their_failures() {
     assert_eq!(scrape.value("etcd_server_learner_promote_successes"), 0.0);
 
     cluster.join(&added, &[]).await;
-    eventually("the promotion", || async { client.promote_member(id).await.ok() }).await;
+    soon("the promotion", || async { client.promote_member(id).await.ok() }).await;
     assert_eq!(
         Scrape::of(&cluster, 0)
             .await
@@ -293,7 +287,7 @@ async fn a_second_voter_is_refused_while_the_first_has_not_started() {
             .await
             .expect("the addition can be undone");
     } else {
-        eventually("the loss of the quorum", || async {
+        soon("the loss of the quorum", || async {
             (client.status().await.ok()?.leader == 0).then_some(())
         })
         .await;
@@ -319,14 +313,14 @@ async fn with_one_of_three_down_only_that_one_may_be_removed() {
     cluster.kill(down);
     cluster.restart(down).await;
     client.put("k", "v").await;
-    eventually("the cluster to settle", || async {
+    soon("the cluster to settle", || async {
         let index = client.status().await.expect("status succeeds").raft_index;
         tokio::time::sleep(std::time::Duration::from_millis(500)).await;
         (client.status().await.expect("status succeeds").raft_index == index).then_some(())
     })
     .await;
     cluster.kill(down);
-    eventually("the leader to notice the loss", || async {
+    soon("the leader to notice the loss", || async {
         (Scrape::of(&cluster, leader).await.value(&series) == 0.0).then_some(())
     })
     .await;
@@ -340,7 +334,7 @@ async fn with_one_of_three_down_only_that_one_may_be_removed() {
     assert_refused(client.remove_member(other_id).await, Code::Unavailable, unhealthy);
     assert_eq!(client.member_list().await.members, before);
 
-    let removed = eventually("the removal", || async {
+    let removed = soon("the removal", || async {
         client.remove_member(down_id).await.ok()
     })
     .await;

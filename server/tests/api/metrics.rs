@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use kelson_launcher::client::put;
+use kelson_launcher::http::{get, request};
+use kelson_launcher::soon;
 use kelson_proto::etcdserverpb::{self as pb, LeaseKeepAliveRequest, RangeRequest};
 use tokio_stream::StreamExt;
 
 use crate::api::harness::Cluster;
-use crate::api::http::exchange;
 
 /// Families that the official dashboard, the alert rules and common charts read: name, type.
 const FAMILIES: [(&str, &str); 72] = [
@@ -96,13 +97,13 @@ pub struct Scrape {
 
 impl Scrape {
     pub async fn of(cluster: &Cluster, member: usize) -> Self {
-        let (code, _, body) = exchange(cluster, member, "GET", "/metrics").await;
+        let (code, body) = get(cluster.endpoint(member), "/metrics").await;
         assert_eq!(code, 200);
         let mut scrape = Self {
             types: BTreeMap::new(),
             series: BTreeMap::new(),
         };
-        for line in unchunked(&body).lines() {
+        for line in body.lines() {
             if let Some(described) = line.strip_prefix("# TYPE ") {
                 let (name, kind) = described.split_once(' ').expect("a name and a type");
                 let former = scrape.types.insert(name.to_owned(), kind.to_owned());
@@ -143,27 +144,12 @@ impl Scrape {
     }
 }
 
-/// Go sends a long body in chunks; HTTP/1.1 lets it.
-fn unchunked(body: &str) -> String {
-    if body.starts_with('#') {
-        return body.to_owned();
-    }
-    let mut rest = body;
-    let mut whole = String::new();
-    while let Some((length, after)) = rest.split_once("\r\n") {
-        let length = usize::from_str_radix(length, 16).expect("a length");
-        whole.push_str(&after[..length]);
-        rest = after[length..].trim_start_matches("\r\n");
-    }
-    whole
-}
-
 #[tokio::test]
 async fn what_dashboards_and_alerts_read_is_there_from_the_start() {
     let cluster = Cluster::fresh(3, &[]).await;
     // A call and a probe make the families whose labels come with them.
     cluster.client(0).get("nothing").await;
-    exchange(&cluster, 0, "GET", "/readyz").await;
+    request(cluster.endpoint(0), "GET", "/readyz", "").await;
     // Members serve before they have agreed on the cluster's version; on a busy machine the first scrape came between.
     let scrape = kelson_launcher::in_time("the cluster's version", async {
         loop {
@@ -358,7 +344,7 @@ async fn compactions_leases_and_label_values_are_reported_as_etcd_does() {
         ),
     ];
     // Some of them are updated after the response.
-    let scrape = crate::api::harness::eventually("the expected values", || async {
+    let scrape = soon("the expected values", || async {
         let scrape = Scrape::of(&cluster, 0).await;
         let differing = expected
             .iter()
@@ -414,7 +400,7 @@ async fn changes_to_auth_have_their_own_labels() {
             .await
             .unwrap();
     }
-    let text = unchunked(&exchange(&cluster, 0, "GET", "/metrics").await.2);
+    let text = get(cluster.endpoint(0), "/metrics").await.1;
     for histogram in ["apply", "request"] {
         let name = format!("etcd_server_{histogram}_duration_seconds_count");
         let is_series = |line: &&str| line.starts_with(&name) && line.contains("\"AuthRoleAdd\"");

@@ -1,10 +1,10 @@
 //! Long responses: their content, and the memory that they take on the member that responds and on the others.
 
 use bytes::Bytes;
-use kelson_launcher::Client;
 use kelson_launcher::client::{
     assert_refused, between, bytes, delete_between, kv_pairs, pair, put, request_op, single, text,
 };
+use kelson_launcher::{Client, Process, soon};
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kelson_proto::etcdserverpb::request_op::Request as Op;
@@ -15,8 +15,7 @@ use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use crate::api::differences::Difference;
-use crate::api::harness::{Cluster, eventually};
-use crate::api::http::exchange;
+use crate::api::harness::Cluster;
 
 const MIB: u64 = 1 << 20;
 const VALUE_BYTES: usize = 100_000;
@@ -92,23 +91,15 @@ async fn ignored(cluster: &Cluster, path: &'static str, request: impl Message + 
     unread(cluster, path, request).await.expect("the response begins")
 }
 
-async fn metric(cluster: &Cluster, name: &str) -> u64 {
-    let (_, _, page) = exchange(cluster, 0, "GET", "/metrics").await;
-    let value = page
-        .lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    value.expect("the metric exists").parse().expect("a number")
-}
-
 async fn wait_for_metric(cluster: &Cluster, name: &str, value: u64) {
-    eventually(name, || async {
-        (metric(cluster, name).await == value).then_some(())
-    })
-    .await;
+    soon(name, async || cluster[0].metric(name).await == value).await;
 }
 
 fn peak(cluster: &Cluster, member: usize) -> u64 {
-    cluster.peak_resident_bytes(member).expect("the member runs")
+    cluster[member]
+        .process()
+        .and_then(Process::peak_resident_bytes)
+        .expect("the member runs")
 }
 
 /// Compares without printing megabytes of values.
@@ -314,7 +305,7 @@ async fn unread_responses_of_every_kind_stay_within_the_budget_until_their_clien
         responses.push(ignored(&cluster, TXN, reads_and_put(2, "marker")).await);
     }
     responses.push(ignored(&cluster, "/etcdserverpb.KV/DeleteRange", delete_with_previous()).await);
-    let in_use = metric(&cluster, IN_USE).await;
+    let in_use = cluster[0].metric(IN_USE).await;
     assert!(
         (50 * MIB..=BUDGET).contains(&in_use),
         "{in_use} bytes are reserved"
@@ -374,7 +365,7 @@ async fn an_exhausted_budget_queues_then_refuses_before_writing_and_spares_small
     ] {
         assert_refused(refused, Code::ResourceExhausted, EXHAUSTED);
     }
-    assert_eq!(metric(&cluster, "kelson_response_memory_refused_total").await, 5);
+    assert_eq!(cluster[0].metric("kelson_response_memory_refused_total").await, 5);
     assert!(client.get("marker").await.is_none() && client.get("k/0000").await.is_some());
 
     let leaving = async {
@@ -404,7 +395,7 @@ async fn a_response_held_whole_counts_until_it_is_read() {
     let path = http::uri::PathAndQuery::from_static(RANGE);
     let begun = grpc.server_streaming(Request::new(single("key")), path, ProstCodec::default());
     let mut begun: Streaming<pb::RangeResponse> = begun.await.expect("range succeeds").into_inner();
-    assert!((500_000..501_000).contains(&metric(&cluster, IN_USE).await));
+    assert!((500_000..501_000).contains(&cluster[0].metric(IN_USE).await));
     begun.message().await.expect("it continues").expect("a response");
     wait_for_metric(&cluster, IN_USE, 0).await;
 }

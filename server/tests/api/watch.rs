@@ -1,12 +1,13 @@
 //! Watch: the stream, its watchers, live events, progress.
 
 use kelson_launcher::client::{bytes, delete_between, put, text};
+use kelson_launcher::soon;
 use kelson_launcher::watching::{Watching, events, on_key, on_range, short};
 use kelson_proto::etcdserverpb::{self as pb, watch_create_request::FilterType};
 use kelson_proto::mvccpb::event::EventType;
 use tonic::Code;
 
-use crate::api::harness::{Cluster, eventually};
+use crate::api::harness::Cluster;
 
 /// The first two replies are for watchers created in this order; each failure answers like this.
 fn assert_not_created(reply: &pb::WatchResponse, reason: &str) {
@@ -543,7 +544,7 @@ async fn a_watch_without_a_leader_ends_only_if_it_asked_for_one() {
     );
     // The other stream is alive, and goes on once there is a leader.
     cluster.restart(0).await;
-    let revision = eventually("a write", || async {
+    let revision = soon("a write", || async {
         let request = pb::PutRequest {
             key: bytes("k"),
             ..Default::default()

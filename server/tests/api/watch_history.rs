@@ -1,8 +1,8 @@
 //! Watch from a revision: replay, compaction, catching up, nothing lost and nothing twice.
 
-use kelson_launcher::Client;
 use kelson_launcher::client::put;
 use kelson_launcher::watching::{Watching, events, on_key, on_range, short};
+use kelson_launcher::{Client, soon};
 use kelson_proto::etcdserverpb as pb;
 
 use crate::api::harness::Cluster;
@@ -235,7 +235,7 @@ async fn a_watch_resumes_on_another_member_without_a_gap() {
         seen.extend(events(&reply).iter().map(short));
     }
     let client = cluster.client(writer);
-    let second = crate::api::harness::eventually("a write", || async {
+    let second = soon("a write", || async {
         Some(
             client
                 .put_request(put("k", "again"))

@@ -4,13 +4,15 @@ use std::fs;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 
+use kelson_launcher::client::put_leased;
+use kelson_launcher::{Member, command_in, eventually};
 use kelson_proto::etcdserverpb as pb;
 use pb::lease_client::LeaseClient;
 
-use crate::backup::data::{Client, State, put_request, save, state};
-use crate::backup::member::{Member, cluster, eventually, start_all};
+use crate::backup::data::{Client, State, save, state};
+use crate::backup::member::{cluster, start_all};
 use crate::backup::restore::saved;
-use crate::backup::tools::{command, etcd, etcdutl, import_points, kelson, run, shell, tree};
+use crate::backup::tools::{etcd, etcdutl, import_points, kelson, run, shell, tree};
 
 /// Makes etcd commit its database only when it must, so that a kill leaves writes that only its WAL has.
 const LAZY: &[&str] = &["--backend-batch-interval=1h"];
@@ -29,10 +31,10 @@ async fn write_tail(client: &Client) {
     client.put("tail/leased", b"v", 40).await;
     let mut kv = pb::kv_client::KvClient::new(client.0.clone());
     // etcd logs this put and then rejects it.
-    kv.put(put_request("tail", Vec::new(), 12345))
+    kv.put(put_leased("tail", Vec::new(), 12345))
         .await
         .expect_err("no such lease");
-    let request = Some(pb::request_op::Request::RequestPut(put_request(
+    let request = Some(pb::request_op::Request::RequestPut(put_leased(
         "tail",
         b"last".to_vec(),
         0,
@@ -134,7 +136,7 @@ async fn an_adoption_that_crashes_at_any_step_can_be_repeated() {
         // The second crash is in the repetition.
         for _ in 0..if point == "importAfterInstall" { 1 } else { 2 } {
             member.start_with(
-                command(&kelson(), scratch.path()).env("GOFAIL_FAILPOINTS", format!("{point}=panic")),
+                command_in(&kelson(), scratch.path()).env("GOFAIL_FAILPOINTS", format!("{point}=panic")),
             );
             assert_eq!(member.ended().await.signal(), Some(libc::SIGABRT), "{point}");
         }
@@ -243,9 +245,10 @@ async fn a_late_learner_follows_the_adopted_cluster() {
     }
     start_all(&mut learner, &kelson(), &short_log).await;
     let mut members = pb::cluster_client::ClusterClient::new(voter[0].channel().await);
-    eventually(async || members.member_promote(pb::MemberPromoteRequest { id }).await.ok())
-        .await
-        .unwrap();
+    eventually("the promotion", async || {
+        members.member_promote(pb::MemberPromoteRequest { id }).await.ok()
+    })
+    .await;
     let client = Client::of(&learner[0]).await;
     assert_eq!(
         (client.state().await, client.ids_and_alarms().await.0),

@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 use std::process::Child;
 
 use futures::{StreamExt, stream};
+use kelson_launcher::{Member, command_in, eventually, outcome};
 use kelson_proto::etcdserverpb as pb;
 use tonic::transport::Channel;
 
-use crate::backup::member::{Member, cluster, eventually, start_all};
-use crate::backup::tools::{command, etcd, etcdutl, kelson, outcome, run};
+use crate::backup::member::{cluster, start_all};
+use crate::backup::tools::{etcd, etcdutl, kelson, run};
 
 pub fn etcdctl(member: &Member, line: &str) -> Result<String, String> {
     let flags = format!(
@@ -139,7 +140,7 @@ impl Background {
     fn start(member: &Member, name: &str, program: &str, line: &str) -> Self {
         let output = member.scratch.join(name);
         let file = File::create(&output).expect("writable");
-        let mut command = command(&etcd(program), &member.scratch);
+        let mut command = command_in(&etcd(program), &member.scratch);
         command.args(line.split_whitespace());
         command.stdout(file.try_clone().expect("a file")).stderr(file);
         let child = command.spawn().expect("the program starts");
@@ -158,15 +159,13 @@ impl Background {
 
     /// Puts `value` until this watch prints it, and returns true; or false if the watch ends first.
     async fn receives(&mut self, member: &Member, value: &str) -> bool {
-        let outcome = eventually(async || {
+        let outcome = eventually("an event or an error", async || {
             etcdctl(member, &format!("--user root:r00t put app/k {value}")).expect("a put");
             let has_ended = self.child.try_wait().expect("our own child").is_some();
             let has_value = self.output().contains(value);
             (has_value || has_ended).then_some(has_value)
         });
-        outcome
-            .await
-            .expect("the watch gets neither an event nor an error")
+        outcome.await
     }
 }
 
@@ -286,12 +285,12 @@ async fn the_manuals_downgrades_reach_their_levels() {
     member.start(&kelson(), &["--bcrypt-cost=4"]);
     member.ready().await;
     let reaches = async |level| {
-        let is_there = async || (member.metric("kelson_cluster_feature_level").await == level).then_some(());
-        assert!(eventually(is_there).await.is_some(), "level {level}");
+        let is_there = async || member.metric("kelson_cluster_feature_level").await == level;
+        eventually(&format!("level {level}"), is_there).await;
     };
     let mut follow = async |level, version| {
         let (block, _) = blocks.next().unwrap().split_once("```").unwrap();
-        let mut shell = command(Path::new("/bin/sh"), &member.scratch);
+        let mut shell = command_in(Path::new("/bin/sh"), &member.scratch);
         shell.args(["-euc", block]).env("PATH", etcd(""));
         shell.envs([
             ("ETCDCTL_ENDPOINTS", &*member.client_url),
@@ -301,13 +300,7 @@ async fn the_manuals_downgrades_reach_their_levels() {
         reaches(level).await;
         let status = || etcdctl(&member, "--user root:r00t endpoint status -w fields").unwrap();
         let expected = format!(r#""StorageVersion" : "{version}""#);
-        assert!(
-            eventually(async || status().contains(&expected).then_some(()))
-                .await
-                .is_some(),
-            "{}",
-            status()
-        );
+        eventually(&expected, async || status().contains(&expected)).await;
         etcdctl(&member, "--user root:r00t downgrade cancel").unwrap();
         reaches(3).await;
     };

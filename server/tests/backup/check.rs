@@ -1,15 +1,15 @@
 //! `kelson check-adoption` beside a real etcd.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use kelson_launcher::http::request;
+use kelson_launcher::{Member, command_in};
 
 use crate::backup::data::Client;
-use crate::backup::member::{Member, cluster, start_all};
-use crate::backup::tools::{command, etcd, kelson, run, shell, tree};
+use crate::backup::member::{cluster, start_all};
+use crate::backup::tools::{etcd, kelson, run, shell, tree};
 
 /// Returns the exit code and the report for `member` with the further `flags`.
 fn check(member: &Member, flags: &str) -> (Option<i32>, String) {
-    let mut check = command(&kelson(), &member.scratch);
+    let mut check = command_in(&kelson(), &member.scratch);
     check
         .arg("check-adoption")
         .args(member.server_flags())
@@ -94,11 +94,7 @@ async fn v2_keys_are_reported_for_any_version_that_has_them() {
     let flags = Vec::from_iter(has_v2.then_some("--enable-v2"));
     let mut member = crate::backup::shadow::lone_etcd(scratch.path(), "m", &flags).await;
     assert_eq!(check(&member, "").0, Some(0));
-    let mut stream = TcpStream::connect(member.client_url.trim_start_matches("http://")).unwrap();
-    stream
-        .write_all(b"PUT /v2/keys/old?value=1 HTTP/1.0\r\n\r\n")
-        .unwrap();
-    stream.read_to_end(&mut Vec::new()).unwrap();
+    request(member.endpoint(), "PUT", "/v2/keys/old?value=1", "").await;
     Client::of(&member).await.put("new", b"1", 0).await;
     assert_eq!(check(&member, "").1.contains("v2 store has keys"), has_v2);
     member.stop().await;

@@ -4,14 +4,14 @@ use std::fs;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use kelson_launcher::client::put_leased;
+use kelson_launcher::{Member, eventually};
 use kelson_proto::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;
 use pb::watch_client::WatchClient;
 use tonic::transport::Channel;
-
-use crate::backup::member::{Member, eventually};
 
 /// The leases that [`Client::fill`] leaves.
 const LEASES: [i64; 2] = [7, 1 << 60];
@@ -35,15 +35,6 @@ fn digest(records: &[Bytes]) -> (usize, u32) {
     (records.len(), crc32fast::hash(&records.concat()))
 }
 
-pub fn put_request(key: &str, value: Vec<u8>, lease: i64) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.to_owned().into(),
-        value: value.into(),
-        lease,
-        ..Default::default()
-    }
-}
-
 impl Client {
     pub async fn of(member: &Member) -> Self {
         Self(member.channel().await)
@@ -59,13 +50,10 @@ impl Client {
 
     /// Puts a key, repeating that during an election. Returns the revision.
     pub async fn put(&self, key: &str, value: &[u8], lease: i64) -> i64 {
-        let put = eventually(async || self.kv().put(put_request(key, value.to_vec(), lease)).await.ok());
-        put.await
-            .expect("put")
-            .into_inner()
-            .header
-            .expect("a header")
-            .revision
+        let put = eventually("a put", async || {
+            self.kv().put(put_leased(key, value.to_vec(), lease)).await.ok()
+        });
+        put.await.into_inner().header.expect("a header").revision
     }
 
     pub async fn delete_prefix(&self, prefix: &str) -> i64 {
@@ -112,7 +100,7 @@ impl Client {
         self.put("again", b"1", 0).await;
         self.compact(self.delete_prefix("again").await).await;
         for batch in 0..batches {
-            let put = |key| put_request(&format!("bulk/{}/{key}", batch % 9), vec![batch; 8000], 0);
+            let put = |key| put_leased(&format!("bulk/{}/{key}", batch % 9), vec![batch; 8000], 0);
             let operation = |key| pb::RequestOp {
                 request: Some(pb::request_op::Request::RequestPut(put(key))),
             };
@@ -144,8 +132,8 @@ impl Client {
             revision,
             ..Default::default()
         };
-        let range = eventually(async || self.kv().range(request.clone()).await.ok()).await;
-        digest(&range.expect("range").into_inner().kvs)
+        let range = eventually("a range", async || self.kv().range(request.clone()).await.ok()).await;
+        digest(&range.into_inner().kvs)
     }
 
     pub async fn state(&self) -> State {

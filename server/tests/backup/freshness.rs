@@ -1,13 +1,15 @@
 //! `Maintenance.Snapshot` on members that lag, were deposed, or have no leader.
 
 use std::fs;
+use std::time::Duration;
 
 use futures::TryStreamExt;
+use kelson_launcher::{Member, command_in, eventually, within};
 use kelson_proto::etcdserverpb as pb;
 
 use crate::backup::data::Client;
-use crate::backup::member::{Member, cluster, eventually, leader_first, start_all};
-use crate::backup::tools::{command, kelson, number_after, run};
+use crate::backup::member::{cluster, leader_first, start_all};
+use crate::backup::tools::{kelson, number_after, run};
 
 const STALE: &str = "sending a stale snapshot";
 
@@ -31,7 +33,7 @@ async fn a_follower_that_cannot_catch_up_refuses() {
     let scratch = tempfile::tempdir().unwrap();
     let mut members = cluster::<3>(scratch.path(), "m");
     for member in &mut members {
-        let mut slow = command(&kelson(), scratch.path());
+        let mut slow = command_in(&kelson(), scratch.path());
         slow.env("GOFAIL_FAILPOINTS", "raftBeforeApplySnap=sleep(15000)");
         member.start_with(slow.args(["--snapshot-count=10", "--snapshot-catchup-entries=2"]));
     }
@@ -42,22 +44,22 @@ async fn a_follower_that_cannot_catch_up_refuses() {
     let [leader, _, follower] = &members;
     let (writer, reader) = (Client::of(leader).await, Client::of(follower).await);
     // If the follower still catches up from the log, it gets another pause.
-    let refused = eventually(async || {
+    let refused = within(Duration::from_secs(90), "a refusal", async || {
         follower.signal(libc::SIGSTOP);
         // More than the sockets buffer, so that the follower cannot catch up from them.
         for _ in 0..12 {
             writer.put("large", &vec![1; 1_000_000], 0).await;
         }
         let applied = leader.metric("etcd_server_proposals_applied_total").await as i64;
-        let acknowledged = eventually(async || {
+        let acknowledged = eventually("a purge", async || {
             let revision = writer.put("k", b"v", 0).await;
             let log = leader.log();
             let purge = log.lines().rfind(|line| line.contains("purge_index"))?;
             (number_after(purge, "\"purge_index\":") > applied).then_some(revision)
         });
-        let acknowledged = acknowledged.await.unwrap();
+        let acknowledged = acknowledged.await;
         // The leader gives up the entries in flight after 3 s without a response, and only then purges them.
-        tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+        tokio::time::sleep(Duration::from_secs(5)).await;
         follower.signal(libc::SIGCONT);
         match snapshot_revision(follower, &reader).await {
             Ok(revision) => {
@@ -67,11 +69,14 @@ async fn a_follower_that_cannot_catch_up_refuses() {
             Err(refusal) => Some((refusal, acknowledged)),
         }
     });
-    let (refusal, acknowledged) = refused.await.unwrap();
+    let (refusal, acknowledged) = refused.await;
     assert_eq!(refusal.code(), tonic::Code::Unavailable);
     assert!(refusal.message().contains("has not caught up"), "{refusal}");
-    let revision = eventually(async || snapshot_revision(follower, &reader).await.ok()).await;
-    assert_eq!(revision, Some(acknowledged));
+    let revision = eventually("a snapshot", async || {
+        snapshot_revision(follower, &reader).await.ok()
+    })
+    .await;
+    assert_eq!(revision, acknowledged);
     assert!(!follower.log().contains(STALE));
 }
 
@@ -89,7 +94,7 @@ async fn a_deposed_leader_catches_up_first_and_a_member_without_a_leader_sends_w
     let acknowledged = writer.put("last", b"v", 0).await;
     // The request is waiting when the member resumes.
     let resume = async {
-        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+        tokio::time::sleep(Duration::from_millis(200)).await;
         members[0].signal(libc::SIGCONT);
     };
     let (revision, ()) = tokio::join!(snapshot_revision(&members[0], &reader), resume);

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use kelson_launcher::{Member, eventually};
 use kelson_proto::etcdserverpb as pb;
 use pb::cluster_client::ClusterClient;
 use tokio::time::timeout;
 
 use crate::backup::auth::etcdctl;
 use crate::backup::data::{Client, state};
-use crate::backup::member::{Member, cluster, eventually, leader_first, start_all};
+use crate::backup::member::{cluster, leader_first, start_all};
 use crate::backup::shadow::{damage, lone_etcd};
 use crate::backup::tools::{etcd, etcdutl, kelson};
 
@@ -73,14 +74,14 @@ async fn a_cluster_of_any_version_that_grew_through_a_learner_and_changed_a_url_
                 is_learner: true,
             };
             // etcd 3.4 drops a change that closely follows another.
-            let added = eventually(async || {
+            let added = eventually("the addition", async || {
                 timeout(Duration::from_secs(5), client.member_add(request.clone()))
                     .await
                     .ok()?
                     .ok()
             })
             .await;
-            added.unwrap().into_inner().member.unwrap().id
+            added.into_inner().member.unwrap().id
         };
         etcdctl(
             &first,
@@ -91,7 +92,7 @@ async fn a_cluster_of_any_version_that_grew_through_a_learner_and_changed_a_url_
         second.start(&etcd("etcd"), &[flag, "--initial-cluster-state=existing"]);
         second.ready().await;
         let promote = format!("member promote {id:x}");
-        eventually(async || etcdctl(&first, &promote).ok()).await.unwrap();
+        eventually("the promotion", async || etcdctl(&first, &promote).ok()).await;
         etcdctl(
             &first,
             &format!("member update {id:x} --peer-urls {}", elsewhere.peer_url),

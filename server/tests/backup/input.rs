@@ -4,12 +4,13 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;
 
+use kelson_launcher::{command_in, outcome};
 use zip::write::SimpleFileOptions;
 
 use crate::backup::data::state;
 use crate::backup::member::{cluster, start_all};
 use crate::backup::restore::saved;
-use crate::backup::tools::{command, kelson, outcome, run, tree};
+use crate::backup::tools::{kelson, run, tree};
 
 fn gzip(content: &[u8]) -> Vec<u8> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
@@ -36,7 +37,7 @@ fn zip(files: &[&[u8]]) -> Vec<u8> {
 
 /// Runs `kelson snapshot` with `line` in `directory`, which is also `$TMPDIR`. The file `input` is on a pipe.
 fn piped(directory: &Path, input: &str, line: &str) -> Result<String, String> {
-    let mut shell = command(Path::new("sh"), directory);
+    let mut shell = command_in(Path::new("sh"), directory);
     let script = format!("cat {input} | \"$0\" snapshot {line}");
     outcome(shell.env("TMPDIR", directory).args(["-c", &script]).arg(kelson()))
 }

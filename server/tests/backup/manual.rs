@@ -6,11 +6,13 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use kelson_launcher::{Member, command_in, eventually, outcome};
+
 use crate::backup::data::{Client, state};
-use crate::backup::member::{Member, cluster, eventually, start_all};
+use crate::backup::member::{cluster, start_all};
 use crate::backup::shadow_process::{EQUAL, Shadow};
 use crate::backup::short_move::TAKEN;
-use crate::backup::tools::{command, etcd, kelson, number_after, outcome, shell};
+use crate::backup::tools::{etcd, kelson, number_after, shell};
 
 /// The shell blocks of a page that have yet to run.
 struct Page {
@@ -43,11 +45,11 @@ impl Page {
 
     /// Sets `$NEW_REVISION` by running `block`, which has a resolution of 1 s.
     async fn choose_revision(&mut self, block: &str, members: &[Member]) {
-        let later = eventually(async || {
+        let later = eventually("a later revision", async || {
             let revision = number_after(&self.run_block(block, &members[..1]), "");
             (revision > self.new_revision).then_some(revision)
         });
-        self.new_revision = later.await.expect("the clock advances");
+        self.new_revision = later.await;
     }
 
     fn run_block(&self, block: &str, members: &[Member]) -> String {
@@ -66,7 +68,7 @@ impl Page {
             std::env::var("PATH").expect("PATH")
         );
         let own = |extension| member.scratch.join(&member.name).with_extension(extension);
-        let mut shell = command(Path::new("sh"), &member.scratch);
+        let mut shell = command_in(Path::new("sh"), &member.scratch);
         shell
             .args(["-euc", block])
             .envs([
@@ -87,7 +89,10 @@ impl Page {
                 ("REVISION", &self.revision.to_string()),
                 (
                     "PID",
-                    &member.pid().map(|pid| pid.to_string()).unwrap_or_default(),
+                    &member
+                        .process()
+                        .map(|it| it.pid().to_string())
+                        .unwrap_or_default(),
                 ),
                 ("IMAGE", &"kelson:new".to_owned()),
             ]);
@@ -111,7 +116,7 @@ async fn move_under_systemd(page: &Page, block: &str, member: &mut Member) {
     let variables = drop_in
         .lines()
         .filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
-    member.start_with(command(&own.with_extension("binary"), &member.scratch).envs(variables));
+    member.start_with(command_in(&own.with_extension("binary"), &member.scratch).envs(variables));
 }
 
 /// Runs the block for kubeadm on its manifest, and starts `member` with the flag that it has gained.

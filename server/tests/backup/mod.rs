@@ -16,7 +16,7 @@ mod histories;
 mod input;
 mod leases;
 mod manual;
-mod member;
+pub mod member;
 mod rescue;
 mod restore;
 mod revisions;

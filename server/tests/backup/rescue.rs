@@ -4,12 +4,14 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use kelson_launcher::client::put_leased;
+use kelson_launcher::{Member, command_in};
 use kelson_proto::etcdserverpb as pb;
 
-use crate::backup::data::{Client, put_request, state};
-use crate::backup::member::{Member, cluster, leader_first, start_all};
+use crate::backup::data::{Client, state};
+use crate::backup::member::{cluster, leader_first, start_all};
 use crate::backup::restore::saved;
-use crate::backup::tools::{command, kelson, number_after, run, shell, tree};
+use crate::backup::tools::{kelson, number_after, run, shell, tree};
 
 const INCOMPLETE: &str = "warning: the log is incomplete";
 
@@ -45,7 +47,7 @@ async fn the_highest_term_has_the_acknowledged_writes_and_the_highest_revision_d
         let mut kv = pb::kv_client::KvClient::new(client.0.clone());
         tokio::time::timeout(
             Duration::from_secs(1),
-            kv.put(put_request("doomed", Vec::new(), 0)),
+            kv.put(put_leased("doomed", Vec::new(), 0)),
         )
         .await
     });
@@ -144,8 +146,9 @@ async fn a_corrupt_log_is_used_up_to_the_corruption() {
     member.ready().await;
     let checkpoint = Client::of(&member).await.put("in-the-database", b"v", 0).await;
     member.stop().await;
-    member
-        .start_with(command(&kelson(), scratch).env("GOFAIL_FAILPOINTS", "backendBeforeCommit=sleep(90000)"));
+    member.start_with(
+        command_in(&kelson(), scratch).env("GOFAIL_FAILPOINTS", "backendBeforeCommit=sleep(90000)"),
+    );
     member.ready().await;
     let client = Client::of(&member).await;
     client.put("before", b"v", 0).await;

@@ -3,12 +3,13 @@
 use std::fs;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 
+use kelson_launcher::{Member, command_in, eventually, outcome};
 use kelson_proto::etcdserverpb as pb;
 use tempfile::TempDir;
 
 use crate::backup::data::{Client, State, save, state};
-use crate::backup::member::{Member, cluster, eventually, start_all};
-use crate::backup::tools::{import_points, kelson, outcome, run, tree};
+use crate::backup::member::{cluster, start_all};
+use crate::backup::tools::{import_points, kelson, run, tree};
 
 /// Returns a running member with data, whose snapshot is `s.db`, and its state.
 pub async fn saved() -> (TempDir, Member, State) {
@@ -43,9 +44,7 @@ async fn a_restored_cluster_serves_the_same_and_gives_it_to_a_learner() {
         is_learner: true,
     };
     let mut client = pb::cluster_client::ClusterClient::new(members[0].channel().await);
-    eventually(async || client.member_add(add.clone()).await.ok())
-        .await
-        .unwrap();
+    eventually("the addition", async || client.member_add(add.clone()).await.ok()).await;
     learner.start(&kelson(), &["--initial-cluster-state=existing"]);
     learner.ready().await;
     Client::of(&members[1]).await.put("after", b"restore", 0).await;
@@ -120,7 +119,7 @@ async fn history_finds_the_revision_to_roll_back_to() {
         action: 0,
         version: "3.6".to_owned(),
     };
-    let refused = eventually(async || {
+    let refused = eventually("the refusal", async || {
         let refusal = client
             .maintenance()
             .downgrade(validate.clone())
@@ -128,7 +127,7 @@ async fn history_finds_the_revision_to_roll_back_to() {
             .unwrap_err();
         refusal.message().contains("revision bump").then_some(())
     });
-    refused.await.unwrap();
+    refused.await;
     let expected = client.state().await;
     copy[0].kill();
     start_all(&mut copy, &kelson(), &[]).await;
@@ -198,7 +197,7 @@ async fn bad_input_is_named_and_leaves_nothing_behind() {
     assert!(error.contains("digest does not match"), "{error}");
 
     for line in ["restore s.db", "export e.db --data-dir ../source0"] {
-        let mut command = crate::backup::tools::command(&kelson(), &directory);
+        let mut command = command_in(&kelson(), &directory);
         let limit = libc::rlimit {
             rlim_cur: 1 << 20,
             rlim_max: 1 << 20,

@@ -1,7 +1,9 @@
 //! The revision of a cluster that is restored from one file several times.
 
+use kelson_launcher::Member;
+
 use crate::backup::data::{Client, state};
-use crate::backup::member::{Member, cluster, start_all};
+use crate::backup::member::{cluster, start_all};
 use crate::backup::restore::saved;
 use crate::backup::tools::{kelson, number_after};
 

@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
+use kelson_launcher::Member;
 use kelson_proto::etcdserverpb as pb;
 
 use crate::backup::data::{Client, save, state};
-use crate::backup::member::{Member, cluster, start_all};
+use crate::backup::member::{cluster, start_all};
 use crate::backup::tools::{etcd, etcdutl, kelson, run};
 
 /// Restores `file` with `tool` as a single member, and starts `server` on it.

@@ -2,8 +2,10 @@
 
 use std::fs;
 
+use kelson_launcher::eventually;
+
 use crate::backup::data::{Client, state};
-use crate::backup::member::{cluster, eventually, start_all};
+use crate::backup::member::{cluster, start_all};
 use crate::backup::tools::{kelson, run};
 
 #[tokio::test]
@@ -25,7 +27,7 @@ async fn a_save_skips_dead_endpoints_and_replaces_no_file_with_a_stale_one() {
             &format!("snapshot save {flags} --endpoints {endpoints}"),
         )
     };
-    let saved = eventually(async || save("backup.db").ok()).await.unwrap();
+    let saved = eventually("a snapshot", async || save("backup.db").ok()).await;
     assert!(
         saved.starts_with(&format!("saved revision {} from http", wanted.revision)),
         "{saved}"
@@ -36,9 +38,10 @@ async fn a_save_skips_dead_endpoints_and_replaces_no_file_with_a_stale_one() {
     assert_eq!(state(&restored).await, wanted);
 
     members[1].kill();
-    eventually(async || (members[2].metric("etcd_server_has_leader").await == 0).then_some(()))
-        .await
-        .unwrap();
+    eventually("the loss of the leader", async || {
+        members[2].metric("etcd_server_has_leader").await == 0
+    })
+    .await;
     let good = fs::read(scratch.path().join("backup.db")).unwrap();
     assert!(
         save("backup.db")

@@ -3,8 +3,10 @@
 use std::fs;
 use std::path::PathBuf;
 
+use kelson_launcher::{Member, eventually};
+
 use crate::backup::data::{Client, state};
-use crate::backup::member::{Member, cluster, eventually, leader_first, start_all};
+use crate::backup::member::{cluster, leader_first, start_all};
 use crate::backup::tools::{kelson, run, shell, tree};
 
 const LAST_SUCCESS: &str = "kelson_backup_last_success_timestamp_seconds";
@@ -30,9 +32,7 @@ fn backups(member: &Member) -> Vec<PathBuf> {
 async fn saves(member: &Member, count: usize) {
     let saved = || member.log().matches("saved a scheduled backup").count();
     let wanted = saved() + count;
-    eventually(async || (saved() >= wanted).then_some(()))
-        .await
-        .expect("backups");
+    eventually("backups", async || saved() >= wanted).await;
 }
 
 /// Runs `member`, puts `key` `puts` times, and stops it after 3 more backups. Returns its count of other files.
@@ -143,9 +143,10 @@ async fn a_backup_without_a_leader_is_stale_and_no_success() {
     member.logs("saved a stale backup").await;
     let (success, files) = (member.metric(LAST_SUCCESS).await, backups(member));
     let failures = member.metric(FAILURES).await;
-    eventually(async || (member.metric(FAILURES).await >= failures + 3).then_some(()))
-        .await
-        .unwrap();
+    eventually("three failures", async || {
+        member.metric(FAILURES).await >= failures + 3
+    })
+    .await;
     assert_eq!(
         (member.metric(LAST_SUCCESS).await, &backups(member)),
         (success, &files)
@@ -166,8 +167,10 @@ async fn a_backup_without_a_leader_is_stale_and_no_success() {
     );
     start_all(others, &kelson(), &[]).await;
     member.ready().await;
-    let restarted = eventually(async || Some(member.metric(LAST_SUCCESS).await).filter(|time| *time > 0));
-    assert_eq!(restarted.await, Some(success));
+    let restarted = eventually("the last success", async || {
+        Some(member.metric(LAST_SUCCESS).await).filter(|time| *time > 0)
+    });
+    assert_eq!(restarted.await, success);
     member.stop().await;
     member.start(&kelson(), &EVERY_SECOND);
     saves(member, 1).await;
@@ -188,9 +191,10 @@ async fn backups_outlast_a_failing_directory_and_the_newest_are_kept() {
     assert_eq!(member.metric(LAST_SUCCESS).await, 0);
 
     fs::remove_file(&directory).unwrap();
-    eventually(async || (member.log().matches("saved a scheduled backup").count() >= 4).then_some(()))
-        .await
-        .unwrap();
+    eventually("four backups", async || {
+        member.log().matches("saved a scheduled backup").count() >= 4
+    })
+    .await;
     member.stop().await;
 
     // The schedule continues from the newest file, so no backup is due.
@@ -199,9 +203,7 @@ async fn backups_outlast_a_failing_directory_and_the_newest_are_kept() {
         &["--auto-backup-dir=backups", "--auto-backup-interval=1h"],
     );
     member.ready().await;
-    eventually(async || (member.metric(LAST_SUCCESS).await > 0).then_some(()))
-        .await
-        .unwrap();
+    eventually("a success", async || member.metric(LAST_SUCCESS).await > 0).await;
     assert_eq!(member.metric("kelson_backup_interval_seconds").await, 3600);
     member.stop().await;
     assert!(!member.log().contains("saved a scheduled backup"));

@@ -2,13 +2,15 @@
 
 use std::fs;
 
+use kelson_launcher::http::metric;
+use kelson_launcher::{Member, outcome};
 use kelson_proto::etcdserverpb as pb;
 
 use crate::backup::auth::{enable, etcdctl};
 use crate::backup::data::Client;
-use crate::backup::member::{Member, cluster, leader_first, metric, start_all};
+use crate::backup::member::{cluster, leader_first, start_all};
 use crate::backup::shadow_process::{EQUAL, Shadow, directory, shadow_command};
-use crate::backup::tools::{etcd, etcdutl, outcome, tree};
+use crate::backup::tools::{etcd, etcdutl, tree};
 use crate::backup::traffic::Traffic;
 
 /// Sends mixed requests through `member` and compacts. Each of `shadows` must find that revision equal.
@@ -111,13 +113,16 @@ async fn a_shadow_of_any_version_resumes_after_a_stop_and_a_kill() {
         assert!(shadow[0].log().contains("resuming at") && !shadow[0].log().contains("copying"));
     }
     stay_equal(&mut shadow, &member, 3, false).await;
-    assert!(metric(&url, "kelson_shadow_requests_total").await > 200);
-    assert_eq!(metric(&url, r#"kelson_shadow_state{state="following"}"#).await, 1);
+    assert!(metric(&*url, "kelson_shadow_requests_total").await > 200);
+    assert_eq!(
+        metric(&*url, r#"kelson_shadow_state{state="following"}"#).await,
+        1
+    );
 
     member.kill();
     let before = tree(&member.data_dir);
     shadow[0].prints("waiting for etcd").await;
-    assert_eq!(metric(&url, r#"kelson_shadow_state{state="waiting"}"#).await, 1);
+    assert_eq!(metric(&*url, r#"kelson_shadow_state{state="waiting"}"#).await, 1);
     let [shadow] = shadow;
     shadow.stop().await;
     assert_eq!(tree(&member.data_dir), before);
@@ -226,18 +231,13 @@ async fn a_wrong_endpoint_directory_or_password_ends_the_shadow() {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn a_bug_in_apply_ends_the_shadow() {
+    use kelson_launcher::client::put_leased;
     use pb::request_op::Request;
 
     let operation = |request| pb::RequestOp {
         request: Some(request),
     };
-    let put = |key, value: &str| {
-        operation(Request::RequestPut(crate::backup::data::put_request(
-            key,
-            value.into(),
-            0,
-        )))
-    };
+    let put = |key, value: &str| operation(Request::RequestPut(put_leased(key, value.to_owned(), 0)));
     let is_absent = pb::Compare {
         key: "a".into(),
         target_union: Some(pb::compare::TargetUnion::Version(0)),

@@ -4,10 +4,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use kelson_launcher::Process;
+use kelson_launcher::{Member, Process, command_in, eventually};
 
-use crate::backup::member::{Member, eventually};
-use crate::backup::tools::{command, kelson};
+use crate::backup::tools::kelson;
 
 pub const EQUAL: &str = "equal to etcd";
 
@@ -22,7 +21,7 @@ pub fn directory(member: &Member) -> PathBuf {
 
 /// The command line of a shadow of `member`.
 pub fn shadow_command(member: &Member) -> Command {
-    let mut command = command(&kelson(), &member.scratch);
+    let mut command = command_in(&kelson(), &member.scratch);
     command.args(["shadow", "--endpoints", &member.client_url]);
     command
         .arg("--etcd-data-dir")
@@ -55,7 +54,10 @@ impl Shadow {
 
     /// Waits until the output contains `text`. The shadow must not end first.
     pub async fn prints(&mut self, text: &str) {
-        eventually(async || (self.process.has_ended() || self.log().contains(text)).then_some(())).await;
+        eventually(text, async || {
+            self.process.has_ended() || self.log().contains(text)
+        })
+        .await;
         assert!(
             self.log().contains(text),
             "the shadow does not print {text:?}:\n{}",
@@ -65,13 +67,8 @@ impl Shadow {
 
     /// Waits for the end, which must have this exit code, and returns the output.
     pub async fn ends_with(mut self, code: i32) -> String {
-        let status = eventually(async || self.process.exit_status()).await;
-        assert_eq!(
-            status.and_then(|status| status.code()),
-            Some(code),
-            "{}",
-            self.log()
-        );
+        let status = eventually("the shadow to exit", async || self.process.exit_status()).await;
+        assert_eq!(status.code(), Some(code), "{}", self.log());
         self.log()
     }
 

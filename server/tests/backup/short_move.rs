@@ -4,12 +4,14 @@ use std::fs;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 
+use kelson_launcher::{Member, command_in};
+
 use crate::backup::auth::{enable, etcdctl};
 use crate::backup::data::{Client, state};
-use crate::backup::member::{Member, cluster, start_all};
+use crate::backup::member::{cluster, start_all};
 use crate::backup::shadow::lone_etcd;
 use crate::backup::shadow_process::{Shadow, directory};
-use crate::backup::tools::{command, etcd, import_points, kelson, shell};
+use crate::backup::tools::{etcd, import_points, kelson, shell};
 use crate::backup::traffic::Traffic;
 
 pub const TAKEN: &str = "took over the shadow's copy";
@@ -147,7 +149,7 @@ async fn a_move_on_a_copy_that_crashes_at_any_step_can_be_repeated() {
             scratch.path(),
             "rm -rf m0 copy; cp -a --sparse=always original m0; cp -a m0.shadow copy",
         );
-        let mut crashing = command(&kelson(), scratch.path());
+        let mut crashing = command_in(&kelson(), scratch.path());
         member.start_with(
             crashing
                 .arg("--shadow-dir=copy")

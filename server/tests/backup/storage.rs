@@ -5,12 +5,13 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use kelson_launcher::{Member, command_in, eventually, outcome};
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction;
 
 use crate::backup::data::{Client, save, state};
-use crate::backup::member::{Member, cluster, eventually, start_all};
-use crate::backup::tools::{command, kelson, outcome, run, tree};
+use crate::backup::member::{cluster, start_all};
+use crate::backup::tools::{kelson, run, tree};
 
 const KEY: &str = "Qz7/Xw9Kp2-vN4mJ";
 const VALUE: &str = "Rt5+Yb8Lc3_hG6sD";
@@ -24,7 +25,7 @@ fn block(number: usize, member: &Member) -> String {
     let rest = page.split("```sh\n").nth(number + 1).expect("a block");
     let script = rest.split_once("```").expect("a closed block").0;
     let path = format!("{}:/usr/bin:/bin", kelson().parent().expect("a file").display());
-    let mut shell = command(Path::new("sh"), &member.scratch);
+    let mut shell = command_in(Path::new("sh"), &member.scratch);
     shell.args(["-euc", script]).envs([
         ("KEYS", "keys"),
         ("PATH", &path),
@@ -35,7 +36,7 @@ fn block(number: usize, member: &Member) -> String {
 
 /// Returns the files of `member` that contain the planted key or value.
 fn leaks(member: &Member) -> Vec<String> {
-    let mut grep = command(Path::new("grep"), &member.scratch);
+    let mut grep = command_in(Path::new("grep"), &member.scratch);
     let found = grep
         .args(["-rlF", "-e", KEY, "-e", VALUE])
         .arg(&member.data_dir)
@@ -194,7 +195,7 @@ async fn a_crash_at_each_step_of_a_conversion_loses_nothing() {
     assert!(leaks(&member).iter().any(|path| path.ends_with("db.index")));
     block(0, &member);
     for point in ["defragAfterCopyStep", "defragBeforeRename", "defragAfterRename"] {
-        let mut command = command(&kelson(), scratch.path());
+        let mut command = command_in(&kelson(), scratch.path());
         member.start_with(
             command
                 .arg(KEY_FILE)
@@ -228,8 +229,8 @@ async fn sizes_are_plain_bytes_or_the_file_and_a_defragmentation_returns_the_spa
     client
         .compact(client.delete_prefix(&format!("{KEY}/")).await)
         .await;
-    let is_compacted = async || (status(&members[1]).await.db_size_in_use < in_use / 10).then_some(());
-    eventually(is_compacted).await.unwrap();
+    let is_compacted = async || status(&members[1]).await.db_size_in_use < in_use / 10;
+    eventually("the compaction", is_compacted).await;
     assert!(status(&members[1]).await.db_size > in_use);
     defragment(&members[1]).await;
     assert!((file_bytes(&members[1])..in_use / 10).contains(&status(&members[1]).await.db_size));
@@ -240,7 +241,7 @@ async fn a_defragmentation_is_carried_out_although_its_client_leaves_during_the_
     let scratch = tempfile::tempdir().unwrap();
     let [mut member] = cluster(scratch.path(), "m");
     let slow_compaction = ("GOFAIL_FAILPOINTS", "compactBeforeCommitBatch=sleep(3000)");
-    member.start_with(command(&kelson(), scratch.path()).envs([slow_compaction]));
+    member.start_with(command_in(&kelson(), scratch.path()).envs([slow_compaction]));
     member.ready().await;
     plant(&member, 10).await;
     let inode = || {
@@ -261,9 +262,7 @@ async fn a_defragmentation_is_carried_out_although_its_client_leaves_during_the_
     tokio::time::timeout(std::time::Duration::from_secs(1), defragment(&member))
         .await
         .unwrap_err();
-    eventually(async || (inode() != before).then_some(()))
-        .await
-        .unwrap();
+    eventually("a new file", async || inode() != before).await;
 }
 
 #[tokio::test]
@@ -290,9 +289,7 @@ async fn an_idle_member_deletes_the_log_that_its_database_covers() {
             .count()
     };
     assert!(segments() > 3);
-    eventually(async || (segments() == 1).then_some(()))
-        .await
-        .unwrap();
+    eventually("a single segment", async || segments() == 1).await;
 }
 
 /// Upgrades three members that `old` has filled, and takes them back. `flags` make `old` store plain rows.

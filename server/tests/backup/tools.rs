@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
+use kelson_launcher::{command_in, outcome};
 use kelson_storage::instrument::failpoint::POINTS;
 
 pub fn kelson() -> PathBuf {
-    env!("CARGO_BIN_EXE_kelson").into()
+    crate::KELSON.into()
 }
 
 /// One of etcd's programs.
@@ -32,35 +32,14 @@ pub fn import_points() -> impl Iterator<Item = &'static str> {
         .filter(|point| point.starts_with("import"))
 }
 
-/// A command that runs in `directory`, without the settings of the environment.
-pub fn command(program: &Path, directory: &Path) -> Command {
-    let mut command = Command::new(program);
-    command.current_dir(directory).stdin(Stdio::null());
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ETCD")) {
-        command.env_remove(name);
-    }
-    command
-}
-
-/// Runs `command`. Returns its standard output if it succeeds, and otherwise its status and standard error.
-pub fn outcome(command: &mut Command) -> Result<String, String> {
-    let output = command.output().expect("the program starts");
-    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-    if output.status.success() {
-        Ok(text(&output.stdout))
-    } else {
-        Err(format!("{}: {}", output.status, text(&output.stderr)))
-    }
-}
-
 /// Runs `program` in `directory` with the words of `line`.
 pub fn run(program: &Path, directory: &Path, line: &str) -> Result<String, String> {
-    outcome(command(program, directory).args(line.split_whitespace()))
+    outcome(command_in(program, directory).args(line.split_whitespace()))
 }
 
 /// Runs a shell script in `directory`, which must succeed.
 pub fn shell(directory: &Path, script: &str) {
-    outcome(command(Path::new("sh"), directory).args(["-euc", script])).expect(script);
+    outcome(command_in(Path::new("sh"), directory).args(["-euc", script])).expect(script);
 }
 
 /// The number that follows the first `word` in `text`.

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use kelson_launcher::client::put_leased;
+use kelson_launcher::{Member, eventually};
 use kelson_proto::etcdserverpb as pb;
 use kelson_storage::testing::Random;
 use pb::auth_client::AuthClient;
@@ -10,9 +12,6 @@ use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use pb::request_op::Request;
 use tonic::transport::Channel;
-
-use crate::backup::data::put_request;
-use crate::backup::member::{Member, eventually};
 
 /// The users that `auth::enable` creates.
 const USERS: [(&str, &str); 2] = [("root", "r00t"), ("app", "s3cret")];
@@ -32,13 +31,13 @@ impl Traffic {
                 name: name.into(),
                 password: password.into(),
             };
-            let login = eventually(async || {
+            let login = eventually("a token", async || {
                 AuthClient::new(channel.clone())
                     .authenticate(request.clone())
                     .await
                     .ok()
             });
-            tokens.push(login.await.expect("a token").into_inner().token);
+            tokens.push(login.await.into_inner().token);
         }
         let random = Random::new(seed);
         Self {
@@ -77,7 +76,7 @@ impl Traffic {
         pb::PutRequest {
             prev_kv: self.random.chance(1, 4),
             ignore_lease: lease == 0 && self.random.chance(1, 8),
-            ..put_request(&key, vec![length as u8; length], lease)
+            ..put_leased(&key, vec![length as u8; length], lease)
         }
     }
 
@@ -151,18 +150,12 @@ impl Traffic {
     /// Puts a key and compacts at that revision, which it returns.
     pub async fn compact(&self) -> i64 {
         let mut kv = KvClient::new(self.channel.clone());
-        let put = eventually(async || {
-            kv.put(self.request(0, put_request("mark", Vec::new(), 0)))
+        let put = eventually("a put", async || {
+            kv.put(self.request(0, put_leased("mark", Vec::new(), 0)))
                 .await
                 .ok()
         });
-        let revision = put
-            .await
-            .expect("put")
-            .into_inner()
-            .header
-            .expect("a header")
-            .revision;
+        let revision = put.await.into_inner().header.expect("a header").revision;
         let compaction = pb::CompactionRequest {
             revision,
             physical: true,

@@ -1,14 +1,13 @@
 //! Steps that the tests of membership changes share.
 
-use std::future::ready;
-
+use kelson_launcher::http::get;
 use kelson_launcher::membership::{added_id, initial_cluster};
+use kelson_launcher::{Member, eventually};
 use kelson_proto::etcdserverpb as pb;
 use serde_json::Value;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::cluster::members::{Members, wait_for};
+use crate::cluster::members::Members;
 use crate::cluster::settings::kelson;
 
 /// The flag with which a member accepts a change without first being connected for 5 s.
@@ -24,7 +23,7 @@ impl Members {
     /// Starts member 0 as a cluster of one. Members 1 and 2 are reserved for [`Members::add`].
     pub async fn start_single(flags: &[&str]) -> Members {
         let mut cluster = Members::prepared(&kelson(), flags);
-        cluster.set_flag(0, "initial-cluster", &format!("m0={}", cluster.peer_url(0)));
+        Member::bootstrap(&mut cluster.members[..1]);
         cluster.spawn(0);
         cluster.wait_until_healthy().await;
         cluster
@@ -33,13 +32,9 @@ impl Members {
     /// Adds `joiner` as a voter through member `via`, and sets the flags that `etcdctl member add` prints. Returns
     /// its id, and does not start it.
     pub async fn add(&mut self, via: usize, joiner: usize) -> u64 {
-        let added = self.client(via).add_voter(&[&self.peer_url(joiner)]).await;
+        let added = self.client(via).add_voter(&[&self[joiner].peer_url]).await;
         let added = added.expect("the addition");
-        self.set_flag(
-            joiner,
-            "initial-cluster",
-            &initial_cluster(&added, &format!("m{joiner}")),
-        );
+        self[joiner].initial_cluster = initial_cluster(&added, &self[joiner].name);
         self.set_flag(joiner, "initial-cluster-state", "existing");
         added_id(&added)
     }
@@ -61,8 +56,8 @@ impl Members {
     /// Makes `member` the leader.
     pub async fn move_leader_to(&self, member: usize) {
         let target_id = self.client(member).member_id().await;
-        wait_for("the leadership transfer", || async {
-            let leader = self.client(self.leader(member, None).await);
+        eventually("the leadership transfer", || async {
+            let leader = self.client(self.leader(member).await);
             leader
                 .maintenance()
                 .move_leader(pb::MoveLeaderRequest { target_id })
@@ -76,7 +71,7 @@ impl Members {
     /// Kills the member and deletes its data directory.
     pub fn wipe(&mut self, member: usize) {
         self.kill(member);
-        std::fs::remove_dir_all(self.data(member)).expect("own data can be removed");
+        self[member].wipe();
     }
 
     /// Writes [`BACKLOG`] keys through `member`, each in an entry of its own. Returns the last revision.
@@ -90,9 +85,7 @@ impl Members {
 
     /// Waits for the member to exit by itself, and returns its exit code.
     pub async fn exit_code(&mut self, member: usize) -> Option<i32> {
-        wait_for("the member to exit", || ready(self.ended(member)))
-            .await
-            .code()
+        self[member].ended().await.code()
     }
 
     /// Requires that the member logs etcd's lines about its removal, once more than `before`, and exits with 0.
@@ -118,21 +111,21 @@ impl Members {
 
     /// Waits until the member has logged `message`, and returns the latest such line.
     pub async fn wait_for_line(&self, member: usize, message: &str) -> Value {
-        wait_for(message, || ready(self.logged(member, message).pop())).await
+        eventually(message, async || self.logged(member, message).pop()).await
     }
 
     /// Waits until the member's metric `name`, which has no labels, has this value.
     pub async fn wait_for_metric(&self, member: usize, name: &str, value: u64) {
         let sample = format!("{name} {value}");
-        wait_for(&sample, || async {
-            let mut stream = TcpStream::connect(&self.endpoints()[member]).await.ok()?;
-            stream
-                .write_all(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n")
-                .await
-                .ok()?;
-            let mut text = String::new();
-            stream.read_to_string(&mut text).await.ok()?;
-            text.lines().any(|line| line == sample).then_some(())
+        let endpoint = self.endpoint(member);
+        // The member may not listen yet.
+        eventually(&sample, async || {
+            TcpStream::connect(endpoint).await.is_ok()
+                && get(endpoint, "/metrics")
+                    .await
+                    .1
+                    .lines()
+                    .any(|line| line == sample)
         })
         .await;
     }

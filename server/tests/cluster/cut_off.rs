@@ -19,7 +19,7 @@ const WRITES: u64 = 500;
 #[tokio::test]
 async fn a_stopped_leader_is_replaced_and_never_answers_from_the_past() {
     let cluster = Members::start(&kelson(), &[]).await;
-    let old = cluster.leader(0, None).await;
+    let old = cluster.leader(0).await;
     let survivor = (old + 1) % MEMBERS;
     cluster.client(old).put("z/marker", "before").await;
     let load = Load::start(&cluster, fresh_writers(), 0, Route::Pinned);
@@ -28,8 +28,8 @@ async fn a_stopped_leader_is_replaced_and_never_answers_from_the_past() {
     load.shared.fault_begins(old);
     load.shared.pulse.restart();
     let stopped_at = Instant::now();
-    cluster.stop(old);
-    let new = cluster.leader(survivor, Some(old)).await;
+    cluster[old].signal(libc::SIGSTOP);
+    let new = cluster.leader_after(survivor, old).await;
     load.shared.progress(WRITES).await;
     let gap = load.shared.pulse.longest();
     let marked_at = cluster.client(survivor).put("z/marker", "after").await;
@@ -39,7 +39,7 @@ async fn a_stopped_leader_is_replaced_and_never_answers_from_the_past() {
     waiting.spawn(async move { witness.range(single("z/marker")).await });
     // The length of the fault, not a wait for anything.
     tokio::time::sleep_until(stopped_at + STOPPED_FOR).await;
-    cluster.resume(old);
+    cluster[old].signal(libc::SIGCONT);
 
     let mut answers = Vec::new();
     while !cluster.is_healthy(old).await || answers.is_empty() {
@@ -56,10 +56,7 @@ async fn a_stopped_leader_is_replaced_and_never_answers_from_the_past() {
             "a read from the past"
         );
     }
-    assert_eq!(
-        cluster.leader(old, None).await,
-        cluster.leader(survivor, None).await
-    );
+    assert_eq!(cluster.leader(old).await, cluster.leader(survivor).await);
     load.shared.fault_ends(old);
     load.shared.progress(WRITES).await;
     let summary = load.stop().await;

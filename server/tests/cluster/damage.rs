@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kelson_launcher::client::put;
+use kelson_launcher::{PATIENCE, eventually};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use tokio::time::Instant;
 
-use crate::cluster::members::{Members, PATIENCE, wait_for};
+use crate::cluster::members::Members;
 use crate::cluster::settings::{MEMBERS, kelson, number};
 
 /// Writes before the member is stopped.
@@ -50,7 +51,7 @@ struct Patient {
 impl Patient {
     async fn new() -> Patient {
         let mut cluster = Members::start(&kelson(), &[]).await;
-        let member = (cluster.leader(0, None).await + 1) % MEMBERS;
+        let member = (cluster.leader(0).await + 1) % MEMBERS;
         let client = cluster.client(member);
         for n in 0..WRITES {
             let request = put(&format!("k/{:03}", n % 100), &format!("{n:0>200}"));
@@ -93,7 +94,7 @@ impl Patient {
         self.cluster.spawn(self.member);
         let deadline = Instant::now() + PATIENCE;
         loop {
-            if let Some(status) = self.cluster.ended(self.member) {
+            if let Some(status) = self.cluster[self.member].exit_status() {
                 let log = self.cluster.log(self.member).split_off(logged);
                 assert!(!log.contains("panic"), "{log}");
                 assert_eq!(status.code(), Some(1), "{status}: {log}");
@@ -273,7 +274,7 @@ async fn a_member_that_lost_what_it_had_acknowledged_harms_nobody_else() {
     let others = [(member + 1) % MEMBERS, (member + 2) % MEMBERS];
     patient.cluster.spawn(member);
     patient.cluster.wait_until_healthy().await;
-    let leader = patient.cluster.leader(member, None).await;
+    let leader = patient.cluster.leader(member).await;
     patient
         .cluster
         .client(member)
@@ -285,7 +286,7 @@ async fn a_member_that_lost_what_it_had_acknowledged_harms_nobody_else() {
     // An old copy, as of a backup, while the leader that knows better still leads.
     patient.heal();
     patient.cluster.spawn(member);
-    wait_for("the leader to notice", || async {
+    eventually("the leader to notice", || async {
         let log = patient.cluster.log(leader);
         log.contains("the log of a remote peer went back").then_some(())
     })
@@ -296,10 +297,10 @@ async fn a_member_that_lost_what_it_had_acknowledged_harms_nobody_else() {
     }
     for other in others {
         assert!(
-            patient.cluster.ended(other).is_none(),
+            patient.cluster[other].exit_status().is_none(),
             "a member in good health ended"
         );
-        assert_eq!(patient.cluster.leader(other, None).await, leader);
+        assert_eq!(patient.cluster.leader(other).await, leader);
     }
     let log = patient.cluster.log(leader);
     assert_eq!(

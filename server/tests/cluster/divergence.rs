@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kelson_launcher::{command, eventually};
 use kelson_storage::limits::{CacheBudget, WAL_SEGMENT_BYTES};
 use kelson_storage::real_disk::RealDisk;
 use kelson_storage::revision::LogPosition;
@@ -14,7 +15,7 @@ use kelson_storage::wal::{Wal, WalOptions};
 use tokio::time::Instant;
 
 use crate::cluster::load::{Load, Route, errors, fresh_writers};
-use crate::cluster::members::{Members, wait_for};
+use crate::cluster::members::Members;
 use crate::cluster::settings::{MEMBERS, kelson};
 use crate::cluster::verdict::judge;
 use crate::cluster::writer::Writer;
@@ -36,7 +37,7 @@ const SERVES: &str = "ready to serve client requests";
 
 /// Kills a follower and makes it skip a log entry. Returns it with the writers and that entry.
 async fn diverge(cluster: &mut Members) -> (usize, Vec<Writer>, LogPosition) {
-    let victim = (cluster.leader(0, None).await + 1) % MEMBERS;
+    let victim = (cluster.leader(0).await + 1) % MEMBERS;
     let header = cluster.status(victim).await.and_then(|status| status.header);
     let ids = header
         .map(|header| (header.cluster_id, header.member_id))
@@ -72,8 +73,8 @@ async fn a_member_whose_state_differs_stays_stopped_and_the_others_go_on() {
     let (victim, writers, skipped) = diverge(&mut cluster).await;
     cluster.spawn(victim);
     let started = Instant::now();
-    let status = wait_for("the member that differs to stop", || {
-        let ended = cluster.ended(victim);
+    let status = eventually("the member that differs to stop", || {
+        let ended = cluster[victim].exit_status();
         async move { ended }
     })
     .await;
@@ -88,7 +89,7 @@ async fn a_member_whose_state_differs_stays_stopped_and_the_others_go_on() {
         assert_eq!(cluster.exit_code(victim).await, Some(1));
     }
     assert_eq!(cluster.logged(victim, SERVES).len(), served);
-    let mut export = std::process::Command::new(kelson());
+    let mut export = command(kelson());
     export
         .args(["snapshot", "export"])
         .arg(cluster.data(victim).with_extension("db"));
@@ -125,9 +126,9 @@ async fn two_members_that_differ_serve_nothing_until_the_third_decides() {
 
     // The one that notices first stops, and the other notices when it is back.
     let mut served = BTreeMap::new();
-    wait_for("both members to stop once", || {
+    eventually("both members to stop once", || {
         for member in [wrong, right] {
-            if cluster.ended(member).is_some() {
+            if cluster[member].exit_status().is_some() {
                 assert!(cluster.log(member).contains("no quorum agrees on either"));
                 assert!(
                     served
@@ -149,8 +150,8 @@ async fn two_members_that_differ_serve_nothing_until_the_third_decides() {
     assert_eq!(cluster.exit_code(wrong).await, Some(1));
     assert_eq!(cluster.logged(wrong, SERVES).len(), served[&wrong]);
     // The third member may have stopped too, if the wrong one was the first to respond to it.
-    wait_for("the right members to serve", || {
-        if cluster.ended(third).is_some() {
+    eventually("the right members to serve", || {
+        if cluster[third].exit_status().is_some() {
             cluster.spawn(third);
         }
         ready((cluster.logged(right, SERVES).len() > served[&right]).then_some(()))

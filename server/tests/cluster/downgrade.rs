@@ -43,7 +43,7 @@ fn on_disk(cluster: &Members, member: usize) -> (FeatureLevel, usize) {
 async fn a_member_that_is_ready_to_downgrade_holds_nothing_of_level_2() {
     let mut cluster = Members::start_light(&kelson(), &[LENIENT]).await;
     cluster.wait_for_metric(2, LEVEL, 3).await;
-    cluster.terminate(2);
+    cluster[2].signal(libc::SIGTERM);
     assert_eq!(cluster.exit_code(2).await, Some(0));
     let (level, commands) = on_disk(&cluster, 2);
     assert!(level == FeatureLevel::Three && commands > 0, "{level} {commands}");

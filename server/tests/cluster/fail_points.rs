@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use kelson_launcher::client::put;
+use kelson_launcher::http::request;
 use kelson_launcher::watching::on_range;
+use kelson_launcher::{PATIENCE, eventually};
 use kelson_storage::fail_point::POINTS;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use crate::cluster::left_behind::{SHORT_LOG, write_past};
 use crate::cluster::load::{Load, Route, fresh_writers};
-use crate::cluster::members::{Members, PATIENCE, wait_for};
+use crate::cluster::members::Members;
 use crate::cluster::settings::{MEMBERS, kelson, number};
 use crate::cluster::verdict::judge;
 
@@ -85,30 +85,15 @@ fn sample<T>(points: &[T]) -> impl Iterator<Item = &T> {
 
 /// One HTTP request to a member's fail points: status and body.
 pub async fn ask(address: &str, method: &str, path: &str, body: &str) -> (u16, String) {
-    let mut stream = TcpStream::connect(address).await.expect("fail points listen");
-    let request = format!(
-        "{method} /{path} HTTP/1.1\r\nHost: {address}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
-        body.len()
-    );
-    stream
-        .write_all(request.as_bytes())
-        .await
-        .expect("fail points read");
-    let mut answer = String::new();
-    stream
-        .read_to_string(&mut answer)
-        .await
-        .expect("fail points answer");
-    let (head, body) = answer.split_once("\r\n\r\n").expect("an HTTP answer");
-    let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
-    (status.expect("a status"), body.to_owned())
+    let (code, _, body) = request(address, method, &format!("/{path}"), body).await;
+    (code, body)
 }
 
 /// Waits until the member has died at this point.
 async fn dies_at(cluster: &mut Members, victim: usize, point: &str) {
     let deadline = tokio::time::Instant::now() + PATIENCE;
     let status = loop {
-        if let Some(status) = cluster.ended(victim) {
+        if let Some(status) = cluster[victim].exit_status() {
             break status;
         }
         assert!(
@@ -136,7 +121,7 @@ async fn a_member_that_dies_at_any_point_loses_nothing() {
         let round = round as u64;
         let load = Load::start(&cluster, writers, round, Route::Roaming);
         load.shared.progress(WRITES_AROUND).await;
-        let leader = cluster.leader(0, None).await;
+        let leader = cluster.leader(0).await;
         let victim = match way {
             Way::Leading => leader,
             _ => (leader + 1) % MEMBERS,
@@ -197,7 +182,7 @@ async fn write_much(cluster: &Members, through: usize) {
 #[tokio::test]
 async fn a_member_that_dies_while_it_takes_a_snapshot_takes_it_the_next_time() {
     let mut cluster = Members::start_light(&kelson(), &SHORT_LOG).await;
-    let away = (cluster.leader(0, None).await + 1) % MEMBERS;
+    let away = (cluster.leader(0).await + 1) % MEMBERS;
     for point in sample(DURING_A_SNAPSHOT) {
         write_past(&mut cluster, away, &format!("k/{point}")).await;
         cluster.spawn_armed(away, &format!("{point}=panic"));
@@ -278,7 +263,7 @@ async fn puts_through_a_follower_do_not_wait_for_its_own_disk() {
     const PUTS: usize = 200;
     // A leader asks again what has no answer after three of these.
     let cluster = Members::start(&kelson(), &["--election-timeout=5000"]).await;
-    let follower = (cluster.leader(0, None).await + 1) % MEMBERS;
+    let follower = (cluster.leader(0).await + 1) % MEMBERS;
     let address = cluster.fail_points(follower);
     let stand_still = "1*sleep(12000)->off";
     assert_eq!(ask(address, "PUT", "raftBeforeSave", stand_still).await.0, 204);
@@ -326,7 +311,7 @@ async fn fail_points_speak_the_language_of_gofail() {
         (200, "sleep(1)\n".to_owned())
     );
     cluster.client(0).put("k", "v").await;
-    wait_for("the point to be met", || async {
+    eventually("the point to be met", || async {
         let (_, count) = ask(address, "GET", "walBeforeSync/count", "").await;
         (count != "0").then_some(())
     })

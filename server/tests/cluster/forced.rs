@@ -10,7 +10,7 @@ use crate::cluster::verdict::judge;
 #[tokio::test]
 async fn a_forced_follower_keeps_every_acknowledged_write_and_grows_again() {
     let mut cluster = Members::start(&kelson(), &[]).await;
-    let leader = cluster.leader(0, None).await;
+    let leader = cluster.leader(0).await;
     let [survivor, other] = [1, 2].map(|step| (leader + step) % MEMBERS);
     let before = cluster
         .status(survivor)
@@ -75,6 +75,6 @@ async fn a_copy_that_is_forced_at_another_address_says_how_to_update_its_peer_ur
     cluster.kill(0);
     std::fs::rename(cluster.data(0), cluster.data(1)).expect("own data can be moved");
     cluster.spawn(1);
-    let remedy = format!("etcdctl member update {id:x} --peer-urls={}", cluster.peer_url(1));
+    let remedy = format!("etcdctl member update {id:x} --peer-urls={}", cluster[1].peer_url);
     assert_eq!(cluster.wait_for_line(1, WARNING).await["remedy"], remedy);
 }

@@ -5,12 +5,13 @@
 use std::time::Duration;
 
 use kelson_launcher::client::{put, single};
+use kelson_launcher::eventually;
 use kelson_storage::disk::Disk;
 use kelson_storage::disk::os::RealDisk;
 
 use crate::cluster::fail_points::ask;
 use crate::cluster::left_behind::{INSTALLED, SHORT_LOG, write_past};
-use crate::cluster::members::{Members, wait_for};
+use crate::cluster::members::Members;
 use crate::cluster::netns;
 use crate::cluster::settings::{MEMBERS, kelson};
 
@@ -25,14 +26,14 @@ async fn arm(cluster: &Members, member: usize, point: &str, terms: &str) {
 }
 
 async fn term(cluster: &Members, member: usize) -> u64 {
-    let status = wait_for("a status", || cluster.status(member)).await;
+    let status = eventually("a status", || cluster.status(member)).await;
     status.raft_term
 }
 
 /// Waits until a write and a linearizable read through `member` succeed.
 async fn serves(cluster: &Members, member: usize) {
     let client = cluster.client(member);
-    wait_for("a write and a read", || async {
+    eventually("a write and a read", || async {
         client.put_request(put("k", "v")).await.ok()?;
         client.range(single("k")).await.ok()
     })
@@ -41,19 +42,19 @@ async fn serves(cluster: &Members, member: usize) {
 
 /// Writes through `member` until `old` has given way for `reason`, and returns the new leader.
 async fn successor(cluster: &Members, member: usize, old: usize, reason: &str) -> usize {
-    wait_for(reason, || async {
+    eventually(reason, || async {
         drop(cluster.client(member).put_request(put("k", "v")).await);
         cluster.log(old).contains(reason).then_some(())
     })
     .await;
-    cluster.leader(member, Some(old)).await
+    cluster.leader_after(member, old).await
 }
 
 #[tokio::test]
 async fn a_leader_whose_wal_or_database_hangs_gives_way() {
     for point in ["walBeforeSync", "backendBeforeCommit"] {
         let mut cluster = Members::start_light(&kelson(), &[]).await;
-        let old = cluster.leader(0, None).await;
+        let old = cluster.leader(0).await;
         let (stays, restarts) = ((old + 1) % MEMBERS, (old + 2) % MEMBERS);
         arm(&cluster, old, point, HANG).await;
         successor(&cluster, stays, old, "the leader's disk stalled").await;
@@ -67,7 +68,7 @@ async fn a_leader_whose_wal_or_database_hangs_gives_way() {
 #[tokio::test]
 async fn a_slow_leader_gives_way_only_to_a_faster_quorum() {
     let cluster = Members::start_light(&kelson(), &[]).await;
-    let old = cluster.leader(0, None).await;
+    let old = cluster.leader(0).await;
     let fast = (old + 1) % MEMBERS;
     for member in 0..MEMBERS {
         arm(&cluster, member, "walBeforeSync", "sleep(400)").await;
@@ -96,10 +97,10 @@ async fn the_member_with_the_most_links_leads() {
         return;
     };
     let cluster = Members::start_apart(&kelson(), networks).await;
-    let old = cluster.leader(0, None).await;
+    let old = cluster.leader(0).await;
     let (bridge, apart) = ((old + 1) % MEMBERS, (old + 2) % MEMBERS);
     cluster.networks().block_dialing(apart, old);
-    assert_eq!(cluster.leader(bridge, Some(old)).await, bridge);
+    assert_eq!(cluster.leader_after(bridge, old).await, bridge);
     let elected = term(&cluster, bridge).await;
     tokio::time::sleep(SETTLED).await;
     for member in 0..MEMBERS {
@@ -113,7 +114,7 @@ async fn writes_behind_a_long_apply_are_logged_once() {
     const PUTS: usize = 20;
     const MARKER: &str = "@@waits@@";
     let cluster = Members::start_light(&kelson(), &[]).await;
-    let leader = cluster.leader(0, None).await;
+    let leader = cluster.leader(0).await;
     // Only the leader is late, so the follower has applied its whole log and takes the puts for lost. A range makes the
     // entry a long one, which is applied off the consensus thread.
     arm(
@@ -161,11 +162,11 @@ async fn the_log_outgrows_its_limit_for_a_snapshot_while_the_disk_has_room() {
     const MEBIBYTES: usize = 192;
     let flags = [SHORT_LOG[0], SHORT_LOG[1], "--max-wals=1"];
     let mut cluster = Members::start(&kelson(), &flags).await;
-    let leader = cluster.leader(0, None).await;
+    let leader = cluster.leader(0).await;
     let away = (leader + 1) % MEMBERS;
     write_past(&mut cluster, away, "k/away").await;
     cluster.spawn_armed(away, "raftBeforeApplySnap=sleep(25000)");
-    wait_for("the snapshot", || async {
+    eventually("the snapshot", || async {
         tokio::net::TcpStream::connect(cluster.fail_points(away))
             .await
             .ok()?;
@@ -189,7 +190,7 @@ async fn the_log_outgrows_its_limit_for_a_snapshot_while_the_disk_has_room() {
     let space = RealDisk::new()
         .space(cluster.data(leader))
         .expect("the disk tells");
-    wait_for("the follower", || async {
+    eventually("the follower", || async {
         (cluster.status(away).await?.header?.revision >= revision).then_some(())
     })
     .await;
@@ -207,14 +208,14 @@ async fn a_leader_whose_successor_hangs_leads_again() {
         return;
     };
     let cluster = Members::start_apart(&kelson(), networks).await;
-    let old = cluster.leader(0, None).await;
+    let old = cluster.leader(0).await;
     let (hung, apart) = ((old + 1) % MEMBERS, (old + 2) % MEMBERS);
     serves(&cluster, old).await;
     // Its vote is the first thing that an idle member syncs, so it looks healthy until it campaigns.
     tokio::time::sleep(Duration::from_secs(3)).await;
     arm(&cluster, hung, "walBeforeSync", HANG).await;
     cluster.networks().block_dialing(apart, old);
-    wait_for("a failed transfer", || async {
+    eventually("a failed transfer", || async {
         let log = cluster.log(old);
         log.contains("stepped down since a peer has a later term")
             .then_some(())

@@ -73,7 +73,7 @@ async fn rounds_of(name: &str, binary: &Path, victim: Victim) {
 /// Kills, waits until writes go on, and starts the killed again. Returns the longest time without a write meanwhile;
 /// when all members are killed it includes their start.
 async fn kill(cluster: &mut Members, victim: Victim, shared: &Shared) -> Duration {
-    let leader = cluster.leader(0, None).await;
+    let leader = cluster.leader(0).await;
     let victims: Vec<usize> = match victim {
         Victim::Leader => vec![leader],
         Victim::Follower => vec![(leader + 1) % MEMBERS],
@@ -86,7 +86,7 @@ async fn kill(cluster: &mut Members, victim: Victim, shared: &Shared) -> Duratio
         cluster.wait_until_healthy().await;
     } else if victim == Victim::Leader {
         // Answers that were on their way do not count as going on.
-        cluster.leader((leader + 1) % MEMBERS, Some(leader)).await;
+        cluster.leader_after((leader + 1) % MEMBERS, leader).await;
     }
     shared.progress(WRITES_AROUND).await;
     let gap = shared.pulse.longest();

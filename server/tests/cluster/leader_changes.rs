@@ -3,12 +3,13 @@
 use std::path::Path;
 use std::time::Duration;
 
+use kelson_launcher::eventually;
 use kelson_launcher::watching::on_key;
 use kelson_proto::etcdserverpb::MoveLeaderRequest;
 use tokio::time::Instant;
 
 use crate::cluster::load::{Load, Route, Summary, errors, fresh_writers};
-use crate::cluster::members::{Members, wait_for};
+use crate::cluster::members::Members;
 use crate::cluster::pulse::distribution;
 use crate::cluster::settings::{MEMBERS, WRITERS, etcd, kelson, number};
 use crate::cluster::verdict::judge;
@@ -63,16 +64,16 @@ async fn move_leaders(name: &str, binary: &Path) -> Summary {
 
 /// Moves leadership to the next member and waits until that one knows it.
 async fn move_leader(cluster: &Members) -> Result<(), String> {
-    let leader = cluster.leader(0, None).await;
+    let leader = cluster.leader(0).await;
     let heir = (leader + 1) % MEMBERS;
-    let target_id = wait_for("the id of a member", || async {
+    let target_id = eventually("the id of a member", || async {
         Some(cluster.status(heir).await?.header?.member_id)
     })
     .await;
     let request = MoveLeaderRequest { target_id };
     let reply = cluster.client(leader).maintenance().move_leader(request).await;
     reply.map_err(|status| status.message().to_owned())?;
-    cluster.leader(heir, Some(leader)).await;
+    cluster.leader_after(heir, leader).await;
     Ok(())
 }
 
@@ -81,11 +82,11 @@ async fn move_leader(cluster: &Members) -> Result<(), String> {
 #[tokio::test]
 async fn a_leader_that_is_stopped_hands_over_before_it_drops_its_clients() {
     let mut cluster = Members::start(&kelson(), &[]).await;
-    let leader = cluster.leader(0, None).await;
+    let leader = cluster.leader(0).await;
     let mut watching = cluster.client(leader).watch();
     watching.created(on_key("k")).await;
     let before = cluster.status(leader).await.expect("a status").leader;
-    cluster.terminate(leader);
+    cluster[leader].signal(libc::SIGTERM);
     while let Some(Ok(_)) = watching.next_or_end().await {}
     let mut leaders = Vec::new();
     for other in (0..MEMBERS).filter(|index| *index != leader) {
@@ -97,7 +98,7 @@ async fn a_leader_that_is_stopped_hands_over_before_it_drops_its_clients() {
         leaders.iter().any(|id| ![0, before].contains(id)),
         "the others follow {leaders:x?} when {before:x} has dropped its clients"
     );
-    wait_for("its end", || std::future::ready(cluster.ended(leader))).await;
+    cluster[leader].ended().await;
 }
 
 #[tokio::test]
@@ -116,11 +117,11 @@ async fn kill_leaders(name: &str, binary: &Path) -> Summary {
     let mut gaps = Vec::new();
     for _ in 0..kills {
         load.shared.progress(WRITES_BETWEEN).await;
-        let leader = cluster.leader(0, None).await;
+        let leader = cluster.leader(0).await;
         load.shared.fault_begins(leader);
         load.shared.pulse.restart();
         cluster.kill(leader);
-        cluster.leader((leader + 1) % MEMBERS, Some(leader)).await;
+        cluster.leader_after((leader + 1) % MEMBERS, leader).await;
         load.shared.progress(WRITES_BETWEEN).await;
         gaps.push(load.shared.pulse.longest());
         cluster.spawn(leader);

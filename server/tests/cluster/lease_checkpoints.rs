@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use kelson_launcher::eventually;
 use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction::Enable;
 
-use crate::cluster::members::{Members, wait_for};
+use crate::cluster::members::Members;
 use crate::cluster::offline::lines;
 use crate::cluster::settings::{MEMBERS, kelson};
 use crate::cluster::slow_apply_leases::{renew, stall};
@@ -28,14 +29,14 @@ async fn with_idle_lease(flags: &[&str]) -> (Members, i64) {
 
 async fn left(cluster: &Members, member: usize, lease: i64) -> i64 {
     let client = cluster.client(member);
-    wait_for("the TTL", || async { client.time_to_live(lease).await.ok() })
+    eventually("the TTL", || async { client.time_to_live(lease).await.ok() })
         .await
         .ttl
 }
 
 /// Kills the leader, and returns another member.
 async fn fail_over(cluster: &mut Members) -> usize {
-    let leader = cluster.leader(0, None).await;
+    let leader = cluster.leader(0).await;
     cluster.kill(leader);
     (leader + 1) % MEMBERS
 }
@@ -68,7 +69,7 @@ async fn a_ttl_continues_after_a_leader_change_and_a_restart() {
 async fn a_renewal_clears_the_checkpoint_without_waiting_for_apply() {
     let (mut cluster, lease) = with_idle_lease(&[]).await;
     let (until, _writing) = stall(&cluster, &[0, 1, 2], None).await;
-    let leader = cluster.leader(0, None).await;
+    let leader = cluster.leader(0).await;
     let sent = tokio::time::Instant::now();
     assert_eq!(renew(&cluster, (leader + 1) % MEMBERS, lease, None).await, TTL);
     assert!(

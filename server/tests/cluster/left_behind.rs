@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use kelson_launcher::client::put;
+use kelson_launcher::eventually;
 use kelson_launcher::watching::{events, on_range};
 use kelson_proto::etcdserverpb as pb;
 
-use crate::cluster::members::{Members, wait_for};
+use crate::cluster::members::Members;
 use crate::cluster::settings::{MEMBERS, kelson};
 
 /// Writes before it is looked whether the log has been purged. One at a time, so that each is an entry of its own.
@@ -42,7 +43,7 @@ enum Seen {
 #[tokio::test]
 async fn a_member_left_behind_comes_back_through_a_snapshot() {
     let mut cluster = Members::start_light(&kelson(), &SHORT_LOG).await;
-    let away = (cluster.leader(0, None).await + 1) % MEMBERS;
+    let away = (cluster.leader(0).await + 1) % MEMBERS;
     let writer = cluster.client((away + 1) % MEMBERS);
     let first = writer.put("k/before", "").await;
     write_past(&mut cluster, away, "k/away").await;
@@ -79,7 +80,7 @@ async fn a_member_left_behind_comes_back_through_a_snapshot() {
 #[tokio::test]
 async fn one_snapshot_is_enough_under_steady_writes() {
     let mut cluster = Members::start_light(&kelson(), &SHORT_LOG).await;
-    let away = (cluster.leader(0, None).await + 1) % MEMBERS;
+    let away = (cluster.leader(0).await + 1) % MEMBERS;
     let writer = cluster.client((away + 1) % MEMBERS);
     write_past(&mut cluster, away, "k/away").await;
 
@@ -105,7 +106,7 @@ pub async fn write_past(cluster: &mut Members, away: usize, prefix: &str) {
         .expect("a member in good health answers")
         .raft_index;
     cluster.kill(away);
-    let leader = cluster.leader((away + 1) % MEMBERS, Some(away)).await;
+    let leader = cluster.leader_after((away + 1) % MEMBERS, away).await;
     let client = cluster.client(leader);
     for part in 0.. {
         assert!(part < PARTS_MAX, "the log is never purged");
@@ -142,7 +143,7 @@ async fn come_back(cluster: &mut Members, away: usize) -> i64 {
     let before = installed(cluster);
     cluster.spawn(away);
     cluster.wait_until_healthy().await;
-    wait_for("a snapshot to be installed", || async {
+    eventually("a snapshot to be installed", || async {
         (installed(cluster) > before).then_some(())
     })
     .await;

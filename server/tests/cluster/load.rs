@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use kelson_launcher::Client;
+use kelson_launcher::{Client, eventually};
 use tokio::task::JoinSet;
 
-use crate::cluster::members::{Members, wait_for};
+use crate::cluster::members::Members;
 use crate::cluster::pulse::Pulse;
 use crate::cluster::settings::WRITERS;
 use crate::cluster::writer::Writer;
@@ -63,7 +63,7 @@ impl Shared {
     /// Waits for `count` more writes.
     pub async fn progress(&self, count: u64) {
         let from = self.pulse.beats();
-        wait_for("writes to go on", || async {
+        eventually("writes to go on", || async {
             (self.pulse.beats() >= from + count).then_some(())
         })
         .await;

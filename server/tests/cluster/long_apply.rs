@@ -5,12 +5,13 @@
 use std::time::Duration;
 
 use kelson_launcher::client::{delete_between, put, single};
+use kelson_launcher::eventually;
 use kelson_launcher::watching::{events, on_range};
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::request_op::Request as Op;
 
 use crate::cluster::fail_points::ask;
-use crate::cluster::members::{Members, wait_for};
+use crate::cluster::members::Members;
 use crate::cluster::settings::{MEMBERS, kelson};
 
 /// Stalls the first hit of a fail point for several election timeouts.
@@ -31,7 +32,7 @@ async fn assert_responsive_at(cluster: &Members, point: &str, expected: usize) {
             .1
     };
     for member in 0..MEMBERS {
-        wait_for(point, || async {
+        eventually(point, || async {
             (hits(member).await.trim() != "0").then_some(())
         })
         .await;
@@ -78,7 +79,7 @@ async fn a_long_apply_stops_neither_heartbeats_nor_reads() {
                 .contains("updated the cluster's feature level")
                 .then_some(())
         };
-        wait_for("the feature level", has_all_features).await;
+        eventually("the feature level", has_all_features).await;
     }
     let before = term(&cluster).await;
     stall_all_at(&cluster, POINT).await;
@@ -94,7 +95,7 @@ async fn a_long_apply_stops_neither_heartbeats_nor_reads() {
             .is_empty()
             .then_some(())
     };
-    wait_for("the delete", is_deleted).await;
+    eventually("the delete", is_deleted).await;
     assert_eq!(term(&cluster).await, before);
 }
 

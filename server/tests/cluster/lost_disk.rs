@@ -1,12 +1,12 @@
 //! A member whose data directory was wiped or reverted exits without voting, and a late founding member still joins.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use kelson_launcher::{copy, eventually};
+use tokio::time::sleep;
 
-use crate::cluster::members::{Members, PATIENCE, wait_for};
+use crate::cluster::members::Members;
 use crate::cluster::settings::{MEMBERS, kelson};
 
 /// Time in which an empty member that is alone would campaign twice.
@@ -15,17 +15,12 @@ const TWO_ELECTIONS: Duration = Duration::from_millis(2500);
 /// Starts a cluster, and returns it with its leader and its two followers.
 async fn start() -> (Members, usize, [usize; 2]) {
     let cluster = Members::start_light(&kelson(), &["--pre-vote=false"]).await;
-    let leader = cluster.leader(0, None).await;
+    let leader = cluster.leader(0).await;
     (cluster, leader, [1, 2].map(|step| (leader + step) % MEMBERS))
 }
 
 fn beside(cluster: &Members, member: usize, suffix: &str) -> PathBuf {
     cluster.data(member).with_extension(suffix)
-}
-
-fn copy(from: &Path, to: &Path) {
-    let status = Command::new("cp").arg("-a").arg(from).arg(to).status();
-    assert!(status.expect("cp runs").success());
 }
 
 fn rename(from: &Path, to: &Path) {
@@ -50,14 +45,7 @@ async fn return_disk(cluster: &mut Members, member: usize) {
 
 /// Waits for the member to exit with etcd's error, and requires that its last line contains `finding`.
 async fn assert_refused(cluster: &mut Members, member: usize, finding: &str) {
-    let deadline = Instant::now() + PATIENCE;
-    let status = loop {
-        if let Some(status) = cluster.ended(member) {
-            break status;
-        }
-        assert!(Instant::now() < deadline, "still runs:\n{}", cluster.log(member));
-        sleep(Duration::from_millis(20)).await;
-    };
+    let status = cluster[member].ended().await;
     let log = cluster.log(member);
     let last = log.lines().last().unwrap_or_default();
     assert_eq!(status.code(), Some(1), "{last}");
@@ -135,7 +123,7 @@ async fn a_copy_from_an_earlier_run_is_refused_after_all_members_have_restarted(
     // Restarts without a peer raise the incarnation number beyond the one that the peers know.
     for start in 3..=5 {
         cluster.spawn(reverted);
-        wait_for("the start", || async {
+        eventually("the start", || async {
             (cluster.log(reverted).matches("serving peer traffic").count() == start).then_some(())
         })
         .await;
@@ -150,11 +138,11 @@ async fn a_copy_from_an_earlier_run_is_refused_after_all_members_have_restarted(
 
 /// Freezes the member while its directory is copied, as a volume snapshot would, and then writes through it.
 async fn snapshot_and_write(cluster: &Members, member: usize) {
-    cluster.stop(member);
+    cluster[member].signal(libc::SIGSTOP);
     // A thread that is in a system call stops when that returns.
     sleep(Duration::from_millis(200)).await;
     copy(cluster.data(member), &beside(cluster, member, "old"));
-    cluster.resume(member);
+    cluster[member].signal(libc::SIGCONT);
     for n in 0..20 {
         cluster
             .client(member)

@@ -1,11 +1,12 @@
 //! Members are added, moved and removed while the cluster serves.
 
+use kelson_launcher::eventually;
 use kelson_launcher::membership::{ids, unused_url};
 
 use crate::cluster::changes::{BACKLOG, LENIENT, SLOW_APPLY};
 use crate::cluster::left_behind::{SHORT_LOG, purges};
 use crate::cluster::load::{Load, Route, errors, fresh_writers};
-use crate::cluster::members::{Members, wait_for};
+use crate::cluster::members::Members;
 use crate::cluster::settings::{MEMBERS, kelson};
 use crate::cluster::verdict::judge;
 
@@ -106,7 +107,7 @@ async fn a_joiner_that_needs_a_snapshot_logs_its_size() {
     client.put("large", &"v".repeat(1 << 20)).await;
     cluster.write_backlog(0).await;
     // A purge may stop at the checkpoint before its own, so only the second is certain to delete entries.
-    wait_for("the log to be purged", || async {
+    eventually("the log to be purged", || async {
         client.put("more", "").await;
         (purges(&cluster.log(0), 0) >= 2).then_some(())
     })
@@ -188,9 +189,7 @@ async fn a_member_restarts_at_its_updated_peer_url() {
         .expect("the update");
     cluster.kill(2);
     cluster.client(0).put("while", "it moves").await;
-    for flag in ["listen-peer-urls", "initial-advertise-peer-urls"] {
-        cluster.set_flag(2, flag, &url);
-    }
+    cluster[2].peer_url = url.clone();
     cluster.spawn(2);
     cluster.wait_until_healthy().await;
 
@@ -218,7 +217,7 @@ async fn a_member_that_restarts_before_it_has_moved_stays_reachable() {
     cluster.wait_until_voter(1).await;
     // Only with member 0 as the leader does a write depend on the URL of member 1.
     cluster.move_leader_to(0).await;
-    let corrected = client.update_member(id, &[&cluster.peer_url(1)]).await;
+    let corrected = client.update_member(id, &[&cluster[1].peer_url]).await;
     corrected.expect("the second update");
 }
 
@@ -228,7 +227,7 @@ async fn a_member_that_was_not_added_is_told_the_command() {
     cluster.set_flag(1, "initial-cluster-state", "existing");
     cluster.spawn(1);
     assert_eq!(cluster.exit_code(1).await, Some(1));
-    let (log, url) = (cluster.log(1), cluster.peer_url(1));
+    let (log, url) = (cluster.log(1), &cluster[1].peer_url);
     assert!(
         log.contains(&format!("run `etcdctl member add m1 --peer-urls={url}` first")),
         "{log}"

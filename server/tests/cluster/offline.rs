@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Output;
 
 use kelson_launcher::client::{delete, put};
+use kelson_launcher::command;
 use kelson_proto::etcdserverpb as pb;
 use serde_json::Value;
 
@@ -17,7 +18,7 @@ use crate::cluster::settings::{MEMBERS, kelson};
 const WRITES: usize = 300;
 
 fn tool(name: &str, data: &Path, flags: &[String]) -> Output {
-    Command::new(kelson())
+    command(kelson())
         .arg(name)
         .arg(format!("--data-dir={}", data.display()))
         .args(flags)

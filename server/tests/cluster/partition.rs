@@ -4,10 +4,11 @@
 use std::time::Duration;
 
 use kelson_launcher::client::{kv_pairs, put, single};
+use kelson_launcher::eventually;
 use tokio::time::Instant;
 
 use crate::cluster::load::{Load, Route, errors, fresh_writers};
-use crate::cluster::members::{Members, wait_for};
+use crate::cluster::members::Members;
 use crate::cluster::netns;
 use crate::cluster::settings::{MEMBERS, kelson};
 use crate::cluster::verdict::judge;
@@ -24,7 +25,7 @@ async fn a_partitioned_leader_is_replaced_and_never_answers_from_the_past() {
         return;
     };
     let cluster = Members::start_apart(&kelson(), networks).await;
-    let old = cluster.leader(0, None).await;
+    let old = cluster.leader(0).await;
     let survivor = (old + 1) % MEMBERS;
     cluster.client(old).put("z/marker", "before").await;
     let load = Load::start(&cluster, fresh_writers(), 0, Route::Pinned);
@@ -33,12 +34,12 @@ async fn a_partitioned_leader_is_replaced_and_never_answers_from_the_past() {
     load.shared.fault_begins(old);
     load.shared.pulse.restart();
     let cut_at = Instant::now();
-    cluster.cut(old);
+    cluster.networks().cut(old);
     // Asked of the old leader from the first moment on, while it may still believe that it leads.
     let doubtful = cluster.client(old);
     let mut asked_early = tokio::task::JoinSet::new();
     asked_early.spawn(async move { doubtful.put_request(put("z/lonely", "x")).await });
-    let new = cluster.leader(survivor, Some(old)).await;
+    let new = cluster.leader_after(survivor, old).await;
     load.shared.progress(WRITES).await;
     let gap = load.shared.pulse.longest();
     let marked_at = cluster.client(survivor).put("z/marker", "after").await;
@@ -63,10 +64,10 @@ async fn a_partitioned_leader_is_replaced_and_never_answers_from_the_past() {
     // The length of the fault, not a wait for anything.
     tokio::time::sleep_until(cut_at + CUT_FOR).await;
 
-    cluster.heal(old);
+    cluster.networks().heal(old);
     let healed_at = Instant::now();
     let client = cluster.client(old);
-    let answer = wait_for("a read through the old leader", || async {
+    let answer = eventually("a read through the old leader", || async {
         client.range(single("z/marker")).await.ok()
     })
     .await;

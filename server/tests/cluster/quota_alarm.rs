@@ -1,13 +1,13 @@
 //! Who clears a NOSPACE alarm after the process that raised it has ended.
 
-use std::process::Command;
 use std::time::Duration;
 
 use kelson_launcher::client::{delete_between, put};
+use kelson_launcher::{command, eventually};
 use kelson_proto::etcdserverpb::{self as pb, AlarmType, alarm_request::AlarmAction};
 
 use crate::cluster::fail_points::ask;
-use crate::cluster::members::{Members, wait_for};
+use crate::cluster::members::Members;
 use crate::cluster::settings::kelson;
 
 /// The member with the small quota. The others have the default.
@@ -28,7 +28,7 @@ async fn alarm(cluster: &Members, member: usize, action: AlarmAction, member_id:
 }
 
 async fn alarms(cluster: &Members, member: usize) -> Vec<u64> {
-    wait_for("the alarms", || alarm(cluster, member, AlarmAction::Get, 0)).await
+    eventually("the alarms", || alarm(cluster, member, AlarmAction::Get, 0)).await
 }
 
 async fn restart_with_quota(cluster: &mut Members, bytes: &str) {
@@ -45,7 +45,7 @@ async fn full() -> (Members, u64) {
         let log = cluster.log(0);
         log.contains("updated the cluster's feature level").then_some(())
     };
-    wait_for("the feature level", has_all_features).await;
+    eventually("the feature level", has_all_features).await;
     restart_with_quota(&mut cluster, "4194304").await;
     let (client, large) = (cluster.client(RAISER), "v".repeat(256 << 10));
     let id = client.member_id().await;
@@ -58,7 +58,7 @@ async fn full() -> (Members, u64) {
 
 async fn wait_until_writable(cluster: &Members, member: usize) {
     let client = cluster.client(member);
-    wait_for("a write", || async {
+    eventually("a write", || async {
         client.put_request(put("small", "")).await.ok()
     })
     .await;
@@ -91,7 +91,7 @@ async fn the_leader_clears_the_alarm_of_a_member_that_is_down() {
 async fn the_leader_clears_the_alarm_of_a_removed_member() {
     let (cluster, id) = full().await;
     let client = cluster.client(0);
-    wait_for("the removal", || async { client.remove_member(id).await.ok() }).await;
+    eventually("the removal", || async { client.remove_member(id).await.ok() }).await;
     wait_until_writable(&cluster, 0).await;
 }
 
@@ -113,7 +113,7 @@ async fn a_snapshot_keeps_only_the_alarms_that_were_raised_by_hand() {
     (0..=RAISER).for_each(|member| cluster.kill(member));
     let scratch = tempfile::tempdir().unwrap();
     let file = scratch.path().join("snapshot.db");
-    let mut export = Command::new(kelson());
+    let mut export = command(kelson());
     export.args(["snapshot", "export"]).arg(&file).arg("--data-dir");
     let exported = export.arg(cluster.data(0)).output().unwrap();
     assert!(exported.status.success(), "{exported:?}");

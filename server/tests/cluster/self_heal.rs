@@ -1,9 +1,10 @@
 //! `--self-heal`: a member whose volume is lost returns under a new id, with the flags that it always had.
 
+use kelson_launcher::eventually;
 use kelson_launcher::membership::ids;
 
 use crate::cluster::changes::{LENIENT, SLOW_APPLY};
-use crate::cluster::members::{Members, wait_for};
+use crate::cluster::members::Members;
 use crate::cluster::settings::{MEMBERS, kelson};
 
 const REPLACED: &str = "the data directory was empty; replaced the lost member by a new one";
@@ -38,7 +39,7 @@ async fn a_wiped_member_replaces_itself_each_time() {
         );
     }
     cluster.client(0).put("before", "the loss").await;
-    let member = cluster.leader(0, None).await;
+    let member = cluster.leader(0).await;
     let mut lost = vec![cluster.client(member).member_id().await];
     for _ in 0..2 {
         cluster.wipe(member);
@@ -72,7 +73,7 @@ async fn a_wiped_member_waits_for_a_quorum_and_says_why() {
     cluster.wait_for_line(2, unconfirmed).await;
     cluster.spawn(0);
     let no_quorum = format!("the cluster knows this member as {lost:x}, but has no quorum");
-    wait_for(&no_quorum, || async {
+    eventually(&no_quorum, || async {
         cluster.log(2).contains(&no_quorum).then_some(())
     })
     .await;
@@ -92,7 +93,7 @@ async fn a_member_that_is_killed_or_wiped_while_it_heals_still_heals() {
         let reports = cluster.logged(2, "catching up with the leader").len();
         cluster.wipe(2);
         cluster.spawn_armed(2, SLOW_APPLY);
-        wait_for("the catch-up to begin", || async {
+        eventually("the catch-up to begin", || async {
             (cluster.logged(2, "catching up with the leader").len() > reports).then_some(())
         })
         .await;

@@ -20,7 +20,7 @@ pub fn number(variable: &str, otherwise: u64) -> u64 {
 
 /// The binary under test.
 pub fn kelson() -> PathBuf {
-    std::env::var_os("KELSON_BIN").map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_kelson")), PathBuf::from)
+    std::env::var_os("KELSON_BIN").map_or_else(|| crate::KELSON.into(), PathBuf::from)
 }
 
 /// The binary to compare figures with, if there is one.

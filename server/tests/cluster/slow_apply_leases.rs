@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use kelson_launcher::client::{delete_between, put, single, with_metadata};
+use kelson_launcher::eventually;
 use kelson_proto::etcdserverpb as pb;
-use kelson_proto::etcdserverpb::auth_client::AuthClient;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::fail_points::ask;
-use crate::cluster::members::{Members, wait_for};
+use crate::cluster::members::Members;
 use crate::cluster::settings::{MEMBERS, kelson};
 
 const POINT: &str = "beforeApplyOneEntryNormal";
@@ -27,7 +27,7 @@ async fn start() -> Members {
             let log = cluster.log(member);
             log.contains("updated the cluster's feature level").then_some(())
         };
-        wait_for("the feature level", has_all_features).await;
+        eventually("the feature level", has_all_features).await;
     }
     cluster
 }
@@ -59,7 +59,7 @@ pub async fn stall(cluster: &Members, members: &[usize], token: Option<&str>) ->
     let mut writing = JoinSet::new();
     writing.spawn(async move { drop(kv.delete_range(request).await) });
     for member in members {
-        wait_for(POINT, || async {
+        eventually(POINT, || async {
             let (_, hits) = ask(cluster.fail_points(*member), "GET", &format!("{POINT}/count"), "").await;
             (hits.trim() != "0").then_some(())
         })
@@ -114,25 +114,9 @@ async fn a_lease_is_renewed_through_every_member_while_none_applies() {
 #[tokio::test]
 async fn a_lease_is_renewed_with_auth_while_no_member_applies() {
     let cluster = start().await;
-    let mut auth = AuthClient::new(cluster.client(0).channel());
-    let root = || "root".to_owned();
-    let user = pb::AuthUserAddRequest {
-        name: root(),
-        password: root(),
-        ..Default::default()
-    };
-    auth.user_add(user).await.unwrap();
-    let role = pb::AuthUserGrantRoleRequest {
-        user: root(),
-        role: root(),
-    };
-    auth.user_grant_role(role).await.unwrap();
-    auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
-    let login = pb::AuthenticateRequest {
-        name: root(),
-        password: root(),
-    };
-    let token = auth.authenticate(login).await.unwrap().into_inner().token;
+    let mut auth = cluster.client(0).auth();
+    cluster.client(0).enable_auth("root").await;
+    let token = cluster.client(0).log_in("root", "root").await.unwrap();
     let grant = with_metadata(pb::LeaseGrantRequest { ttl: TTL, id: 7 }, Some(("token", &token)));
     cluster.client(0).lease().lease_grant(grant).await.unwrap();
     // Whether another user may revoke lease 8 is open until apply. That must not hold up lease 7 on the same stream.
@@ -146,11 +130,7 @@ async fn a_lease_is_renewed_with_auth_while_no_member_applies() {
         ..Default::default()
     };
     auth.user_add(with_metadata(user, as_root)).await.unwrap();
-    let login = pb::AuthenticateRequest {
-        name: "app".into(),
-        password: "app".into(),
-    };
-    let app = auth.authenticate(login).await.unwrap().into_inner().token;
+    let app = cluster.client(0).log_in("app", "app").await.unwrap();
     renew(&cluster, 0, 7, Some(&token)).await;
     let (until, _writing) = stall(&cluster, &[0, 1, 2], Some(&token)).await;
     let revoke = with_metadata(pb::LeaseRevokeRequest { id: 8 }, Some(("token", &app)));
@@ -165,7 +145,7 @@ async fn a_lease_is_renewed_with_auth_while_no_member_applies() {
 #[tokio::test]
 async fn the_leader_knows_the_grants_and_revocations_that_it_has_not_applied() {
     let cluster = start().await;
-    let leader = cluster.leader(0, None).await;
+    let leader = cluster.leader(0).await;
     let follower = cluster.client((leader + 1) % MEMBERS);
     let (revoked, regranted, granted) = (1, 2, 3);
     follower.grant_request(600, revoked).await.unwrap();
@@ -187,7 +167,7 @@ async fn the_leader_knows_the_grants_and_revocations_that_it_has_not_applied() {
 #[tokio::test]
 async fn a_new_leader_that_is_behind_on_apply_renews_all_but_revoked_leases() {
     let mut cluster = start().await;
-    let leader = cluster.leader(0, None).await;
+    let leader = cluster.leader(0).await;
     let others = [(leader + 1) % MEMBERS, (leader + 2) % MEMBERS];
     let client = cluster.client(leader);
     let (kept, revoked) = (client.grant(TTL).await, client.grant(600).await);

@@ -1,11 +1,10 @@
 //! Compares what the store holds with what its writers were told.
 
-use kelson_launcher::Client;
 use kelson_launcher::client::{between, kv_pairs, text};
+use kelson_launcher::{Client, PATIENCE};
 use kelson_proto::mvccpb::KeyValue;
 use tokio::time::Instant;
 
-use crate::cluster::members::PATIENCE;
 use crate::cluster::writer::{Counted, Outcome, Writer, number, unique_value};
 
 /// Keys per page of a long read.

@@ -1,16 +1,16 @@
 //! A member that restarts while its peers are down.
 
 use std::io::Write;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
-use kelson_launcher::Client;
 use kelson_launcher::client::{assert_refused, put, single, with_metadata};
+use kelson_launcher::{Client, command, eventually};
 use kelson_proto::etcdserverpb::{self as pb, auth_client::AuthClient};
 use tonic::Code;
 
 use crate::cluster::fail_points::ask;
-use crate::cluster::members::{Members, wait_for};
+use crate::cluster::members::Members;
 use crate::cluster::settings::{MEMBERS, kelson};
 
 const SERVING: &str = "no quorum; serving serializable reads";
@@ -41,43 +41,24 @@ fn kill_all(cluster: &mut Members) {
 async fn restart_alone(cluster: &mut Members) -> Client {
     cluster.spawn(0);
     let is_serving = || async { cluster.log(0).contains(SERVING).then_some(()) };
-    wait_for("the member to serve", is_serving).await;
+    eventually("the member to serve", is_serving).await;
     cluster.client(0)
 }
 
 async fn assert_silent_alone(cluster: &mut Members) {
     cluster.spawn(0);
     let has_started = || async { cluster.log(0).contains("serving peer traffic").then_some(()) };
-    wait_for("the node", has_started).await;
+    eventually("the node", has_started).await;
     tokio::time::sleep(SILENT_FOR).await;
-    assert_eq!(cluster.ended(0), None);
+    assert_eq!(cluster[0].exit_status(), None);
     assert_eq!(cluster.status(0).await, None);
     assert!(!cluster.log(0).contains(SERVING));
 }
 
-async fn log_in(client: &Client, password: &str) -> Result<String, tonic::Status> {
-    let (name, password) = ("root".into(), password.into());
-    let request = pb::AuthenticateRequest { name, password };
-    let reply = AuthClient::new(client.channel()).authenticate(request).await?;
-    Ok(reply.into_inner().token)
-}
-
 /// Enables auth, and returns root's token.
 async fn enable_auth(client: &Client) -> String {
-    let mut auth = AuthClient::new(client.channel());
-    let request = pb::AuthUserAddRequest {
-        name: "root".into(),
-        password: "secret".into(),
-        ..Default::default()
-    };
-    auth.user_add(request).await.expect("a new user");
-    let (user, role) = ("root".into(), "root".into());
-    let request = pb::AuthUserGrantRoleRequest { user, role };
-    auth.user_grant_role(request).await.expect("a user");
-    auth.auth_enable(pb::AuthEnableRequest {})
-        .await
-        .expect("root exists");
-    let token = log_in(client, "secret").await.expect("the password");
+    client.enable_auth("secret").await;
+    let token = client.log_in("root", "secret").await.expect("the password");
     write(client, &token).await.expect("a quorum");
     token
 }
@@ -131,7 +112,7 @@ async fn it_serves_its_own_data_and_is_ready_only_with_a_quorum() {
 
     cluster.spawn(1);
     let is_ready = || async { (cluster.log(0).matches(READY).count() == 2).then_some(()) };
-    wait_for("the member to join", is_ready).await;
+    eventually("the member to join", is_ready).await;
     client.put("k", "again").await;
 }
 
@@ -144,10 +125,10 @@ async fn it_checks_logins_and_tokens_by_itself() {
     let refused = read(&client, None).await;
     assert_refused(refused, Code::InvalidArgument, "etcdserver: user name is empty");
     assert_eq!(
-        log_in(&client, "wrong").await.unwrap_err().code(),
+        client.log_in("root", "wrong").await.unwrap_err().code(),
         Code::InvalidArgument
     );
-    for token in [earlier, log_in(&client, "secret").await.unwrap()] {
+    for token in [earlier, client.log_in("root", "secret").await.unwrap()] {
         assert_eq!(read(&client, Some(&token)).await.unwrap(), 1);
     }
 }
@@ -158,14 +139,14 @@ async fn a_login_without_a_token_key_is_valid_until_a_quorum_draws_one() {
     let removed = cluster.client(2).member_id().await;
     let token = enable_auth(&cluster.client(0)).await;
     // A removal discards the key.
-    wait_for("the removal", || async {
+    eventually("the removal", || async {
         let request = with_metadata(pb::MemberRemoveRequest { id: removed }, Some(("token", &token)));
         cluster.client(0).cluster().member_remove(request).await.ok()
     })
     .await;
     cluster.kill(2);
-    cluster.terminate(0);
-    while cluster.ended(0).is_none() {
+    cluster[0].signal(libc::SIGTERM);
+    while cluster[0].exit_status().is_none() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     cluster.kill(1);
@@ -174,13 +155,13 @@ async fn a_login_without_a_token_key_is_valid_until_a_quorum_draws_one() {
         read(&client, Some(&token)).await.unwrap_err().code(),
         Code::Unauthenticated
     );
-    let local = log_in(&client, "secret").await.unwrap();
+    let local = client.log_in("root", "secret").await.unwrap();
     assert_eq!(read(&client, Some(&local)).await.unwrap(), 1);
 
     cluster.spawn(1);
     let is_ready = || async { (cluster.log(0).matches(READY).count() == 2).then_some(()) };
-    wait_for("the member to join", is_ready).await;
-    write(&client, &log_in(&client, "secret").await.unwrap())
+    eventually("the member to join", is_ready).await;
+    write(&client, &client.log_in("root", "secret").await.unwrap())
         .await
         .unwrap();
     assert_eq!(
@@ -194,7 +175,7 @@ async fn a_pending_root_reset_keeps_it_silent() {
     let mut cluster = start().await;
     enable_auth(&cluster.client(0)).await;
     kill_all(&mut cluster);
-    let mut reset = Command::new(kelson());
+    let mut reset = command(kelson());
     reset.args(["reset-root-password", "--bcrypt-cost=4", "--data-dir"]);
     let mut reset = reset.arg(cluster.data(0)).stdin(Stdio::piped()).spawn().unwrap();
     reset.stdin.take().unwrap().write_all(b"new").unwrap();
@@ -244,7 +225,7 @@ async fn it_serves_nothing_while_a_change_to_auth_may_be_committed() {
             let log = cluster.log(0);
             [REFUSAL, SERVING].into_iter().find(|line| log.contains(line))
         };
-        if wait_for("its decision", decides).await == REFUSAL {
+        if eventually("its decision", decides).await == REFUSAL {
             assert_eq!(cluster.status(0).await, None);
             cluster.spawn(1);
             return cluster.wait_until_healthy().await;

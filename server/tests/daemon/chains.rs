@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kelson_launcher::{PATIENCE, eventually};
 use rcgen::{
     BasicConstraints, CertificateParams, CustomExtension, DnType, DnValue, ExtendedKeyUsagePurpose,
     GeneralSubtree, IsCa, KeyUsagePurpose, NameConstraints, date_time_ymd,
@@ -15,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::daemon::pki::{Certificate, Change, LEAF_NAME, pem_bundle, sound, tls_flags, use_https};
-use crate::daemon::process::{Daemon, PATIENCE, Ports, eventually, healthy, replace};
+use crate::daemon::process::{Daemon, Ports, healthy, replace};
 
 /// The serial numbers on the CRL. The high bit of the first makes DER pad it with a zero byte.
 const REVOKED: [u64; 3] = [0x81, 2, 3];

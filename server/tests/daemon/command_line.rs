@@ -1,5 +1,6 @@
 //! Command lines that end without a server.
 
+use crate::KELSON;
 use crate::daemon::process::run;
 
 #[tokio::test]
@@ -162,7 +163,7 @@ async fn a_variable_beside_its_flag_is_named() {
 #[test]
 fn only_a_build_that_asked_for_planted_bugs_has_them() {
     const SWITCH: &str = "KELSON_MUTANT";
-    let program = std::fs::read(env!("CARGO_BIN_EXE_kelson")).expect("to be read");
+    let program = std::fs::read(KELSON).expect("to be read");
     let has_switch = String::from_utf8_lossy(&program).contains(SWITCH);
     assert_eq!(has_switch, cfg!(feature = "mutants"));
 }

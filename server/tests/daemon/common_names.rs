@@ -1,6 +1,6 @@
 //! A client certificate's common name as the user name.
 
-use kelson_proto::authpb::UserAddOptions;
+use kelson_launcher::{Client, eventually};
 use kelson_proto::etcdserverpb::auth_client::AuthClient;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use kelson_proto::etcdserverpb::{self as pb};
@@ -8,7 +8,7 @@ use rcgen::{DnType, DnValue};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::transport::Channel;
 
-use crate::daemon::process::{Daemon, Ports, eventually};
+use crate::daemon::process::{Daemon, Ports};
 use crate::daemon::secure::{Authority, channel, connector, put, secured, shake_hands};
 
 /// A member under mutual TLS with auth enabled, whose only user is root.
@@ -33,20 +33,9 @@ impl Member {
             _daemon: daemon,
             _scratch: scratch,
         };
-        let mut auth = AuthClient::new(member.connect("anybody").await);
-        let (name, options) = ("root".to_owned(), Some(UserAddOptions { no_password: true }));
-        let (user, role) = (name.clone(), name.clone());
-        auth.user_add(pb::AuthUserAddRequest {
-            name,
-            options,
-            ..Default::default()
-        })
-        .await
-        .expect("add");
-        auth.user_grant_role(pb::AuthUserGrantRoleRequest { user, role })
-            .await
-            .expect("grant");
-        auth.auth_enable(pb::AuthEnableRequest {}).await.expect("enable");
+        Client::from(member.connect("anybody").await)
+            .enable_auth("")
+            .await;
         member
     }
 

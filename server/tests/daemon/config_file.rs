@@ -2,9 +2,10 @@
 
 use std::fs;
 
+use kelson_launcher::eventually;
 use tokio::net::TcpSocket;
 
-use crate::daemon::process::{Daemon, Ports, eventually};
+use crate::daemon::process::{Daemon, Ports};
 
 /// The file has the idle keys that etcd's sample leaves in most files, and what k3s adds.
 #[tokio::test]

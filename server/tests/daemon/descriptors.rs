@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use kelson_launcher::http::{get, metric};
+use kelson_launcher::{PATIENCE, eventually};
 use kelson_proto::etcdserverpb::PutRequest;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -11,9 +13,7 @@ use tonic::transport::Channel;
 use crate::daemon::chains::{exchange, hello};
 use crate::daemon::life::client;
 use crate::daemon::pki::{Certificate, sound, tls_flags, use_https};
-use crate::daemon::process::{
-    Daemon, PATIENCE, Ports, command, eventually, get, healthy, metric, set_soft_limit,
-};
+use crate::daemon::process::{Daemon, Ports, command, healthy, set_soft_limit};
 use crate::daemon::secure::put;
 
 /// The hard limit on open files of the members. Their soft limit starts at a quarter of it.

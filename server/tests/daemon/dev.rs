@@ -3,12 +3,14 @@
 use std::path::Path;
 use std::process::Stdio;
 
+use kelson_launcher::http::get;
+use kelson_launcher::{PATIENCE, skip};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Child;
 use tokio::time::timeout;
 
 use crate::daemon::embedded::{read, write};
-use crate::daemon::process::{PATIENCE, command, get, run, skip};
+use crate::daemon::process::{command, run};
 
 /// Starts `kelson dev` with `temporary` as its `TMPDIR`. Returns the process, its output so far and its endpoints.
 async fn start(members: usize, temporary: &Path) -> (Child, String, Vec<String>) {
@@ -71,8 +73,7 @@ async fn sigterm_and_a_closed_terminal_clean_up_too() {
     for signal in [libc::SIGTERM, libc::SIGHUP] {
         let temporary = tempfile::tempdir().unwrap();
         let (child, _, endpoints) = start(1, temporary.path()).await;
-        let port = endpoints[0].rsplit(':').next().unwrap().parse().unwrap();
-        assert_eq!(get(port, "/livez").await.0, 200);
+        assert_eq!(get(&*endpoints[0], "/livez").await.0, 200);
         assert_cleans_up(child, signal, temporary.path()).await;
     }
 }

@@ -3,22 +3,17 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use kelson_launcher::client::{put, single};
+use kelson_launcher::http::metric;
+use kelson_launcher::{PATIENCE, eventually};
 use kelson_proto::etcdserverpb::kv_client::KvClient;
-use kelson_proto::etcdserverpb::{PutRequest, RangeRequest};
 use kelson_proto::mvccpb::KeyValue;
 use kelson_server::embed::{Cluster, Error};
 use prost::Message;
 
-use crate::daemon::process::{PATIENCE, eventually, metric};
-
 async fn try_write(endpoint: &str, value: &str) -> Result<(), tonic::Status> {
     let mut client = KvClient::connect(endpoint.to_owned()).await.expect("a member");
-    let request = PutRequest {
-        key: "key".into(),
-        value: value.to_owned().into(),
-        ..PutRequest::default()
-    };
-    client.put(request).await.map(drop)
+    client.put(put("key", value)).await.map(drop)
 }
 
 /// Sets the test's key through `endpoint`. Retries, because an election may be in progress.
@@ -29,17 +24,8 @@ pub async fn write(endpoint: &str, value: &str) {
 /// Reads the test's key through `endpoint`, linearizably. Retries like [`write`].
 pub async fn read(endpoint: &str) -> Option<String> {
     let mut client = KvClient::connect(endpoint.to_owned()).await.expect("a member");
-    let mut response = None;
-    eventually("a range", async || {
-        let request = RangeRequest {
-            key: "key".into(),
-            ..RangeRequest::default()
-        };
-        response = client.range(request).await.ok();
-        response.is_some()
-    })
-    .await;
-    let pair = KeyValue::decode(response?.into_inner().kvs.pop()?).expect("a key-value pair");
+    let response = eventually("a range", async || client.range(single("key")).await.ok()).await;
+    let pair = KeyValue::decode(response.into_inner().kvs.pop()?).expect("a key-value pair");
     Some(String::from_utf8(pair.value.to_vec()).expect("text"))
 }
 
@@ -88,8 +74,7 @@ async fn members_stop_and_restart_with_their_data() {
     let mut cluster = Cluster::start(3).unwrap();
     let endpoints = cluster.endpoints();
     for endpoint in &endpoints {
-        let port = endpoint.rsplit(':').next().unwrap().parse().unwrap();
-        assert_eq!(metric(port, "kelson_cluster_feature_level").await, 3);
+        assert_eq!(metric(endpoint.as_str(), "kelson_cluster_feature_level").await, 3);
     }
     let mut leader = None;
     eventually("a leader", async || {

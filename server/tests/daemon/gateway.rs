@@ -1,9 +1,11 @@
 //! The JSON gateway in the life of the process: its listeners and its shutdown.
 
+use kelson_launcher::PATIENCE;
+use kelson_launcher::http::get;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::daemon::process::{Daemon, PATIENCE, Ports, get};
+use crate::daemon::process::{Daemon, Ports};
 
 const CREATE: &str = r#"{"create_request":{"key":"aw=="}}"#;
 const HANDSHAKE: &str = "GET /v3/watch HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\

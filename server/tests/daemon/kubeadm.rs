@@ -3,7 +3,9 @@
 
 use std::path::Path;
 
-use crate::daemon::process::{Daemon, Ports, get};
+use kelson_launcher::http::get;
+
+use crate::daemon::process::{Daemon, Ports};
 use crate::daemon::secure::{Authority, Pair, channel, connector, put};
 
 /// What kubeadm writes for etcd 3.5 (Kubernetes 1.29 to 1.33).

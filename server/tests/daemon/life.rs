@@ -3,48 +3,30 @@
 use std::os::unix::net::UnixDatagram;
 use std::time::{Duration, Instant};
 
+use kelson_launcher::client::text;
+use kelson_launcher::http::get;
+use kelson_launcher::{Client, PATIENCE};
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use kelson_proto::etcdserverpb::watch_client::WatchClient;
 use kelson_proto::etcdserverpb::watch_request::RequestUnion;
 use kelson_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest, WatchRequest};
-use kelson_proto::mvccpb::KeyValue;
-use prost::Message;
 use serde_json::Value;
 use tokio_stream::StreamExt;
 use tonic::transport::Channel;
 
-use crate::daemon::process::{Daemon, PATIENCE, Ports, get};
+use crate::daemon::process::{Daemon, Ports};
 
 pub async fn client(ports: Ports) -> Channel {
     let endpoint = Channel::from_shared(format!("http://127.0.0.1:{}", ports.client)).expect("a URI");
     endpoint.timeout(PATIENCE).connect().await.expect("to connect")
 }
 
-async fn put(channel: &Channel, key: &'static str, value: &'static str) {
-    let request = PutRequest {
-        key: key.into(),
-        value: value.into(),
-        ..PutRequest::default()
-    };
-    KvClient::new(channel.clone())
-        .put(request)
-        .await
-        .expect("to be written");
+async fn put(channel: &Channel, key: &str, value: &str) {
+    Client::from(channel.clone()).put(key, value).await;
 }
 
-async fn value(channel: &Channel, key: &'static str) -> Option<String> {
-    let request = RangeRequest {
-        key: key.into(),
-        ..RangeRequest::default()
-    };
-    let reply = KvClient::new(channel.clone())
-        .range(request)
-        .await
-        .expect("to be read")
-        .into_inner();
-    let encoded = reply.kvs.first()?;
-    let pair = KeyValue::decode(encoded.clone()).expect("a pair");
-    Some(String::from_utf8(pair.value.to_vec()).expect("text"))
+async fn value(channel: &Channel, key: &str) -> Option<String> {
+    Some(text(&Client::from(channel.clone()).get(key).await?.value))
 }
 
 fn messages(lines: &[Value]) -> Vec<&str> {

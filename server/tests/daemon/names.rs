@@ -4,13 +4,15 @@
 use std::fs;
 use std::process::Stdio;
 
+use kelson_launcher::skip;
 use rcgen::SanType;
 use tempfile::TempDir;
 use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};
 
+use crate::KELSON;
 use crate::daemon::pki::{Certificate, sound, tls_flags};
-use crate::daemon::process::{Daemon, Ports, skip};
+use crate::daemon::process::{Daemon, Ports};
 
 const READY: &str = "ready to serve client requests";
 
@@ -79,7 +81,7 @@ impl Host {
             peer: 2380 + number,
             metrics: 2390 + number,
         };
-        let mut command = self.command(env!("CARGO_BIN_EXE_kelson"));
+        let mut command = self.command(KELSON);
         command.args(ports.flags(&self.scratch.path().join(format!("m{number}"))));
         command.arg(format!("--name=m{number}")).args(more);
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ETCD_")) {

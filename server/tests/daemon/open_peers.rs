@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kelson_launcher::eventually;
 use kelson_raft::network::transport::{Reader, Transport, Writer};
 use kelson_server::config::tls::{KeyPairFiles, PolicySettings, TlsSettings, TlsVersion};
 use kelson_server::config::tls_policy::Policy;
@@ -14,7 +15,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::daemon::pki::{Certificate, Change, pem_bundle, sound, tls_flags};
-use crate::daemon::process::{Ports, eventually, replace};
+use crate::daemon::process::{Ports, replace};
 
 const SERIAL: u64 = 7;
 const ISSUER_SERIAL: u64 = 9;

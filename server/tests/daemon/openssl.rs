@@ -4,11 +4,12 @@ use std::fs;
 use std::path::Path;
 use std::process::Stdio;
 
+use kelson_launcher::{PATIENCE, skip};
 use tempfile::TempDir;
 use tokio::process::Command;
 
 use crate::daemon::pki::use_https;
-use crate::daemon::process::{Daemon, PATIENCE, Ports, healthy, replace, run_owned, skip};
+use crate::daemon::process::{Daemon, Ports, healthy, replace, run_owned};
 
 const P256: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
 const P384: &str = "ec -pkeyopt ec_paramgen_curve:P-384";

@@ -1,18 +1,16 @@
-//! One `kelson` process under test: its flags, its log, its ports, its end.
+//! A `kelson` process with any command line, whose log is a pipe that the test reads line by line.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
-use std::time::Duration;
 
-pub use kelson_launcher::skip;
-use kelson_launcher::{Process, member_flags};
+use kelson_launcher::http::get;
+use kelson_launcher::{PATIENCE, Process, eventually, member_flags};
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::net::TcpStream;
 use tokio::process::{ChildStderr, Command};
 
-/// How long anything a test waits for may take on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+use crate::KELSON;
 
 /// What a process that has ended left behind.
 pub struct Ended {
@@ -23,7 +21,7 @@ pub struct Ended {
 
 /// A command without the environment's settings.
 pub fn command(arguments: &[String]) -> Command {
-    let mut command = Command::from(kelson_launcher::command(env!("CARGO_BIN_EXE_kelson")));
+    let mut command = Command::from(kelson_launcher::command(KELSON));
     command.args(arguments).kill_on_drop(true);
     command
 }
@@ -187,8 +185,7 @@ impl Daemon {
                 self.seen
                     .push(serde_json::from_str(&line).expect("a line of JSON"));
             }
-            eventually("its exit", async || self.child.has_ended()).await;
-            self.child.exit_status().expect("it has ended")
+            eventually("its exit", async || self.child.exit_status()).await
         };
         tokio::time::timeout(PATIENCE, end).await.expect("to end")
     }
@@ -200,46 +197,6 @@ impl Daemon {
         assert_eq!(status.code(), Some(0), "{status} {:#?}", self.seen);
         self.seen
     }
-}
-
-/// `GET` over HTTP/1.1: status and body.
-pub async fn get(port: u16, path: &str) -> (u16, String) {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).await.expect("listening");
-    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.expect("writable");
-    let mut answer = String::new();
-    let read = stream.read_to_string(&mut answer);
-    tokio::time::timeout(PATIENCE, read)
-        .await
-        .expect("an answer")
-        .expect("text");
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
-    let status = head
-        .split(' ')
-        .nth(1)
-        .expect("a status")
-        .parse()
-        .expect("a number");
-    (status, body.to_owned())
-}
-
-/// The value of the sample `name`, labels included, in `/metrics` on `port`.
-pub async fn metric(port: u16, name: &str) -> u64 {
-    let (_, text) = get(port, "/metrics").await;
-    let value = text
-        .lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    value.expect(name).parse().expect("an integer")
-}
-
-/// Polls `condition` until it holds. Panics with `what` after [`PATIENCE`].
-pub async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let polling = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, polling).await.expect(what);
 }
 
 /// Waits until `/health` on `port` reports a healthy member, without reading the member's log.

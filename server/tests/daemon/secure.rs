@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use hyper_util::rt::TokioIo;
+use kelson_launcher::PATIENCE;
+use kelson_launcher::http::{get, metric};
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use kelson_proto::etcdserverpb::{PutRequest, RangeRequest};
 use rcgen::{
@@ -22,7 +24,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use crate::daemon::process::{Daemon, PATIENCE, Ports, get, replace};
+use crate::daemon::process::{Daemon, Ports, replace};
 
 /// A certificate authority and the directory where it puts what it issues.
 pub struct Authority {
@@ -179,10 +181,8 @@ async fn is_let_in(port: u16, authority: &Authority, pair: Option<&Pair>) -> boo
 }
 
 async fn rejections(ports: Ports, endpoint: &str) -> u64 {
-    let (_, text) = get(ports.metrics, "/metrics").await;
-    let name = format!("kelson_tls_rejected_connections_total{{endpoint=\"{endpoint}\"}} ");
-    let line = text.lines().find_map(|line| line.strip_prefix(name.as_str()));
-    line.expect("the counter").parse().expect("a number")
+    let series = format!("kelson_tls_rejected_connections_total{{endpoint=\"{endpoint}\"}}");
+    metric(ports.metrics, &series).await
 }
 
 #[tokio::test]

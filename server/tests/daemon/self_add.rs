@@ -2,12 +2,14 @@
 
 use std::path::PathBuf;
 
+use kelson_launcher::eventually;
+use kelson_launcher::http::{get, request};
 use kelson_proto::etcdserverpb::cluster_client::ClusterClient;
 use kelson_proto::etcdserverpb::{MemberAddRequest, MemberListRequest};
 
 use crate::daemon::embedded::{read, write};
 use crate::daemon::pki::{Certificate, sound, tls_flags, use_https};
-use crate::daemon::process::{Daemon, Ended, Ports, eventually, get, run};
+use crate::daemon::process::{Daemon, Ended, Ports, run};
 
 const READY: &str = "ready to serve client requests";
 const SELF_ADD: &str = "--self-add";
@@ -373,8 +375,6 @@ async fn shrink_logs_in_with_the_contents_of_the_password_file() {
 #[cfg(debug_assertions)]
 #[tokio::test]
 async fn a_removal_is_refused_if_the_remaining_quorum_needs_a_stalled_disk() {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
     let pods = Pods::new(1);
     let fail_points = format!("127.0.0.1:{}", pods.ports[3].client);
     let _first = pods.serving(0, &[SELF_ADD]).await;
@@ -386,12 +386,8 @@ async fn a_removal_is_refused_if_the_remaining_quorum_needs_a_stalled_disk() {
     let _third = pods.serving(2, &[SELF_ADD]).await;
     votes(pods.ports[2]).await;
 
-    let mut stream = tokio::net::TcpStream::connect(&fail_points).await.unwrap();
-    let request = "PUT /walBeforeSync HTTP/1.0\r\nContent-Length: 13\r\n\r\nsleep(300000)";
-    stream.write_all(request.as_bytes()).await.unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).await.unwrap();
-    assert!(response.contains(" 204 "), "{response}");
+    let armed = request(&*fail_points, "PUT", "/walBeforeSync", "sleep(300000)").await;
+    assert_eq!(armed.0, 204, "{armed:?}");
     write(&pods.client_url(0), "before").await;
 
     let refused = pods.shrink(&[2], "0s").await;

@@ -2,13 +2,14 @@
 
 use std::net::Ipv6Addr;
 
+use kelson_launcher::PATIENCE;
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 
 use crate::daemon::chains::{exchange, hello};
 use crate::daemon::pki::{Certificate, sound, tls_flags, use_https};
-use crate::daemon::process::{Daemon, PATIENCE, Ports, healthy};
+use crate::daemon::process::{Daemon, Ports, healthy};
 
 const REQUEST: &[u8] = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n";
 

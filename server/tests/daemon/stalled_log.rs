@@ -7,6 +7,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 
+use kelson_launcher::http::metric;
+use kelson_launcher::{PATIENCE, eventually};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
@@ -14,7 +16,7 @@ use tokio::net::unix::pipe::Receiver;
 use tokio::process::Child;
 
 use crate::daemon::life::client;
-use crate::daemon::process::{PATIENCE, Ports, command, eventually, healthy, metric, set_soft_limit};
+use crate::daemon::process::{Ports, command, healthy, set_soft_limit};
 use crate::daemon::secure::put;
 
 const DROPPED: &str = "kelson_log_dropped_lines_total";

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kelson_launcher::eventually;
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
@@ -17,7 +18,7 @@ use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Channel, Server};
 use tonic::{Request, Response, Status};
 
-use crate::daemon::process::{Daemon, Ports, eventually};
+use crate::daemon::process::{Daemon, Ports};
 
 const VALUE: &str = "a-secret-value";
 

@@ -1,13 +1,13 @@
 //! Connections, members in turn, health, errors: contract 1.13, 1.15, 3.4, 4.
 
-use kelson_launcher::Client;
 use kelson_launcher::client::{assert_refused, single};
+use kelson_launcher::{Client, PROMPTLY};
 use kelson_proto::etcdserverpb as pb;
 use tonic::Code;
 use tonic::transport::Endpoint;
 
 use crate::api::differences::Difference;
-use crate::api::harness::{Cluster, PATIENCE};
+use crate::api::harness::Cluster;
 use crate::kubernetes::registry::Registry;
 
 /// (major, minor, patch) of a version that may have a suffix.
@@ -119,7 +119,7 @@ async fn the_authority_of_a_request_may_be_another_member() {
     let cluster = Cluster::single().await;
     let endpoint = Endpoint::from_shared(format!("http://{}", cluster.endpoint(0))).expect("a URI");
     let origin = "http://first-of-the-list:2379".parse().expect("a URI");
-    let channel = endpoint.origin(origin).timeout(PATIENCE).connect_lazy();
+    let channel = endpoint.origin(origin).timeout(PROMPTLY).connect_lazy();
     let reply = kelson_proto::etcdserverpb::kv_client::KvClient::new(channel)
         .range(single("k"))
         .await;

@@ -1,17 +1,17 @@
 //! The fixture of the archive's first format and of a member with a timeline: their test, and the workload that wrote them.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
+use kelson_launcher::command;
 use kelson_proto::etcdserverpb::alarm_request::AlarmAction;
-use kelson_proto::etcdserverpb::auth_client::AuthClient;
 use kelson_proto::etcdserverpb::{AuthRoleAddRequest, LeaseGrantRequest};
 
+use crate::KELSON;
+use crate::released::assert_same;
 use crate::released::fixtures::Fixtures;
-use crate::released::member::{Member, TIMEOUT};
+use crate::released::member::Running;
 use crate::released::report::report;
-use crate::released::{BINARY, assert_same};
 
 const ARCHIVE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
@@ -23,7 +23,7 @@ pub fn read(binary: &str, root: &Path, flags: &[&str]) -> String {
     let scratch = tempfile::tempdir().expect("a directory");
     let url = format!("file://{}", root.join("archive").display());
     let run = |words: &[&str], flags: &[&str]| {
-        let output = Command::new(binary)
+        let output = command(binary)
             .current_dir(scratch.path())
             .args(words)
             .args(flags)
@@ -42,29 +42,19 @@ pub fn read(binary: &str, root: &Path, flags: &[&str]) -> String {
     printed.concat() + &run(&["snapshot", "status", "x.db"], &[])
 }
 
-/// Waits until `member` has logged `text`.
-pub async fn wait_for(member: &Member, text: &str) {
-    let logged = async {
-        while !member.log().contains(text) {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, logged).await.expect(text);
-}
-
 #[tokio::test]
 async fn the_first_archive_is_read_and_its_member_opens_whole() {
     let fixtures = Fixtures::unpack_from(ARCHIVE);
     let expected = |name| std::fs::read_to_string(fixtures.path(name)).unwrap();
     let key = fixtures.path("key").display().to_string();
     assert_same(
-        &read(BINARY, &fixtures.path(""), &["--identity", &key]),
+        &read(KELSON, &fixtures.path(""), &["--identity", &key]),
         &expected("archive.txt"),
     );
     // However old it looks, the newest timeline may be a running cluster's.
     let timeline = expected("archive.txt")["timeline ".len()..][..16].to_owned();
     let url = format!("file://{}", fixtures.path("archive").display());
-    let deleted = Command::new(BINARY)
+    let deleted = command(KELSON)
         .args(["archive", "delete", &url, "--apply", "--timeline", &timeline])
         .output();
     assert!(
@@ -72,7 +62,7 @@ async fn the_first_archive_is_read_and_its_member_opens_whole() {
             .unwrap()
             .contains("--force")
     );
-    let member = Member::start(BINARY, &fixtures.path("killed")).await;
+    let member = Running::start(KELSON, &fixtures.path("killed")).await;
     assert_same(&report(&member).await, &expected("killed.txt"));
 }
 
@@ -87,8 +77,8 @@ async fn write_fixture() {
     );
     std::fs::write(&key_file, key.to_string().expose_secret()).unwrap();
     let url = format!("--archive-url=file://{}/archive", output.display());
-    let member = Member::start_with(BINARY, &output.join("killed"), &[&url]).await;
-    wait_for(&member, "archived a base").await;
+    let member = Running::start_with(KELSON, &output.join("killed"), &[&url]).await;
+    member.process.logs("archived a base").await;
     for (id, ttl) in [(1, 2), (2, 1 << 30), (3, 1 << 30)] {
         member
             .lease()
@@ -97,20 +87,17 @@ async fn write_fixture() {
             .unwrap();
         member.put(&format!("leased/{id}"), "", id).await;
     }
-    member.revoke(2).await;
+    member.revoke(2).await.expect("the lease exists");
     member.stop().await;
     let recipient = format!("--archive-recipient={}", key.to_public());
-    let member = Member::start_with(BINARY, &output.join("killed"), &[&url, &recipient]).await;
+    let member = Running::start_with(KELSON, &output.join("killed"), &[&url, &recipient]).await;
     member.put("key", "old", 0).await;
     member.put("key", "new", 0).await;
     member.compact(3).await;
     let role = AuthRoleAddRequest {
         name: "role".to_owned(),
     };
-    AuthClient::new(member.channel.clone())
-        .role_add(role)
-        .await
-        .unwrap();
+    member.auth().role_add(role).await.unwrap();
     member.alarm(AlarmAction::Activate, 7).await;
     member.alarm(AlarmAction::Deactivate, 7).await;
     tokio::time::sleep(Duration::from_secs(12)).await;
@@ -119,7 +106,7 @@ async fn write_fixture() {
     member.kill();
     std::fs::write(
         output.join("archive.txt"),
-        read(BINARY, &output, &["--identity", &key_file]),
+        read(KELSON, &output, &["--identity", &key_file]),
     )
     .unwrap();
 }

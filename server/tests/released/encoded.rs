@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kelson_proto::etcdserverpb::CompactionRequest;
-
+use crate::KELSON;
+use crate::released::assert_same;
 use crate::released::fixtures::Fixtures;
-use crate::released::member::Member;
+use crate::released::member::Running;
 use crate::released::report::report;
-use crate::released::{BINARY, assert_same};
+use crate::released::v0_3_0::{restore, value};
 
 const ARCHIVE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
@@ -28,10 +28,10 @@ const DIRECTORIES: [(&str, &[&str]); 2] = [
 async fn compressed_and_encrypted_directories_open_whole() {
     let fixtures = Fixtures::unpack_from(ARCHIVE);
     for (name, flags) in DIRECTORIES {
-        let member = Member::start_with(BINARY, &fixtures.path(name), flags).await;
+        let member = Running::start_with(KELSON, &fixtures.path(name), flags).await;
         let expected = std::fs::read_to_string(fixtures.path(&format!("{name}.txt"))).unwrap();
         assert_same(&report(&member).await, &expected);
-        assert!(member.log().contains("\"from_index_file\":true"));
+        assert!(member.process.log().contains("\"from_index_file\":true"));
     }
 }
 
@@ -41,35 +41,14 @@ async fn write_fixture() {
     let output = PathBuf::from(std::env::var("KELSON_FIXTURES_DIR").expect("an empty directory"));
     for (name, flags) in DIRECTORIES {
         let (source, data_dir) = (output.join(format!("{name}.source")), output.join(name));
-        let value = |number: u64| {
-            let line = |line: u64| {
-                format!(
-                    "{:x}: {}\n",
-                    line.wrapping_mul(0x9e37_79b9_7f4a_7c15),
-                    number.is_multiple_of(line)
-                )
-            };
-            (1..600).map(line).collect::<String>()
-        };
-        let member = Member::start(BINARY, &source).await;
+        let member = Running::start(KELSON, &source).await;
         for number in 0..170 {
             member.put("object", value(number), 0).await;
         }
-        let compaction = CompactionRequest {
-            revision: 2,
-            physical: true,
-        };
-        member.kv().compact(compaction).await.unwrap();
+        member.compact(2).await;
         member.stop().await;
-        // A restore writes an index file, however few the rows are.
-        let mut restore = std::process::Command::new(BINARY);
-        restore
-            .args(["snapshot", "restore"])
-            .arg(&source)
-            .arg("--data-dir")
-            .arg(&data_dir);
-        assert!(restore.args(flags).status().unwrap().success());
-        let member = Member::start_with(BINARY, &data_dir, flags).await;
+        restore(KELSON, &source, &data_dir, flags);
+        let member = Running::start_with(KELSON, &data_dir, flags).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
         member.put("in the log", value(0), 0).await;
         std::fs::write(output.join(format!("{name}.txt")), report(&member).await).unwrap();

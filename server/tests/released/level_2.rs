@@ -3,15 +3,16 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use kelson_proto::etcdserverpb::{self as pb, cluster_client::ClusterClient};
+use kelson_launcher::membership::added_id;
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::feature_level::FeatureLevel;
 use kelson_storage::tables::Tables;
 
+use crate::KELSON;
+use crate::released::assert_same;
 use crate::released::fixtures::{Fixtures, database};
-use crate::released::member::Member;
+use crate::released::member::Running;
 use crate::released::report::report;
-use crate::released::{BINARY, assert_same};
 
 const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/level-2/data.tar.gz");
 const REPORT: &str = include_str!("level-2/stopped.txt");
@@ -34,13 +35,9 @@ async fn a_directory_with_state_record_3_keeps_its_level_and_its_members_roles()
         (FeatureLevel::Two, 1)
     );
 
-    let member = Member::start(BINARY, &data_dir).await;
+    let member = Running::start(KELSON, &data_dir).await;
     assert_same(&report(&member).await, REPORT);
-    let request = pb::MemberListRequest { linearizable: true };
-    let list = ClusterClient::new(member.channel.clone())
-        .member_list(request)
-        .await;
-    let members = list.expect("member list succeeds").into_inner().members;
+    let members = member.member_list().await.members;
     let learners = members.iter().filter(|member| member.is_learner);
     assert_eq!(
         learners.map(|member| &member.peer_ur_ls[0]).collect::<Vec<_>>(),
@@ -54,35 +51,15 @@ async fn a_directory_with_state_record_3_keeps_its_level_and_its_members_roles()
 #[ignore = "writes the fixture; see README.md"]
 async fn write_fixture() {
     let output = PathBuf::from(std::env::var("KELSON_FIXTURES_DIR").expect("an empty directory"));
-    let member = Member::start(BINARY, &output.join("stopped")).await;
+    let member = Running::start(KELSON, &output.join("stopped")).await;
     member.put("history", "compacted", 0).await;
     member.compact(member.put("history", "first", 0).await).await;
     member.put("history", "second", 0).await;
 
-    let add = async |url: &str, is_learner| {
-        let request = pb::MemberAddRequest {
-            peer_ur_ls: vec![url.to_owned()],
-            is_learner,
-        };
-        let added = ClusterClient::new(member.channel.clone())
-            .member_add(request)
-            .await;
-        added
-            .expect("the addition")
-            .into_inner()
-            .member
-            .expect("the new member")
-            .id
-    };
-    let request = pb::MemberRemoveRequest {
-        id: add(LEARNER_URL, true).await,
-    };
-    let removed = ClusterClient::new(member.channel.clone())
-        .member_remove(request)
-        .await;
-    removed.expect("the removal");
-    add(LEARNER_URL, true).await;
-    add(JOINING_VOTER_URL, false).await;
+    let removed = added_id(&member.add_learner(&[LEARNER_URL]).await.unwrap());
+    member.remove_member(removed).await.unwrap();
+    member.add_learner(&[LEARNER_URL]).await.unwrap();
+    member.add_voter(&[JOINING_VOTER_URL]).await.unwrap();
     std::fs::write(output.join("stopped.txt"), report(&member).await).unwrap();
     member.stop().await;
 }

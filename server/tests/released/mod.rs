@@ -15,27 +15,28 @@ mod write;
 use std::path::Path;
 use std::sync::Arc;
 
+use kelson_launcher::client::put_leased;
 use kelson_proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use kelson_storage::disk::os::RealDisk;
 use kelson_storage::snapshot::{self, ImageReader};
 use kelson_storage::tables::Tables;
 
 use fixtures::Fixtures;
-use member::Member;
+use member::Running;
 use report::report;
 
-const BINARY: &str = env!("CARGO_BIN_EXE_kelson");
+use crate::KELSON;
 
 /// Starts this build on `data_dir` and checks that it serves what the release served (`expected`), takes writes, and keeps both
 /// across a crash and a clean stop. Returns whether the first startup used an index file.
 async fn check(data_dir: &Path, expected: &str) -> bool {
-    let member = Member::start(BINARY, data_dir).await;
+    let member = Running::start(KELSON, data_dir).await;
     let used_index_file = member.used_index_file();
     assert_same(&report(&member).await, expected);
     let large = member.get("large").await.expect("the large value");
     assert!(large.value == write::large_value());
 
-    let refused = member.kv().put(member::put("new", "refused", 0)).await;
+    let refused = member.kv().put(put_leased("new", "refused", 0)).await;
     assert_eq!(
         refused.expect_err("the alarm is active").message(),
         "etcdserver: mvcc: database space exceeded"
@@ -46,17 +47,20 @@ async fn check(data_dir: &Path, expected: &str) -> bool {
     let revision = member.revision().await;
     assert_eq!(member.put("new", "written", 0).await, revision + 1);
     assert!(member.get("leased/1").await.is_some());
-    member.revoke(write::LEASE_WITH_KEYS).await;
+    member
+        .revoke(write::LEASE_WITH_KEYS)
+        .await
+        .expect("the lease exists");
     assert_eq!(member.get("leased/1").await, None);
     // Deletes rows that the release wrote.
     member.compact(revision).await;
     let changed = report(&member).await;
 
     member.kill();
-    let member = Member::start(BINARY, data_dir).await;
+    let member = Running::start(KELSON, data_dir).await;
     assert_same(&report(&member).await, &changed);
     member.stop().await;
-    let member = Member::start(BINARY, data_dir).await;
+    let member = Running::start(KELSON, data_dir).await;
     assert_same(&report(&member).await, &changed);
     let new = member.get("new").await.expect("the new key");
     assert_eq!(

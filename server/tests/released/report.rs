@@ -1,20 +1,18 @@
 //! Everything that a member serves of its persistent state, as text. The release wrote the expected reports with this same code.
 
-use futures::StreamExt;
-use kelson_proto::etcdserverpb::alarm_request::AlarmAction;
-use kelson_proto::etcdserverpb::cluster_client::ClusterClient;
-use kelson_proto::etcdserverpb::watch_client::WatchClient;
-use kelson_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use kelson_launcher::client::everything;
+use kelson_launcher::watching::on_range;
+use kelson_proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use kelson_proto::mvccpb::{Event, KeyValue};
 use prost::Message;
 
-use crate::released::member::{Member, TIMEOUT};
+use crate::released::member::Running;
 
 /// Longer values are reported by length and checksum.
 const VALUE_BYTES_MAX: usize = 32;
 
 /// Reports ids, members, alarms, leases, keys, and the history since the compaction.
-pub async fn report(member: &Member) -> String {
+pub async fn report(member: &Running) -> String {
     let present = range(member, 0).await.expect("range succeeds");
     let header = present.header.expect("a header");
     let compacted = hash_kv(member, 0).await.compact_revision;
@@ -30,11 +28,7 @@ pub async fn report(member: &Member) -> String {
         ),
         format!("cluster {:x} member {:x}", header.cluster_id, header.member_id),
     ];
-    let request = pb::MemberListRequest { linearizable: true };
-    let list = ClusterClient::new(member.channel.clone())
-        .member_list(request)
-        .await;
-    for listed in list.expect("member list succeeds").into_inner().members {
+    for listed in member.member_list().await.members {
         lines.push(format!(
             "listed {:x} {} {:?}",
             listed.id, listed.name, listed.peer_ur_ls
@@ -77,31 +71,26 @@ pub fn revision_in(report: &str) -> u64 {
     revision.expect("the first line").parse().expect("a number")
 }
 
-async fn range(member: &Member, revision: i64) -> Result<pb::RangeResponse, tonic::Status> {
+async fn range(member: &Running, revision: i64) -> Result<pb::RangeResponse, tonic::Status> {
     let request = pb::RangeRequest {
-        key: "\0".into(),
-        range_end: "\0".into(),
         revision,
-        ..Default::default()
+        ..everything()
     };
-    Ok(member.kv().range(request).await?.into_inner())
+    member.range(request).await
 }
 
-async fn hash_kv(member: &Member, revision: i64) -> pb::HashKvResponse {
-    let response = member.maintenance().hash_kv(pb::HashKvRequest { revision }).await;
-    response.expect("HashKV succeeds").into_inner()
+async fn hash_kv(member: &Running, revision: i64) -> pb::HashKvResponse {
+    member.hash_kv(revision).await.expect("HashKV succeeds")
 }
 
-async fn leases(member: &Member) -> Vec<String> {
+async fn leases(member: &Running) -> Vec<String> {
     let listed = member.lease().lease_leases(pb::LeaseLeasesRequest {}).await;
     let mut lines = Vec::new();
     for lease in listed.expect("lease list succeeds").into_inner().leases {
-        let request = pb::LeaseTimeToLiveRequest {
-            id: lease.id,
-            keys: true,
-        };
-        let response = member.lease().lease_time_to_live(request).await;
-        let mut found = response.expect("time to live succeeds").into_inner();
+        let mut found = member
+            .time_to_live(lease.id)
+            .await
+            .expect("time to live succeeds");
         found.keys.sort();
         lines.push(format!(
             "lease {} ttl {} keys {:?}",
@@ -113,27 +102,17 @@ async fn leases(member: &Member) -> Vec<String> {
 }
 
 /// The watch events of the revisions `from..=to`.
-async fn events(member: &Member, from: i64, to: i64) -> Vec<String> {
+async fn events(member: &Running, from: i64, to: i64) -> Vec<String> {
+    let mut watch = member.watch();
     let create = pb::WatchCreateRequest {
-        key: "\0".into(),
-        range_end: "\0".into(),
         start_revision: from,
         prev_kv: true,
-        ..Default::default()
+        ..on_range("\0", "\0")
     };
-    let request = pb::WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    };
-    let requests = futures::stream::iter([request]).chain(futures::stream::pending());
-    let watch = WatchClient::new(member.channel.clone()).watch(requests).await;
-    let mut responses = watch.expect("watch succeeds").into_inner();
+    watch.created(create).await;
     let (mut lines, mut reached) = (Vec::new(), 0);
     while reached < to {
-        let response = tokio::time::timeout(TIMEOUT, responses.message()).await;
-        let response = response
-            .expect("events arrive")
-            .expect("no error")
-            .expect("the stream is open");
+        let response = watch.next().await;
         assert!(!response.canceled, "{response:?}");
         for encoded in response.events {
             let event = Event::decode(encoded).expect("a valid event");

@@ -1,15 +1,16 @@
 //! The fixtures of release 0.3.0, in each encoding and with an archive: their tests, and the workload that wrote them.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
+use kelson_launcher::command;
 use kelson_proto::etcdserverpb::LeaseGrantRequest;
 
+use crate::KELSON;
 use crate::released::fixtures::Fixtures;
-use crate::released::member::Member;
+use crate::released::member::Running;
 use crate::released::report::{report, revision_in};
-use crate::released::{BINARY, archive, assert_same};
+use crate::released::{archive, assert_same};
 
 const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.3.0/data.tar.gz");
 
@@ -31,14 +32,14 @@ async fn a_directory_in_each_encoding_opens_whole_and_takes_writes() {
     for (name, flags) in DIRECTORIES {
         let data_dir = fixtures.path(name);
         let expected = std::fs::read_to_string(data_dir.with_extension("txt")).unwrap();
-        let member = Member::start_with(BINARY, &data_dir, flags).await;
+        let member = Running::start_with(KELSON, &data_dir, flags).await;
         assert!(member.used_index_file(), "{name}");
         assert_same(&report(&member).await, &expected);
         let revision = member.put("new", "written", LEASE.id).await;
         assert_eq!(revision as u64, revision_in(&expected) + 1);
         let changed = report(&member).await;
         member.kill();
-        let member = Member::start_with(BINARY, &data_dir, flags).await;
+        let member = Running::start_with(KELSON, &data_dir, flags).await;
         assert_same(&report(&member).await, &changed);
     }
 }
@@ -47,11 +48,11 @@ async fn a_directory_in_each_encoding_opens_whole_and_takes_writes() {
 fn its_archive_is_listed_verified_and_exported() {
     let fixtures = Fixtures::unpack_from(ARCHIVE);
     let expected = std::fs::read_to_string(fixtures.path("archive.txt")).unwrap();
-    assert_same(&archive::read(BINARY, &fixtures.path(""), &[]), &expected);
+    assert_same(&archive::read(KELSON, &fixtures.path(""), &[]), &expected);
 }
 
 /// Returns 12 KB of text that differs a little from number to number.
-fn value(number: u64) -> String {
+pub fn value(number: u64) -> String {
     let line = |line: u64| {
         let hash = line.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         format!("{hash:x}: {}\n", number.is_multiple_of(line))
@@ -60,8 +61,8 @@ fn value(number: u64) -> String {
 }
 
 /// Restores `source` to `data_dir`, which writes an index file however few the rows are.
-fn restore(binary: &str, source: &Path, data_dir: &Path, flags: &[&str]) {
-    let mut restore = Command::new(binary);
+pub fn restore(binary: &str, source: &Path, data_dir: &Path, flags: &[&str]) {
+    let mut restore = command(binary);
     restore
         .args(["snapshot", "restore"])
         .arg(source)
@@ -76,7 +77,7 @@ async fn write_fixtures() {
     let binary = std::env::var("KELSON_RELEASED_BIN").expect("the released binary");
     let output = PathBuf::from(std::env::var("KELSON_FIXTURES_DIR").expect("an empty directory"));
     let source = output.join("source");
-    let member = Member::start(&binary, &source).await;
+    let member = Running::start(&binary, &source).await;
     member.lease().lease_grant(LEASE).await.unwrap();
     member.put("leased", "", LEASE.id).await;
     // Enough to train a dictionary.
@@ -95,9 +96,9 @@ async fn write_fixtures() {
             .copied()
             .chain(archives.then_some(url.as_str()))
             .collect();
-        let member = Member::start_with(&binary, &data_dir, &flags).await;
+        let member = Running::start_with(&binary, &data_dir, &flags).await;
         if archives {
-            archive::wait_for(&member, "archived a base").await;
+            member.process.logs("archived a base").await;
             member.put("archived", value(1), LEASE.id).await;
         }
         tokio::time::sleep(Duration::from_secs(if archives { 12 } else { 1 })).await;

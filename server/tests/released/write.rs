@@ -1,13 +1,14 @@
 //! The workload that makes the fixtures. `make-fixtures.sh` runs it against a released binary.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kelson_launcher::client::{delete_between, put_leased};
+use kelson_launcher::copy;
 use kelson_proto::etcdserverpb::{self as pb, alarm_request::AlarmAction, request_op::Request};
 
-use crate::released::member::{Member, put};
+use crate::released::member::Running;
 use crate::released::report::{report, revision_in};
 
 /// The lease of the keys `leased/1` and `leased/2`.
@@ -32,17 +33,17 @@ async fn fixtures() {
     let output = PathBuf::from(std::env::var("KELSON_FIXTURES_DIR").expect("an empty directory"));
     let (stopped, killed) = (output.join("stopped"), output.join("killed"));
 
-    let member = Member::start(&binary, &stopped).await;
+    let member = Running::start(&binary, &stopped).await;
     let compact_at = before_the_index_file(&member).await;
     member.stop().await;
-    let member = Member::start(&binary, &stopped).await;
+    let member = Running::start(&binary, &stopped).await;
     assert!(member.used_index_file());
     after_the_index_file(&member, compact_at).await;
     std::fs::write(output.join("stopped.txt"), report(&member).await).unwrap();
     member.stop().await;
 
     copy(&stopped, &killed);
-    let member = Member::start(&binary, &killed).await;
+    let member = Running::start(&binary, &killed).await;
     tail(&member, compact_at + 1).await;
     let acknowledged = report(&member).await;
     member.kill();
@@ -55,10 +56,10 @@ async fn fixtures() {
 }
 
 /// Writes the state that the index file holds. Returns the revision to compact at.
-async fn before_the_index_file(member: &Member) -> i64 {
+async fn before_the_index_file(member: &Running) -> i64 {
     // A member writes an index file only from 20,000 rows on. The compaction removes these rows again.
     for _ in 0..160 {
-        let puts = (0..128).map(|key| Request::RequestPut(put(&format!("filler/{key}"), "", 0)));
+        let puts = (0..128).map(|key| Request::RequestPut(put_leased(&format!("filler/{key}"), "", 0)));
         txn(member, puts).await;
     }
     delete(member, "filler/", "filler0").await;
@@ -67,7 +68,7 @@ async fn before_the_index_file(member: &Member) -> i64 {
         (LEASE_WITHOUT_KEYS, TTL + 1),
         (LEASE_REVOKED, TTL),
     ] {
-        grant(member, id, ttl).await;
+        member.grant_request(ttl, id).await.expect("a grant");
     }
     member.put("history", "compacted", 0).await;
     member.put("history", "first", 0).await;
@@ -82,36 +83,39 @@ async fn before_the_index_file(member: &Member) -> i64 {
     delete(member, "deleted", "").await;
     delete(member, "recreated", "").await;
     member.put("revoked", "doomed", LEASE_REVOKED).await;
-    let puts = ["txn/a", "txn/b", "txn/c"].map(|key| Request::RequestPut(put(key, key, 0)));
+    let puts = ["txn/a", "txn/b", "txn/c"].map(|key| Request::RequestPut(put_leased(key, key, 0)));
     txn(member, puts).await;
     compact_at
 }
 
 /// Writes rows that startup applies on top of the index file. A compaction below its revision leaves the file valid.
-async fn after_the_index_file(member: &Member, compact_at: i64) {
+async fn after_the_index_file(member: &Running, compact_at: i64) {
     member.compact(compact_at).await;
     member.put("history", "third", 0).await;
     member.put("recreated", "second", 0).await;
     member.put("leased/2", "two", LEASE_WITH_KEYS).await;
     delete(member, "txn/a", "txn/c").await;
-    member.revoke(LEASE_REVOKED).await;
+    member.revoke(LEASE_REVOKED).await.expect("the lease exists");
     member.alarm(AlarmAction::Activate, 0xa1).await;
     // Time for the member to punch holes where the filler was.
     tokio::time::sleep(Duration::from_secs(10)).await;
 }
 
 /// Writes one command of each kind, faster than the next checkpoint comes.
-async fn tail(member: &Member, compact_at: i64) {
+async fn tail(member: &Running, compact_at: i64) {
     member.alarm(AlarmAction::Deactivate, 0xa1).await;
-    grant(member, LEASE_IN_TAIL, TTL + 2).await;
+    member
+        .grant_request(TTL + 2, LEASE_IN_TAIL)
+        .await
+        .expect("a grant");
     member.put("tail/leased", "three", LEASE_IN_TAIL).await;
     member
         .put("tail/overflows", large_value().slice(..10_000), 0)
         .await;
-    let puts = ["history", "tail/txn"].map(|key| Request::RequestPut(put(key, "tail", 0)));
+    let puts = ["history", "tail/txn"].map(|key| Request::RequestPut(put_leased(key, "tail", 0)));
     txn(member, puts).await;
     delete(member, "empty", "").await;
-    member.revoke(LEASE_WITHOUT_KEYS).await;
+    member.revoke(LEASE_WITHOUT_KEYS).await.expect("the lease exists");
     let request = pb::CompactionRequest {
         revision: compact_at,
         physical: false,
@@ -120,32 +124,16 @@ async fn tail(member: &Member, compact_at: i64) {
     member.alarm(AlarmAction::Activate, 0xa2).await;
 }
 
-async fn txn(member: &Member, requests: impl IntoIterator<Item = Request>) {
-    let success = requests.into_iter().map(|request| pb::RequestOp {
-        request: Some(request),
-    });
-    let request = pb::TxnRequest {
-        success: success.collect(),
-        ..Default::default()
-    };
-    member.kv().txn(request).await.expect("txn succeeds");
+async fn txn(member: &Running, requests: impl IntoIterator<Item = Request>) {
+    member
+        .run(requests.into_iter().collect())
+        .await
+        .expect("txn succeeds");
 }
 
-async fn delete(member: &Member, key: &'static str, range_end: &'static str) {
-    let request = pb::DeleteRangeRequest {
-        key: key.into(),
-        range_end: range_end.into(),
-        prev_kv: false,
-    };
-    member.kv().delete_range(request).await.expect("delete succeeds");
-}
-
-async fn grant(member: &Member, id: i64, ttl: i64) {
-    let request = pb::LeaseGrantRequest { id, ttl };
-    member.lease().lease_grant(request).await.expect("grant succeeds");
-}
-
-pub fn copy(from: &Path, to: &Path) {
-    let status = Command::new("cp").arg("-a").args([from, to]).status();
-    assert!(status.expect("cp is installed").success());
+async fn delete(member: &Running, key: &'static str, range_end: &'static str) {
+    member
+        .delete_request(delete_between(key, range_end))
+        .await
+        .expect("delete succeeds");
 }

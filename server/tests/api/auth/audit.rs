@@ -1,13 +1,13 @@
 //! The audit log.
 
 use kelson_launcher::client::put;
+use kelson_launcher::soon;
 use kelson_launcher::watching::on_range;
 use kelson_proto::etcdserverpb as pb;
 use serde_json::{Value, json};
 
 use super::session::{Session, start};
 use crate::api::differences::Difference;
-use crate::api::harness::eventually;
 
 #[tokio::test]
 async fn each_request_has_one_line_that_its_key_cannot_forge() {
@@ -34,7 +34,7 @@ async fn each_request_has_one_line_that_its_key_cannot_forge() {
     user.watch().create(on_range("a", "z")).await;
     user.try_login("root", "wrong").await.map(drop).unwrap_err();
     root.grant_role("user", "root").await.unwrap();
-    let text = eventually("the last line", || async {
+    let text = soon("the last line", || async {
         let text = std::fs::read_to_string(&file).unwrap();
         (text.ends_with('\n') && text.contains(r#""role":"root","user":"user""#)).then_some(text)
     });

@@ -2,6 +2,7 @@
 
 use kelson_launcher::client::{assert_refused, between, bytes, delete, put, request_op, single};
 use kelson_launcher::membership::{added_id, unused_url};
+use kelson_launcher::soon;
 use kelson_launcher::watching::{on_key, on_range};
 use kelson_proto::authpb::permission::Type;
 use kelson_proto::etcdserverpb::{self as pb, request_op::Request as Op};
@@ -9,7 +10,6 @@ use tonic::Code;
 
 use super::session::{Session, assert_denied, assert_invalid_token, password_of, start};
 use crate::api::differences::Difference;
-use crate::api::harness::eventually;
 
 /// A transaction that has `op` in the branch that is not taken, `depth` levels down.
 fn hiding(op: Op, depth: usize) -> pb::TxnRequest {
@@ -239,7 +239,7 @@ async fn cve_2021_28235_no_password_hash_or_token_is_logged() {
         .unwrap();
     assert_invalid_token(user.put("a").await);
     root.put("last-request").await.unwrap();
-    let log = eventually("the audit log", || async {
+    let log = soon("the audit log", || async {
         Some(cluster.log(0)).filter(|log| log.contains("last-request"))
     });
     let log = log.await;
@@ -283,9 +283,9 @@ async fn permissions_are_current_after_a_snapshot_install() {
     let (mut cluster, root, user) = start(3, &["--snapshot-count=10", "--snapshot-catchup-entries=1"]).await;
     let stale = user.on(cluster.client(2));
     // An etcd member knows a token only once it has applied the login.
-    eventually("the token", || async { stale.put("a").await.ok() }).await;
+    soon("the token", || async { stale.put("a").await.ok() }).await;
     cluster.kill(2);
-    eventually("the revocation", || async {
+    soon("the revocation", || async {
         // An attempt that failed with the leader may have taken effect.
         let _ = root.revoke("user", "a", "c").await;
         user.put("a")
@@ -298,9 +298,9 @@ async fn permissions_are_current_after_a_snapshot_install() {
     for _ in 0..if is_kelson { 200 } else { 30 } {
         root.put("filler").await.unwrap();
     }
-    cluster.start_again(2);
+    cluster.spawn(2);
     let late = Session::anonymous(cluster.client(2));
-    let late = eventually("the member", || async {
+    let late = soon("the member", || async {
         late.try_login("user", &password_of("user")).await.ok()
     })
     .await;

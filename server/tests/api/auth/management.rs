@@ -3,6 +3,7 @@
 //! A request whose only field is a name is sent as a `String`, which has the same encoding.
 
 use kelson_launcher::client::assert_refused;
+use kelson_launcher::soon;
 use kelson_proto::authpb::{UserAddOptions, permission::Type};
 use kelson_proto::etcdserverpb as pb;
 use tonic::Code::{FailedPrecondition, InvalidArgument, Unknown};
@@ -205,7 +206,7 @@ async fn users_block_a_downgrade_and_a_downgrade_blocks_users() {
     };
     admin.add_user("u").await.unwrap();
     // The cluster version is set in the background.
-    let refusal = crate::api::harness::eventually("the cluster version", || async {
+    let refusal = soon("the cluster version", || async {
         let refusal = admin
             .send("Maintenance/Downgrade", request.clone())
             .await

@@ -1,11 +1,11 @@
 //! What a simple token survives, and what ends it.
 
 use kelson_launcher::client::{put, with_metadata};
+use kelson_launcher::soon;
 use kelson_proto::etcdserverpb as pb;
 
 use super::session::{Session, assert_invalid_token, start};
 use crate::api::differences::Difference;
-use crate::api::harness::eventually;
 
 #[tokio::test]
 async fn a_token_ends_with_the_password_the_user_or_auth_itself() {
@@ -33,7 +33,7 @@ async fn a_token_ends_with_the_password_the_user_or_auth_itself() {
 #[tokio::test]
 async fn a_token_expires() {
     let (_cluster, root, _) = start(1, &["--auth-token-ttl=1"]).await;
-    let refusal = eventually("the expiry", || async {
+    let refusal = soon("the expiry", || async {
         // Longer than the TTL, because each use extends it.
         tokio::time::sleep(std::time::Duration::from_millis(2100)).await;
         root.put("a").await.err()
@@ -54,17 +54,17 @@ async fn a_login_writes_nothing_and_its_token_works_on_every_member_after_a_rest
             .raft_index
     };
     // A new cluster writes a few entries by itself.
-    eventually("logins without a log entry", || async {
+    soon("logins without a log entry", || async {
         let before = index().await;
         root.login("user").await;
         (index().await == before).then_some(())
     })
     .await;
     (0..3).for_each(|member| cluster.kill(member));
-    (0..3).for_each(|member| cluster.start_again(member));
+    (0..3).for_each(|member| cluster.spawn(member));
     for member in 0..3 {
         let user = user.on(cluster.client(member));
-        eventually("a put with the old token", || async { user.put("a").await.ok() }).await;
+        soon("a put with the old token", || async { user.put("a").await.ok() }).await;
         Session::anonymous(cluster.client(member))
             .put("a")
             .await

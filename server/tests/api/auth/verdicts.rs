@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use bytes::{Buf, BufMut};
 use kelson_launcher::client::{put, request_op, single, with_metadata};
-use kelson_launcher::in_time;
 use kelson_launcher::membership::{added_id, unused_url};
 use kelson_launcher::watching::on_key;
+use kelson_launcher::{in_time, soon};
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::{authpb, v3electionpb as election};
 use prost::Message;
@@ -18,7 +18,7 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use self::Needs::{Nothing, Permission, User};
 use super::session::{Session, password_of, start};
 use crate::api::differences::Difference;
-use crate::api::harness::{Cluster, eventually};
+use crate::api::harness::Cluster;
 
 /// The least that a caller must have to be allowed a request.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
@@ -99,7 +99,7 @@ impl Log {
     }
 
     async fn next(&mut self) -> Value {
-        let line = eventually("a line of the audit log", || async {
+        let line = soon("a line of the audit log", || async {
             let text = std::fs::read_to_string(&self.file).expect("text");
             Some(text[self.read..].split_once('\n')?.0.to_owned())
         });

@@ -2,7 +2,7 @@
 
 use kelson_launcher::client::between;
 use kelson_launcher::watching::{Watching, on_key};
-use kelson_launcher::{Client, in_time};
+use kelson_launcher::{Client, in_time, soon};
 use kelson_proto::authpb::permission::Type;
 use kelson_proto::etcdserverpb::WatchCreateRequest;
 use kelson_proto::etcdserverpb::watch_request::RequestUnion;
@@ -12,7 +12,7 @@ use kelson_proto::v3lockpb::LockResponse;
 
 use super::session::{LOW_COST, Session, start};
 use crate::api::differences::Difference;
-use crate::api::harness::{Cluster, eventually};
+use crate::api::harness::Cluster;
 
 async fn assert_cancelled(watch: &mut Watching, id: i64) {
     let response = watch.next().await;
@@ -176,7 +176,7 @@ async fn locks_and_observers_act_as_their_caller() {
     let waiters = async |count| {
         let listed =
             || root.call::<kelson_proto::etcdserverpb::RangeResponse>("KV/Range", between("b/", "b0"));
-        eventually("the queue", || async {
+        soon("the queue", || async {
             (listed().await.unwrap().count == count).then_some(())
         })
         .await;

@@ -1,13 +1,13 @@
 //! Requests that are bad only at that moment: over quota, and without a leader.
 
-use kelson_launcher::Client;
 use kelson_launcher::client::{delete, put, single, with_metadata};
+use kelson_launcher::{Client, soon};
 use kelson_proto::etcdserverpb as pb;
 use tonic::{Code, Request, Status};
 
 use super::{Door, wanted};
 use crate::api::differences::Difference;
-use crate::api::harness::{Cluster, eventually};
+use crate::api::harness::Cluster;
 use crate::api::txn::txn;
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
@@ -112,7 +112,7 @@ async fn calls_that_say_they_need_a_leader_are_refused_at_once_without_one() {
     let client = cluster.client(2);
     cluster.kill(0);
     cluster.kill(1);
-    eventually("the loss of the leader", || async {
+    soon("the loss of the leader", || async {
         let status = client.status().await.ok()?;
         (status.leader == 0).then_some(())
     })

@@ -1,11 +1,11 @@
 //! What bad input must not change: the state that every member answers from, and what its process takes.
 
-use kelson_launcher::Client;
 use kelson_launcher::client::single;
+use kelson_launcher::{Client, soon};
 use kelson_proto::etcdserverpb as pb;
 
 use crate::api::differences::Difference;
-use crate::api::harness::{Cluster, eventually};
+use crate::api::harness::Cluster;
 
 /// What one member says of its state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ impl State {
 
 /// The state of all members, once they agree on it.
 pub async fn of(cluster: &Cluster) -> State {
-    eventually("the same state on all members", || async {
+    soon("the same state on all members", || async {
         let first = State::of(&cluster.client(0)).await;
         for member in 1..cluster.size() {
             if State::of(&cluster.client(member)).await != first {
@@ -94,7 +94,7 @@ impl Footprint {
             let Some(before) = before else { continue };
             let after = cluster
                 .resident_bytes(member)
-                .unwrap_or_else(|| panic!("member {member} has ended:\n{}", cluster.log_tail(member)));
+                .unwrap_or_else(|| panic!("member {member} has ended"));
             growths.push(after.saturating_sub(*before));
         }
         growths

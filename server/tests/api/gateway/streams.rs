@@ -1,12 +1,12 @@
 //! Calls that last: what they deliver later, and how they end.
 
 use kelson_launcher::client::between;
+use kelson_launcher::soon;
 use serde_json::json;
 
 use super::client::{Connection, base64, json, unbase64};
 use crate::api::differences::Difference;
-use crate::api::harness::{Cluster, eventually};
-use crate::api::http::exchange;
+use crate::api::harness::Cluster;
 
 #[tokio::test]
 async fn a_watch_outlives_its_request_body_and_sends_each_response_as_one_chunk() {
@@ -59,9 +59,9 @@ async fn a_client_that_leaves_gives_up_its_place_in_the_queue_of_a_lock() {
         .await;
     let queue_has =
         async |count| (client.range(between("m/", "m0")).await.ok()?.count == count).then_some(());
-    eventually("the second key", || queue_has(2)).await;
+    soon("the second key", || queue_has(2)).await;
     drop(waiter);
-    eventually("the second key to go", || queue_has(1)).await;
+    soon("the second key to go", || queue_has(1)).await;
 }
 
 #[tokio::test]
@@ -93,11 +93,7 @@ async fn a_lock_or_a_watch_ends_with_its_client_whatever_else_that_has_sent() {
     let lock = async || json!({"name": base64("m"), "lease": client.grant(600).await});
     let mut holder = Connection::open(&cluster).await;
     holder.call("/v3/lock/lock", lock().await).await;
-    let watchers_are = async |count| {
-        let (_, _, metrics) = exchange(&cluster, 0, "GET", "/metrics").await;
-        let is_so = metrics.contains(&format!("\netcd_debugging_mvcc_watcher_total {count}\n"));
-        is_so.then_some(())
-    };
+    let watchers_are = async |count| cluster[0].metric("etcd_debugging_mvcc_watcher_total").await == count;
     // An open body, one that ends within a chunk, a malformed one, and a pipelined request.
     for rest in [
         "",
@@ -116,9 +112,9 @@ async fn a_lock_or_a_watch_ends_with_its_client_whatever_else_that_has_sent() {
                 .await;
             connections.push(connection);
         }
-        eventually("the watch and the lock's watcher", || watchers_are(2)).await;
+        soon("the watch and the lock's watcher", || watchers_are(2)).await;
         drop(connections);
-        eventually(&format!("their end after {rest:?}"), || watchers_are(0)).await;
+        soon(&format!("their end after {rest:?}"), || watchers_are(0)).await;
     }
 }
 

@@ -2,10 +2,12 @@
 
 use std::path::Path;
 
+use kelson_launcher::{command_in, outcome};
+
 use super::{Archive, text};
 use crate::backup::data::Client;
 use crate::backup::member::cluster;
-use crate::backup::tools::{command, etcd, etcdutl, kelson, outcome};
+use crate::backup::tools::{etcd, etcdutl, kelson};
 
 #[tokio::test]
 #[ignore = "needs etcd, and age and zstd beside it"]
@@ -19,7 +21,7 @@ async fn the_manual_of_the_archive() {
     let path = format!("{}:/usr/bin:/bin", directories.join(":"));
     let mut run = |variables: &[(&str, &str)]| {
         let block = blocks.next().unwrap().split_once("```").unwrap().0;
-        let mut shell = command(Path::new("sh"), scratch.path());
+        let mut shell = command_in(Path::new("sh"), scratch.path());
         shell
             .args(["-euc", block])
             .envs([("PATH", &path), ("ARCHIVE", &archive.url)])

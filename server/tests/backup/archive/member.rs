@@ -3,12 +3,13 @@
 use std::fs;
 
 use age::secrecy::ExposeSecret;
+use kelson_launcher::{copy, eventually};
 use kelson_proto::etcdserverpb::DowngradeRequest;
 use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction;
 
 use super::{Archive, text};
 use crate::backup::data::{Client, state};
-use crate::backup::member::{cluster, eventually};
+use crate::backup::member::cluster;
 use crate::backup::tools::{kelson, run, tree};
 
 #[tokio::test]
@@ -24,11 +25,11 @@ async fn a_graceful_restart_leaves_no_gap_and_a_crash_is_followed_by_a_base() {
     assert_eq!([&timeline["gaps"], &timeline["bases"]], [0, 1]);
     // The member learns of it from its next listing.
     let command = format!("status --endpoints {}", member.client_url);
-    let status = eventually(async || {
+    let status = eventually("a restorable time", async || {
         let status = run(&kelson(), scratch.path(), &command).ok();
         status.filter(|status| status.contains("restorable until 20"))
     });
-    let status = status.await.expect("a restorable time");
+    let status = status.await;
     assert!(status.contains(text(&timeline["timeline"])), "{status}");
 
     // The physical compaction makes the database newer than the last seal, so no replay rebuilds that segment.
@@ -70,8 +71,10 @@ async fn a_directory_that_fails_costs_no_write_and_no_change() {
     client.fill(4).await;
     member.logs("cannot use the archive").await;
     assert!(member.metric("kelson_archive_failures_total").await > 0);
-    let queued = eventually(async || (member.metric("kelson_archive_queue_bytes").await > 0).then_some(()));
-    queued.await.expect("a segment waits");
+    eventually("a queued segment", async || {
+        member.metric("kelson_archive_queue_bytes").await > 0
+    })
+    .await;
     let last = client.put("k", b"v", 0).await;
     fs::remove_file(&path).unwrap();
     fs::rename(path.with_extension("away"), &path).unwrap();
@@ -97,9 +100,10 @@ async fn a_recipient_encrypts_the_archive_and_scheduled_backups() {
     let (mut member, client) = archive.single("m", &flags).await;
     let revision = client.put("k", b"v", 0).await;
     archive.reaches(revision).await;
-    eventually(async || (member.log().matches("saved a scheduled backup").count() > 3).then_some(()))
-        .await
-        .unwrap();
+    eventually("four backups", async || {
+        member.log().matches("saved a scheduled backup").count() > 3
+    })
+    .await;
     member.stop().await;
     let backups = tree(&scratch.path().join("backups"))
         .into_keys()
@@ -218,12 +222,7 @@ async fn an_older_disk_leaves_alone_an_archive_that_is_mounted_late() {
     });
     let (mut member, _) = archive.single("m", &[]).await;
     member.stop().await;
-    let copied = std::process::Command::new("cp")
-        .arg("-a")
-        .arg(&member.data_dir)
-        .arg(path("older"))
-        .status();
-    assert!(copied.unwrap().success());
+    copy(&member.data_dir, &path("older"));
     archive.start(std::slice::from_mut(&mut member), &[]).await;
     archive
         .reaches(Client::of(&member).await.put("k", b"original", 0).await)

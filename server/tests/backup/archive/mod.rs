@@ -10,11 +10,12 @@ mod s3;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use kelson_launcher::{Member, command_in, eventually, outcome};
 use serde_json::Value;
 
 use crate::backup::data::Client;
-use crate::backup::member::{Member, cluster, eventually};
-use crate::backup::tools::{command, kelson, outcome};
+use crate::backup::member::cluster;
+use crate::backup::tools::kelson;
 
 /// An archive, and how to reach it.
 struct Archive {
@@ -33,7 +34,7 @@ impl Archive {
     }
 
     fn kelson(&self) -> Command {
-        let mut command = command(&kelson(), &self.scratch);
+        let mut command = command_in(&kelson(), &self.scratch);
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("AWS_")) {
             command.env_remove(name);
         }
@@ -82,15 +83,13 @@ impl Archive {
     /// Waits until the newest timeline can be restored up to `revision`, and returns its line of `list`.
     async fn reaches(&self, revision: i64) -> Value {
         let has = |timeline: &Value| timeline["ranges"].as_array()?.last()?["to_revision"].as_i64();
-        let listed = eventually(async || {
+        eventually(&format!("revision {revision} in the archive"), async || {
             tokio::time::sleep(std::time::Duration::from_millis(200)).await;
             self.json("list")
                 .pop()
                 .filter(|timeline| has(timeline) >= Some(revision))
-        });
-        listed
-            .await
-            .unwrap_or_else(|| panic!("revision {revision} is not in {:?}", self.run("list")))
+        })
+        .await
     }
 
     /// Returns the files of an archive in a directory whose path has `part`, in order.

@@ -5,16 +5,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kelson_launcher::Process;
+use kelson_launcher::client::put_leased;
+use kelson_launcher::{Member, Process, command_in, eventually, outcome};
 use kelson_proto::etcdserverpb::RangeRequest;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use rand::{RngCore, SeedableRng};
 use tokio::time::Instant;
 
 use super::Archive;
-use crate::backup::data::{Client, put_request};
-use crate::backup::member::{Member, cluster, eventually, leader_first, start_all};
-use crate::backup::tools::{command, etcd, kelson, outcome};
+use crate::backup::data::Client;
+use crate::backup::member::{cluster, leader_first, start_all};
+use crate::backup::tools::{etcd, kelson};
 
 const KEY_ID: &str = "KELSONKEYID";
 const SECRET: &str = "kelson-secret-key";
@@ -22,7 +23,7 @@ const SECRET: &str = "kelson-secret-key";
 /// Starts MinIO with one bucket.
 async fn minio(scratch: &Path) -> (Process, Archive) {
     let address = format!("127.0.0.1:{}", kelson_ports::free_ports(1).expect("a port")[0]);
-    let mut server = command(&etcd("minio"), scratch);
+    let mut server = command_in(&etcd("minio"), scratch);
     server.args([
         "server",
         "minio",
@@ -38,7 +39,7 @@ async fn minio(scratch: &Path) -> (Process, Archive) {
         ("MINIO_BROWSER", "off"),
     ]);
     let process = Process::spawn(&mut server, &scratch.join("minio.log"));
-    let mut create = command(Path::new("curl"), scratch);
+    let mut create = command_in(Path::new("curl"), scratch);
     create.args([
         "-fsS",
         "--noproxy",
@@ -55,9 +56,7 @@ async fn minio(scratch: &Path) -> (Process, Archive) {
         &format!("{KEY_ID}:{SECRET}"),
         &format!("http://{address}/bucket"),
     ]);
-    eventually(async || outcome(&mut create).ok())
-        .await
-        .unwrap_or_else(|| panic!("{}", process.log()));
+    eventually("the bucket", async || outcome(&mut create).ok()).await;
     let archive = Archive {
         scratch: scratch.to_owned(),
         url: "s3://bucket/clusters/prod".to_owned(),
@@ -80,7 +79,7 @@ async fn write(member: &Member, time: Duration) -> Vec<(String, Instant)> {
     );
     for number in 0.. {
         let key = format!("load/{}/{number}", member.name);
-        match tokio::time::timeout_at(end, kv.put(put_request(&key, vec![7; 200], 0))).await {
+        match tokio::time::timeout_at(end, kv.put(put_leased(&key, vec![7; 200], 0))).await {
             Ok(Ok(_)) => acknowledged.push((key, Instant::now())),
             Ok(Err(_)) => {}
             Err(_) => break,

@@ -13,9 +13,9 @@ async fn a_clone_signs_nothing_for_a_user_whose_password_has_changed() {
         let [mut clone] = cluster(scratch.path(), &format!("{kind}-clone"));
         original.start(KELSON, &[flag]).await;
         all_reach(std::slice::from_ref(&original), 3).await;
-        original.enable_auth(FIRST).await;
+        original.client().enable_auth(FIRST).await;
         original.stop().await;
-        original.copy_to(&clone);
+        copy(&original.data_dir, &clone.data_dir);
         original.start(KELSON, &[flag]).await;
         // It is not forced, so it keeps the key.
         clone.start(KELSON, &[flag]).await;
@@ -36,12 +36,12 @@ async fn a_forced_clone_of_a_single_member_has_a_key_of_its_own() {
     );
     start_all(&mut original, KELSON, 3).await;
     let [mut original] = original;
-    original.enable_auth(FIRST).await;
+    original.client().enable_auth(FIRST).await;
     let token = original.log_in(FIRST).await.unwrap();
     original.stop().await;
-    original.copy_to(&clone);
+    copy(&original.data_dir, &clone.data_dir);
     clone.start(KELSON, &["--force-new-cluster"]).await;
-    clone.kill().await;
+    clone.kill();
     clone.start(KELSON, &[]).await;
     original.start(KELSON, &[]).await;
 
@@ -55,7 +55,7 @@ async fn a_removal_ends_the_key_for_good_also_if_all_members_crash_right_after_i
     let scratch = tempfile::tempdir().unwrap();
     let mut members = cluster::<3>(scratch.path(), "m");
     start_all(&mut members, KELSON, 3).await;
-    members[0].enable_auth(FIRST).await;
+    members[0].client().enable_auth(FIRST).await;
     let token = members[2].log_in(FIRST).await.unwrap();
     let removed = members[2].status(&token).await.header.unwrap().member_id;
     for member in &members {
@@ -65,7 +65,7 @@ async fn a_removal_ends_the_key_for_good_also_if_all_members_crash_right_after_i
     assert_invalid(members[0].put(&token).await);
     let members = &mut members[..2];
     for member in &mut *members {
-        member.kill().await;
+        member.kill();
     }
 
     start_all(members, KELSON, 3).await;
@@ -82,10 +82,10 @@ async fn a_member_that_heals_itself_ends_the_key() {
     let scratch = tempfile::tempdir().unwrap();
     let mut members = cluster::<3>(scratch.path(), "m");
     start_all(&mut members, KELSON, 3).await;
-    members[0].enable_auth(FIRST).await;
+    members[0].client().enable_auth(FIRST).await;
     let token = members[2].log_in(FIRST).await.unwrap();
     members[2].stop().await;
-    std::fs::remove_dir_all(&members[2].data_dir).unwrap();
+    members[2].wipe();
     members[2].start(KELSON, &["--self-heal"]).await;
     let new = members[2].log_in(FIRST).await.unwrap();
     for member in &members {

@@ -6,48 +6,37 @@ mod root_reset;
 
 use std::path::{Path, PathBuf};
 
-use kelson_proto::authpb::UserAddOptions;
+use kelson_launcher::client::with_metadata;
+use kelson_launcher::{copy, eventually};
 use kelson_proto::etcdserverpb as pb;
 use prost::Message;
+use serde_json::Value;
 use tonic::Status;
-use tonic::transport::Channel;
 
-use crate::daemon::process::{Daemon, PATIENCE, Ports, eventually, metric};
-
-const KELSON: &str = env!("CARGO_BIN_EXE_kelson");
+use crate::KELSON;
 
 /// Root's password when auth is enabled.
 const FIRST: &str = "the first password";
 
-/// A data directory and its ports, on which a binary can be started.
+/// A member, and the calls of root.
 struct Member {
-    flags: Vec<String>,
-    data_dir: PathBuf,
-    ports: Ports,
-    daemon: Option<Daemon>,
+    inner: kelson_launcher::Member,
+    /// Number of log lines that [`Member::line`] has read since the start.
+    lines_read: usize,
 }
+
+extends!(Member, inner: kelson_launcher::Member);
 
 /// Returns the members of a new cluster below `scratch`. None is running.
 fn cluster<const N: usize>(scratch: &Path, prefix: &str) -> [Member; N] {
-    let ports: [Ports; N] = std::array::from_fn(|_| Ports::free());
-    let peers = (0..N).map(|number| format!("{prefix}{number}=http://127.0.0.1:{}", ports[number].peer));
-    let peers = peers.collect::<Vec<_>>().join(",");
-    std::array::from_fn(|number| {
-        let data_dir = scratch.join(format!("{prefix}{number}"));
-        let mut flags = ports[number].flags(&data_dir);
-        flags.extend([
-            format!("--name={prefix}{number}"),
-            format!("--initial-cluster={peers}"),
-            "--bcrypt-cost=4".to_owned(),
-            "--strict-reconfig-check=false".to_owned(),
-            "--election-timeout=1000".to_owned(),
-        ]);
-        Member {
-            flags,
-            data_dir,
-            ports: ports[number],
-            daemon: None,
-        }
+    let flags = [
+        "--bcrypt-cost=4",
+        "--strict-reconfig-check=false",
+        "--election-timeout=1000",
+    ];
+    crate::backup::member::cluster(scratch, prefix).map(|mut inner| {
+        inner.flags.extend(flags.map(String::from));
+        Member { inner, lines_read: 0 }
     })
 }
 
@@ -62,7 +51,10 @@ async fn start_all(members: &mut [Member], program: &str, level: u64) {
 
 async fn all_reach(members: &[Member], level: u64) {
     for member in members {
-        eventually("the feature level", async || member.level().await == level).await;
+        eventually("the feature level", async || {
+            member.metric("kelson_cluster_feature_level").await == level
+        })
+        .await;
     }
 }
 
@@ -76,13 +68,8 @@ fn assert_invalid(result: Result<(), Status>) {
 
 impl Member {
     fn spawn(&mut self, program: &str, flags: &[&str]) {
-        let mut command = tokio::process::Command::new(program);
-        command
-            .env_clear()
-            .args(&self.flags)
-            .args(flags)
-            .kill_on_drop(true);
-        self.daemon = Some(Daemon::spawn(command));
+        self.lines_read = 0;
+        self.inner.start(Path::new(program), flags);
     }
 
     /// Starts `program` and waits until it serves.
@@ -91,29 +78,20 @@ impl Member {
         self.line("ready to serve client requests").await;
     }
 
-    async fn line(&mut self, message: &str) -> serde_json::Value {
-        self.daemon.as_mut().expect("running").line(message).await
+    /// Reads the log up to the next line with that message.
+    async fn line(&mut self, message: &str) -> Value {
+        eventually(message, async || {
+            let log = self.log();
+            let lines = log.split_inclusive('\n').filter(|line| line.ends_with('\n'));
+            let unread = lines.skip(self.lines_read).inspect(|_| self.lines_read += 1);
+            let mut unread = unread.map(|line| serde_json::from_str::<Value>(line).expect(line));
+            unread.find(|line| line["msg"] == message)
+        })
+        .await
     }
 
     async fn stop(&mut self) {
-        self.daemon.take().expect("running").stop().await;
-    }
-
-    async fn kill(&mut self) {
-        let mut daemon = self.daemon.take().expect("running");
-        daemon.signal(libc::SIGKILL);
-        daemon.end().await;
-    }
-
-    /// Copies the directory of this stopped member to that of `clone`.
-    fn copy_to(&self, clone: &Self) {
-        let mut copy = std::process::Command::new("cp");
-        let status = copy.arg("-a").args([&self.data_dir, &clone.data_dir]).status();
-        assert!(status.expect("cp is installed").success());
-    }
-
-    async fn level(&self) -> u64 {
-        metric(self.ports.metrics, "kelson_cluster_feature_level").await
+        assert_eq!(self.inner.stop().await.code(), Some(0));
     }
 
     /// Calls `/etcdserverpb.{method}`, with `token` unless it is empty.
@@ -123,16 +101,9 @@ impl Member {
         method: &str,
         request: impl Message + 'static,
     ) -> Result<R, Status> {
-        let endpoint = Channel::from_shared(format!("http://127.0.0.1:{}", self.ports.client));
-        let channel = endpoint.expect("a URL").timeout(PATIENCE).connect().await;
-        let mut grpc = tonic::client::Grpc::new(channel.expect("listening"));
+        let mut grpc = tonic::client::Grpc::new(self.channel().await);
         grpc.ready().await.expect("connected");
-        let mut request = tonic::Request::new(request);
-        if !token.is_empty() {
-            request
-                .metadata_mut()
-                .insert("token", token.parse().expect("ASCII"));
-        }
+        let request = with_metadata(request, (!token.is_empty()).then_some(("token", token)));
         let path = format!("/etcdserverpb.{method}").parse().expect("a path");
         let response = grpc.unary(request, path, tonic_prost::ProstCodec::default());
         Ok(response.await?.into_inner())
@@ -148,31 +119,7 @@ impl Member {
 
     /// Returns a token of root, once this member has applied all that is committed.
     async fn log_in(&self, password: &str) -> Result<String, Status> {
-        let (name, password) = ("root".into(), password.into());
-        let request = pb::AuthenticateRequest { name, password };
-        let response: pb::AuthenticateResponse = self.call("", "Auth/Authenticate", request).await?;
-        Ok(response.token)
-    }
-
-    /// Adds root, without a password if `password` is empty, and enables auth.
-    async fn enable_auth(&self, password: &str) {
-        let request = pb::AuthUserAddRequest {
-            name: "root".into(),
-            password: password.into(),
-            options: Some(UserAddOptions {
-                no_password: password.is_empty(),
-            }),
-            ..Default::default()
-        };
-        self.must("", "Auth/UserAdd", request).await;
-        let (user, role) = ("root".into(), "root".into());
-        self.must(
-            "",
-            "Auth/UserGrantRole",
-            pb::AuthUserGrantRoleRequest { user, role },
-        )
-        .await;
-        self.must("", "Auth/AuthEnable", ()).await;
+        self.client().log_in("root", password).await
     }
 
     async fn change_password(&self, old: &str, new: &str) {
@@ -199,7 +146,7 @@ async fn assert_same_state(members: &mut [Member], password: &str) {
     }
     // A graceful stop would add the entries of a new leader on some of them.
     for member in &mut *members {
-        member.kill().await;
+        member.kill();
     }
     let hash = |member: &Member| {
         let identity = kelson_server::data_dir::identity_in(&member.data_dir);

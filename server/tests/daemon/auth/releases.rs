@@ -1,5 +1,6 @@
 //! Auth between feature levels 2 and 3. The ignored test needs the binary of release 0.2.0, named by `KELSON_0_2_0`.
 
+use kelson_launcher::membership::unused_url;
 use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction::{self, Cancel, Enable};
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::feature_level::FeatureLevel;
@@ -59,7 +60,7 @@ async fn share_tokens(members: &[Member], password: &str) -> String {
 async fn change_members(member: &Member, password: &str) {
     let token = member.log_in(password).await.expect("a login");
     let request = pb::MemberAddRequest {
-        peer_ur_ls: vec![format!("http://127.0.0.1:{}", Ports::free().peer)],
+        peer_ur_ls: vec![unused_url()],
         is_learner: true,
     };
     let added: pb::MemberAddResponse = member
@@ -80,13 +81,13 @@ async fn a_downgrade_to_level_2_keeps_auth_and_leaves_nothing_of_level_3() {
     let scratch = tempfile::tempdir().unwrap();
     let mut members = cluster::<3>(scratch.path(), "m");
     start_all(&mut members, KELSON, 3).await;
-    members[0].enable_auth(FIRST).await;
+    members[0].client().enable_auth(FIRST).await;
     go_to_level_2(&members, FIRST).await;
     members[1].change_password(FIRST, "second").await;
     change_members(&members[1], "second").await;
     let token = share_tokens(&members, "second").await;
     for member in &mut members {
-        member.kill().await;
+        member.kill();
         let database = member.data_dir.join("member/snap/db");
         let tables = Tables::open(std::sync::Arc::new(ReadOnlyDisk::default()), &database, 0);
         assert_eq!(tables.unwrap().meta().unwrap().feature_level(), FeatureLevel::Two);
@@ -128,7 +129,7 @@ async fn a_cluster_with_auth_goes_from_release_0_2_0_to_this_one_and_back() {
     let scratch = tempfile::tempdir().unwrap();
     let mut members = cluster::<3>(scratch.path(), "m");
     start_all(&mut members, &old, 2).await;
-    members[0].enable_auth(FIRST).await;
+    members[0].client().enable_auth(FIRST).await;
     let token = members[0].log_in(FIRST).await.unwrap();
     for number in [2, 1] {
         swap(&mut members[number], KELSON).await;
@@ -160,12 +161,12 @@ async fn a_cluster_with_auth_goes_from_release_0_2_0_to_this_one_and_back() {
     }
     members[0].stop().await;
     members[0].spawn(&old, &[]);
-    assert_eq!(members[0].daemon.as_mut().unwrap().end().await.code(), Some(1));
+    assert_eq!(members[0].ended().await.code(), Some(1));
     members[0].start(KELSON, &[]).await;
 
     go_to_level_2(&members, "second").await;
     for number in 0..3 {
-        members[number].kill().await;
+        members[number].kill();
         members[number].start(&old, &[]).await;
         share_tokens(&members, "second").await;
     }

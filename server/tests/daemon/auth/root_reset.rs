@@ -53,7 +53,7 @@ impl Member {
 /// Resets the password through `members[2]`, and checks it on all of them.
 pub(super) async fn reset_through_one_member(members: &mut [Member; 3], old: &str, new: &str) {
     let token = members[2].log_in(old).await.expect("a login");
-    members[2].kill().await;
+    members[2].kill();
     members[2]
         .request_reset(format!("{new}\n").as_bytes())
         .expect("a request");
@@ -76,7 +76,7 @@ async fn a_reset_through_one_member_holds_on_all() {
     let scratch = tempfile::tempdir().unwrap();
     let mut members = cluster::<3>(scratch.path(), "m");
     start_all(&mut members, KELSON, 3).await;
-    members[0].enable_auth(FIRST).await;
+    members[0].client().enable_auth(FIRST).await;
     reset_through_one_member(&mut members, FIRST, "new").await;
     assert_same_state(&mut members, "new").await;
 }
@@ -87,7 +87,7 @@ async fn a_request_applies_at_most_once_and_only_to_its_member() {
     let ([mut member], [mut other]) = (cluster(scratch.path(), "m"), cluster(scratch.path(), "other"));
     for member in [&mut member, &mut other] {
         member.start(KELSON, &[]).await;
-        member.enable_auth(FIRST).await;
+        member.client().enable_auth(FIRST).await;
         member.stop().await;
     }
     member.request_reset(b"mistyped\n").unwrap();
@@ -102,7 +102,7 @@ async fn a_request_applies_at_most_once_and_only_to_its_member() {
     let token = member.log_in("the new one").await.unwrap();
 
     // As after a crash between the change and the deletion of the request.
-    member.kill().await;
+    member.kill();
     member.start_with_request(&request, DONE).await;
     member.put(&token).await.unwrap();
 
@@ -112,7 +112,7 @@ async fn a_request_applies_at_most_once_and_only_to_its_member() {
         (&mut other, &request[..], "another member"),
     ] {
         for (request, cause) in [(request, cause), (&request[1..], "corrupt")] {
-            if member.daemon.is_some() {
+            if member.process().is_some() {
                 member.stop().await;
             }
             let line = member.start_with_request(request, REFUSED).await;
@@ -128,7 +128,7 @@ async fn root_without_a_password_is_given_one() {
     let mut members = cluster::<1>(scratch.path(), "m");
     start_all(&mut members, KELSON, 3).await;
     let [mut member] = members;
-    member.enable_auth("").await;
+    member.client().enable_auth("").await;
     member.stop().await;
     member.request_reset(b"new\n").unwrap();
     member.start(KELSON, &[]).await;
@@ -151,7 +151,7 @@ async fn the_command_refuses_without_leaving_a_request() {
     member.stop().await;
     refuses(&member, b"new\n", "auth is not enabled");
     member.start(KELSON, &[]).await;
-    member.enable_auth(FIRST).await;
+    member.client().enable_auth(FIRST).await;
     refuses(&member, b"new\n", "another process");
     member.stop().await;
     refuses(&member, b"", "empty");

@@ -3,11 +3,10 @@
 use std::process::Stdio;
 
 use base64::Engine;
+use kelson_launcher::{PATIENCE, eventually};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
-
-use crate::daemon::process::{PATIENCE, eventually};
 
 const FLAGS: [&str; 10] = [
     "--headless",

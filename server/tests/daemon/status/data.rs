@@ -111,7 +111,7 @@ async fn a_watcher_whose_client_does_not_read_is_listed() {
         request_union: Some(create),
     });
     // On a connection of its own, whose window it fills.
-    let mut client = WatchClient::new(connect(member.ports).await).max_decoding_message_size(usize::MAX);
+    let mut client = WatchClient::new(client(member.ports).await).max_decoding_message_size(usize::MAX);
     let mut responses = client.watch(requests).await.unwrap().into_inner();
     assert!(responses.message().await.unwrap().unwrap().created);
     // More than the client's window, the server's buffer and the send queue hold together.
@@ -172,21 +172,8 @@ async fn backups_the_quota_and_alarms_are_reported() {
 
 #[tokio::test]
 async fn every_member_sees_the_role_version_and_lag_of_the_others_even_without_a_quorum() {
-    let (scratch, ports) = (tempfile::tempdir().unwrap(), [(); 3].map(|()| Ports::free()));
-    let peers = [0, 1, 2].map(|at| format!("m{at}=http://127.0.0.1:{}", ports[at].peer));
-    let mut daemons = Vec::from([0, 1, 2].map(|at| {
-        let mut flags = ports[at].flags(&scratch.path().join(at.to_string()));
-        flags.extend([
-            format!("--name=m{at}"),
-            format!("--initial-cluster={}", peers.join(",")),
-        ]);
-        // A leader must outlast the stalls of a busy machine.
-        flags.push("--election-timeout=1000".to_owned());
-        Daemon::start(&flags, &[])
-    }));
-    for daemon in &mut daemons {
-        daemon.line("ready to serve client requests").await;
-    }
+    let cluster = Cluster::start().await;
+    let (ports, mut daemons) = (cluster.ports, Vec::from(cluster.daemons));
     for ports in ports {
         let healthy = report_when(ports, "a healthy cluster", |it| {
             let roles = column(&it["members"], "role").to_string();
@@ -203,7 +190,7 @@ async fn every_member_sees_the_role_version_and_lag_of_the_others_even_without_a
     }
 
     daemons.pop().unwrap().stop().await;
-    let channel = connect(ports[0]).await;
+    let channel = client(ports[0]).await;
     for _ in 0..5 {
         put(&channel, b"k", Vec::new()).await;
     }

@@ -28,24 +28,11 @@ async fn diagnose(ports: Ports) -> (Option<i32>, usize, Vec<String>) {
 
 #[tokio::test]
 async fn one_endpoint_leads_to_every_member_and_only_a_fault_fails() {
-    let (scratch, ports) = (tempfile::tempdir().unwrap(), [(); 3].map(|()| Ports::free()));
-    let cluster: Vec<_> = (0..3)
-        .map(|index| format!("m{index}=http://127.0.0.1:{}", ports[index].peer))
-        .collect();
-    let mut members = [0, 1, 2].map(|index| {
-        let mut flags = ports[index].flags(&scratch.path().join(index.to_string()));
-        flags.extend([
-            format!("--name=m{index}"),
-            format!("--initial-cluster={}", cluster.join(",")),
-            "--election-timeout=1000".to_owned(),
-        ]);
-        flags
-            .extend((index == 1).then(|| format!("--listen-client-urls=http://0.0.0.0:{}", ports[1].client)));
-        Daemon::start(&flags, &[])
-    });
-    for member in &mut members {
-        member.line("ready to serve client requests").await;
-    }
+    let ports = [(); 3].map(|()| Ports::free());
+    let cluster = Cluster::start_with(ports, ports.map(|ports| ports.peer), |at, flags| {
+        flags.extend((at == 1).then(|| format!("--listen-client-urls=http://0.0.0.0:{}", ports[1].client)));
+    })
+    .await;
     let becomes = async |code, checked, findings: &[&str]| {
         eventually(&findings.join(", "), async || {
             let found = diagnose(ports[0]).await;
@@ -54,7 +41,7 @@ async fn one_endpoint_leads_to_every_member_and_only_a_fault_fails() {
         .await;
     };
     becomes(0, 3, &["advice open_port", "advice backup_age"]).await;
-    let [first, second, third] = members;
+    let [first, second, third] = cluster.daemons;
     drop(third);
     becomes(
         1,

@@ -3,6 +3,8 @@
 use std::fs;
 use std::process::Stdio;
 
+use kelson_launcher::http::metric;
+use kelson_launcher::{PATIENCE, skip};
 use kelson_proto::health::HealthCheckRequest;
 use kelson_proto::health::health_check_response::ServingStatus;
 use kelson_proto::health::health_client::HealthClient;
@@ -14,67 +16,9 @@ use tokio::task::JoinSet;
 
 use super::browser::Browser;
 use super::*;
+use crate::KELSON;
 use crate::daemon::pki::{Certificate, pem_bundle, sound, tls_flags, use_https};
-use crate::daemon::process::{PATIENCE, metric, replace, skip};
-
-const READY: &str = "ready to serve client requests";
-
-/// The members `m0`, `m1` and `m2`.
-struct Cluster {
-    ports: [Ports; 3],
-    daemons: [Daemon; 3],
-    _scratch: tempfile::TempDir,
-}
-
-impl Cluster {
-    async fn start() -> Self {
-        let ports = [(); 3].map(|()| Ports::free());
-        Self::start_with(ports, ports.map(|ports| ports.peer), |_, _| {}).await
-    }
-
-    /// Peers dial each member at its port in `advertised`. `change` gets the index and the flags of each member.
-    async fn start_with(
-        ports: [Ports; 3],
-        advertised: [u16; 3],
-        change: impl Fn(usize, &mut Vec<String>),
-    ) -> Self {
-        let scratch = tempfile::tempdir().expect("scratch space");
-        let url = |at: usize| format!("http://127.0.0.1:{}", advertised[at]);
-        let peers = [0, 1, 2].map(|at| format!("m{at}={}", url(at)));
-        let mut daemons = [0, 1, 2].map(|at| {
-            let mut flags = ports[at].flags(&scratch.path().join(at.to_string()));
-            flags.extend([
-                format!("--name=m{at}"),
-                format!("--initial-advertise-peer-urls={}", url(at)),
-                format!("--initial-cluster={}", peers.join(",")),
-                "--election-timeout=1000".to_owned(),
-            ]);
-            change(at, &mut flags);
-            Daemon::start(&flags, &[])
-        });
-        for daemon in &mut daemons {
-            daemon.line(READY).await;
-        }
-        Self {
-            ports,
-            daemons,
-            _scratch: scratch,
-        }
-    }
-
-    /// Returns the index of the leader, and a report in which all members have started.
-    async fn leader(&self) -> (usize, Value) {
-        let leader = |it: &Value| {
-            let members = it["members"].as_array().expect("a list");
-            members.iter().position(|member| member["role"] == "leader")
-        };
-        let found = report_when(self.ports[0], "a leader", |it| {
-            column(&it["members"], "name") == json!(["m0", "m1", "m2"]) && leader(it).is_some()
-        })
-        .await;
-        (leader(&found).expect("a leader"), found)
-    }
-}
+use crate::daemon::process::replace;
 
 /// Returns the first problem of `kind` whose text contains `text`.
 fn problem<'a>(report: &'a Value, kind: &str, text: &str) -> Option<&'a Value> {
@@ -129,7 +73,7 @@ async fn delay_fsyncs(daemon: &Daemon, thread: &str, delay: &str) -> Option<Chil
 
 /// Writes through the member at `ports`, whatever the outcome, until the result is dropped.
 async fn keep_writing(ports: Ports) -> JoinSet<()> {
-    let mut client = KvClient::new(connect(ports).await);
+    let mut client = KvClient::new(client(ports).await);
     let mut writer = JoinSet::new();
     writer.spawn(async move {
         loop {
@@ -291,7 +235,7 @@ async fn stall_is_reported_until_it_ends(thread: &str, part: &str) {
     let (leader, _) = cluster.leader().await;
     let victim = (leader + 1) % 3;
     let ports = cluster.ports[victim];
-    let mut health = HealthClient::new(connect(ports).await);
+    let mut health = HealthClient::new(client(ports).await);
     let mut changes = health
         .watch(HealthCheckRequest::default())
         .await
@@ -406,7 +350,7 @@ async fn a_disk_that_fills_up_is_a_warning_and_then_critical() {
     {
         return skip("unshare and the right to make namespaces");
     }
-    let mut command = on_small_disk(env!("CARGO_BIN_EXE_kelson"));
+    let mut command = on_small_disk(KELSON);
     command.args(ports.flags(&scratch.path().join("data")));
     let mut daemon = Daemon::spawn(command);
     daemon.line(READY).await;

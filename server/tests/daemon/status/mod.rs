@@ -8,13 +8,15 @@ mod faults;
 mod page;
 mod serve;
 
+use kelson_launcher::http::get;
+use kelson_launcher::{Client, eventually};
 use kelson_proto::etcdserverpb as pb;
-use kelson_proto::etcdserverpb::auth_client::AuthClient;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tonic::transport::Channel;
 
-use crate::daemon::process::{Daemon, Ended, Ports, eventually, get, run};
+use crate::daemon::life::client;
+use crate::daemon::process::{Daemon, Ended, Ports, run};
 
 /// A key with markup, a terminal escape sequence, and a byte that is not UTF-8; and the text that shows it.
 const HOSTILE_KEY: &[u8] = b"<img src=x onerror=alert(1)>\x1b[2J\xff/k";
@@ -26,6 +28,8 @@ const PASSWORD: &str = "a-secret-password";
 
 /// Makes every request slow. A process drops log lines that nobody reads, so they cannot block it.
 const ALL_SLOW: &str = "--warning-unary-request-duration=1ns";
+
+const READY: &str = "ready to serve client requests";
 
 /// A member without TLS that is its whole cluster.
 struct Member {
@@ -47,9 +51,9 @@ impl Member {
                 .map(|flag| flag.replace("SCRATCH", &scratch.path().to_string_lossy())),
         );
         let mut daemon = Daemon::start(&all, &[]);
-        daemon.line("ready to serve client requests").await;
+        daemon.line(READY).await;
         Self {
-            channel: connect(ports).await,
+            channel: client(ports).await,
             ports,
             daemon,
             scratch,
@@ -67,9 +71,61 @@ impl Member {
     }
 }
 
-async fn connect(ports: Ports) -> Channel {
-    let endpoint = Channel::from_shared(format!("http://127.0.0.1:{}", ports.client));
-    endpoint.expect("a URL").connect().await.expect("listening")
+/// The members `m0`, `m1` and `m2`.
+struct Cluster {
+    ports: [Ports; 3],
+    daemons: [Daemon; 3],
+    _scratch: tempfile::TempDir,
+}
+
+impl Cluster {
+    async fn start() -> Self {
+        let ports = [(); 3].map(|()| Ports::free());
+        Self::start_with(ports, ports.map(|ports| ports.peer), |_, _| {}).await
+    }
+
+    /// Peers dial each member at its port in `advertised`. `change` gets the index and the flags of each member.
+    async fn start_with(
+        ports: [Ports; 3],
+        advertised: [u16; 3],
+        change: impl Fn(usize, &mut Vec<String>),
+    ) -> Self {
+        let scratch = tempfile::tempdir().expect("scratch space");
+        let url = |at: usize| format!("http://127.0.0.1:{}", advertised[at]);
+        let peers = [0, 1, 2].map(|at| format!("m{at}={}", url(at)));
+        let mut daemons = [0, 1, 2].map(|at| {
+            let mut flags = ports[at].flags(&scratch.path().join(at.to_string()));
+            flags.extend([
+                format!("--name=m{at}"),
+                format!("--initial-advertise-peer-urls={}", url(at)),
+                format!("--initial-cluster={}", peers.join(",")),
+                "--election-timeout=1000".to_owned(),
+            ]);
+            change(at, &mut flags);
+            Daemon::start(&flags, &[])
+        });
+        for daemon in &mut daemons {
+            daemon.line(READY).await;
+        }
+        Self {
+            ports,
+            daemons,
+            _scratch: scratch,
+        }
+    }
+
+    /// Returns the index of the leader, and a report in which all members have started.
+    async fn leader(&self) -> (usize, Value) {
+        let leader = |it: &Value| {
+            let members = it["members"].as_array().expect("a list");
+            members.iter().position(|member| member["role"] == "leader")
+        };
+        let found = report_when(self.ports[0], "a leader", |it| {
+            column(&it["members"], "name") == json!(["m0", "m1", "m2"]) && leader(it).is_some()
+        })
+        .await;
+        (leader(&found).expect("a leader"), found)
+    }
 }
 
 async fn put(channel: &Channel, key: &[u8], value: Vec<u8>) {
@@ -83,20 +139,14 @@ async fn put(channel: &Channel, key: &[u8], value: Vec<u8>) {
 
 /// Adds `root`, and `app` without any role, and enables auth.
 async fn enable_auth(channel: &Channel) {
-    let mut auth = AuthClient::new(channel.clone());
-    for name in ["root", "app"] {
-        let request = pb::AuthUserAddRequest {
-            name: name.to_owned(),
-            password: PASSWORD.to_owned(),
-            ..Default::default()
-        };
-        auth.user_add(request).await.expect("add");
-    }
-    let (user, role) = ("root".to_owned(), "root".to_owned());
-    auth.user_grant_role(pb::AuthUserGrantRoleRequest { user, role })
-        .await
-        .expect("grant");
-    auth.auth_enable(pb::AuthEnableRequest {}).await.expect("enable");
+    let client = Client::from(channel.clone());
+    let request = pb::AuthUserAddRequest {
+        name: "app".to_owned(),
+        password: PASSWORD.to_owned(),
+        ..Default::default()
+    };
+    client.auth().user_add(request).await.expect("add");
+    client.enable_auth(PASSWORD).await;
 }
 
 async fn report(ports: Ports, query: &str) -> Value {
@@ -108,13 +158,7 @@ async fn report(ports: Ports, query: &str) -> Value {
 
 /// Returns the first report that satisfies `condition`.
 async fn report_when(ports: Ports, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
-    let mut found = Value::Null;
-    eventually(what, async || {
-        found = report(ports, "").await;
-        condition(&found)
-    })
-    .await;
-    found
+    eventually(what, async || Some(report(ports, "").await).filter(&condition)).await
 }
 
 /// Returns `field` of each element of `list`.
