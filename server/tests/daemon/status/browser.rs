@@ -3,7 +3,7 @@
 use std::process::Stdio;
 
 use base64::Engine;
-use kelson_launcher::{PATIENCE, eventually};
+use kelson_launcher::{PATIENCE, eventually, skip};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
@@ -33,13 +33,17 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// Starts `KELSON_BROWSER`, or else the `chromium` in `PATH`. Returns `None` if there is neither.
+    /// Starts `KELSON_BROWSER`, or else the `chromium` in `PATH`. If there is neither, it calls [`skip`] and returns `None`.
     pub async fn start() -> Option<Self> {
         let program = std::env::var_os("KELSON_BROWSER").or_else(|| {
             let path = std::env::var_os("PATH")?;
             let mut files = std::env::split_paths(&path).map(|directory| directory.join("chromium"));
             files.find(|file| file.is_file()).map(Into::into)
-        })?;
+        });
+        let Some(program) = program else {
+            skip("chromium in PATH, or KELSON_BROWSER");
+            return None;
+        };
         let profile = tempfile::tempdir().expect("scratch space");
         // SAFETY: a plain system call without arguments.
         let is_root = unsafe { libc::geteuid() } == 0;
