@@ -34,12 +34,14 @@ enum Action {
         targets: &'static [&'static str],
         settings: &'static [(&'static str, &'static str)],
     },
-    /// The `sim` test, on seeds that depend on the commit.
+    /// The `sim` suite, on seeds that depend on the commit.
     Simulation,
     /// The tests of adoptions and shadows, with each older release of etcd.
     OldEtcd,
     /// `jepsen-like-tests/outages/suite.py` on seeds 1 to 60.
     Outages,
+    /// `cargo xtask upgrade` from the newest release, and the tests that need the binary of release 0.2.0.
+    Upgrade,
     /// `cargo xtask mutants`.
     Mutants,
     /// `cargo xtask power-cut` at its default size, with the control.
@@ -61,7 +63,7 @@ const STEPS: &[Step] = &[
         name: "storage",
         help: "crash images, flipped bits, and the store against its model",
         action: Action::Test {
-            targets: &["--test", "crash", "--test", "model"],
+            targets: &["--test", "storage"],
             settings: &[
                 ("KELSON_CRASH_IMAGES", "20000"),
                 ("KELSON_FLIPS", "5000"),
@@ -86,7 +88,7 @@ const STEPS: &[Step] = &[
         name: "cluster",
         help: "three real members under kills, leader transfers and corruption",
         action: Action::Test {
-            targets: &["--test", "cluster"],
+            targets: &["--test", "integration", "cluster::"],
             settings: &[
                 ("KELSON_KILL_ROUNDS", "10"),
                 ("KELSON_LEADER_KILLS", "10"),
@@ -100,9 +102,14 @@ const STEPS: &[Step] = &[
         name: "procedures",
         help: "the manual's recovery procedures, with more start orders and kills",
         action: Action::Test {
-            targets: &["--test", "procedures"],
+            targets: &["--test", "jepsen", "procedures::"],
             settings: &[("KELSON_PROCEDURE_SEEDS", "5")],
         },
+    },
+    Step {
+        name: "upgrade",
+        help: "a rolling upgrade from the newest release and back, and the tests with release 0.2.0",
+        action: Action::Upgrade,
     },
     Step {
         name: "old-etcd",
@@ -240,6 +247,7 @@ impl Runner {
         let mut commands = match action {
             Action::Test { targets, settings } => vec![cargo_test(targets, settings)],
             Action::Simulation => vec![self.simulation()],
+            Action::Upgrade => self.upgrade(),
             Action::OldEtcd => self.old_etcd(),
             Action::Outages => self.outages(),
             Action::Mutants => vec![self.xtask(&["mutants"])],
@@ -256,11 +264,26 @@ impl Runner {
         commands
     }
 
+    /// Returns the commands that upgrade from the newest release, then build release 0.2.0 and run the tests that need it.
+    fn upgrade(&self) -> Vec<Command> {
+        let mut rolling = self.xtask(&["upgrade", "--from", &self.release, "--binary"]);
+        rolling.arg(self.xtask.with_file_name("kelson"));
+        let old = self.root.join("target/upgrade/kelson-0.2.0");
+        let mut build_old = self.xtask(&["upgrade", "--from", "0.2.0", "--copy-to"]);
+        build_old.arg(&old);
+        let mut tests = cargo_test(
+            &["--test", "integration", "release_0_2_0", "--", "--ignored"],
+            &[],
+        );
+        tests.env("KELSON_0_2_0", old);
+        vec![build_server(), rolling, build_old, tests]
+    }
+
     fn old_etcd(&self) -> Vec<Command> {
         let mut fetch = Command::new("bash");
         fetch.args([".ci/fetch-etcd", "old"]);
         let tests = ["3.4", "3.5", "3.6"].map(|version| {
-            let mut test = cargo_test(&["--test", "backup", "any_version", "--", "--ignored"], &[]);
+            let mut test = cargo_test(&["--test", "integration", "any_version", "--", "--ignored"], &[]);
             test.env("KELSON_ETCD_DIR", self.root.join("target/peers").join(version));
             test
         });
@@ -271,12 +294,10 @@ impl Runner {
     fn outages(&self) -> Vec<Command> {
         let mut fetch = Command::new("bash");
         fetch.args([".ci/fetch-etcd", "reference"]);
-        // Building one of the server's integration tests also builds the server, next to this program.
-        let build = cargo_test(&["--test", "daemon", "--no-run"], &[]);
         let mut suite = Command::new("python3");
         suite.args(["jepsen-like-tests/outages/suite.py", "--seeds", "1..60"]);
         suite.arg("--kelson").arg(self.xtask.with_file_name("kelson"));
-        vec![fetch, build, suite]
+        vec![fetch, build_server(), suite]
     }
 
     fn semver(&self) -> Command {
@@ -307,7 +328,7 @@ impl Runner {
             ("KELSON_SIM_ARCHIVE_SEEDS", "64"),
             ("KELSON_SIM_TWICE", "20"),
         ];
-        cargo_test(&["--test", "sim"], &settings)
+        cargo_test(&["--test", "jepsen", "sim::"], &settings)
     }
 
     /// Returns the first 6 hex digits of the commit's hash as a number, or `None` outside a git repository.
@@ -327,15 +348,13 @@ impl Runner {
         const REFERENCE: &str = "target/peers/etcd";
         let mut fetch = Command::new("bash");
         fetch.args([".ci/fetch-etcd", "control"]);
-        // Building one of the server's integration tests also builds the server, next to this program.
-        let build = cargo_test(&["--test", "daemon", "--no-run"], &[]);
         let mut cut = self.xtask(&["power-cut", "--dir", "target"]);
         cut.args(["--control", "target/peers/etcd-3.5.1", "--binary"]);
         cut.arg(self.xtask.with_file_name("kelson"));
         if self.root.join(REFERENCE).exists() {
             cut.args(["--binary", REFERENCE]);
         }
-        vec![fetch, build, cut]
+        vec![fetch, build_server(), cut]
     }
 
     fn xtask(&self, arguments: &[&str]) -> Command {
@@ -354,6 +373,11 @@ fn cargo_test(arguments: &[&str], settings: &[(&str, &str)]) -> Command {
         command.env(name, std::env::var_os(name).unwrap_or_else(|| value.into()));
     }
     command
+}
+
+/// Returns the command that builds the server next to this program, as a part of its integration tests.
+fn build_server() -> Command {
+    cargo_test(&["--test", "integration", "--no-run"], &[])
 }
 
 /// Formats a command as it would be typed, with the variables that it sets.

@@ -1,5 +1,7 @@
 //! Txn: what is refused, and that a refusal changes nothing.
 
+use kelson_launcher::Client;
+use kelson_launcher::client::{assert_refused, delete, delete_between, put, single};
 use kelson_proto::etcdserverpb::{
     self as pb,
     compare::{CompareResult, TargetUnion},
@@ -7,9 +9,8 @@ use kelson_proto::etcdserverpb::{
 };
 use tonic::{Code, Status};
 
-use crate::harness::client::{delete, delete_between, put, single};
-use crate::harness::{Client, Cluster, assert_refused};
-use crate::txn::{compare, txn};
+use crate::api::harness::Cluster;
+use crate::api::txn::{compare, txn};
 
 const DUPLICATE: &str = "etcdserver: duplicate key given in txn request";
 const TOO_MANY: &str = "etcdserver: too many operations in txn request";

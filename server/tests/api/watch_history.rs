@@ -1,10 +1,11 @@
 //! Watch from a revision: replay, compaction, catching up, nothing lost and nothing twice.
 
+use kelson_launcher::client::put;
+use kelson_launcher::watching::{Watching, events, on_key, on_range, short};
+use kelson_launcher::{Client, soon};
 use kelson_proto::etcdserverpb as pb;
 
-use crate::harness::client::put;
-use crate::harness::watching::{events, on_key, on_range, short};
-use crate::harness::{Client, Cluster, Watching};
+use crate::api::harness::Cluster;
 
 fn from(start_revision: i64, request: pb::WatchCreateRequest) -> pb::WatchCreateRequest {
     pb::WatchCreateRequest {
@@ -234,7 +235,7 @@ async fn a_watch_resumes_on_another_member_without_a_gap() {
         seen.extend(events(&reply).iter().map(short));
     }
     let client = cluster.client(writer);
-    let second = crate::harness::eventually("a write", || async {
+    let second = soon("a write", || async {
         Some(
             client
                 .put_request(put("k", "again"))

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use kelson_launcher::{Member, eventually};
 use kelson_proto::etcdserverpb as pb;
 use pb::cluster_client::ClusterClient;
 use tokio::time::timeout;
 
-use crate::auth::etcdctl;
-use crate::data::{Client, state};
-use crate::member::{Member, cluster, eventually, leader_first, start_all};
-use crate::shadow::{damage, lone_etcd};
-use crate::tools::{etcd, etcdutl, kelson};
+use crate::backup::auth::etcdctl;
+use crate::backup::data::{Client, state};
+use crate::backup::member::{cluster, leader_first, start_all};
+use crate::backup::shadow::{damage, lone_etcd};
+use crate::backup::tools::{etcd, etcdutl, kelson};
 
 /// Without a `.snap` file that follows the changes, and with one.
 const SNAPSHOT_COUNTS: [&str; 2] = ["--snapshot-count=100000", "--snapshot-count=5"];
@@ -73,14 +74,14 @@ async fn a_cluster_of_any_version_that_grew_through_a_learner_and_changed_a_url_
                 is_learner: true,
             };
             // etcd 3.4 drops a change that closely follows another.
-            let added = eventually(async || {
+            let added = eventually("the addition", async || {
                 timeout(Duration::from_secs(5), client.member_add(request.clone()))
                     .await
                     .ok()?
                     .ok()
             })
             .await;
-            added.unwrap().into_inner().member.unwrap().id
+            added.into_inner().member.unwrap().id
         };
         etcdctl(
             &first,
@@ -91,7 +92,7 @@ async fn a_cluster_of_any_version_that_grew_through_a_learner_and_changed_a_url_
         second.start(&etcd("etcd"), &[flag, "--initial-cluster-state=existing"]);
         second.ready().await;
         let promote = format!("member promote {id:x}");
-        eventually(async || etcdctl(&first, &promote).ok()).await.unwrap();
+        eventually("the promotion", async || etcdctl(&first, &promote).ok()).await;
         etcdctl(
             &first,
             &format!("member update {id:x} --peer-urls {}", elsewhere.peer_url),
@@ -124,7 +125,7 @@ async fn the_damage_of_one_member_of_any_version_is_replaced_and_a_tie_is_refuse
         for member in &*members {
             // A snapshot makes etcd commit.
             expected.push(state(member).await);
-            crate::data::save(member, "unused.db").await;
+            crate::backup::data::save(member, "unused.db").await;
             ids.push(Client::of(member).await.ids_and_alarms().await.0);
         }
         members.iter_mut().for_each(Member::kill);
@@ -155,7 +156,7 @@ async fn a_restart_of_the_member_with_the_longest_log_costs_the_others_no_vote()
     client.fill(40).await;
     let expected = state(&members[1]).await.keys;
     for member in &members {
-        crate::data::save(member, "unused.db").await;
+        crate::backup::data::save(member, "unused.db").await;
     }
     members[1..].iter_mut().for_each(Member::kill);
     etcdctl(&members[0], "--command-timeout 300ms del unacknowledged").unwrap_err();

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
+use kelson_launcher::client::{kv_pairs, single};
 use tokio::time::Instant;
 
-use crate::harness::client::single;
-use crate::harness::kv_pairs;
-use crate::load::{Load, Route, errors, fresh_writers};
-use crate::members::Members;
-use crate::settings::{MEMBERS, kelson};
-use crate::verdict::judge;
+use crate::cluster::load::{Load, Route, errors, fresh_writers};
+use crate::cluster::members::Members;
+use crate::cluster::settings::{MEMBERS, kelson};
+use crate::cluster::verdict::judge;
 
 /// How long the leader does nothing: several election timeouts.
 const STOPPED_FOR: Duration = Duration::from_secs(5);
@@ -20,7 +19,7 @@ const WRITES: u64 = 500;
 #[tokio::test]
 async fn a_stopped_leader_is_replaced_and_never_answers_from_the_past() {
     let cluster = Members::start(&kelson(), &[]).await;
-    let old = cluster.leader(0, None).await;
+    let old = cluster.leader(0).await;
     let survivor = (old + 1) % MEMBERS;
     cluster.client(old).put("z/marker", "before").await;
     let load = Load::start(&cluster, fresh_writers(), 0, Route::Pinned);
@@ -29,8 +28,8 @@ async fn a_stopped_leader_is_replaced_and_never_answers_from_the_past() {
     load.shared.fault_begins(old);
     load.shared.pulse.restart();
     let stopped_at = Instant::now();
-    cluster.stop(old);
-    let new = cluster.leader(survivor, Some(old)).await;
+    cluster[old].signal(libc::SIGSTOP);
+    let new = cluster.leader_after(survivor, old).await;
     load.shared.progress(WRITES).await;
     let gap = load.shared.pulse.longest();
     let marked_at = cluster.client(survivor).put("z/marker", "after").await;
@@ -40,7 +39,7 @@ async fn a_stopped_leader_is_replaced_and_never_answers_from_the_past() {
     waiting.spawn(async move { witness.range(single("z/marker")).await });
     // The length of the fault, not a wait for anything.
     tokio::time::sleep_until(stopped_at + STOPPED_FOR).await;
-    cluster.resume(old);
+    cluster[old].signal(libc::SIGCONT);
 
     let mut answers = Vec::new();
     while !cluster.is_healthy(old).await || answers.is_empty() {
@@ -57,10 +56,7 @@ async fn a_stopped_leader_is_replaced_and_never_answers_from_the_past() {
             "a read from the past"
         );
     }
-    assert_eq!(
-        cluster.leader(old, None).await,
-        cluster.leader(survivor, None).await
-    );
+    assert_eq!(cluster.leader(old).await, cluster.leader(survivor).await);
     load.shared.fault_ends(old);
     load.shared.progress(WRITES).await;
     let summary = load.stop().await;

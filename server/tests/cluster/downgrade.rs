@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
+use kelson_launcher::client::assert_refused;
+use kelson_launcher::membership::{added_id, unused_url};
 use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction::{Cancel, Enable};
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::feature_level::FeatureLevel;
 use kelson_storage::tables::Tables;
 use tonic::Code;
 
-use crate::changes::LENIENT;
-use crate::harness::assert_refused;
-use crate::harness::membership::{added_id, unused_url};
-use crate::members::Members;
-use crate::offline::lines;
-use crate::settings::{MEMBERS, kelson};
+use crate::cluster::changes::LENIENT;
+use crate::cluster::members::Members;
+use crate::cluster::offline::lines;
+use crate::cluster::settings::{MEMBERS, kelson};
 
 const LEVEL: &str = "kelson_cluster_feature_level";
 
@@ -43,7 +43,7 @@ fn on_disk(cluster: &Members, member: usize) -> (FeatureLevel, usize) {
 async fn a_member_that_is_ready_to_downgrade_holds_nothing_of_level_2() {
     let mut cluster = Members::start_light(&kelson(), &[LENIENT]).await;
     cluster.wait_for_metric(2, LEVEL, 3).await;
-    cluster.terminate(2);
+    cluster[2].signal(libc::SIGTERM);
     assert_eq!(cluster.exit_code(2).await, Some(0));
     let (level, commands) = on_disk(&cluster, 2);
     assert!(level == FeatureLevel::Three && commands > 0, "{level} {commands}");

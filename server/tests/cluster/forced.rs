@@ -1,15 +1,16 @@
 //! `--force-new-cluster` after the permanent loss of a quorum.
 
-use crate::harness::membership::ids;
-use crate::load::{Load, Route, fresh_writers};
-use crate::members::Members;
-use crate::settings::{MEMBERS, kelson};
-use crate::verdict::judge;
+use kelson_launcher::membership::ids;
+
+use crate::cluster::load::{Load, Route, fresh_writers};
+use crate::cluster::members::Members;
+use crate::cluster::settings::{MEMBERS, kelson};
+use crate::cluster::verdict::judge;
 
 #[tokio::test]
 async fn a_forced_follower_keeps_every_acknowledged_write_and_grows_again() {
     let mut cluster = Members::start(&kelson(), &[]).await;
-    let leader = cluster.leader(0, None).await;
+    let leader = cluster.leader(0).await;
     let [survivor, other] = [1, 2].map(|step| (leader + step) % MEMBERS);
     let before = cluster
         .status(survivor)
@@ -74,6 +75,6 @@ async fn a_copy_that_is_forced_at_another_address_says_how_to_update_its_peer_ur
     cluster.kill(0);
     std::fs::rename(cluster.data(0), cluster.data(1)).expect("own data can be moved");
     cluster.spawn(1);
-    let remedy = format!("etcdctl member update {id:x} --peer-urls={}", cluster.peer_url(1));
+    let remedy = format!("etcdctl member update {id:x} --peer-urls={}", cluster[1].peer_url);
     assert_eq!(cluster.wait_for_line(1, WARNING).await["remedy"], remedy);
 }

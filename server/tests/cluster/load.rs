@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use kelson_launcher::{Client, eventually};
 use tokio::task::JoinSet;
 
-use crate::harness::Client;
-use crate::members::{Members, wait_for};
-use crate::pulse::Pulse;
-use crate::settings::WRITERS;
-use crate::writer::Writer;
+use crate::cluster::members::Members;
+use crate::cluster::pulse::Pulse;
+use crate::cluster::settings::WRITERS;
+use crate::cluster::writer::Writer;
 
 /// Pause of a writer after an error, so that a refused connection is not a busy loop.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(20);
@@ -63,7 +63,7 @@ impl Shared {
     /// Waits for `count` more writes.
     pub async fn progress(&self, count: u64) {
         let from = self.pulse.beats();
-        wait_for("writes to go on", || async {
+        eventually("writes to go on", || async {
             (self.pulse.beats() >= from + count).then_some(())
         })
         .await;

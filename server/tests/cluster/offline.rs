@@ -4,20 +4,21 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Output;
 
+use kelson_launcher::client::{delete, put};
+use kelson_launcher::command;
 use kelson_proto::etcdserverpb as pb;
 use serde_json::Value;
 
-use crate::harness::client::{delete, put};
-use crate::members::Members;
-use crate::settings::{MEMBERS, kelson};
+use crate::cluster::members::Members;
+use crate::cluster::settings::{MEMBERS, kelson};
 
 /// Writes before the members are killed.
 const WRITES: usize = 300;
 
 fn tool(name: &str, data: &Path, flags: &[String]) -> Output {
-    Command::new(kelson())
+    command(kelson())
         .arg(name)
         .arg(format!("--data-dir={}", data.display()))
         .args(flags)

@@ -7,15 +7,17 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 
+use kelson_launcher::http::metric;
+use kelson_launcher::{PATIENCE, eventually};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::net::unix::pipe::Receiver;
 use tokio::process::Child;
 
-use crate::life::client;
-use crate::process::{PATIENCE, Ports, command, eventually, healthy, metric, set_soft_limit};
-use crate::secure::put;
+use crate::daemon::life::client;
+use crate::daemon::process::{Ports, command, healthy, set_soft_limit};
+use crate::daemon::secure::put;
 
 const DROPPED: &str = "kelson_log_dropped_lines_total";
 

@@ -1,12 +1,12 @@
 //! Leases, as events and master leases have them: contract 1.12.
 
+use kelson_launcher::client::{assert_refused, put};
+use kelson_launcher::watching::events;
 use kelson_proto::etcdserverpb::{self as pb, request_op::Request as Op};
 use tonic::Code;
 
-use crate::harness::client::put;
-use crate::harness::watching::events;
-use crate::harness::{Cluster, assert_refused};
-use crate::registry::{Registry, watch_after};
+use crate::api::harness::Cluster;
+use crate::kubernetes::registry::{Registry, watch_after};
 
 const EVENTS: &[u8] = b"/registry/events/";
 

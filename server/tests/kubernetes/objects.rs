@@ -1,8 +1,9 @@
 //! One object: contract 1.1, 1.2, 1.6, 1.7, 1.8.
 
-use crate::harness::Cluster;
-use crate::harness::watching::events;
-use crate::registry::{Outcome, Registry, watch_after};
+use kelson_launcher::watching::events;
+
+use crate::api::harness::Cluster;
+use crate::kubernetes::registry::{Outcome, Registry, watch_after};
 
 const KEY: &[u8] = b"/registry/pods/default/p1";
 

@@ -1,5 +1,8 @@
 //! Watchers, locks and observers that lose their permission while they wait.
 
+use kelson_launcher::client::between;
+use kelson_launcher::watching::{Watching, on_key};
+use kelson_launcher::{Client, in_time, soon};
 use kelson_proto::authpb::permission::Type;
 use kelson_proto::etcdserverpb::WatchCreateRequest;
 use kelson_proto::etcdserverpb::watch_request::RequestUnion;
@@ -8,10 +11,8 @@ use kelson_proto::v3electionpb::LeaderResponse;
 use kelson_proto::v3lockpb::LockResponse;
 
 use super::session::{LOW_COST, Session, start};
-use crate::differences::Difference;
-use crate::harness::client::between;
-use crate::harness::watching::on_key;
-use crate::harness::{Client, Cluster, Watching, eventually, in_time};
+use crate::api::differences::Difference;
+use crate::api::harness::Cluster;
 
 async fn assert_cancelled(watch: &mut Watching, id: i64) {
     let response = watch.next().await;
@@ -175,7 +176,7 @@ async fn locks_and_observers_act_as_their_caller() {
     let waiters = async |count| {
         let listed =
             || root.call::<kelson_proto::etcdserverpb::RangeResponse>("KV/Range", between("b/", "b0"));
-        eventually("the queue", || async {
+        soon("the queue", || async {
             (listed().await.unwrap().count == count).then_some(())
         })
         .await;

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use kelson_launcher::in_time;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::raw_http2::{self as h2, frame, opening};
 use super::state::Footprint;
 use super::{Door, state, wanted};
-use crate::differences::Difference;
-use crate::harness::{Cluster, in_time};
+use crate::api::differences::Difference;
+use crate::api::harness::Cluster;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 

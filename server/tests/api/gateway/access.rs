@@ -1,9 +1,10 @@
 //! `--cors`, `--host-whitelist` and `--enable-grpc-gateway`.
 
+use kelson_launcher::membership::unused_url;
+
 use super::client::Connection;
-use crate::differences::Difference;
-use crate::harness::Cluster;
-use crate::harness::membership::unused_url;
+use crate::api::differences::Difference;
+use crate::api::harness::Cluster;
 
 const ALLOW_ORIGIN: &str = "access-control-allow-origin";
 

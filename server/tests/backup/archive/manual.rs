@@ -2,10 +2,12 @@
 
 use std::path::Path;
 
+use kelson_launcher::{command_in, outcome};
+
 use super::{Archive, text};
-use crate::data::Client;
-use crate::member::cluster;
-use crate::tools::{command, etcd, etcdutl, kelson, outcome};
+use crate::backup::data::Client;
+use crate::backup::member::cluster;
+use crate::backup::tools::{etcd, etcdutl, kelson};
 
 #[tokio::test]
 #[ignore = "needs etcd, and age and zstd beside it"]
@@ -19,7 +21,7 @@ async fn the_manual_of_the_archive() {
     let path = format!("{}:/usr/bin:/bin", directories.join(":"));
     let mut run = |variables: &[(&str, &str)]| {
         let block = blocks.next().unwrap().split_once("```").unwrap().0;
-        let mut shell = command(Path::new("sh"), scratch.path());
+        let mut shell = command_in(Path::new("sh"), scratch.path());
         shell
             .args(["-euc", block])
             .envs([("PATH", &path), ("ARCHIVE", &archive.url)])
@@ -31,7 +33,7 @@ async fn the_manual_of_the_archive() {
         .single("m", &["--archive-recipient", recipient.trim()])
         .await;
     client.fill(1).await;
-    crate::auth::etcdctl(&member, "user add app:s3cret").unwrap();
+    crate::backup::auth::etcdctl(&member, "user add app:s3cret").unwrap();
     client.put("/registry/namespaces/shop", b"active", 0).await;
     let revision = client.put("/registry/pods/shop/a", b"a pod", 0).await;
     let before = client.state().await;
@@ -55,7 +57,10 @@ async fn the_manual_of_the_archive() {
         (restored.revision, restored.keys, restored.leases),
         (deleted, after.keys, after.leases)
     );
-    assert_eq!(crate::auth::etcdctl(&control, "user list").unwrap(), "app\n");
+    assert_eq!(
+        crate::backup::auth::etcdctl(&control, "user list").unwrap(),
+        "app\n"
+    );
 
     run(&[("BASE", archive.files("/base/")[0].to_str().unwrap())]).unwrap();
     control.kill();

@@ -1,21 +1,22 @@
 //! The generated clients of one member, and the few calls nearly every test makes.
 
 use bytes::Bytes;
+use kelson_proto::authpb::UserAddOptions;
 use kelson_proto::etcdserverpb::{self as pb, request_op::Request as Op};
 use kelson_proto::health::health_client::HealthClient;
 use kelson_proto::mvccpb::KeyValue;
 use kelson_proto::v3electionpb::election_client::ElectionClient;
 use kelson_proto::v3lockpb::lock_client::LockClient;
 use pb::{
-    cluster_client::ClusterClient, kv_client::KvClient, lease_client::LeaseClient,
+    auth_client::AuthClient, cluster_client::ClusterClient, kv_client::KvClient, lease_client::LeaseClient,
     maintenance_client::MaintenanceClient, watch_client::WatchClient,
 };
 use prost::Message;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
-use super::PATIENCE;
-use super::watching::Watching;
+use crate::PROMPTLY;
+use crate::watching::Watching;
 
 /// A lazily connected client of one member.
 #[derive(Clone)]
@@ -23,14 +24,20 @@ pub struct Client {
     channel: Channel,
 }
 
+impl From<Channel> for Client {
+    fn from(channel: Channel) -> Self {
+        Self { channel }
+    }
+}
+
 impl Client {
-    /// A client of `endpoint` (`host:port`). Every unary call fails after [`PATIENCE`].
+    /// A client of `endpoint` (`host:port`). Every unary call fails after [`PROMPTLY`].
     pub fn of(endpoint: &str) -> Client {
         let endpoint = Endpoint::from_shared(format!("http://{endpoint}")).expect("host:port is a valid URI");
         Client {
             channel: endpoint
-                .connect_timeout(PATIENCE)
-                .timeout(PATIENCE)
+                .connect_timeout(PROMPTLY)
+                .timeout(PROMPTLY)
                 .connect_lazy(),
         }
     }
@@ -43,40 +50,54 @@ impl Client {
         }
     }
 
+    /// Returns the connection, for a service that has no method here.
     pub fn channel(&self) -> Channel {
         self.channel.clone()
     }
 
+    /// Returns the KV service, without limits on the size of messages.
     pub fn kv(&self) -> KvClient<Channel> {
         KvClient::new(self.channel())
             .max_decoding_message_size(usize::MAX)
             .max_encoding_message_size(usize::MAX)
     }
 
+    /// Returns the Watch service, without a limit on the size of responses.
     pub fn watch_service(&self) -> WatchClient<Channel> {
         WatchClient::new(self.channel()).max_decoding_message_size(usize::MAX)
     }
 
+    /// Returns the Auth service.
+    pub fn auth(&self) -> AuthClient<Channel> {
+        AuthClient::new(self.channel())
+    }
+
+    /// Returns the Lease service.
     pub fn lease(&self) -> LeaseClient<Channel> {
         LeaseClient::new(self.channel())
     }
 
+    /// Returns the Cluster service.
     pub fn cluster(&self) -> ClusterClient<Channel> {
         ClusterClient::new(self.channel())
     }
 
+    /// Returns the Maintenance service.
     pub fn maintenance(&self) -> MaintenanceClient<Channel> {
         MaintenanceClient::new(self.channel())
     }
 
+    /// Returns the Lock service.
     pub fn lock(&self) -> LockClient<Channel> {
         LockClient::new(self.channel())
     }
 
+    /// Returns the Election service.
     pub fn election(&self) -> ElectionClient<Channel> {
         ElectionClient::new(self.channel())
     }
 
+    /// Returns gRPC's Health service.
     pub fn health(&self) -> HealthClient<Channel> {
         HealthClient::new(self.channel())
     }
@@ -96,10 +117,12 @@ impl Client {
             .revision
     }
 
+    /// Calls Put.
     pub async fn put_request(&self, request: pb::PutRequest) -> Result<pb::PutResponse, Status> {
         self.kv().put(request).await.map(Response::into_inner)
     }
 
+    /// Calls Range.
     pub async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
         self.kv().range(request).await.map(Response::into_inner)
     }
@@ -120,6 +143,7 @@ impl Client {
             .revision
     }
 
+    /// Calls DeleteRange.
     pub async fn delete_request(
         &self,
         request: pb::DeleteRangeRequest,
@@ -127,6 +151,7 @@ impl Client {
         self.kv().delete_range(request).await.map(Response::into_inner)
     }
 
+    /// Calls Txn.
     pub async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
         self.kv().txn(request).await.map(Response::into_inner)
     }
@@ -140,6 +165,7 @@ impl Client {
         .await
     }
 
+    /// Calls Compact, without waiting for the rows to be deleted.
     pub async fn compact(&self, revision: i64) -> Result<pb::CompactionResponse, Status> {
         self.kv()
             .compact(pb::CompactionRequest {
@@ -165,6 +191,7 @@ impl Client {
         self.grant_request(ttl, 0).await.expect("grant succeeds").id
     }
 
+    /// Calls LeaseGrant. `ttl` is in seconds.
     pub async fn grant_request(&self, ttl: i64, id: i64) -> Result<pb::LeaseGrantResponse, Status> {
         self.lease()
             .lease_grant(pb::LeaseGrantRequest { ttl, id })
@@ -172,6 +199,7 @@ impl Client {
             .map(Response::into_inner)
     }
 
+    /// Calls LeaseRevoke.
     pub async fn revoke(&self, id: i64) -> Result<pb::LeaseRevokeResponse, Status> {
         self.lease()
             .lease_revoke(pb::LeaseRevokeRequest { id })
@@ -188,6 +216,7 @@ impl Client {
             .map(Response::into_inner)
     }
 
+    /// Calls Status.
     pub async fn status(&self) -> Result<pb::StatusResponse, Status> {
         self.maintenance()
             .status(pb::StatusRequest {})
@@ -195,6 +224,7 @@ impl Client {
             .map(Response::into_inner)
     }
 
+    /// Lists the members, linearizably.
     pub async fn member_list(&self) -> pb::MemberListResponse {
         let request = pb::MemberListRequest { linearizable: true };
         self.cluster()
@@ -204,11 +234,45 @@ impl Client {
             .into_inner()
     }
 
+    /// Calls HashKV.
     pub async fn hash_kv(&self, revision: i64) -> Result<pb::HashKvResponse, Status> {
         self.maintenance()
             .hash_kv(pb::HashKvRequest { revision })
             .await
             .map(Response::into_inner)
+    }
+
+    /// Adds root, without a password if `password` is empty, and enables auth.
+    pub async fn enable_auth(&self, password: &str) {
+        let request = pb::AuthUserAddRequest {
+            name: "root".into(),
+            password: password.into(),
+            options: password
+                .is_empty()
+                .then_some(UserAddOptions { no_password: true }),
+            ..Default::default()
+        };
+        self.auth().user_add(request).await.expect("a new user");
+        let (user, role) = ("root".into(), "root".into());
+        let request = pb::AuthUserGrantRoleRequest { user, role };
+        self.auth()
+            .user_grant_role(request)
+            .await
+            .expect("the user exists");
+        self.auth()
+            .auth_enable(pb::AuthEnableRequest {})
+            .await
+            .expect("root exists");
+    }
+
+    /// Logs in, and returns the token.
+    pub async fn log_in(&self, user: &str, password: &str) -> Result<String, Status> {
+        let (name, password) = (user.into(), password.into());
+        let response = self
+            .auth()
+            .authenticate(pb::AuthenticateRequest { name, password })
+            .await?;
+        Ok(response.into_inner().token)
     }
 
     /// Empties a store that other tests have used.
@@ -231,6 +295,15 @@ pub fn put(key: &str, value: &str) -> pb::PutRequest {
         key: bytes(key),
         value: bytes(value),
         ..Default::default()
+    }
+}
+
+/// A put of any bytes, attached to `lease` unless that is 0.
+pub fn put_leased(key: &str, value: impl Into<Bytes>, lease: i64) -> pb::PutRequest {
+    pb::PutRequest {
+        value: value.into(),
+        lease,
+        ..put(key, "")
     }
 }
 
@@ -283,6 +356,7 @@ pub fn request_op(op: Op) -> pb::RequestOp {
     pb::RequestOp { request: Some(op) }
 }
 
+/// Returns a copy of `text` as bytes.
 pub fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
@@ -300,6 +374,7 @@ pub fn keys(reply: &pb::RangeResponse) -> Vec<String> {
     kv_pairs(&reply.kvs).iter().map(|pair| text(&pair.key)).collect()
 }
 
+/// Returns `bytes`, which must be UTF-8, as text.
 pub fn text(bytes: &Bytes) -> String {
     String::from_utf8(bytes.to_vec()).expect("tests use text")
 }
