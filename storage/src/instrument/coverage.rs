@@ -290,9 +290,9 @@ macro_rules! cover {
 #[cfg(not(debug_assertions))]
 #[macro_export]
 macro_rules! cover {
-    ($name:literal) => {
+    ($name:literal) => {{
         const { $crate::instrument::coverage::place_of($name) };
-    };
+    }};
 }
 
 /// Alias of [`cover!`](crate::cover!).
