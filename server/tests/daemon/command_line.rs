@@ -43,7 +43,10 @@ async fn the_version_has_etcds_four_lines_and_then_kelsons_own() {
 async fn help_describes_the_server_or_a_command() {
     for (arguments, words) in [
         (&["--help"][..], "--initial-cluster-token"),
-        (&["help"], "--initial-cluster-token"),
+        (&["help", "flags"], "--initial-cluster-token"),
+        (&["help"], "  reset-root-password  Set a new password"),
+        (&["archive", "help"], "  put-back"),
+        (&["doctor", "-h"], "ETCDCTL_DIAL_TIMEOUT"),
         (&["help", "dev"], "Usage: kelson dev"),
         (&["help", "wal-dump"], "Usage: kelson wal-dump"),
         (&["help", "snapshot", "restore"], "Usage: kelson snapshot restore"),
@@ -57,7 +60,7 @@ async fn help_describes_the_server_or_a_command() {
 #[tokio::test]
 async fn a_mistake_gets_one_line_with_a_suggestion() {
     for (arguments, words) in [
-        (&["--bogus"][..], "not defined: -bogus; see 'kelson help'"),
+        (&["--bogus"][..], "not defined: -bogus; see 'kelson help flags'"),
         (&["--listen-client-url=x"], "(did you mean --listen-client-urls?)"),
         (&["--two\nlines"], "-two\\nlines"),
         (&["--snapshot-count=x"], "invalid value \"x\""),
@@ -67,6 +70,15 @@ async fn a_mistake_gets_one_line_with_a_suggestion() {
         (&["stray"], "unknown command \"stray\"; see"),
         (&["put", "a", "b"], "(did you mean etcdctl put?)"),
         (&["doctor", "--endpoint=x"], "(did you mean --endpoints?)"),
+        (
+            &["snapshot", "stauts"],
+            "kelson snapshot: unknown command \"stauts\" (did you mean status?)",
+        ),
+        (&["--endpoints=a:1", "get", "k"], "(did you mean etcdctl get?)"),
+        (
+            &["status", "--user", "root", "secret"],
+            "kelson status: it takes only flags; see",
+        ),
         (&["shrink"], "--peer-urls is required"),
         (&["status", "--port=1"], "--port needs --serve"),
         (&["dev", "--listen=everywhere"], "invalid value"),
@@ -96,6 +108,27 @@ async fn a_mistake_gets_one_line_with_a_suggestion() {
         assert_eq!(ended.stderr.lines().count(), 1, "{}", ended.stderr);
         assert!(ended.stderr.contains(words), "{}", ended.stderr);
     }
+}
+
+#[tokio::test]
+async fn the_dial_timeout_ends_a_handshake_that_gets_no_response() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("--endpoints=https://{}", silent.local_addr().unwrap());
+    let ended = run(
+        &[
+            "status",
+            &endpoint,
+            "--insecure-skip-tls-verify",
+            "--dial-timeout=50ms",
+        ],
+        &[],
+    )
+    .await;
+    assert!(
+        ended.stderr.contains("no connection within 50ms"),
+        "{}",
+        ended.stderr
+    );
 }
 
 #[tokio::test]

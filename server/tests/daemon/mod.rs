@@ -18,6 +18,7 @@ mod openssl;
 mod pki;
 mod process;
 mod refusals;
+mod secrets;
 mod secure;
 mod self_add;
 mod sockets;

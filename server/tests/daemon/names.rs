@@ -210,6 +210,7 @@ async fn members_find_each_other_in_the_srv_records_of_a_real_name_server() {
         "--no-resolv",
         "--no-hosts",
         "--local=/test/",
+        "--srv-host=_etcd-client-blue._tcp.etcd.test,localhost,2371",
     ]);
     // Member 2 has no address yet, and counts nevertheless.
     for (number, service) in [
@@ -237,6 +238,14 @@ async fn members_find_each_other_in_the_srv_records_of_a_real_name_server() {
     );
     early.line(READY).await;
     second.line(READY).await;
+    for (more, succeeds) in [
+        ("--insecure-discovery=true", true),
+        ("--insecure-discovery=false", false),
+    ] {
+        let mut status = host.command(KELSON);
+        status.args(["status", "-d", "etcd.test", "--discovery-srv-name=blue", more]);
+        assert_eq!(status.output().await.unwrap().status.success(), succeeds);
+    }
     let stranger = start(3, "http")
         .line("failed to resolve during SRV discovery")
         .await;
