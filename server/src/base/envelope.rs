@@ -36,8 +36,10 @@ pub(crate) struct Recipients(Vec<String>);
 impl Recipients {
     /// Parses keys that are separated by commas. The error never quotes one, because it may be a private key.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let keys = text.split(',').filter(|_| !text.is_empty());
-        let recipients = Self(keys.map(|key| key.trim().to_owned()).collect());
+        if text.is_empty() {
+            return Ok(Self::default());
+        }
+        let recipients = Self(text.split(',').map(|key| key.trim().to_owned()).collect());
         if recipients.0.len() > RECIPIENTS_MAX {
             return Err(format!("there can be at most {RECIPIENTS_MAX} keys"));
         }

@@ -58,10 +58,12 @@ fn word_count(flags: &[Flag], word: &str) -> Option<usize> {
     }
 }
 
-/// Returns `-w=json` for `-wjson`, and any other flag as it is, such as `-wal-dir`.
+/// Returns `-w=json` for `-wjson`, and any other flag as it is, such as `-wal-dir` or the server's `-discovery-token`.
 fn detach(flags: &[Flag], word: &str) -> String {
+    let name = word[1..].split('=').next().unwrap_or_default();
+    let is_long = find(flags, name).is_some() || crate::config::flags::find(name).is_some();
     match word[1..].split_at_checked(1) {
-        Some((letter, value)) if word_count(flags, word).is_none() && find(flags, letter).is_some() => {
+        Some((letter, value)) if !is_long && find(flags, letter).is_some() => {
             format!("-{letter}={value}")
         }
         _ => word.to_owned(),

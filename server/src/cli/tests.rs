@@ -83,6 +83,7 @@ fn a_members_command_line_names_no_command() {
         "--name=a stray",
         "--client-cert-auth --name dev",
         "gateway start",
+        "-discovery-token dev",
     ] {
         assert!(
             !names_a_command(&line.split(' ').map(str::to_owned).collect::<Vec<_>>()),

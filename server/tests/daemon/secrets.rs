@@ -173,7 +173,12 @@ async fn a_key_command_can_ask_at_the_terminal() {
     let scratch = tempfile::tempdir().unwrap();
     let command = "--encryption-key-command=read -r first; read -r rest < /dev/tty; echo $first$rest";
     let mut member = Member::new(scratch.path(), "m", &[command]);
-    member.start_with(member.command("setsid").args(["--ctty", KELSON]).stdin(terminal));
+    member.start_with(
+        member
+            .command(Path::new("setsid"))
+            .args(["--ctty", KELSON])
+            .stdin(terminal),
+    );
     writeln!(keyboard, "{}\n{}", &KEY[..9], &KEY[9..]).unwrap();
     member.ready().await;
 }

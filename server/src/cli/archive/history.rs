@@ -128,10 +128,12 @@ impl History<'_> {
                 listing.links[*link].parent
             })
         };
-        let to_base = earlier()
-            .position(|link| listing.bases_in(link).next().is_some())
-            .filter(|_| self.is_json);
-        let mut links: Vec<_> = earlier().take(to_base.map_or(0, |steps| steps + 1)).collect();
+        // Only JSON has previous values, for which the changes since a base must be applied.
+        let lead_in = match earlier().position(|link| listing.bases_in(link).next().is_some()) {
+            Some(steps) if self.is_json => steps + 1,
+            _ => 0,
+        };
+        let mut links: Vec<_> = earlier().take(lead_in).collect();
         links.reverse();
         let unlisted = links.len();
         links.extend(&chain[first..=last]);
@@ -144,10 +146,9 @@ impl History<'_> {
         let (mut segments, mut fetched) = (std::pin::pin!(reader.segments(&files).enumerate()), 0_u64);
         self.merge = None;
         while let Some((at, (file, records))) = segments.next().await {
-            if let Some((_, base)) = listing
-                .bases_in(links[at])
-                .next()
-                .filter(|_| self.is_json && self.merge.is_none())
+            if self.is_json
+                && self.merge.is_none()
+                && let Some((_, base)) = listing.bases_in(links[at]).next()
             {
                 let loaded = reader.base(&base, &self.filter, &mut |_| ()).await;
                 self.merge = self.tolerate(loaded)?;

@@ -90,9 +90,8 @@ pub(super) fn write_findings(output: &mut dyn Write, listing: &Listing) -> std::
         }
     }
     let plain = || listing.files().filter(|file| !file.is_encrypted);
-    if let Some(newest) = plain()
-        .last()
-        .filter(|_| listing.files().any(|file| file.is_encrypted))
+    if listing.files().any(|file| file.is_encrypted)
+        && let Some(newest) = plain().last()
     {
         let (count, name) = (plain().count(), newest.name());
         writeln!(

@@ -82,11 +82,12 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
                 Content::Base(base) => Target::Time(base.at.time_ms),
                 Content::Segment(span) => Target::EndOf(span),
             };
-            let effect = Route::find(&intact, &id, target)
-                .err()
-                .filter(|_| intact.timelines.iter().any(|other| other.id == listing.id))
-                .map(|why| format!("; {why}"));
-            writeln!(output, "  {error}{}", effect.unwrap_or_default())?;
+            match Route::find(&intact, &id, target) {
+                Err(why) if intact.timelines.iter().any(|other| other.id == listing.id) => {
+                    writeln!(output, "  {error}; {why}")?
+                }
+                _ => writeln!(output, "  {error}")?,
+            }
         }
         if let Some((_, why)) = locked.first() {
             writeln!(output, "  files that need another key: {}; {why}", locked.len())?;
@@ -164,7 +165,9 @@ impl Check<'_> {
         }
         for (_, base) in bases {
             self.base(base).await?;
-            self.merge = self.merge.take().filter(|_| is_intact);
+            if !is_intact {
+                self.merge = None;
+            }
         }
         Ok(())
     }
