@@ -16,6 +16,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
 use crate::base::key_text::printable;
+use crate::base::secret::BOM;
 use crate::config::tls::TlsSettings;
 use crate::config::tls_policy::Policy;
 use crate::config::urls::Url;
@@ -37,6 +38,22 @@ pub(crate) struct Access {
     pub dial_timeout: Option<Duration>,
     /// The interval of HTTP/2 pings during a call, and the time limit of each.
     pub keepalive: Option<(Duration, Duration)>,
+}
+
+impl Access {
+    /// Returns the logins to try in turn. A byte order mark in a password comes from a file. It is part of the password only
+    /// if release 0.3.0 has set that from such a file.
+    pub(crate) fn logins(&self) -> Vec<pb::AuthenticateRequest> {
+        let Some((name, password)) = &self.credentials else {
+            return Vec::new();
+        };
+        let passwords = password.strip_prefix(BOM).into_iter().chain([password.as_str()]);
+        let login = |password: &str| pb::AuthenticateRequest {
+            name: name.clone(),
+            password: password.to_owned(),
+        };
+        passwords.map(login).collect()
+    }
 }
 
 /// Dials as members dial each other, so that it accepts the same keys, chains and Unix sockets.
@@ -110,17 +127,20 @@ impl Client {
 
     /// Gets a new token, if there is a user.
     pub(crate) async fn log_in(&mut self) -> Result<(), Status> {
-        let Some((name, password)) = self.access.credentials.clone() else {
+        let (mut auth, mut result) = (AuthClient::new(self.channel()), Ok(()));
+        for login in self.access.logins() {
+            self.token = match self.call(auth.authenticate(login)).await {
+                Ok(response) => response.token.parse().ok(),
+                // Auth is not enabled.
+                Err(status) if status.code() == Code::FailedPrecondition => None,
+                Err(status) => {
+                    result = Err(status);
+                    continue;
+                }
+            };
             return Ok(());
-        };
-        let mut auth = AuthClient::new(self.channel());
-        let login = auth.authenticate(pb::AuthenticateRequest { name, password });
-        self.token = match self.call(login).await {
-            // Auth is not enabled.
-            Err(status) if status.code() == Code::FailedPrecondition => None,
-            response => response?.token.parse().ok(),
-        };
-        Ok(())
+        }
+        result
     }
 
     /// Returns `message` with the user's token.

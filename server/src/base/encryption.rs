@@ -54,9 +54,17 @@ impl KeySource {
                 parse(&text).map_err(|why| secret::unusable(KEY_FLAGS[0], path, &why))
             }
             // The shell would quote it in its message.
-            Self::Command(command) if command.lines().next().is_some_and(secret::is_key) => Err(
-                "--encryption-key-command takes a command that prints the key, not the key itself".to_owned(),
-            ),
+            Self::Command(command)
+                if command
+                    .lines()
+                    .find(|line| is_content(line))
+                    .is_some_and(secret::is_key) =>
+            {
+                Err(
+                    "--encryption-key-command takes a command that prints the key, not the key itself"
+                        .to_owned(),
+                )
+            }
             Self::Command(command) => key_command::run(command, TEXT_BYTES_MAX)
                 .and_then(|output| parse(&secret::contents(&output, TEXT_BYTES_MAX)?))
                 .map_err(|why| format!("cannot use --encryption-key-command: {why}")),
@@ -64,9 +72,19 @@ impl KeySource {
     }
 }
 
+/// Whether `line` of a key file should be a key.
+fn is_content(line: &str) -> bool {
+    let line = secret::bare(line).trim();
+    !line.is_empty() && !line.starts_with('#') && line != PLAINTEXT
+}
+
 /// Parses one base64 key per line, newest first. Empty lines and those that start with `#` are skipped.
 fn parse(text: &[u8]) -> Result<Keyring, String> {
-    let lines = (1..).zip(text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii));
+    // A rotation puts a new line before the first, with its byte order mark.
+    let lines = text
+        .split(|byte| *byte == b'\n')
+        .map(|line| line.strip_prefix(secret::BOM.as_bytes()).unwrap_or(line));
+    let lines = (1..).zip(lines.map(<[u8]>::trim_ascii));
     let mut lines = lines
         .filter(|(_, line)| !line.is_empty() && !line.starts_with(b"#"))
         .peekable();
@@ -92,9 +110,9 @@ fn mistake(line: &[u8]) -> String {
         .next()
         .unwrap_or_default()
         .trim_ascii();
-    if secret::is_hex_key(word) {
+    if word.len() >= KEY_BYTES && word.iter().all(u8::is_ascii_hexdigit) {
         "is in hex, and must be in base64; `xxd -r -p | base64` converts it".to_owned()
-    } else if word.len() < line.len() && line.is_ascii() {
+    } else if word.len() < line.len() && word.is_ascii() {
         "ends with a comment; put that on a line of its own".to_owned()
     } else {
         format!(
@@ -158,7 +176,7 @@ mod tests {
 
     #[test]
     fn the_first_key_encrypts_unless_the_first_line_turns_that_off() {
-        let keys = load(&format!("\u{feff}# new\r\n{}\r\n\n  {}", key(0), key(1))).unwrap();
+        let keys = load(&format!("\u{feff}# new\r\n{}\r\n\n\u{feff}{}", key(0), key(1))).unwrap();
         assert_eq!(keys.active_id().unwrap().to_string(), "66687aadf862bd77");
         assert_eq!(keys.ids().count(), 2);
         let keys = parse(format!("plaintext\n{}\n", key(0)).as_bytes()).unwrap();
@@ -172,8 +190,8 @@ mod tests {
             (String::new(), "it has no key"),
             (format!("{}\n{short}", key(1)), "line 2 is not 32 bytes"),
             (format!("{}\nplaintext", key(1)), "line 2 is not 32 bytes"),
-            ("0f".repeat(32), "line 1 is in hex"),
-            (format!("{} # March", key(1)), "line 1 ends with a comment"),
+            ("0f".repeat(30) + "\n0f0f", "line 1 is in hex"),
+            (format!("{} # März", key(1)), "line 1 ends with a comment"),
             (format!("{}\n", key(1)).repeat(65), "more than 64 keys"),
             ("#".repeat(70_000), "more than 65536 bytes"),
         ] {

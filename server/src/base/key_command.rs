@@ -1,7 +1,8 @@
 //! Runs `--encryption-key-command` as a shell script would: with a pipe for its output, and in this process's group, so
 //! that it can use the terminal. It ends when this process does, even by SIGKILL.
 
-use std::io::{self, IsTerminal, Read, Write};
+use std::io::{self, Read, Write};
+use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -11,30 +12,43 @@ use tokio::time::Instant;
 /// Time that a command gets, unless a person may be typing a passphrase.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A script that reads a process id, and kills that process and its descendants if its input ends without a second line.
-/// The kernel's parent-death signal would reach the shell alone, and a signal to the group would reach this process.
+/// A script that reads a process id, and ends that process and its descendants if its input ends without a second line.
+/// The kernel's parent-death signal would reach the shell alone, and a signal to the group would reach this process. The
+/// pauses let a command clean up, as after Ctrl-C, and turn the terminal's echo back on.
 const WATCHDOG: &str = r#"
-end() {
+freeze() {
   kill -STOP "$1" || return
+  tree="$tree $1"
   for list in /proc/"$1"/task/*/children; do
     children=
     read -r children < "$list"
-    for child in $children; do end "$child"; done
+    for child in $children; do freeze "$child"; done
   done
-  kill -KILL "$1"
 }
-read -r pid && { read -r _ || end "$pid"; }
+read -r pid && ! read -r _ || exit
+sleep 0.5
+tree=
+freeze "$pid"
+kill -TERM $tree
+kill -CONT $tree
+sleep 1
+kill -KILL $tree
 "#;
 
 /// Returns the output of `command`, of which it reads at most one byte more than `bytes_max`. The command shares standard
-/// error, and standard input if that is a terminal; other input, such as a piped snapshot, is not meant for it.
+/// error, and standard input if a person can type there; other input, such as a piped snapshot, is not meant for it.
 pub(super) fn run(command: &str, bytes_max: u64) -> Result<Vec<u8>, String> {
-    let has_terminal = std::fs::File::open("/dev/tty").is_ok();
+    let has_terminal = std::fs::File::open("/dev/tty").is_ok_and(is_in_foreground);
     run_within(
         command,
         bytes_max,
         if has_terminal { Duration::MAX } else { TIMEOUT },
     )
+}
+
+/// Whether `file` is a terminal that this process may read. One in the background would be stopped.
+fn is_in_foreground(file: impl AsFd) -> bool {
+    rustix::termios::tcgetpgrp(file) == Ok(rustix::process::getpgrp())
 }
 
 fn run_within(command: &str, bytes_max: u64, limit: Duration) -> Result<Vec<u8>, String> {
@@ -54,7 +68,7 @@ fn run_within(command: &str, bytes_max: u64, limit: Duration) -> Result<Vec<u8>,
         let mut watchdog =
             spawned.map_err(|error| io::Error::other(format!("cannot run /bin/sh: {error}")))?;
         let mut orders = watchdog.stdin.take().expect("the input is piped");
-        let input = if io::stdin().is_terminal() {
+        let input = if is_in_foreground(io::stdin()) {
             Stdio::inherit()
         } else {
             Stdio::null()
@@ -113,7 +127,13 @@ mod tests {
             run("echo key; exit 3", 9).unwrap_err(),
             "the command failed (exit status: 3)"
         );
-        let late = run_within("sleep 600 | cat", 9, Duration::from_millis(100));
+        let cleaned = tempfile::NamedTempFile::new().unwrap();
+        let command = format!(
+            "trap 'echo yes > {}' TERM; sleep 600 | cat",
+            cleaned.path().display()
+        );
+        let late = run_within(&command, 9, Duration::from_millis(100));
+        assert_eq!(std::fs::read(&cleaned).unwrap(), b"yes\n");
         assert_eq!(late.unwrap_err(), "the command did not finish in 100ms");
     }
 }

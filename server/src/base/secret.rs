@@ -1,6 +1,6 @@
 //! Reads files with keys and passwords as people save them. No message quotes a secret.
 
-use std::io::Read;
+use std::io::{ErrorKind, Read};
 use std::path::Path;
 
 use base64::Engine;
@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use kelson_storage::encoding::KEY_BYTES;
 
 /// The byte order mark, with which editors on Windows begin a file.
-const BOM: &str = "\u{feff}";
+pub(crate) const BOM: &str = "\u{feff}";
 
 /// Returns the contents of `path`, which the flag called `flag` names, as [`contents`] does. Errors name both.
 pub(crate) fn read(flag: &str, path: &Path, bytes_max: u64) -> Result<Vec<u8>, String> {
@@ -45,15 +45,16 @@ pub(crate) fn bare(text: &str) -> &str {
 /// Fails if `flag` takes the path of a key or a password, and `value` names no file and may be that secret itself.
 pub(crate) fn check_path(flag: &str, value: &str) -> Result<(), String> {
     let secret = match flag.strip_suffix("-file").unwrap_or(flag) {
-        "auth-root-password" if !value.is_empty() && !value.contains('/') => "password",
+        "auth-root-password" if !value.is_empty() => "password",
+        "auth-token" if value.contains("PRIVATE KEY-----") => "key",
         name if (name.ends_with("key") || name == "identity") && value.lines().any(is_key) => "key",
         _ => return Ok(()),
     };
-    match Path::new(value).exists() {
-        true => Ok(()),
-        false => Err(format!(
+    match Path::new(value).symlink_metadata() {
+        Err(error) if error.kind() != ErrorKind::PermissionDenied => Err(format!(
             "--{flag} takes the name of a file, not the {secret} itself; no file has that name"
         )),
+        _ => Ok(()),
     }
 }
 
@@ -65,10 +66,11 @@ pub(crate) fn is_key(line: &str) -> bool {
         .unwrap_or_default()
         .as_bytes();
     let is_base64 = STANDARD.decode(word).is_ok_and(|key| key.len() == KEY_BYTES);
-    is_base64 || is_hex_key(word) || line.contains("AGE-SECRET-KEY-") || line.contains("PRIVATE KEY-----")
-}
-
-/// Whether `word` is a key of encryption at rest in hex.
-pub(crate) fn is_hex_key(word: &[u8]) -> bool {
-    word.len() == 2 * KEY_BYTES && word.iter().all(u8::is_ascii_hexdigit)
+    let is_hex = word.len() == 2 * KEY_BYTES && word.iter().all(u8::is_ascii_hexdigit);
+    // The last is how PEM begins in base64, as in a Secret of Kubernetes.
+    is_base64
+        || is_hex
+        || ["AGE-SECRET-KEY-", "PRIVATE KEY-----", "LS0tLS1CRUdJTi"]
+            .iter()
+            .any(|mark| line.contains(mark))
 }

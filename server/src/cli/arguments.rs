@@ -10,7 +10,7 @@ use std::time::Duration;
 use kelson_storage::encoding::Keyring;
 
 use super::flag::Flag;
-use super::output::CommandError;
+use super::output::{CommandError, say};
 use crate::base::encryption::{KEY_FLAGS, KeySource};
 use crate::base::envelope::Identities;
 use crate::base::key_text::unescape;
@@ -123,18 +123,29 @@ impl Arguments {
         self.given(name).is_some()
     }
 
+    fn flag(&self, name: &str) -> &Flag {
+        find(&self.declared, name).expect("a command reads only the flags that it declares")
+    }
+
+    fn inherited(&self, name: &str) -> Option<&str> {
+        let variable = self.flag(name).variable()?;
+        let (_, value) = self.environment.iter().find(|(name, _)| *name == variable)?;
+        Some(value)
+    }
+
+    /// Returns the value of the flag `name` from the command line, or else from its variable, unless it is empty.
+    pub(super) fn supplied(&self, name: &str) -> Option<&str> {
+        self.given(name)
+            .or(self.inherited(name))
+            .filter(|value| !value.is_empty())
+    }
+
     /// Returns the value of the flag `name`: from the command line, or else from its variable, or else its default. An
     /// empty value stands for the default, if there is one.
     pub(super) fn text(&self, name: &str) -> Option<&str> {
-        let flag = find(&self.declared, name).expect("a command reads only the flags that it declares");
-        let variable = flag.variable();
-        let inherited = self
-            .environment
-            .iter()
-            .find(|(name, _)| Some(name) == variable.as_ref());
-        match self.given(name).or(inherited.map(|(_, value)| value.as_str())) {
-            None | Some("") if !flag.default.is_empty() => Some(flag.default),
-            value => value,
+        match self.flag(name).default {
+            "" => self.given(name).or(self.inherited(name)),
+            default => self.supplied(name).or(Some(default)),
         }
     }
 
@@ -160,7 +171,8 @@ impl Arguments {
         }
     }
 
-    /// Returns the items of a flag whose values are separated by commas, and add up if it is repeated.
+    /// Returns the items of a flag whose values are separated by commas, and add up if it is repeated. Those of the
+    /// last come first, so that a script can put its caller's choice after its own.
     pub(super) fn list<T>(
         &self,
         name: &str,
@@ -170,7 +182,7 @@ impl Arguments {
             .given
             .iter()
             .filter(|(given, value)| *given == name && !value.is_empty());
-        let mut values: Vec<_> = given.map(|(_, value)| value.as_str()).collect();
+        let mut values: Vec<_> = given.rev().map(|(_, value)| value.as_str()).collect();
         if values.is_empty() {
             values.extend(self.text(name).filter(|text| !text.is_empty()));
         }
@@ -218,17 +230,34 @@ impl Arguments {
         Identities::load(self.path("identity").as_deref())
     }
 
-    /// Reads the keys of encryption at rest, at the first call. Either of their flags overrides both variables.
+    /// Reads the keys of encryption at rest, at the first call. Either of their flags, unless it is empty, overrides both variables.
     pub(super) fn keys(&self) -> Result<&Keyring, CommandError> {
         if let Some(keys) = self.keys.get() {
             return Ok(keys);
         }
-        let source = match KEY_FLAGS.iter().any(|name| self.is_given(name)) {
+        let source = match self.has_key_flag() {
             true => KeySource::of(|name| self.given(name).unwrap_or_default()),
-            false => KeySource::of(|name| self.text(name).unwrap_or_default()),
+            false => KeySource::of(|name| self.inherited(name).unwrap_or_default()),
         };
         let keys = source.map_err(CommandError::Syntax)?.load()?;
         Ok(self.keys.get_or_init(|| keys))
+    }
+
+    /// As [`Self::keys`], for reading a member's files. They may need no key, so a variable that fails is only a warning.
+    pub(super) fn keys_for_reading(&self) -> Result<&Keyring, CommandError> {
+        match self.keys() {
+            Err(error) if !self.has_key_flag() => {
+                say(&format!("warning: going on without keys: {error}\n"));
+                Ok(self.keys.get_or_init(Keyring::default))
+            }
+            keys => keys,
+        }
+    }
+
+    fn has_key_flag(&self) -> bool {
+        KEY_FLAGS
+            .iter()
+            .any(|name| self.given(name).is_some_and(|value| !value.is_empty()))
     }
 }
 

@@ -24,7 +24,7 @@ const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 /// The flags that every command of etcdctl takes.
 #[rustfmt::skip]
 pub(super) const FLAGS: &[Flag] = &Flag::with_variables(ETCDCTL, [
-    Flag::value("endpoints", "127.0.0.1:2379", "Client URLs, separated by commas. Each repetition adds to them."),
+    Flag::value("endpoints", "127.0.0.1:2379", "Client URLs, separated by commas. A repetition adds to them, in front."),
     Flag::value("discovery-srv", "", "Take the endpoints from this domain's SRV records instead.").letter("d"),
     Flag::value("discovery-srv-name", "", "Suffix of the service name in those records."),
     Flag::switch("insecure-discovery", "true", "Also use records without TLS."),
@@ -50,8 +50,11 @@ pub(super) const FLAGS: &[Flag] = &Flag::with_variables(ETCDCTL, [
 /// Reads [`FLAGS`]. It may query DNS, and read a password from standard input.
 pub(super) fn access(arguments: &Arguments) -> Result<Access, CommandError> {
     let text = |name| arguments.text(name).filter(|text| !text.is_empty());
-    let duration =
-        |name| Ok::<_, CommandError>(Some(arguments.duration(name)?).filter(|time| !time.is_zero()));
+    let duration = |name| match arguments.duration(name) {
+        // etcdctl ignores a variable such as `ETCDCTL_DIAL_TIMEOUT=5`.
+        Err(_) if !arguments.is_given(name) => Ok(None),
+        time => time.map(|time| (!time.is_zero()).then_some(time)),
+    };
     secret::check_path("key", text("key").unwrap_or_default())?;
     let mut tls = TlsSettings {
         key_pair: match (arguments.path("cert"), arguments.path("key")) {
@@ -83,8 +86,10 @@ pub(super) fn access(arguments: &Arguments) -> Result<Access, CommandError> {
 
 fn endpoints(arguments: &Arguments, tls: &mut TlsSettings) -> Result<Vec<Url>, CommandError> {
     let domain = arguments.text("discovery-srv").unwrap_or_default();
-    // A variable that is left over must not lead a command line with endpoints to another cluster.
-    if domain.is_empty() || (arguments.is_given("endpoints") && !arguments.is_given("discovery-srv")) {
+    // A variable that is left over must not lead a command with endpoints to another cluster.
+    if domain.is_empty()
+        || (arguments.supplied("endpoints").is_some() && !arguments.is_given("discovery-srv"))
+    {
         let is_secure = tls.is_set_for_dialing() || !arguments.is_set("insecure-transport")?;
         return arguments.list("endpoints", |endpoint| Url::of_endpoint(endpoint, is_secure));
     }

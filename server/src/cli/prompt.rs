@@ -4,12 +4,10 @@ use std::io::{self, BufRead, IsTerminal, Read, Write};
 
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
-use crate::base::secret;
-
 /// Most bytes that are read as a password. A valid one has at most 72.
 const LINE_BYTES_MAX: u64 = 1024;
 
-/// Reads one line, without its end and without a byte order mark. Only a terminal is shown `prompt`.
+/// Reads one line, without its end. Only a terminal is shown `prompt`.
 pub(super) fn read_password(prompt: &str) -> Result<String, String> {
     read_line(prompt).map_err(|error| format!("cannot read the password: {error}"))
 }
@@ -21,7 +19,7 @@ fn read_line(prompt: &str) -> io::Result<String> {
         .transpose()?;
     let mut line = String::new();
     io::stdin().lock().take(LINE_BYTES_MAX).read_line(&mut line)?;
-    Ok(secret::bare(&line).to_owned())
+    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 /// Keeps the terminal's echo off, and restores the settings that it holds when it is dropped.

@@ -63,8 +63,8 @@ fn a_flag_takes_a_value_in_all_commands_or_in_none() {
 fn flags_stand_anywhere_and_endpoints_add_up() {
     for line in [
         "snapshot save f --endpoints=a:1,b:2",
-        "--endpoints a:1 snapshot -wjson --debug save --endpoints b:2 f",
-        "-w json -endpoints=a:1 --endpoints= --endpoints=b:2 snapshot save -- f",
+        "--endpoints b:2 snapshot -wjson --debug save --endpoints a:1 f",
+        "-w json -endpoints=b:2 --endpoints= --endpoints=a:1 snapshot save -- f",
     ] {
         let (name, arguments) = parse(line, &[]);
         assert_eq!((name, arguments.file()), ("snapshot save", "f".into()), "{line}");
@@ -94,7 +94,12 @@ fn a_members_command_line_names_no_command() {
 
 #[test]
 fn connection_flags_mean_what_they_mean_to_etcdctl() {
-    assert_eq!(endpoints("doctor", &[]), "http://127.0.0.1:2379");
+    assert_eq!(
+        endpoints("doctor", &[("ETCDCTL_DIAL_TIMEOUT", "5")]),
+        "http://127.0.0.1:2379"
+    );
+    let left_over = [("ETCDCTL_ENDPOINTS", "c:3"), ("ETCDCTL_DISCOVERY_SRV", "invalid")];
+    assert_eq!(endpoints("doctor", &left_over), "http://c:3");
     assert_eq!(
         endpoints(
             "doctor --insecure-transport=false",
@@ -144,7 +149,7 @@ fn every_tool_that_takes_keys_reads_the_members_variables() {
             1,
             "{line}"
         );
-        let (_, overridden) = parse(&format!("{line} --encryption-key-file="), &environment);
-        assert_eq!(overridden.keys().unwrap().ids().count(), 0, "{line}");
+        let (_, empty) = parse(&format!("{line} --encryption-key-file="), &environment);
+        assert_eq!(empty.keys().unwrap().ids().count(), 1, "{line}");
     }
 }

@@ -31,11 +31,19 @@ async fn a_secret_in_place_of_its_path_is_refused_and_not_shown() {
         ("encryption-key-file", KEY),
         ("encryption-key-command", KEY),
         ("key-file", "-----BEGIN PRIVATE KEY-----"),
-        ("auth-root-password-file", "hunter2"),
+        ("auth-root-password-file", "hunter/2"),
+        (
+            "auth-token",
+            "jwt,sign-method=ES256,priv-key=-----BEGIN PRIVATE KEY-----",
+        ),
+        ("encryption-key-command", &format!("# keys\n{KEY}")),
     ] {
         let mut member = Member::new(scratch.path(), "m", &[&format!("--{flag}={secret}")]);
         let log = member.refusal(Path::new(KELSON)).await;
-        assert!(log.contains(" itself") && !log.contains(secret), "{log}");
+        assert!(
+            log.contains(" itself") && !log.contains(secret) && !log.contains(KEY),
+            "{log}"
+        );
     }
     let export = ["snapshot", "export", "f", "--data-dir=d"];
     let ended = run(&export, &[("ETCD_ENCRYPTION_KEY_FILE", KEY)]).await;
@@ -73,6 +81,27 @@ async fn a_password_file_has_one_line_unless_root_exists() {
         save_as(&format!("--auth-jwt-token={token}")).unwrap();
         save_as("--auth-jwt-token=forged").unwrap_err();
         member.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn a_password_with_a_byte_order_mark_logs_in_whether_the_mark_was_set_or_not() {
+    let scratch = tempfile::tempdir().unwrap();
+    // The second sets the password that release 0.3.0 takes from the first.
+    for (name, text) in [("a", "\u{feff}secret"), ("b", "\u{feff}\u{feff}\u{feff}secret")] {
+        fs::write(scratch.path().join("password"), text).unwrap();
+        let mut member = Member::new(scratch.path(), name, &["--auth-root-password-file=password"]);
+        member.start(Path::new(KELSON), &[]);
+        member.ready().await;
+        for line in [&["status"][..], &["snapshot", "save", "f"]] {
+            let mut command = command_in(Path::new(KELSON), scratch.path());
+            outcome(command.args(line).args([
+                "--user=root:\u{feff}secret",
+                "--endpoints",
+                member.endpoint(),
+            ]))
+            .unwrap();
+        }
     }
 }
 
@@ -116,13 +145,16 @@ async fn a_restore_encrypts_with_the_key_in_the_members_variable() {
     let mut member = Member::new(scratch.path(), "m", &[]);
     member.start(Path::new(KELSON), &[]);
     member.ready().await;
-    // Neither needs a key, so one that cannot be read is harmless.
+    // None of these needs a key, so one that cannot be read is harmless.
     kelson(
         &format!("--endpoints {} snapshot save f", member.endpoint()),
         "missing",
     )
     .unwrap();
     kelson("snapshot status f", "missing").unwrap();
+    member.stop().await;
+    kelson("db-hash --data-dir m", "missing").unwrap();
+    kelson("snapshot restore f --data-dir d", "missing").unwrap_err();
     assert!(
         kelson("snapshot restore f --data-dir d", "keys")
             .unwrap()

@@ -48,7 +48,7 @@ impl Member {
         let identity = data_dir::identity_in(&data_dir)?;
         let identity =
             identity.ok_or_else(|| format!("{} is not a member's data directory", data_dir.display()))?;
-        let disk = encryption::read_only(ReadOnlyDisk::new(), arguments.keys()?);
+        let disk = encryption::read_only(ReadOnlyDisk::new(), arguments.keys_for_reading()?);
         let wal = arguments.path("wal-dir").unwrap_or_else(|| member.join("wal"));
         data_dir::check_wal_id(&member, &wal)?;
         let log = Log::open(disk.clone(), &wal, identity.cluster_id, identity.member_id)?;

@@ -11,6 +11,7 @@ use kelson_storage::disk::{Disk, DiskFile};
 use kelson_storage::feature_level::FeatureLevel;
 
 use super::{DIRECTORIES, Member};
+use crate::base::secret;
 use crate::cli::arguments::{Arguments, plain};
 use crate::cli::command::{Command, Takes};
 use crate::cli::flag::{Flag, KEYS};
@@ -95,11 +96,11 @@ fn lock(data_dir: &Path) -> Result<Arc<dyn DiskFile>, CommandError> {
 /// Reads the password from standard input; twice from a terminal, which does not show it.
 fn new_password() -> Result<String, String> {
     let password = read_password("New password of root: ")?;
-    if password.is_empty() {
+    if secret::bare(&password).is_empty() {
         return Err("the password on standard input is empty".to_owned());
     }
     if io::stdin().is_terminal() && read_password("Repeat the password: ")? != password {
         return Err("the passwords differ".to_owned());
     }
-    Ok(password)
+    Ok(secret::bare(&password).to_owned())
 }

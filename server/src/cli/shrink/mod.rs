@@ -15,7 +15,6 @@ use tokio::time::Instant;
 use self::release::Release;
 use crate::api::client::{Access, cause};
 use crate::base::key_text::printable;
-use crate::base::secret;
 use crate::cli::arguments::Arguments;
 use crate::cli::command::{Command, Takes};
 use crate::cli::connection::{self, Blocking};
@@ -60,9 +59,9 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         release: Release::from_environment().map_err(CommandError::Syntax)?,
         access: connection::access(arguments)?,
     };
-    // The chart passes the contents of `--auth-root-password-file`.
+    // The chart passes the contents of `--auth-root-password-file`, whose final line break is not part of the password.
     if let Some((_, password)) = &mut options.access.credentials {
-        *password = secret::bare(password).to_owned();
+        *password = password.trim_end_matches(['\r', '\n']).to_owned();
     }
     shrink(&options)
 }

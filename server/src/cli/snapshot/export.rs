@@ -40,7 +40,11 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     if path.symlink_metadata().is_ok() {
         return Err(format!("{} already exists", path.display()).into());
     }
-    let rescue = Rescue::open(&data_dir, arguments.path("wal-dir").as_deref(), arguments.keys()?)?;
+    let rescue = Rescue::open(
+        &data_dir,
+        arguments.path("wal-dir").as_deref(),
+        arguments.keys_for_reading()?,
+    )?;
     let mut file = SnapshotFile::create(path)?;
     let bytes = rescue.write(&mut file).map_err(|error| match error {
         ExportError::Read(fault) => fault,

@@ -51,7 +51,7 @@ impl Input {
         };
         if !is_stdin && path.is_dir() {
             return Self::export(
-                &Rescue::open(path, wal_dir.as_deref(), arguments.keys()?)?,
+                &Rescue::open(path, wal_dir.as_deref(), arguments.keys_for_reading()?)?,
                 &unpacker,
             );
         }
@@ -69,7 +69,7 @@ impl Input {
         let disk = disk_with(name, file)?;
         if format == Format::Checkpoint {
             return Self::export(
-                &Rescue::of_database(disk, name, None, arguments.keys()?)?,
+                &Rescue::of_database(disk, name, None, arguments.keys_for_reading()?)?,
                 &unpacker,
             );
         }

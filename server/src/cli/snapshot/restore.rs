@@ -9,7 +9,7 @@ use super::input::{self, Input};
 use super::revision::Raise;
 use crate::cli::arguments::Arguments;
 use crate::cli::command::{Command, Takes};
-use crate::cli::flag::{Flag, KEYS};
+use crate::cli::flag::{Flag, KEYS, WRITE_OUT};
 use crate::cli::output::CommandError;
 use crate::cli::progress;
 use crate::config::bootstrap::Bootstrap;
@@ -43,6 +43,7 @@ pub(super) const COMMAND: Command = Command {
             --new-revision too if the cluster has several members."),
         Flag::switch("compression", "true", "Compress the rows."),
         Flag::value("initial-memory-map-size", "", ""),
+        WRITE_OUT.help(""),
     ], input::FLAGS, KEYS],
     run,
 };

@@ -6,6 +6,7 @@ use std::error::Error;
 use bytes::Bytes;
 use http::{Request, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
+use kelson_proto::etcdserverpb as pb;
 use parking_lot::Mutex;
 
 use crate::api::client::{Access, Dialer};
@@ -66,25 +67,31 @@ impl Reports {
             }
             exchange(&self.dialer, url, request, Vec::new())
         };
-        let Some((name, password)) = self.dialer.access.credentials.clone() else {
+        if self.dialer.access.credentials.is_none() {
             let token = self.dialer.access.token.as_ref();
             return get(token.and_then(|token| token.to_str().ok())).await;
-        };
+        }
         let kept = self.tokens.lock().get(url).cloned();
         if let Some(token) = kept
             && let Ok(report) = get(Some(&token)).await
         {
             return Ok(report);
         }
-        let post = Request::post(LOGIN_PATH).header(header::CONTENT_TYPE, "application/json");
-        let session = exchange(
-            &self.dialer,
-            url,
-            post,
-            serde_json::to_vec(&Login { name, password })?,
-        )
-        .await?;
-        let Session { token } = serde_json::from_slice(&session)?;
+        let mut session = Ok(Bytes::new());
+        for pb::AuthenticateRequest { name, password } in self.dialer.access.logins() {
+            let post = Request::post(LOGIN_PATH).header(header::CONTENT_TYPE, "application/json");
+            session = exchange(
+                &self.dialer,
+                url,
+                post,
+                serde_json::to_vec(&Login { name, password })?,
+            )
+            .await;
+            if session.is_ok() {
+                break;
+            }
+        }
+        let Session { token } = serde_json::from_slice(&session?)?;
         self.tokens
             .lock()
             .extend(token.clone().map(|token| (url.clone(), token)));

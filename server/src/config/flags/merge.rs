@@ -52,6 +52,11 @@ impl Values {
             }
         })?;
         if let Some(stray) = line.stray {
+            let stray = if secret::is_key(&stray) {
+                "<redacted>"
+            } else {
+                &stray
+            };
             return Err(Ending::Invalid(format!("{stray:?} is not a valid flag")));
         }
         let mut values = Self::default();
