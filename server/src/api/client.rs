@@ -133,10 +133,11 @@ impl Client {
                 Ok(response) => response.token.parse().ok(),
                 // Auth is not enabled.
                 Err(status) if status.code() == Code::FailedPrecondition => None,
-                Err(status) => {
+                Err(status) if status.code() == Code::InvalidArgument => {
                     result = Err(status);
                     continue;
                 }
+                Err(status) => return Err(status),
             };
             return Ok(());
         }

@@ -32,6 +32,8 @@ freeze "$pid"
 kill -TERM $tree
 kill -CONT $tree
 sleep 1
+survivors=$tree tree=
+for pid in $survivors; do freeze "$pid"; done
 kill -KILL $tree
 "#;
 

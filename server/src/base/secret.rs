@@ -1,6 +1,6 @@
 //! Reads files with keys and passwords as people save them. No message quotes a secret.
 
-use std::io::{ErrorKind, Read};
+use std::io::Read;
 use std::path::Path;
 
 use base64::Engine;
@@ -46,15 +46,20 @@ pub(crate) fn bare(text: &str) -> &str {
 pub(crate) fn check_path(flag: &str, value: &str) -> Result<(), String> {
     let secret = match flag.strip_suffix("-file").unwrap_or(flag) {
         "auth-root-password" if !value.is_empty() => "password",
-        "auth-token" if value.contains("PRIVATE KEY-----") => "key",
+        "auth-token" => {
+            let key = value
+                .split(',')
+                .find_map(|option| option.strip_prefix("priv-key="));
+            return check_path("auth-token's priv-key", key.unwrap_or_default());
+        }
         name if (name.ends_with("key") || name == "identity") && value.lines().any(is_key) => "key",
         _ => return Ok(()),
     };
     match Path::new(value).symlink_metadata() {
-        Err(error) if error.kind() != ErrorKind::PermissionDenied => Err(format!(
-            "--{flag} takes the name of a file, not the {secret} itself; no file has that name"
+        Ok(_) => Ok(()),
+        Err(error) => Err(format!(
+            "--{flag} takes the name of a file, not the {secret} itself, and cannot be opened: {error}"
         )),
-        _ => Ok(()),
     }
 }
 

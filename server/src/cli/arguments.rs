@@ -123,7 +123,8 @@ impl Arguments {
         self.given(name).is_some()
     }
 
-    fn flag(&self, name: &str) -> &Flag {
+    /// Returns the declaration of the flag `name`.
+    pub(super) fn flag(&self, name: &str) -> &Flag {
         find(&self.declared, name).expect("a command reads only the flags that it declares")
     }
 

@@ -14,6 +14,7 @@ use super::prompt::read_password;
 use crate::api::client::{Access, Client, Dialer, Reply, cause, within};
 use crate::base::runtime::Runtime;
 use crate::base::secret;
+use crate::config::flags::go_value::parse_duration;
 use crate::config::tls::{KeyPairFiles, TlsSettings};
 use crate::config::urls::Url;
 use crate::member::server::discovery::srv;
@@ -50,10 +51,13 @@ pub(super) const FLAGS: &[Flag] = &Flag::with_variables(ETCDCTL, [
 /// Reads [`FLAGS`]. It may query DNS, and read a password from standard input.
 pub(super) fn access(arguments: &Arguments) -> Result<Access, CommandError> {
     let text = |name| arguments.text(name).filter(|text| !text.is_empty());
-    let duration = |name| match arguments.duration(name) {
-        // etcdctl ignores a variable such as `ETCDCTL_DIAL_TIMEOUT=5`.
-        Err(_) if !arguments.is_given(name) => Ok(None),
-        time => time.map(|time| (!time.is_zero()).then_some(time)),
+    let duration = |name| {
+        let time = match arguments.duration(name) {
+            // etcdctl ignores a variable such as `ETCDCTL_DIAL_TIMEOUT=5`.
+            Err(_) if !arguments.is_given(name) => parse_duration(arguments.flag(name).default)?.length(),
+            time => time?,
+        };
+        Ok::<_, CommandError>((!time.is_zero()).then_some(time))
     };
     secret::check_path("key", text("key").unwrap_or_default())?;
     let mut tls = TlsSettings {
@@ -86,10 +90,9 @@ pub(super) fn access(arguments: &Arguments) -> Result<Access, CommandError> {
 
 fn endpoints(arguments: &Arguments, tls: &mut TlsSettings) -> Result<Vec<Url>, CommandError> {
     let domain = arguments.text("discovery-srv").unwrap_or_default();
+    let has_endpoints = arguments.is_given("endpoints") || arguments.supplied("endpoints").is_some();
     // A variable that is left over must not lead a command with endpoints to another cluster.
-    if domain.is_empty()
-        || (arguments.supplied("endpoints").is_some() && !arguments.is_given("discovery-srv"))
-    {
+    if domain.is_empty() || (has_endpoints && !arguments.is_given("discovery-srv")) {
         let is_secure = tls.is_set_for_dialing() || !arguments.is_set("insecure-transport")?;
         return arguments.list("endpoints", |endpoint| Url::of_endpoint(endpoint, is_secure));
     }

@@ -64,7 +64,7 @@ fn flags_stand_anywhere_and_endpoints_add_up() {
     for line in [
         "snapshot save f --endpoints=a:1,b:2",
         "--endpoints b:2 snapshot -wjson --debug save --endpoints a:1 f",
-        "-w json -endpoints=b:2 --endpoints= --endpoints=a:1 snapshot save -- f",
+        "-w json -endpoints=b:2 --endpoints=a:1 --endpoints= snapshot save -- f",
     ] {
         let (name, arguments) = parse(line, &[]);
         assert_eq!((name, arguments.file()), ("snapshot save", "f".into()), "{line}");
@@ -109,7 +109,7 @@ fn connection_flags_mean_what_they_mean_to_etcdctl() {
     );
     let (_, arguments) = parse(
         "doctor --user a:b:c --keepalive-time=2s",
-        &[("ETCDCTL_DIAL_TIMEOUT", "3s")],
+        &[("ETCDCTL_DIAL_TIMEOUT", "3s"), ("ETCDCTL_KEEPALIVE_TIMEOUT", "5")],
     );
     let (access, seconds) = (connection::access(&arguments).unwrap(), Duration::from_secs);
     assert_eq!(access.credentials, Some(("a".into(), "b:c".into())));
