@@ -22,7 +22,7 @@ pub fn directory(member: &Member) -> PathBuf {
 /// The command line of a shadow of `member`.
 pub fn shadow_command(member: &Member) -> Command {
     let mut command = command_in(&kelson(), &member.scratch);
-    command.args(["shadow", "--endpoints", &member.client_url]);
+    command.arg("shadow").env("ETCDCTL_ENDPOINTS", &member.client_url);
     command
         .arg("--etcd-data-dir")
         .arg(&member.data_dir)

@@ -3,7 +3,7 @@
 //!
 //! [`policy`] says what each RPC and HTTP route requires. `tokens/` issues and verifies tokens, `passwords.rs` hashes
 //! and verifies passwords off the runtime, and [`audit`] writes the audit log. [`startup`] makes the changes that a
-//! member's start calls for, among them a [`root_reset`]. [`prompt`] reads a password for the subcommands.
+//! member's start calls for, among them a [`root_reset`].
 
 pub(crate) mod audit;
 pub(crate) mod enable;
