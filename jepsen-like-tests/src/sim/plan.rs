@@ -84,7 +84,7 @@ pub enum FaultKind {
     LostMemberChange,
     /// Incident: the fsyncs of any subset of the members take up to 2 s, and a member may restart.
     SlowFsyncOnSome,
-    /// Incident: slow fsyncs, while so many members are down that the quorum needs every slow member.
+    /// Incident: slow fsyncs, while other members are down and the quorum needs every slow member.
     SlowFsyncOnQuorum,
     /// Incident: all disks are equally slow, and nothing else is wrong. There must be no election.
     SlowFsyncOnAll,
