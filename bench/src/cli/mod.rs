@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::cluster::binary;
 use crate::suite::growth::{self, Growing};
-use crate::suite::{compare, history, kubernetes, soak, sweep};
+use crate::suite::{compare, count, history, kubernetes, soak, sweep};
 use crate::workload::kv::{Length, Load, Work};
 
 /// A subcommand with its settings.
@@ -45,6 +45,7 @@ pub enum Subcommand {
     Kubernetes(kubernetes::Plan),
     History(history::Plan),
     Soak(soak::Plan),
+    Count(count::Plan),
     NullServer {
         port: u16,
         asked: Option<u16>,
@@ -86,6 +87,14 @@ pub fn parse(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> an
             directory: flags.value("dir")?,
         }),
         "soak" => Subcommand::Soak(soak_plan(flags)?),
+        "count" => Subcommand::Count(count::Plan {
+            server: flags
+                .optional("server")?
+                .map_or_else(binary::sibling_server, Ok)?,
+            recorded: flags.value("file")?,
+            records: flags.value("record")?,
+            directory: flags.value("dir")?,
+        }),
         "nothing" => Subcommand::NullServer {
             port: flags.value("port")?,
             asked: Some(flags.value("asked")?).filter(|port| *port != 0),
@@ -122,6 +131,7 @@ fn command() -> Command {
             kubernetes_command(),
             history_command(),
             soak_command(),
+            count_command(),
             null_server,
         ])
 }
@@ -261,7 +271,7 @@ fn compare_command() -> Command {
 }
 
 /// Returns the flags that `compare` and `everything` share.
-fn compare_flags() -> [Arg; 7] {
+fn compare_flags() -> [Arg; 8] {
     [
         flag("pairs", "N", "Runs of each row on each server").default_value("5"),
         flag(
@@ -278,6 +288,7 @@ fn compare_flags() -> [Arg; 7] {
         )
         .default_value("1.0"),
         flag("mutual-tls", "true|false", "Use mutual TLS for clients and peers in all rows").default_value("false"),
+        flag("a-with", "FEATURE,...", "Turn on auth, encryption or archive for the server under test").default_value("none"),
         flag(
             "rows",
             "ROW,...",
@@ -299,6 +310,7 @@ fn compare_plan(flags: Flags<'_>, a: String, b: String) -> anyhow::Result<compar
         tool: flags.optional("tool")?,
         goals_only: false,
         mutual_tls: flags.value("mutual-tls")?,
+        a_with: flags.value("a-with")?,
         rows: rows.filter(|row| !row.is_empty()).map(str::to_owned).collect(),
         directory: flags.value("dir")?,
     })
@@ -376,11 +388,15 @@ fn kubernetes_command() -> Command {
             flag("compaction-seconds", "N", "Interval between compactions").default_value("300"),
             flag("minutes", "N", "Duration of the run, per server").default_value("10"),
             flag("members", "N", "Members of the store").default_value("3"),
+            flag("mutual-tls", "true|false", "Use mutual TLS for clients and peers").default_value("false"),
+            flag("with", "FEATURE,...", "Turn on auth, encryption or archive; the run ends by comparing an export of the archive with the cluster").default_value("none"),
+            flag("values", "random|compressible", "Kind of the values").default_value("random"),
+            flag("maintenance", "true|false", "Restart the leader, replace a follower and rotate the encryption key under load; keeps the members' logs").default_value("false"),
             flag("preload-gib", "N", "Values of 4 to 16 KiB to load first, in GiB").default_value("0"),
             flag(
                 "backup",
                 "true|false",
-                "Stream a snapshot, from a quarter of the run on",
+                "Stream a snapshot during the run",
             )
             .default_value("false"),
             flag(
@@ -403,6 +419,10 @@ fn kubernetes_plan(flags: Flags<'_>) -> anyhow::Result<kubernetes::Plan> {
         event_ttl: flags.seconds("event-ttl")?,
         compaction: flags.seconds("compaction-seconds")?,
         members: flags.value("members")?,
+        mutual_tls: flags.value("mutual-tls")?,
+        extras: flags.value("with")?,
+        values: flags.value("values")?,
+        maintenance: flags.value("maintenance")?,
         preload_bytes: (flags.value::<f64>("preload-gib")? * f64::from(1 << 30)) as u64,
         backup: flags.value("backup")?,
         restart: flags.value("restart")?,
@@ -411,6 +431,14 @@ fn kubernetes_plan(flags: Flags<'_>) -> anyhow::Result<kubernetes::Plan> {
     anyhow::ensure!(
         plan.members > 0 && plan.nodes > 0 && plan.pods_per_second > 0.0,
         "--members, --nodes and --pods-per-second must be greater than 0"
+    );
+    anyhow::ensure!(
+        plan.members >= 3 || !plan.maintenance,
+        "--maintenance needs at least 3 members"
+    );
+    anyhow::ensure!(
+        !plan.compaction.is_zero(),
+        "--compaction-seconds must be greater than 0"
     );
     Ok(plan)
 }
@@ -457,6 +485,17 @@ fn soak_plan(flags: Flags<'_>) -> anyhow::Result<soak::Plan> {
         paired_minutes: flags.value("paired-minutes")?,
         directory: flags.value("dir")?,
     })
+}
+
+fn count_command() -> Command {
+    Command::new("count")
+        .about("Count instructions, allocations and system calls per request, and check them against recorded figures; needs valgrind")
+        .args([
+            flag("server", "BINARY", "Release build to measure [default: kelson in this program's directory]"),
+            flag("file", "PATH", "The recorded figures").default_value("bench/counts.json"),
+            flag("record", "true|false", "Replace the recorded figures instead of checking them").default_value("false"),
+            directory_flag(),
+        ])
 }
 
 /// Default of `--dir` for every subcommand that measures.

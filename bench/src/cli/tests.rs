@@ -311,6 +311,10 @@ fn an_error_names_what_is_wrong() {
         ("sweep", "--server"),
         ("k8s --server x --nodes 0", "--nodes"),
         ("k8s --server x --pods-per-second 0", "--pods-per-second"),
+        ("k8s --server x --with tls", "--with"),
+        ("k8s --server x --values zeros", "--values"),
+        ("k8s --server x --members 1 --maintenance true", "--maintenance"),
+        ("k8s --server x --compaction-seconds 0", "--compaction-seconds"),
         ("soak --server x --share most", "--share"),
     ] {
         let error = error_of(line).to_string();

@@ -8,12 +8,12 @@ use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use anyhow::Context as _;
 use bytes::Bytes;
 use h2::client::SendRequest;
-use h2::{Reason, RecvStream, SendStream};
+use h2::{Ping, PingPong, Reason, RecvStream, SendStream};
 use http::uri::{Authority, Scheme};
 use http::{Request, Response, Uri};
 use hyper::body::{Body, Frame};
@@ -60,14 +60,38 @@ struct Shared {
 
 impl Channel {
     async fn open(endpoint: &str) -> Result<Self, Error> {
+        Ok(Self::open_with_pings(endpoint).await?.0)
+    }
+
+    /// Connects, and waits until the server speaks HTTP/2. Go's client sends no call before that, so a member that
+    /// listens but does not serve yet gets none.
+    pub(super) async fn open_confirmed(endpoint: &str) -> Result<Self, Error> {
+        let (channel, mut pings) = Self::open_with_pings(endpoint).await?;
+        pings.ping(Ping::opaque()).await?;
+        Ok(channel)
+    }
+
+    async fn open_with_pings(endpoint: &str) -> Result<(Self, PingPong), Error> {
         let mut tasks = JoinSet::new();
-        Ok(Self(Arc::new(Shared {
+        let (sender, pings) = open(endpoint, &mut tasks).await?;
+        let shared = Shared {
             endpoint: endpoint.to_owned(),
             authority: endpoint.trim_start_matches(tls::SCHEME).parse()?,
-            sender: Mutex::new(open(endpoint, &mut tasks).await?),
+            sender: Mutex::new(sender),
             tasks: Mutex::new(tasks),
             connecting: tokio::sync::Mutex::default(),
-        })))
+        };
+        Ok((Self(Arc::new(shared)), pings))
+    }
+
+    /// Whether the connection takes new calls: it is not lost, and the server has not sent GOAWAY.
+    pub(super) fn is_open(&self) -> bool {
+        let ready = self
+            .0
+            .sender
+            .lock()
+            .poll_ready(&mut Context::from_waker(Waker::noop()));
+        !matches!(ready, Poll::Ready(Err(_)))
     }
 }
 
@@ -88,7 +112,7 @@ impl Shared {
             return Ok(sender);
         }
         let mut tasks = JoinSet::new();
-        let sender = open(&self.endpoint, &mut tasks).await?;
+        let (sender, _) = open(&self.endpoint, &mut tasks).await?;
         *self.sender.lock() = sender.clone();
         *self.tasks.lock() = tasks;
         Ok(sender.ready().await?)
@@ -119,7 +143,7 @@ impl Shared {
     }
 }
 
-async fn open(endpoint: &str, tasks: &mut JoinSet<()>) -> Result<SendRequest<Bytes>, Error> {
+async fn open(endpoint: &str, tasks: &mut JoinSet<()>) -> Result<(SendRequest<Bytes>, PingPong), Error> {
     let stream = TcpStream::connect(endpoint.trim_start_matches(tls::SCHEME)).await?;
     stream.set_nodelay(true)?;
     if endpoint.starts_with(tls::SCHEME) {
@@ -132,16 +156,17 @@ async fn open(endpoint: &str, tasks: &mut JoinSet<()>) -> Result<SendRequest<Byt
 async fn handshake(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     tasks: &mut JoinSet<()>,
-) -> Result<SendRequest<Bytes>, Error> {
-    let (sender, connection) = h2::client::Builder::new()
+) -> Result<(SendRequest<Bytes>, PingPong), Error> {
+    let (sender, mut connection) = h2::client::Builder::new()
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .enable_push(false)
         .handshake(Gathered::new(stream))
         .await?;
+    let pings = connection.ping_pong().expect("this is the first call");
     // Calls are told why it ended.
     tasks.spawn(async move { drop(connection.await) });
-    Ok(sender)
+    Ok((sender, pings))
 }
 
 impl tower::Service<Request<tonic::body::Body>> for Channel {

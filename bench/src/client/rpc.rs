@@ -1,9 +1,14 @@
-//! Single RPCs that several workloads need: reading the current revision, compaction and a backup.
+//! Single RPCs that several workloads need: reading the current revision, compaction, a backup and enabling auth.
 
 use anyhow::Context;
+use kelson_proto::authpb::UserAddOptions;
+use kelson_proto::etcdserverpb::auth_client::AuthClient;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use kelson_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use kelson_proto::etcdserverpb::{CompactionRequest, RangeRequest, SnapshotRequest};
+use kelson_proto::etcdserverpb::{
+    AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, CompactionRequest,
+    RangeRequest, SnapshotRequest,
+};
 
 use super::connection::Channel;
 
@@ -41,4 +46,27 @@ pub async fn backup(channel: &Channel) -> anyhow::Result<u64> {
         bytes += response.blob.len() as u64;
     }
     Ok(bytes)
+}
+
+/// Enables auth. `user` gets the root role, as kube-apiserver's user must in order to compact.
+pub async fn enable_auth(channel: &Channel, user: &str) -> anyhow::Result<()> {
+    let mut client = AuthClient::new(channel.clone());
+    client
+        .role_add(AuthRoleAddRequest { name: "root".into() })
+        .await?;
+    for name in ["root", user] {
+        let add = AuthUserAddRequest {
+            name: name.into(),
+            options: Some(UserAddOptions { no_password: true }),
+            ..AuthUserAddRequest::default()
+        };
+        client.user_add(add).await?;
+        let grant = AuthUserGrantRoleRequest {
+            user: name.into(),
+            role: "root".into(),
+        };
+        client.user_grant_role(grant).await?;
+    }
+    client.auth_enable(AuthEnableRequest {}).await?;
+    Ok(())
 }

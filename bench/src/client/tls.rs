@@ -18,6 +18,9 @@ pub const SCHEME: &str = "https://";
 /// The only address that the certificate is valid for.
 const HOST: &str = "127.0.0.1";
 
+/// The certificate's common name, which is the client's user once auth is enabled.
+pub const USER: &str = "kelson-bench";
+
 /// The credentials of this process.
 pub struct Credentials {
     ca_pem: String,
@@ -54,7 +57,9 @@ impl Credentials {
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate()?)?;
         let key = KeyPair::generate()?;
-        let certificate = CertificateParams::new([HOST.to_owned()])?.signed_by(&key, &ca)?;
+        let mut certificate = CertificateParams::new([HOST.to_owned()])?;
+        certificate.distinguished_name.push(DnType::CommonName, USER);
+        let certificate = certificate.signed_by(&key, &ca)?;
         let mut roots = RootCertStore::empty();
         roots.add(ca.der().clone())?;
         let private = PrivateKeyDer::Pkcs8(key.serialize_der().into());

@@ -4,7 +4,12 @@
 //! usage. Dropping either kills the processes.
 
 pub mod binary;
+pub mod callgrind;
 pub mod checkpoints;
+pub mod gauge;
+mod launch;
+mod procedures;
+mod secrets;
 pub mod server;
 pub mod setup;
 pub mod usage;
@@ -14,13 +19,14 @@ use std::time::Duration;
 
 use procfs::process::ClearRefs;
 use rustix::process::Signal;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 
+use self::gauge::Gauge;
 use self::server::{START_TIMEOUT, Server, start};
 use self::setup::Setup;
 use self::usage::{ThreadTimes, Usage, bytes_below, disk_written};
-use crate::client::tls::CredentialFiles;
+use crate::client::rpc;
+use crate::client::tls::{self, CredentialFiles};
 
 /// Members rest that use no more than a tenth of one core for so long, and hardly write: what they leave for when nobody asks begins
 /// after a second.
@@ -44,10 +50,17 @@ impl Cluster {
 
     /// Starts a cluster like [`Cluster::start`], with `setup`.
     pub async fn start_with(binary: &str, setup: Setup, parent: &Path) -> anyhow::Result<Self> {
+        anyhow::ensure!(
+            setup.mutual_tls || !setup.extras.auth,
+            "auth needs --mutual-tls true"
+        );
         let directory = tempfile::tempdir_in(parent)?;
         let members = start(binary, directory.path(), setup)?;
         for member in &members {
             member.wait().await?;
+        }
+        if setup.extras.auth {
+            rpc::enable_auth(&members[0].connect().await?, tls::USER).await?;
         }
         Ok(Self { members, directory })
     }
@@ -188,20 +201,20 @@ impl Cluster {
         Ok(most)
     }
 
-    /// Returns the bytes that the members have sent to each other, by their metrics. The cluster must not use TLS.
+    /// Returns a reader of each member's metrics and files.
+    pub fn gauges(&self) -> Vec<Gauge> {
+        self.members.iter().map(Server::gauge).collect()
+    }
+
+    /// Returns the bytes that the members have sent to each other, by their metrics.
     pub async fn peer_bytes(&self) -> anyhow::Result<u64> {
         let mut sum = 0.0;
-        for endpoint in self.endpoints() {
-            let mut stream = tokio::net::TcpStream::connect(endpoint).await?;
-            stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
-            let mut text = String::new();
-            stream.read_to_string(&mut text).await?;
-            for line in text
-                .lines()
-                .filter(|line| line.starts_with("etcd_network_peer_sent_bytes_total"))
-            {
-                sum += line.rsplit(' ').next().unwrap_or_default().parse::<f64>()?;
-            }
+        for gauge in self.gauges() {
+            sum += gauge
+                .metrics()
+                .await?
+                .sum("etcd_network_peer_sent_bytes_total")
+                .unwrap_or(0.0);
         }
         Ok(sum as u64)
     }

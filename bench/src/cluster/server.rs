@@ -1,24 +1,24 @@
-//! One server process: its command line, readiness check, signals and restarts.
+//! One server process: its readiness check, signals and restarts.
 
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use kelson_ports::free_ports;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use kelson_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use kelson_proto::etcdserverpb::{RangeRequest, StatusRequest, StatusResponse};
 use procfs::process::Process;
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::process::{Child, Command};
+use tokio::process::Child;
 use tokio::time::Instant;
 
+use super::gauge::Gauge;
+use super::launch::{self, Launch};
 use super::setup::Setup;
 use super::usage::{BLOCK_BYTES, Usage, cpu_of};
 use crate::client::connection::{self, Channel};
-use crate::client::tls::{self, CredentialFiles, Credentials};
+use crate::client::tls;
 
 /// How long a server may take to serve.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(120);
@@ -28,23 +28,8 @@ pub struct Server {
     pub(super) launch: Launch,
     _directory: Option<tempfile::TempDir>,
     pub(super) child: Child,
-}
-
-/// What a member's command line is made of.
-pub(super) struct Launch {
-    pub(super) binary: String,
-    pub(super) setup: Setup,
-    pub(super) data: PathBuf,
-    pub(super) credentials: Option<CredentialFiles>,
-    name: String,
-    ports: Ports,
-    initial_cluster: String,
-}
-
-#[derive(Clone, Copy)]
-struct Ports {
-    client: u16,
-    peer: u16,
+    /// What the processes that [`Server::shut_down`] has ended used.
+    earlier: Usage,
 }
 
 impl Server {
@@ -56,6 +41,15 @@ impl Server {
         server._directory = Some(directory);
         server.wait().await?;
         Ok(server)
+    }
+
+    pub(super) fn spawn(launch: Launch) -> anyhow::Result<Self> {
+        Ok(Self {
+            child: launch.spawn()?,
+            launch,
+            _directory: None,
+            earlier: Usage::default(),
+        })
     }
 
     /// Where clients find it.
@@ -102,6 +96,17 @@ impl Server {
         Ok(())
     }
 
+    /// Stops it with SIGTERM. [`Server::usage`] goes on to count the CPU time and the peak of memory that it had.
+    pub(super) async fn shut_down(&mut self) -> anyhow::Result<()> {
+        self.earlier = self.usage()?;
+        self.stop().await
+    }
+
+    /// Returns a reader of its metrics and files, which outlives restarts.
+    pub(super) fn gauge(&self) -> Gauge {
+        Gauge::new(self.launch.ports.metrics, self.launch.data.clone())
+    }
+
     pub(super) fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         let pid = self.child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         let pid = pid.with_context(|| self.has_ended())?;
@@ -120,9 +125,9 @@ impl Server {
         // A zombie process still has a status file, but without the memory fields.
         let bytes = |kib: Option<u64>| kib.map(|kib| kib * 1024).with_context(|| self.has_ended());
         Ok(Usage {
-            cpu: cpu_of(&process)?,
+            cpu: self.earlier.cpu + cpu_of(&process)?,
             resident_bytes: bytes(status.vmrss)?,
-            peak_resident_bytes: bytes(status.vmhwm)?,
+            peak_resident_bytes: bytes(status.vmhwm)?.max(self.earlier.peak_resident_bytes),
         })
     }
 
@@ -179,79 +184,6 @@ impl Server {
 pub(super) fn start(binary: &str, directory: &Path, setup: Setup) -> anyhow::Result<Vec<Server>> {
     // What was written and deleted before is not their business. The command is POSIX'; without it the disk may be busier.
     let _ = std::process::Command::new("sync").status();
-    let ports = free_ports(2 * setup.members)?;
-    let ports: Vec<Ports> = ports
-        .chunks_exact(2)
-        .map(|pair| Ports {
-            client: pair[0],
-            peer: pair[1],
-        })
-        .collect();
-    let credentials = setup.mutual_tls.then(|| Credentials::shared()?.write(directory));
-    let credentials = credentials.transpose()?;
-    let name = |number: usize| format!("m{number}");
-    let all: Vec<String> = ports
-        .iter()
-        .enumerate()
-        .map(|(number, ports)| format!("{}={}", name(number), url(setup, ports.peer)))
-        .collect();
-    let servers = ports.iter().enumerate().map(|(number, ports)| {
-        let launch = Launch {
-            binary: binary.to_owned(),
-            setup,
-            data: directory.join(name(number)),
-            credentials: credentials.clone(),
-            name: name(number),
-            ports: *ports,
-            initial_cluster: all.join(","),
-        };
-        Ok(Server {
-            child: launch.spawn()?,
-            launch,
-            _directory: None,
-        })
-    });
-    servers.collect()
-}
-
-fn url(setup: Setup, port: u16) -> String {
-    let scheme = if setup.mutual_tls { tls::SCHEME } else { "http://" };
-    format!("{scheme}127.0.0.1:{port}")
-}
-
-impl Launch {
-    pub(super) fn spawn(&self) -> anyhow::Result<Child> {
-        let (client, peer) = (
-            url(self.setup, self.ports.client),
-            url(self.setup, self.ports.peer),
-        );
-        let mut command = Command::new(&self.binary);
-        command
-            .args(["--name", &self.name, "--data-dir"])
-            .arg(&self.data)
-            .args(["--listen-client-urls", &client])
-            .args(["--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", &peer])
-            .args(["--initial-advertise-peer-urls", &peer])
-            .args(["--initial-cluster", &self.initial_cluster])
-            .args(["--quota-backend-bytes", &self.setup.quota_bytes.to_string()])
-            .args(["--log-level", "error"]);
-        if let Some(files) = &self.credentials {
-            for side in ["", "peer-"] {
-                command.arg(format!("--{side}client-cert-auth"));
-                command.arg(format!("--{side}trusted-ca-file")).arg(&files.ca);
-                command.arg(format!("--{side}cert-file")).arg(&files.certificate);
-                command.arg(format!("--{side}key-file")).arg(&files.key);
-            }
-        }
-        if let Some(workers) = self.setup.workers {
-            command.env("ETCD_WORKER_THREADS", workers.to_string());
-        }
-        command
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .kill_on_drop(true)
-            .spawn()
-            .with_context(|| format!("cannot start {}", self.binary))
-    }
+    let launches = launch::of_cluster(binary, directory, setup)?;
+    launches.into_iter().map(Server::spawn).collect()
 }

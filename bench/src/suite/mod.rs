@@ -2,6 +2,7 @@
 //! and `build` is [`pgo`].
 
 pub mod compare;
+pub mod count;
 pub mod everything;
 pub mod growth;
 pub mod history;

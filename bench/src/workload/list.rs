@@ -110,7 +110,8 @@ pub async fn paged(client: &mut KvClient<Channel>, range: &RangeRequest) -> anyh
     }
 }
 
-fn after_the_last(reply: &RangeResponse) -> anyhow::Result<Bytes> {
+/// Returns the key at which the page after `reply` starts.
+pub fn after_the_last(reply: &RangeResponse) -> anyhow::Result<Bytes> {
     let last = reply.kvs.last().context("an empty page that is not the last")?;
     let mut key = KeyValue::decode(last.clone())?.key.to_vec();
     key.push(0);

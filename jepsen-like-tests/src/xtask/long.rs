@@ -50,6 +50,8 @@ enum Action {
     PowerCut,
     /// `cargo semver-checks` against the newest release.
     Semver,
+    /// `kelson-bench count` on a release build.
+    Counts,
     /// `cargo xtask fuzz all`.
     Fuzz,
 }
@@ -60,6 +62,11 @@ const STEPS: &[Step] = &[
         name: "semver",
         help: "the public Rust API against the newest release (needs cargo-semver-checks)",
         action: Action::Semver,
+    },
+    Step {
+        name: "counts",
+        help: "instructions, allocations and system calls per request, against bench/counts.json (needs valgrind)",
+        action: Action::Counts,
     },
     Step {
         name: "storage",
@@ -261,6 +268,7 @@ impl Runner {
             Action::Mutants => vec![self.xtask(&["mutants"])],
             Action::PowerCut => self.power_cut(),
             Action::Semver => vec![self.semver()],
+            Action::Counts => counts(),
             Action::Fuzz => {
                 let seconds = std::env::var("KELSON_FUZZ_SECONDS");
                 vec![self.xtask(&["fuzz", "all", "--seconds", seconds.as_deref().unwrap_or("120")])]
@@ -437,6 +445,22 @@ fn cargo_test(arguments: &[&str], settings: &[(&str, &str)]) -> Command {
 /// Returns the command that builds the server next to this program, as a part of its integration tests.
 fn build_server() -> Command {
     cargo_test(&["--test", "integration", "--no-run"], &[])
+}
+
+/// Returns the commands that build both programs with the release profile, and count the server's work.
+fn counts() -> Vec<Command> {
+    let (mut build, mut count) = (cargo::command(), cargo::command());
+    build.args(["build", "--release", "--locked"]);
+    count.args([
+        "run",
+        "--release",
+        "--locked",
+        "--bin",
+        "kelson-bench",
+        "--",
+        "count",
+    ]);
+    vec![build, count]
 }
 
 /// Formats a command as it would be typed, with the variables that it sets.

@@ -24,7 +24,7 @@ use self::rows::{Filled, Measured, Row, describe, is_named, rows};
 use crate::calibration::Calibration;
 use crate::calibration::null_cluster::{BesideRow, ToolRow};
 use crate::cluster::Cluster;
-use crate::cluster::setup::Setup;
+use crate::cluster::setup::{Extras, Setup};
 
 /// Members of each cluster.
 const MEMBERS: usize = 3;
@@ -53,6 +53,8 @@ pub struct Plan {
     pub goals_only: bool,
     /// Whether all clusters use mutual TLS, for clients and peers.
     pub mutual_tls: bool,
+    /// The features that only server A runs with. If B is the same binary, the comparison shows their cost.
+    pub a_with: Extras,
     /// Which of the rows, by name; empty: all.
     pub rows: Vec<String>,
     /// Where clusters keep their data, and the report goes.
@@ -81,7 +83,7 @@ pub async fn compare(plan: &Plan) -> anyhow::Result<Report> {
         Calibration::measure(&plan.directory, &tool_rows(plan, &rows), &beside_rows(&rows)).await?;
     println!("{calibration}");
     let mut report = Report {
-        a: name_of(&plan.a)?,
+        a: format!("{}{}", name_of(&plan.a)?, plan.a_with),
         b: name_of(&plan.b)?,
         pairs: plan.pairs,
         seconds: plan.seconds,
@@ -152,7 +154,10 @@ async fn measure_pair(plan: &Plan, rows: &[Row], pair: usize, report: &mut Repor
                 Some(here) => here,
                 none => {
                     let binary = [&plan.a, &plan.b][side];
-                    let setup = row.own_cluster.unwrap_or(plan.setup());
+                    let setup = Setup {
+                        extras: [plan.a_with, Extras::default()][side],
+                        ..row.own_cluster.unwrap_or(plan.setup())
+                    };
                     let cluster = Cluster::start_with(binary, setup, &plan.directory).await?;
                     none.insert(Running {
                         cluster,

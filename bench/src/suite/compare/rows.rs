@@ -190,6 +190,10 @@ pub fn rows(plan: &Plan) -> Vec<Row> {
         value_bytes: 16 * 1024,
         ..few(load(Work::Put, 64))
     };
+    let pods = Load {
+        value_bytes: 4096,
+        ..few(load(Work::Put, 1000))
+    };
     let few_puts = Load {
         rate: Some(500.0),
         keys: many.max(1),
@@ -341,6 +345,7 @@ pub fn rows(plan: &Plan) -> Vec<Row> {
         row("P7 STM", few(load(Work::Stm, 64)), 8),
         row("P7 lease keepalive", load(Work::KeepAlive, 64), 8),
         row("P7 put 16 KiB", large, 8),
+        row("put 4 KiB", pods, 10),
         filled(row("mixed", few(load(Work::Mixed, 64)), 8)),
         scene("lease expiry", Measured::Expiry(expiry), None),
         scene("P13 put with watchers", with_watchers(&fanout, None), None),
@@ -378,12 +383,17 @@ pub fn rows(plan: &Plan) -> Vec<Row> {
         };
         let put = "put --key-size 32 --val-size 256 --key-space-size 1000000 --total 45000";
         let put_few = "put --key-size 32 --val-size 256 --key-space-size 1000000 --total 20000";
+        let put_slowly = "put --key-size 32 --val-size 2048 --key-space-size 20000 --rate 500 --total 7500";
         let get = |consistency| format!("range bench/000000000007 --consistency {consistency} --total 35000");
         rows.extend([
             tool("P1 put, etcd's tool", 1000, 10, put, None),
             own(
                 secure,
                 tool("P1 put, etcd's tool, mutual TLS", 1000, 10, put, None),
+            ),
+            own(
+                plan.setup(),
+                tool("P18 500 puts/s, etcd's tool", 64, 12, put_slowly, None),
             ),
             tool("P2 put, etcd's tool", 64, 8, put_few, None),
             tool(

@@ -2,24 +2,26 @@
 //! would hold.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use kelson_proto::etcdserverpb::lease_client::LeaseClient;
-use kelson_proto::etcdserverpb::{LeaseGrantRequest, RangeRequest, TxnRequest, TxnResponse};
+use kelson_proto::etcdserverpb::{
+    CompactionRequest, LeaseGrantRequest, RangeRequest, TxnRequest, TxnResponse,
+};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::Plan;
+use super::plan::Plan;
+use crate::client::balancer::{Balancer, Effect};
 use crate::client::connection::Channel;
-use crate::client::rpc;
-use crate::stats::latency::Summary;
 use crate::workload::list;
 use crate::workload::txn::{self, Write};
+use crate::workload::values::Values;
 
 /// Prefixes of what there is much of.
 pub const RESOURCES: [&str; 4] = [
@@ -41,39 +43,17 @@ const REUSE_MAX: Duration = Duration::from_secs(60);
 /// Objects written at once while the cluster is filled.
 const FILLERS: usize = 64;
 
-/// What latencies are told apart by; in the order of [`KINDS`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    Lease,
-    Node,
-    Pod,
-    Event,
-    Get,
-    Probe,
-}
-
-const KINDS: [(Kind, &str); 6] = [
-    (Kind::Lease, "node lease renewals"),
-    (Kind::Node, "node status"),
-    (Kind::Pod, "pod writes"),
-    (Kind::Event, "events"),
-    (Kind::Get, "gets"),
-    (Kind::Probe, "probes of the revision"),
-];
-
 /// An apiserver, as the store sees it.
 pub struct Api {
-    channels: Vec<Channel>,
-    turn: AtomicUsize,
+    balancer: Balancer,
+    values: Values,
     start: Mutex<Instant>,
-    /// The revisions that the cache has of leases, nodes and pods that come and go.
+    /// The revisions that the cache has of leases and nodes.
     leases: Vec<AtomicI64>,
     nodes: Vec<AtomicI64>,
-    lives: Vec<AtomicI64>,
     staying_pods: u64,
     event_lease: tokio::sync::Mutex<Option<EventLease>>,
     event_ttl: Duration,
-    summaries: [Mutex<Summary>; KINDS.len()],
 }
 
 /// The lease that new events get.
@@ -84,20 +64,18 @@ struct EventLease {
 }
 
 impl Api {
-    /// An apiserver that knows nothing yet, for a run in which `lives` pods come and go.
-    pub fn new(channels: Vec<Channel>, plan: &Plan, lives: u64) -> Self {
+    /// An apiserver that knows nothing yet.
+    pub fn new(balancer: Balancer, plan: &Plan) -> Self {
         let unknown = |count: u64| (0..count).map(|_| AtomicI64::new(0)).collect();
         Self {
-            channels,
-            turn: AtomicUsize::new(0),
+            balancer,
+            values: plan.values,
             start: Mutex::new(Instant::now()),
             leases: unknown(plan.nodes),
             nodes: unknown(plan.nodes),
-            lives: unknown(lives + 1),
             staying_pods: plan.pods,
             event_lease: tokio::sync::Mutex::new(None),
             event_ttl: plan.event_ttl,
-            summaries: Default::default(),
         }
     }
 
@@ -108,33 +86,9 @@ impl Api {
         now
     }
 
-    /// Some connection.
-    pub fn channel(&self) -> &Channel {
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        &self.channels[turn % self.channels.len()]
-    }
-
-    /// A request that was due then has been answered.
-    pub fn note(&self, kind: Kind, due: Instant, answered: Result<(), Status>) {
-        let mut summary = self.summaries[kind as usize].lock();
-        match answered {
-            Ok(()) => summary.took(due.elapsed()),
-            Err(status) => summary.failed(&status),
-        }
-    }
-
-    /// Requests so far.
-    pub fn answered(&self) -> u64 {
-        let summaries = self.summaries.iter().map(|summary| summary.lock());
-        summaries.map(|summary| summary.count() + summary.errors).sum()
-    }
-
-    /// What each kind of request took.
-    pub fn summaries(&self) -> Vec<(&'static str, Summary)> {
-        let kinds = KINDS.into_iter().zip(&self.summaries);
-        kinds
-            .map(|((_, name), summary)| (name, std::mem::take(&mut *summary.lock())))
-            .collect()
+    /// Returns the connections.
+    pub fn balancer(&self) -> &Balancer {
+        &self.balancer
     }
 
     /// Writes what is there before: leases, nodes, and the pods that stay.
@@ -192,8 +146,8 @@ impl Api {
         .await
     }
 
-    /// A pod begins.
-    pub async fn create_pod(&self, number: u64, due: Instant) -> Result<(), Status> {
+    /// Creates a pod, and stores its revision in `cached`.
+    pub async fn create_pod(&self, number: u64, cached: &AtomicI64, due: Instant) -> Result<(), Status> {
         let create = Write::Put(self.value(POD_BYTES, due), 0);
         let request = TxnRequest {
             failure: Vec::new(),
@@ -201,7 +155,7 @@ impl Api {
         };
         let reply = self.send(request).await?;
         let revision = reply.header.as_ref().map_or(0, |header| header.revision);
-        self.life(number).store(revision, Ordering::Relaxed);
+        cached.store(revision, Ordering::Relaxed);
         match reply.succeeded {
             true => Ok(()),
             false => Err(Status::already_exists("a pod that was never created is there")),
@@ -209,15 +163,14 @@ impl Api {
     }
 
     /// A pod is bound, or something else has become of it.
-    pub async fn update_pod(&self, number: u64, due: Instant) -> Result<(), Status> {
-        self.update(living_pod(number), self.life(number), self.value(POD_BYTES, due))
+    pub async fn update_pod(&self, number: u64, cached: &AtomicI64, due: Instant) -> Result<(), Status> {
+        self.update(living_pod(number), cached, self.value(POD_BYTES, due))
             .await
     }
 
     /// A pod is gone.
-    pub async fn delete_pod(&self, number: u64) -> Result<(), Status> {
-        self.write(&living_pod(number), self.life(number), || Write::Delete)
-            .await
+    pub async fn delete_pod(&self, number: u64, cached: &AtomicI64) -> Result<(), Status> {
+        self.write(&living_pod(number), cached, || Write::Delete).await
     }
 
     /// Something is told of a pod, and forgotten after a while.
@@ -231,34 +184,47 @@ impl Api {
     /// A pod is read that the cache must not answer.
     pub async fn get(&self, number: u64) -> Result<(), Status> {
         if self.staying_pods == 0 {
-            return self.probe().await;
+            return self.probe().await.map(drop);
         }
         let request = RangeRequest {
             key: staying_pod(number.wrapping_mul(7_368_787) % self.staying_pods),
             limit: 1,
             ..RangeRequest::default()
         };
-        self.kv().range(request).await.map(drop)
+        self.read(request).await.map(drop)
     }
 
     /// The present revision, by reading a key that is never there.
-    pub async fn probe(&self) -> Result<(), Status> {
+    pub async fn probe(&self) -> Result<i64, Status> {
         let request = RangeRequest {
             key: "/registry/pods".into(),
             limit: 1,
             ..RangeRequest::default()
         };
-        self.kv().range(request).await.map(drop)
+        self.read(request).await
     }
 
-    /// The present revision.
-    pub async fn revision(&self) -> anyhow::Result<i64> {
-        rpc::revision(self.channel()).await
+    /// Compacts at `revision`.
+    pub async fn compact(&self, revision: i64) -> Result<(), Status> {
+        let request = CompactionRequest {
+            revision,
+            physical: false,
+        };
+        let attempt = async |channel| kv(channel).compact(request).await.map(drop);
+        self.balancer.call(Effect::AtMostOnce, attempt).await
     }
 
     /// Reads all of a resource in pages; returns how many objects there are.
-    pub async fn list(&self, resource: &str) -> anyhow::Result<u64> {
-        list::paged(&mut self.kv(), &range_of(resource)).await
+    pub async fn list(&self, resource: &str) -> Result<u64, Status> {
+        let attempt = async |channel| {
+            let listed = list::paged(&mut kv(channel), &range_of(resource)).await;
+            listed.map_err(|error| {
+                error
+                    .downcast()
+                    .unwrap_or_else(|other| Status::internal(other.to_string()))
+            })
+        };
+        self.balancer.call(Effect::Repeatable, attempt).await
     }
 
     /// A value that tells when its write was due: microseconds after the start, in its first eight bytes.
@@ -266,7 +232,7 @@ impl Api {
         let micros = due.saturating_duration_since(*self.start.lock()).as_micros();
         let mut value = BytesMut::with_capacity(bytes);
         value.put_u64(u64::try_from(micros).unwrap_or(u64::MAX));
-        value.extend_from_slice(&crate::workload::values::random(bytes - 8));
+        value.extend_from_slice(&self.values.generate(bytes - 8));
         value.freeze()
     }
 
@@ -276,16 +242,20 @@ impl Api {
         (!due.is_zero()).then(|| self.start.lock().elapsed().saturating_sub(due))
     }
 
-    fn life(&self, number: u64) -> &AtomicI64 {
-        &self.lives[(number as usize).min(self.lives.len() - 1)]
-    }
-
-    fn kv(&self) -> KvClient<Channel> {
-        KvClient::new(self.channel().clone()).max_decoding_message_size(usize::MAX)
+    /// Sends `request`, and returns the revision of its response.
+    async fn read(&self, request: RangeRequest) -> Result<i64, Status> {
+        let attempt = async |channel| kv(channel).range(request.clone()).await;
+        let reply = self.balancer.call(Effect::Repeatable, attempt).await?;
+        Ok(reply.into_inner().header.map_or(0, |header| header.revision))
     }
 
     async fn send(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
-        Ok(self.kv().txn(request).await?.into_inner())
+        let attempt = async |channel| kv(channel).txn(request.clone()).await;
+        Ok(self
+            .balancer
+            .call(Effect::AtMostOnce, attempt)
+            .await?
+            .into_inner())
     }
 
     async fn update(&self, key: Bytes, cached: &AtomicI64, value: Bytes) -> Result<(), Status> {
@@ -320,8 +290,10 @@ impl Api {
             ttl: i64::try_from((self.event_ttl + reuse).as_secs()).unwrap_or(i64::MAX),
             ..LeaseGrantRequest::default()
         };
-        let granted = LeaseClient::new(self.channel().clone())
-            .lease_grant(request)
+        let attempt = async |channel| LeaseClient::new(channel).lease_grant(request).await;
+        let granted = self
+            .balancer
+            .call(Effect::Repeatable, attempt)
             .await?
             .into_inner();
         *lease = Some(EventLease {
@@ -331,6 +303,10 @@ impl Api {
         });
         Ok(granted.id)
     }
+}
+
+fn kv(channel: Channel) -> KvClient<Channel> {
+    KvClient::new(channel).max_decoding_message_size(usize::MAX)
 }
 
 /// All keys below a prefix that ends with a slash.

@@ -9,7 +9,7 @@ use kelson_proto::etcdserverpb::kv_client::KvClient;
 use tokio::task::JoinSet;
 
 use crate::client::connection::Channel;
-use crate::workload::values;
+use crate::workload::values::Values;
 
 /// Sizes of the values, in bytes.
 const VALUE_BYTES: RangeInclusive<u64> = 4096..=16_384;
@@ -17,7 +17,7 @@ const VALUE_BYTES: RangeInclusive<u64> = 4096..=16_384;
 const CLIENTS: usize = 256;
 
 /// Puts about `bytes` of values, and returns the number of keys.
-pub async fn preload(channels: &[Channel], bytes: u64) -> anyhow::Result<u64> {
+pub async fn preload(channels: &[Channel], bytes: u64, values: Values) -> anyhow::Result<u64> {
     let (least, most) = VALUE_BYTES.into_inner();
     let keys = bytes / least.midpoint(most);
     let next = Arc::new(AtomicU64::new(0));
@@ -35,7 +35,7 @@ pub async fn preload(channels: &[Channel], bytes: u64) -> anyhow::Result<u64> {
                 let length = least + (hash >> 32) % (most - least + 1);
                 let request = PutRequest {
                     key: format!("/registry/configmaps/{hash:016x}").into(),
-                    value: values::random(length as usize).into(),
+                    value: values.generate(length as usize).into(),
                     ..PutRequest::default()
                 };
                 client.put(request).await?;

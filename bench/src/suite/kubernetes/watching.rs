@@ -13,9 +13,10 @@ use prost::Message;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
+use tonic::{Status, Streaming};
 
 use super::api::{Api, RESOURCES, range_of};
+use crate::client::balancer::{Effect, is_retried};
 use crate::client::connection::Channel;
 use crate::stats::latency::Summary;
 
@@ -32,22 +33,18 @@ pub struct Watchers {
 
 impl Watchers {
     /// Opens them and returns when they have been confirmed.
-    pub async fn open(channels: &[Channel], api: &Arc<Api>) -> anyhow::Result<Self> {
+    pub async fn open(api: &Arc<Api>) -> anyhow::Result<Self> {
         let mut watchers = Self {
             streams: JoinSet::new(),
             ended: tokio::sync::watch::Sender::new(false),
         };
         let quiet = (0..QUIET_RESOURCES).map(|number| format!("/registry/example.com/resource-{number:03}/"));
         let resources = RESOURCES.into_iter().map(str::to_owned).chain(quiet);
-        for (number, resource) in resources.enumerate() {
-            let channel = channels[number % channels.len()].clone();
-            let (requests, replies) = watch(channel, &resource).await?;
-            watchers.streams.spawn(receive(
-                api.clone(),
-                requests,
-                replies,
-                watchers.ended.subscribe(),
-            ));
+        let next = api.probe().await? + 1;
+        for resource in resources {
+            let watch = Watch::open(api, resource, next).await?;
+            let ended = watchers.ended.subscribe();
+            watchers.streams.spawn(receive(api.clone(), watch, ended));
         }
         Ok(watchers)
     }
@@ -63,31 +60,49 @@ impl Watchers {
     }
 }
 
-async fn watch(
-    channel: Channel,
-    resource: &str,
-) -> anyhow::Result<(mpsc::Sender<WatchRequest>, Streaming<WatchResponse>)> {
-    let all = range_of(resource);
-    let create = WatchCreateRequest {
-        key: all.key,
-        range_end: all.range_end,
-        prev_kv: true,
-        progress_notify: true,
-        ..WatchCreateRequest::default()
-    };
-    let (requests, outgoing) = mpsc::channel(1);
-    requests
-        .send(request(RequestUnion::CreateRequest(create)))
-        .await?;
-    let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
-    let mut replies = client.watch(ReceiverStream::new(outgoing)).await?.into_inner();
-    let reply = replies.message().await?.context("the stream has ended")?;
-    anyhow::ensure!(
-        reply.created && !reply.canceled,
-        "not created: {}",
-        reply.cancel_reason
-    );
-    Ok((requests, replies))
+/// The stream of one resource.
+struct Watch {
+    resource: String,
+    /// The first revision whose events have not arrived.
+    next: i64,
+    requests: mpsc::Sender<WatchRequest>,
+    replies: Streaming<WatchResponse>,
+}
+
+impl Watch {
+    /// Watches `resource` from the revision `next`, on any member.
+    async fn open(api: &Api, resource: String, next: i64) -> Result<Self, Status> {
+        let attempt = |channel| Self::open_on(channel, &resource, next);
+        api.balancer().call(Effect::Repeatable, attempt).await
+    }
+
+    async fn open_on(channel: Channel, resource: &str, next: i64) -> Result<Self, Status> {
+        let all = range_of(resource);
+        let create = WatchCreateRequest {
+            key: all.key,
+            range_end: all.range_end,
+            start_revision: next,
+            prev_kv: true,
+            progress_notify: true,
+            ..WatchCreateRequest::default()
+        };
+        let (requests, outgoing) = mpsc::channel(1);
+        let queued = requests.try_send(request(RequestUnion::CreateRequest(create)));
+        queued.expect("the channel is empty");
+        let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
+        let mut replies = client.watch(ReceiverStream::new(outgoing)).await?.into_inner();
+        let reply = replies.message().await?;
+        let reply = reply.ok_or_else(|| Status::unavailable("the stream has ended"))?;
+        if !reply.created || reply.canceled {
+            return Err(Status::aborted(format!("not created: {}", reply.cancel_reason)));
+        }
+        Ok(Self {
+            resource: resource.to_owned(),
+            next,
+            requests,
+            replies,
+        })
+    }
 }
 
 fn request(union: RequestUnion) -> WatchRequest {
@@ -98,8 +113,7 @@ fn request(union: RequestUnion) -> WatchRequest {
 
 async fn receive(
     api: Arc<Api>,
-    requests: mpsc::Sender<WatchRequest>,
-    mut replies: Streaming<WatchResponse>,
+    mut watch: Watch,
     mut ended: tokio::sync::watch::Receiver<bool>,
 ) -> anyhow::Result<Summary> {
     let mut sum = Summary::default();
@@ -107,22 +121,48 @@ async fn receive(
     let mut is_busy = false;
     loop {
         let reply = tokio::select! {
-            reply = replies.message() => Some(reply?.context("a watch stream has ended")?),
+            reply = watch.replies.message() => Some(reply),
             _ = progress.tick(), if is_busy => None,
             _ = ended.wait_for(|ended| *ended) => return Ok(sum),
         };
-        let Some(reply) = reply else {
-            requests
-                .send(request(RequestUnion::ProgressRequest(WatchProgressRequest {})))
-                .await?;
-            continue;
+        let reply = match reply {
+            Some(Ok(Some(reply))) => reply,
+            Some(Err(status)) if !is_retried(&status, Effect::Repeatable) => return Err(status.into()),
+            Some(_) => {
+                watch = Watch::open(&api, watch.resource, watch.next).await?;
+                continue;
+            }
+            None => {
+                // If the queue is full a request is pending, and if it is closed the replies say why.
+                let _ = watch
+                    .requests
+                    .try_send(request(RequestUnion::ProgressRequest(WatchProgressRequest {})));
+                continue;
+            }
         };
-        anyhow::ensure!(!reply.canceled, "a watch was canceled: {}", reply.cancel_reason);
+        if reply.compact_revision > 0 && !is_busy {
+            // The watch of a quiet resource has resumed behind a compaction. kube-apiserver lists it again.
+            watch = Watch::open(&api, watch.resource, api.probe().await? + 1).await?;
+            continue;
+        }
+        anyhow::ensure!(
+            !reply.canceled,
+            "the watch of {} was canceled at revision {}: {}",
+            watch.resource,
+            watch.next,
+            reply.cancel_reason
+        );
+        if reply.events.is_empty() {
+            watch.next = watch
+                .next
+                .max(reply.header.map_or(0, |header| header.revision) + 1);
+        }
         // Of what never changes nobody reads.
         is_busy |= !reply.events.is_empty();
         for event in &reply.events {
             let event = Event::decode(event.clone())?;
             let pair = event.kv.context("an event without a pair")?;
+            watch.next = pair.mod_revision + 1;
             if event.r#type == i32::from(EventType::Put)
                 && let Some(age) = api.age(&pair.value)
             {

@@ -154,6 +154,7 @@ fn goals() -> Vec<Goal> {
             Wanted::MedianAtMost(22.0),
         ),
         cpu("P18 ordinary day", 0.4),
+        cpu("P18 500 puts/s, etcd's tool", 0.5),
         goal("P18 ordinary day", "peak MiB", PEAK, Wanted::TimesAtMost(0.8)),
         goal("P18 first 15 s", "peak MiB", PEAK, Wanted::TimesAtMost(0.8)),
         goal(

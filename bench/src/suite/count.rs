@@ -1,0 +1,272 @@
+//! `kelson-bench count`: counts the work of single requests, and fails if it has grown.
+//!
+//! Timings vary too much to show a loss of a few percent, and counts do not. Three members run under callgrind. One
+//! client sends requests at a fixed, slow rate, so the work that timers cause is the same for each request on any
+//! machine that keeps up.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Context;
+use bytes::Bytes;
+use kelson_proto::etcdserverpb::kv_client::KvClient;
+use kelson_proto::etcdserverpb::watch_client::WatchClient;
+use kelson_proto::etcdserverpb::watch_request::RequestUnion;
+use kelson_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use tokio_stream::StreamExt;
+use tonic::Streaming;
+
+use crate::client::connection::{self, Channel};
+use crate::cluster::Cluster;
+use crate::cluster::callgrind::Counts;
+use crate::cluster::setup::Setup;
+use crate::workload::{txn, values};
+
+/// Requests of each kind that are counted, and the time from one to the next.
+const REQUESTS: u32 = 400;
+const PERIOD: Duration = Duration::from_millis(50);
+
+/// Requests of each kind before the counting, during which callgrind translates their code.
+const WARM_UP_REQUESTS: u32 = KEYS;
+
+/// The time after the last request in which its background work ends, such as a checkpoint.
+const SETTLING: Duration = Duration::from_secs(6);
+
+/// Keys that the requests go to.
+const KEYS: u32 = 100;
+
+/// Streams that each watch all keys while events are counted. With several, events outweigh the puts that cause them.
+const WATCHERS: u32 = 20;
+
+/// Bytes of the value of a put, and of a Kubernetes node's lease.
+const VALUE_BYTES: usize = 256;
+const NODE_LEASE_BYTES: usize = 800;
+
+/// The factor above a recorded figure at which the check fails.
+const TOLERANCE: f64 = 1.05;
+
+/// Settings of a run.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    /// The binary.
+    pub server: String,
+    /// The file with the recorded figures.
+    pub recorded: PathBuf,
+    /// Whether that file is replaced instead of checked.
+    pub records: bool,
+    /// Where the cluster keeps its data.
+    pub directory: PathBuf,
+}
+
+/// The content of the file: the counts for one request of each kind, by architecture.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Recorded(BTreeMap<String, Figures>);
+
+type Figures = BTreeMap<String, Counts>;
+
+/// Counts, prints a table, and checks or records the figures.
+pub async fn run(plan: &Plan) -> anyhow::Result<()> {
+    let path = plan.recorded.display();
+    let mut recorded: Recorded = match std::fs::read(&plan.recorded) {
+        Err(error) if plan.records && error.kind() == std::io::ErrorKind::NotFound => Recorded::default(),
+        text => serde_json::from_slice(&text.with_context(|| path.to_string())?)
+            .with_context(|| path.to_string())?,
+    };
+    let architecture = std::env::consts::ARCH;
+    let before = recorded.0.remove(architecture).unwrap_or_default();
+    anyhow::ensure!(
+        plan.records || !before.is_empty(),
+        "{path} has no figures for {architecture}; add them with --record true"
+    );
+    let figures = measure(plan).await?;
+    let grown = report(&figures, &before);
+    if plan.records {
+        recorded.0.insert(architecture.to_owned(), figures);
+        return Ok(std::fs::write(
+            &plan.recorded,
+            serde_json::to_string_pretty(&recorded)? + "\n",
+        )?);
+    }
+    anyhow::ensure!(
+        grown.is_empty(),
+        "more than {TOLERANCE} times the figure in {path}: {}. If the cost is intended, run with --record true",
+        grown.join(", ")
+    );
+    Ok(())
+}
+
+/// Prints `figures` beside the `recorded` ones, and returns the names of those that exceed the tolerance.
+fn report(figures: &Figures, recorded: &Figures) -> Vec<String> {
+    let columns = |counts: Counts| {
+        [
+            ("instructions", counts.instructions),
+            ("allocations", counts.allocations),
+            ("system calls", counts.system_calls),
+        ]
+    };
+    let mut grown = Vec::new();
+    println!("| request | instructions | allocations | system calls |\n|---|--:|--:|--:|");
+    for (request, counts) in figures {
+        print!("| {request} |");
+        let recorded = recorded.get(request).copied().unwrap_or_default();
+        for ((what, count), (_, before)) in columns(*counts).into_iter().zip(columns(recorded)) {
+            print!(" {count} ({:+.1}%) |", (count / before - 1.0) * 100.0);
+            if count > before * TOLERANCE {
+                grown.push(format!("{what} per {request}"));
+            }
+        }
+        println!();
+    }
+    grown
+}
+
+async fn measure(plan: &Plan) -> anyhow::Result<Figures> {
+    std::fs::create_dir_all(&plan.directory)?;
+    let setup = Setup {
+        callgrind: true,
+        // The default depends on the number of cores.
+        workers: Some(0),
+        ..Setup::of(3)
+    };
+    let cluster = Cluster::start_with(&plan.server, setup, &plan.directory).await?;
+    let leader = cluster.endpoints().swap_remove(cluster.leader().await?);
+    let channel = connection::connect(&[leader], 1).await?.swap_remove(0);
+    let kv = || KvClient::new(channel.clone());
+    let put = async |number| {
+        let request = PutRequest {
+            key: key("key", number),
+            value: values::random(VALUE_BYTES).into(),
+            ..PutRequest::default()
+        };
+        Ok(kv().put(request).await.map(drop)?)
+    };
+    let get = async |number| {
+        let request = RangeRequest {
+            key: key("key", number),
+            ..RangeRequest::default()
+        };
+        let found = kv().range(request).await?.into_inner().count;
+        anyhow::ensure!(found == 1, "a key is missing");
+        Ok(())
+    };
+    let mut revisions = [0; KEYS as usize];
+    let renew = async |number| {
+        let revision = &mut revisions[(number % KEYS) as usize];
+        let value = values::random(NODE_LEASE_BYTES).into();
+        let reply = kv()
+            .txn(txn::put_if_unchanged(&key("node", number), *revision, value))
+            .await?;
+        let succeeded;
+        (succeeded, *revision) = txn::outcome(reply.get_ref())?;
+        anyhow::ensure!(succeeded, "a renewal met a conflict");
+        Ok(())
+    };
+    let puts = count(&cluster, put).await?;
+    let gets = count(&cluster, get).await?;
+    let renewals = count(&cluster, renew).await?;
+    let mut watchers = Vec::new();
+    for _ in 0..WATCHERS {
+        watchers.push(watch(&channel).await?);
+    }
+    let watched_put = async |number| {
+        put(number).await?;
+        for watcher in &mut watchers {
+            let events = watcher.message().await?.map_or(0, |reply| reply.events.len());
+            anyhow::ensure!(events == 1, "a put caused {events} events");
+        }
+        Ok(())
+    };
+    let watched = count(&cluster, watched_put).await?;
+    let none = Counts::default();
+    Ok(Figures::from([
+        ("put".to_owned(), each(puts, none, REQUESTS)),
+        ("get".to_owned(), each(gets, none, REQUESTS)),
+        ("renewal".to_owned(), each(renewals, none, REQUESTS)),
+        ("watch event".to_owned(), each(watched, puts, REQUESTS * WATCHERS)),
+    ]))
+}
+
+/// Returns the work of [`REQUESTS`] calls of `request`, which gets their numbers.
+async fn count(
+    cluster: &Cluster,
+    mut request: impl AsyncFnMut(u32) -> anyhow::Result<()>,
+) -> anyhow::Result<Counts> {
+    for number in 0..WARM_UP_REQUESTS {
+        request(number).await?;
+    }
+    tokio::time::sleep(SETTLING).await;
+    cluster.take_counts().await?;
+    let start = Instant::now();
+    for number in 0..REQUESTS {
+        tokio::time::sleep_until(start + PERIOD * number).await;
+        request(number).await?;
+    }
+    let end = start + PERIOD * REQUESTS;
+    anyhow::ensure!(
+        Instant::now() < end + SETTLING / 4,
+        "the members fell behind one request per {PERIOD:?}; the machine is too busy to count"
+    );
+    tokio::time::sleep_until(end + SETTLING).await;
+    cluster.take_counts().await
+}
+
+/// Returns the share of each of `requests` in what `total` has more than `base`, to two decimals.
+fn each(total: Counts, base: Counts, requests: u32) -> Counts {
+    let share = |total: f64, base: f64| ((total - base) / f64::from(requests) * 100.0).round() / 100.0;
+    Counts {
+        instructions: share(total.instructions, base.instructions).round(),
+        allocations: share(total.allocations, base.allocations),
+        system_calls: share(total.system_calls, base.system_calls),
+    }
+}
+
+fn key(prefix: &str, number: u32) -> Bytes {
+    format!("{prefix}/{:012}", number % KEYS).into()
+}
+
+/// Opens a stream that watches the keys of the puts.
+async fn watch(channel: &Channel) -> anyhow::Result<Streaming<WatchResponse>> {
+    let create = WatchCreateRequest {
+        key: "key/".into(),
+        range_end: "key0".into(),
+        ..WatchCreateRequest::default()
+    };
+    let request = WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(create)),
+    };
+    let requests = tokio_stream::once(request).chain(tokio_stream::pending());
+    let mut replies = WatchClient::new(channel.clone())
+        .watch(requests)
+        .await?
+        .into_inner();
+    let created = replies.message().await?.is_some_and(|reply| reply.created);
+    anyhow::ensure!(created, "a watch was not created");
+    Ok(replies)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_count_above_the_tolerance_or_without_a_record_fails() {
+        let put = |instructions, allocations, system_calls| {
+            let counts = Counts {
+                instructions,
+                allocations,
+                system_calls,
+            };
+            Figures::from([("put".to_owned(), counts)])
+        };
+        let recorded = put(1000.0, 100.0, 10.0);
+        assert_eq!(report(&put(1049.0, 50.0, 10.0), &recorded), [""; 0]);
+        assert_eq!(
+            report(&put(1051.0, 100.0, 11.0), &recorded),
+            ["instructions per put", "system calls per put"]
+        );
+        assert_eq!(report(&recorded, &Figures::new()).len(), 3);
+    }
+}
