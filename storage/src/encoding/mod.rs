@@ -51,9 +51,14 @@ impl Misses {
     const PATIENCE: u32 = 64;
     const STRIDE: u32 = 16;
 
+    /// Whether most values are skipped.
+    pub(crate) fn are_many(self) -> bool {
+        self.0 >= Self::PATIENCE
+    }
+
     /// Runs `attempt` unless it is this value's turn to be skipped, and counts the result.
     pub(crate) fn attempt<T>(&mut self, attempt: impl FnOnce() -> Option<T>) -> Option<T> {
-        let is_tried = self.0 < Self::PATIENCE || self.0.is_multiple_of(Self::STRIDE);
+        let is_tried = !self.are_many() || self.0.is_multiple_of(Self::STRIDE);
         let result = is_tried.then(attempt).flatten();
         self.0 = match (&result, self.0 + 1) {
             (Some(_), _) => 0,

@@ -1,4 +1,4 @@
-//! [`Packer`]: compresses and encrypts a batch of rows on helper threads.
+//! [`Packer`]: compresses and encrypts a batch of rows on helper threads if it is large.
 
 use std::sync::{Arc, LazyLock};
 
@@ -17,9 +17,6 @@ use crate::tables::schema::row::{Compressed, Head, Row};
 
 /// Bytes of rows that a helper takes at a time. It is fixed, so the result does not depend on the number of cores.
 const PART_BYTES: usize = 256 * 1024;
-
-/// Bytes of rows below which the caller does the work, which takes no longer than starting a thread.
-const INLINE_BYTES_MAX: usize = 16 * 1024;
 
 /// Most helper threads of one batch.
 static HELPERS_MAX: LazyLock<usize> =
@@ -68,12 +65,11 @@ impl Packer {
             packed: Vec::new(),
         };
         let mut parts: Vec<_> = parts.map(new_part).collect();
-        let bytes: usize = rows.iter().map(|(_, row)| row.kv.len()).sum();
-        let has_work = (method.compresses || method.key.is_some()) && bytes > INLINE_BYTES_MAX;
-        let helpers = if has_work {
-            parts.len().min(*HELPERS_MAX)
-        } else {
-            0
+        let has_work = (method.compresses && !self.misses.are_many()) || method.key.is_some();
+        // The caller waits for the helpers, so a single one would only add the cost of its thread.
+        let helpers = match parts.len().min(*HELPERS_MAX) {
+            helpers @ 2.. if has_work => helpers,
+            _ => 0,
         };
         let queue = Mutex::new(parts.iter_mut());
         let next = || queue.lock().next();

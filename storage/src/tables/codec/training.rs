@@ -1,7 +1,7 @@
 //! [`Trainer`]: samples the rows that are written, and produces a dictionary when that beats the active one.
 //!
-//! Attempts become rarer as more is written, so data that no dictionary helps costs little. One comes sooner if the
-//! compression ratio falls by a fifth.
+//! Attempts become rarer as more is written, and end early if the samples do not even compress together. So data that no
+//! dictionary helps costs little. An attempt comes sooner if the compression ratio falls by a fifth.
 
 use std::sync::OnceLock;
 
@@ -21,6 +21,10 @@ const SAMPLE_BYTES_MAX: usize = SAMPLES_BYTES / 64;
 
 /// Most bytes of a dictionary. Source: the default of the `zstd` command.
 const DICTIONARY_BYTES_MAX: usize = 110 * 1024;
+
+/// Bytes of samples that must compress together before a dictionary is trained. They hold several dictionaries' worth, so
+/// what is not repeated within them would not be found in one either.
+const PROBE_BYTES: usize = SAMPLES_BYTES / 4;
 
 /// Bytes of rows over which the compression ratio is measured.
 const WINDOW_BYTES: u64 = 2 * SAMPLES_BYTES as u64;
@@ -71,6 +75,7 @@ impl Trainer {
             .filter(|(_, row)| row.kv.len() >= COMPRESSED_BYTES_MIN)
         {
             let sample = &row.kv[..row.kv.len().min(SAMPLE_BYTES_MAX)];
+            self.samples.reserve_exact(SAMPLES_BYTES - self.samples.len());
             self.samples.extend_from_slice(sample);
             self.lengths.push(sample.len());
             if self.samples.len() + SAMPLE_BYTES_MAX > SAMPLES_BYTES {
@@ -99,8 +104,17 @@ impl Trainer {
         }
     }
 
+    /// Whether the newest samples compress when they are concatenated. That costs a small part of a training.
+    fn is_promising(&self) -> bool {
+        let probed = &self.samples[self.samples.len().saturating_sub(PROBE_BYTES)..];
+        compress(&mut CCtx::create(), None, probed, &mut Vec::new()).is_some()
+    }
+
     /// Trains on 75% of the samples. The result must store the others in 10% less space than `active` does.
     fn attempt(&self, active: Option<&CDict<'static>>) -> Option<Vec<u8>> {
+        if !self.is_promising() {
+            return None;
+        }
         let (trained, held_out) = self.lengths.split_at(self.lengths.len() * 3 / 4);
         let (samples, tests) = self.samples.split_at(trained.iter().sum());
         let content = zdict::train(
@@ -120,5 +134,23 @@ impl Trainer {
         };
         let candidate = CDict::try_create(&content, LEVEL)?;
         (stored_bytes(Some(&candidate)) * 10 <= stored_bytes(active) * 9).then_some(content)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Random;
+
+    #[test]
+    fn random_samples_are_promising_only_if_they_repeat_each_other() {
+        for (distinct_rows, expected) in [(256, false), (4, true)] {
+            let mut trainer = Trainer::new(false);
+            for row in 0..256 {
+                let mut random = Random::new((row % distinct_rows) << 20);
+                trainer.samples.extend((0..256).map(|_| random.below(256) as u8));
+            }
+            assert_eq!(trainer.is_promising(), expected);
+        }
     }
 }
