@@ -8,6 +8,7 @@ use std::io::{self, BufRead, Read, Write};
 use std::path::Path;
 
 use age::stream::StreamWriter;
+use bytes::Bytes;
 
 use super::secret;
 
@@ -25,6 +26,17 @@ const IDENTITY_FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// zstd's default level.
 const LEVEL: i32 = 3;
+
+/// The level for content that hardly compresses, such as values that kube-apiserver has encrypted. It searches only
+/// every 200th position for a match.
+const SKIPPING_LEVEL: i32 = -200;
+
+/// Number of chunks that [`level_for`] samples, and the most bytes that it takes of each.
+const SAMPLED_CHUNKS: usize = 8;
+const SAMPLE_BYTES_MAX: usize = 32 * 1024;
+
+/// Bytes of content below which sampling would save little.
+const SAMPLED_CONTENT_BYTES_MIN: usize = 1024 * 1024;
 
 /// Base-2 logarithm of the most memory that a zstd frame may request: 128 MiB, as for the `zstd` program.
 pub(crate) const ZSTD_WINDOW_LOG_MAX: u32 = 27;
@@ -82,12 +94,16 @@ enum Outer<W: Write> {
 
 impl<W: Write> Packer<W> {
     pub(crate) fn new(output: W, label: &str, recipients: &Recipients) -> io::Result<Self> {
+        Self::at_level(output, label, recipients, LEVEL)
+    }
+
+    fn at_level(output: W, label: &str, recipients: &Recipients, level: i32) -> io::Result<Self> {
         let mut outer = match recipients.encryptor().map_err(io::Error::other)? {
             Some(encryptor) => Outer::Encrypted(encryptor.wrap_output(output)?),
             None => Outer::Plain(output),
         };
         outer.write_all(&label_frame(label))?;
-        let mut encoder = zstd::Encoder::new(outer, LEVEL)?;
+        let mut encoder = zstd::Encoder::new(outer, level)?;
         encoder.include_checksum(true)?;
         Ok(Self(encoder))
     }
@@ -121,6 +137,30 @@ impl<W: Write> Write for Outer<W> {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// Returns the envelope of the concatenation of `chunks`.
+pub(crate) fn pack(chunks: &[Bytes], label: &str, recipients: &Recipients) -> io::Result<Bytes> {
+    let bytes: usize = chunks.iter().map(Bytes::len).sum();
+    let level = match bytes {
+        ..SAMPLED_CONTENT_BYTES_MIN => LEVEL,
+        _ => level_for(chunks)?,
+    };
+    // Capacity that stays unused is never touched, while a buffer that grows is copied each time.
+    let output = Vec::with_capacity(bytes + bytes / 64);
+    let mut packer = Packer::at_level(output, label, recipients, level)?;
+    chunks.iter().try_for_each(|chunk| packer.write_all(chunk))?;
+    Ok(packer.finish()?.into_boxed_slice().into())
+}
+
+/// Returns [`LEVEL`] if that shrinks a sample of `chunks` by at least a fifth, and otherwise [`SKIPPING_LEVEL`].
+fn level_for(chunks: &[Bytes]) -> io::Result<i32> {
+    let sampled = chunks
+        .iter()
+        .step_by(chunks.len().div_ceil(SAMPLED_CHUNKS).max(1));
+    let sample = Vec::from_iter(sampled.map(|chunk| &chunk[..chunk.len().min(SAMPLE_BYTES_MAX)])).concat();
+    let compresses = zstd::bulk::compress(&sample, LEVEL)?.len() <= sample.len() - sample.len() / 5;
+    Ok(if compresses { LEVEL } else { SKIPPING_LEVEL })
 }
 
 fn label_frame(label: &str) -> Vec<u8> {
@@ -242,6 +282,29 @@ mod tests {
                     "byte {at}"
                 );
             }
+        }
+    }
+
+    #[test]
+    fn only_content_that_compresses_gets_the_slow_level_and_both_kinds_read_back() {
+        use rand::{RngCore, SeedableRng};
+        let mut random = rand::rngs::StdRng::seed_from_u64(1);
+        for (random_bytes, level, percent_max) in [(4096, SKIPPING_LEVEL, 101), (1024, LEVEL, 30)] {
+            let chunk = |_| {
+                let mut chunk = vec![0; 4096];
+                random.fill_bytes(&mut chunk[..random_bytes]);
+                Bytes::from(chunk)
+            };
+            let chunks = Vec::from_iter((0..300).map(chunk));
+            assert_eq!(level_for(&chunks).unwrap(), level);
+            let file = pack(&chunks, "name", &Recipients::default()).unwrap();
+            let content = chunks.concat();
+            assert!(
+                file.len() * 100 < content.len() * percent_max,
+                "{} bytes",
+                file.len()
+            );
+            assert!(read(&file, "name", None).unwrap() == content);
         }
     }
 

@@ -1,6 +1,6 @@
 //! The archiver's work on the bucket and the log, apart from bases. It decides nothing.
 
-use std::io::{self, Write};
+use std::io;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use kelson_storage::command::{Command, TimelineChange};
 use super::Archiver;
 use super::machine::{Body, Findings, Outcome, Upkeep};
 use crate::base::blocking::spawn_blocking;
-use crate::base::envelope::Packer;
+use crate::base::envelope;
 use crate::data::archive::catalog::Catalog;
 use crate::data::archive::name::{self, Content, File};
 
@@ -38,12 +38,7 @@ impl Archiver {
     /// Compresses and encrypts a segment.
     pub(super) async fn pack(&self, span: Span, records: Vec<Bytes>) -> io::Result<Bytes> {
         let recipients = self.recipients.clone();
-        let pack = move || {
-            let mut packer = Packer::new(Vec::new(), &Content::Segment(span).label(), &recipients)?;
-            records.iter().try_for_each(|chunk| packer.write_all(chunk))?;
-            Ok(packer.finish()?.into_boxed_slice().into())
-        };
-        spawn_blocking(pack).await?
+        spawn_blocking(move || envelope::pack(&records, &Content::Segment(span).label(), &recipients)).await?
     }
 
     /// Uploads a segment, unless another member has had time to and has done so.

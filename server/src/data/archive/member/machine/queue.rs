@@ -157,7 +157,8 @@ impl Queue {
 
     /// Returns the compression of the next segment, if the queue does not move.
     pub(super) fn next_packing(&mut self, rules: &Rules, now: Instant) -> Option<Action> {
-        let must_wait = self.is_failing || self.bytes() > rules.queue_bytes / 4;
+        // Uploads become urgent at half of this size, and a follower then mostly finds that it needs no file.
+        let must_wait = self.is_failing || self.bytes() > rules.queue_bytes / 2;
         if !must_wait || !self.packing.may_begin(now) {
             return None;
         }
