@@ -157,13 +157,13 @@ impl Batcher {
         loop {
             // Let everything that is ready to propose do so, so that it shares the entry.
             tokio::task::yield_now().await;
-            if in_flight.len() < window
+            while in_flight.len() < window
                 && self.pauses.load(Ordering::Relaxed) == 0
                 && let Some(batch) = self.take_batch()
             {
                 in_flight.push(propose(raft, batch));
-                // Poll it once now: the entry must be in openraft's hands before this task sleeps.
             }
+            // The first branch polls the new proposals in their order, which hands them to openraft.
             let may_take = in_flight.len() < window;
             tokio::select! {
                 biased;

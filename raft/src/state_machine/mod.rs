@@ -2,9 +2,10 @@
 //!
 //! This file applies committed entries in memory, and delivers their outcomes, lease changes and [`hashes`].
 //! An entry that can take long is applied on the blocking pool, so that heartbeats and reads go on.
-//! [`storage_thread`] writes the applied state to the database in the background. [`snapshot`] presents its
-//! durable checkpoints to openraft as snapshots, and installs those from the leader.
+//! [`storage_thread`] writes the applied state to the database in the background, and [`backpressure`] slows apply to
+//! its pace. [`snapshot`] presents its durable checkpoints to openraft as snapshots, and installs those from the leader.
 
+mod backpressure;
 pub(crate) mod hashes;
 pub(crate) mod snapshot;
 pub(crate) mod storage_thread;
@@ -32,6 +33,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use self::backpressure::Backpressure;
 use self::hashes::StateHashes;
 use self::snapshot::{SnapshotBuilder, SnapshotData};
 use self::storage_thread::StorageThread;
@@ -108,6 +110,7 @@ pub(crate) struct StateMachine {
     warning_apply_duration: Duration,
     metrics: Arc<Metrics>,
     memberships: Memberships,
+    backpressure: Backpressure,
 }
 
 /// The memberships that were in force at positions a checkpoint may have, oldest first. Clones share the list,
@@ -253,6 +256,7 @@ impl StateMachine {
             warning_apply_duration,
             metrics,
             memberships,
+            backpressure: Backpressure::default(),
         })
     }
 
@@ -331,8 +335,15 @@ impl StateMachine {
         self.storage.wake();
     }
 
-    /// Records that the database does not hold yet cannot leave memory: past the budget apply waits for it.
+    /// Records that the database does not hold yet cannot leave memory: near the budget apply slows down, and past
+    /// it apply waits.
     async fn wait_for_the_database(&mut self) -> Result<(), io::Error> {
+        let unwritten = self.store().reader().unwritten_bytes();
+        match self.backpressure.pause(unwritten) {
+            Some(pause) => tokio::time::sleep(pause).await,
+            None if unwritten <= UNWRITTEN_BYTES_MAX => return Ok(()),
+            None => {}
+        }
         while self.store().reader().unwritten_bytes() > UNWRITTEN_BYTES_MAX {
             cover!("apply_waited_for_database");
             let stopped = || io::Error::other("the storage thread has stopped");
