@@ -27,7 +27,7 @@ pub struct Counts {
     pub instructions: f64,
     /// Calls that allocate or resize memory.
     pub allocations: f64,
-    /// System calls.
+    /// System calls, without reads of the clock, which enter the kernel only under valgrind.
     pub system_calls: f64,
 }
 
@@ -40,8 +40,9 @@ impl AddAssign for Counts {
 }
 
 impl Cluster {
-    /// Returns the work of all members since the previous call, or since they started.
-    pub async fn take_counts(&self) -> anyhow::Result<Counts> {
+    /// Returns the work of all members since the previous call, or since they started. Their profiles
+    /// are kept as `NAME-MEMBER.callgrind` in the directory that holds the cluster's.
+    pub async fn take_counts(&self, name: &str) -> anyhow::Result<Counts> {
         let mut sum = Counts::default();
         for member in &self.members {
             let mut dump = Command::new("vgdb");
@@ -57,10 +58,15 @@ impl Cluster {
         let mut profiles = 0;
         for entry in std::fs::read_dir(self.directory.path())? {
             let path = entry?.path();
-            let is_dump = |member: &super::Server| path.with_extension("") == member.launch.profile();
-            if self.members.iter().any(is_dump) {
+            let dumped = path.with_extension("");
+            if let Some(member) = self
+                .members
+                .iter()
+                .find(|member| member.launch.profile() == dumped)
+            {
                 sum += parse(&std::fs::read_to_string(&path)?).with_context(|| path.display().to_string())?;
-                std::fs::remove_file(&path)?;
+                let kept = format!("{name}-{}.callgrind", member.launch.name);
+                std::fs::rename(&path, self.directory.path().with_file_name(kept))?;
                 profiles += 1;
             }
         }
@@ -87,22 +93,24 @@ fn parse(profile: &str) -> anyhow::Result<Counts> {
         let total = words("totals:")?.nth(column.with_context(|| format!("no event {event}"))?);
         Ok::<f64, anyhow::Error>(total.unwrap_or("0").parse()?)
     };
-    let (mut callee, mut allocations) = ("", 0.0);
+    let (mut callee, mut allocations, mut clock_reads) = ("", 0.0, 0.0);
     for line in profile.lines() {
         if let Some(name) = line.strip_prefix("cfn=") {
-            // A suffix such as `'2` marks a recursion.
-            callee = name.split('\'').next().unwrap_or(name);
-        } else if let Some(calls) = line
-            .strip_prefix("calls=")
-            .filter(|_| ALLOCATORS.contains(&callee))
-        {
-            allocations += calls.split(' ').next().unwrap_or(calls).parse::<f64>()?;
+            // A suffix marks a recursion, as `'2` does, or a symbol's version.
+            callee = name.split(['\'', '@']).next().unwrap_or(name);
+        } else if let Some(calls) = line.strip_prefix("calls=") {
+            let calls: f64 = calls.split(' ').next().unwrap_or(calls).parse()?;
+            if ALLOCATORS.contains(&callee) {
+                allocations += calls;
+            } else if callee == "clock_gettime" {
+                clock_reads += calls;
+            }
         }
     }
     Ok(Counts {
         instructions: total("Ir")?,
         allocations,
-        system_calls: total("sysCount")?,
+        system_calls: total("sysCount")? - clock_reads,
     })
 }
 
@@ -113,7 +121,8 @@ mod tests {
     #[test]
     fn a_profile_gives_its_totals_and_the_calls_of_allocators() {
         let profile = "events: Ir sysCount sysTime\nfn=a\ncfn=_rjem_malloc\ncalls=3 0 \n0 60\ncfn=b\ncalls=9 0 \n0 70\n\
-                       fn=b\ncfn=_rjem_rallocx'2\ncalls=2 0 \n0 50\ntotals: 900 7\n";
+                       fn=b\ncfn=_rjem_rallocx'2\ncalls=2 0 \n0 50\ncfn=clock_gettime@@GLIBC_2.17\ncalls=4 0 \n0 40 4\n\
+                       totals: 900 11\n";
         let expected = Counts {
             instructions: 900.0,
             allocations: 5.0,

@@ -22,7 +22,7 @@ impl Cluster {
         self.restart(member).await
     }
 
-    /// Stops and removes `member`, deletes its data, and adds an empty member with its URLs. Returns when that serves.
+    /// Stops and removes `member`, moves its data away, and adds an empty member with its URLs. Returns when that serves.
     pub async fn replace(&mut self, member: usize) -> anyhow::Result<()> {
         let client = ClusterClient::new(self.members[(member + 1) % self.members.len()].connect().await?);
         let server = &mut self.members[member];
@@ -34,8 +34,8 @@ impl Cluster {
             .member_id;
         server.shut_down().await?;
         until_healthy(async || client.clone().member_remove(MemberRemoveRequest { id }).await).await?;
-        let data = server.launch.data.clone();
-        tokio::task::spawn_blocking(move || std::fs::remove_dir_all(data)).await??;
+        // Deleting gigabytes would stall the disk, which the members share only in a benchmark.
+        std::fs::rename(&server.launch.data, server.launch.data.with_extension("removed"))?;
         let add = MemberAddRequest {
             peer_ur_ls: vec![server.launch.peer_url()],
             is_learner: false,

@@ -57,7 +57,7 @@ pub struct Plan {
     pub recorded: PathBuf,
     /// Whether that file is replaced instead of checked.
     pub records: bool,
-    /// Where the cluster keeps its data.
+    /// Where the cluster keeps its data, and callgrind's profiles stay.
     pub directory: PathBuf,
 }
 
@@ -113,7 +113,8 @@ fn report(figures: &Figures, recorded: &Figures) -> Vec<String> {
         print!("| {request} |");
         let recorded = recorded.get(request).copied().unwrap_or_default();
         for ((what, count), (_, before)) in columns(*counts).into_iter().zip(columns(recorded)) {
-            print!(" {count} ({:+.1}%) |", (count / before - 1.0) * 100.0);
+            let change = (before > 0.0).then(|| format!(" ({:+.1}%)", (count / before - 1.0) * 100.0));
+            print!(" {count}{} |", change.unwrap_or_default());
             if count > before * TOLERANCE {
                 grown.push(format!("{what} per {request}"));
             }
@@ -164,9 +165,9 @@ async fn measure(plan: &Plan) -> anyhow::Result<Figures> {
         anyhow::ensure!(succeeded, "a renewal met a conflict");
         Ok(())
     };
-    let puts = count(&cluster, put).await?;
-    let gets = count(&cluster, get).await?;
-    let renewals = count(&cluster, renew).await?;
+    let puts = count(&cluster, "put", put).await?;
+    let gets = count(&cluster, "get", get).await?;
+    let renewals = count(&cluster, "renewal", renew).await?;
     let mut watchers = Vec::new();
     for _ in 0..WATCHERS {
         watchers.push(watch(&channel).await?);
@@ -179,7 +180,7 @@ async fn measure(plan: &Plan) -> anyhow::Result<Figures> {
         }
         Ok(())
     };
-    let watched = count(&cluster, watched_put).await?;
+    let watched = count(&cluster, "watched-put", watched_put).await?;
     let none = Counts::default();
     Ok(Figures::from([
         ("put".to_owned(), each(puts, none, REQUESTS)),
@@ -189,16 +190,17 @@ async fn measure(plan: &Plan) -> anyhow::Result<Figures> {
     ]))
 }
 
-/// Returns the work of [`REQUESTS`] calls of `request`, which gets their numbers.
+/// Returns the work of [`REQUESTS`] calls of `request`, which gets their numbers. `name` is that of the profiles.
 async fn count(
     cluster: &Cluster,
+    name: &str,
     mut request: impl AsyncFnMut(u32) -> anyhow::Result<()>,
 ) -> anyhow::Result<Counts> {
     for number in 0..WARM_UP_REQUESTS {
         request(number).await?;
     }
     tokio::time::sleep(SETTLING).await;
-    cluster.take_counts().await?;
+    cluster.take_counts(name).await?;
     let start = Instant::now();
     for number in 0..REQUESTS {
         tokio::time::sleep_until(start + PERIOD * number).await;
@@ -210,7 +212,7 @@ async fn count(
         "the members fell behind one request per {PERIOD:?}; the machine is too busy to count"
     );
     tokio::time::sleep_until(end + SETTLING).await;
-    cluster.take_counts().await
+    cluster.take_counts(name).await
 }
 
 /// Returns the share of each of `requests` in what `total` has more than `base`, to two decimals.
