@@ -299,7 +299,7 @@ impl Drill {
             .map(|listed| listed.id))
     }
 
-    /// Replaces a stopped member by a new one, through `via`, as `docs/membership.md` describes.
+    /// Replaces a stopped member by a new one, through `via`, as `docs/recovery.md` describes.
     pub async fn replace(&mut self, member: usize, via: usize) {
         self.remove(member, via).await;
         self.add(member, via).await;

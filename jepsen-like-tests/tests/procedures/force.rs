@@ -1,4 +1,4 @@
-//! `docs/membership.md`, "After losing the quorum".
+//! `docs/recovery.md`, "The quorum is lost".
 
 use crate::procedures::drill::{ALL, Drill, REMOVED, seeds};
 

@@ -1,4 +1,4 @@
-//! `docs/membership.md`, "Replacing a member", by hand and with `--self-heal`.
+//! `docs/recovery.md`, "Replace a member", by hand and with `--self-heal`.
 
 use std::time::Duration;
 

@@ -72,7 +72,7 @@ const OVERTAKEN_WITHIN: Duration = Duration::from_secs(1);
 
 /// What a witness has found about a directory that has data.
 const OLD_COPY: &str = "this data directory is older than that run: it is an old copy, or lost writes after an fsync (to \
-                        restore all members from copies, see docs/operations.md)";
+                        restore all members from copies, see docs/recovery.md)";
 const RECREATED: &str = "this data directory is older than that run, or was recreated: its cluster was bootstrapped empty (to \
     keep it nevertheless, stop that member, and start with --restored=TOKEN)";
 

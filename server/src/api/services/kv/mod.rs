@@ -6,7 +6,7 @@
 //!
 //! `write.rs` proposes the puts, deletes and transactions. `reply.rs` holds a response with its share of the
 //! budget. A large response is laid out by `layout.rs`, read by `windows.rs` and sent by `streamed.rs`;
-//! `docs/response-memory.md` describes the bounds.
+//! `docs/internals/overload.md` describes the bounds.
 
 mod compact;
 mod deep_txn;
