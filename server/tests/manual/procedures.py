@@ -1,0 +1,261 @@
+#!/usr/bin/env python3
+"""Runs every command block of docs/production.md and docs/recovery.md as it is written, and checks what each promises.
+
+    KELSON=<binary> [KELSON_ETCD_DIR=target/peers] procedures.py
+
+KELSON_ETCD_DIR holds etcdctl, minio and age-keygen. The test needs root, ip, OpenSSL 3, curl and systemd-analyze. It runs
+in network, mount and process namespaces of its own. After a failure it keeps its directory, where `m1/run/journal` is a log.
+"""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+from machines import ROOT, Machine, create_network, eventually
+
+PAGES = {name: (ROOT / "docs" / name).read_text() for name in ("production.md", "recovery.md")}
+# A value that must appear in no file of a member or of the bucket. It is too short to be compressed.
+SECRET = "Rt5+Yb8Lc3_hG6sD"
+
+
+def blocks() -> dict[str, str]:
+    """Returns each block by its heading and its number below that heading, as in `Replace a member 2`."""
+    found, heading, number = {}, "", 0
+    for title, script in re.findall(r"^#+ (?:\d\. )?([^\n]+)$|^```sh\n(.*?)^```$", "".join(PAGES.values()), re.MULTILINE | re.DOTALL):
+        heading, number = (title, 0) if title else (heading, number + 1)
+        if script:
+            found[f"{heading} {number}"] = script
+    return found
+
+
+def expect(text: str, output: str) -> None:
+    assert text in output, f"expected {text!r} in:\n{output}"
+
+
+def expect_quoted(text: str, output: str) -> None:
+    """Checks that `output` has `text`, and that the recovery page quotes it."""
+    expect(f"`{text}`", PAGES["recovery.md"])
+    expect(text, output)
+
+
+class Site:
+    """The three machines and the workstation, and the blocks that have not run on them yet."""
+
+    def __init__(self) -> None:
+        create_network(PAGES["production.md"])
+        self.machines = [Machine(f"m{number}", f"10.0.0.{number}") for number in (1, 2, 3)]
+        self.workstation = Machine("workstation", "10.0.0.100")
+        self.unused = set(blocks())
+        self.written: dict[str, str] = {}
+
+    def follow(self, name: str, *chosen: Machine) -> str:
+        """Runs a block where its first line says. `chosen` are the machines for a block that leaves the choice open."""
+        script = blocks()[name]
+        self.unused.discard(name)
+        places = {"# On the workstation": [self.workstation], "# On each machine": self.machines}.get(script.splitlines()[0])
+        assert bool(places) != bool(chosen), f"{name} does not run where the test expects"
+        return "".join(machine.run(script) for machine in places or chosen)
+
+    def fails(self, script: str) -> str:
+        status, output = self.workstation.attempt(script)
+        assert status, f"this should fail: {script}\n{output}"
+        return output
+
+    def doctor_reports(self, text: str) -> None:
+        """Waits until the first block of the recovery page reports the fault that the page quotes as `text`."""
+        eventually(text, lambda: text in self.workstation.attempt(blocks()["Recovery 1"])[1])
+        expect_quoted(text, self.fails(blocks()["Recovery 1"]))
+
+    def put(self, key: str, value: str = SECRET) -> None:
+        self.workstation.run(f"etcdctl put /app/{key} {value}")
+        self.written[f"/app/{key}"] = value
+
+    def revision(self) -> int:
+        return json.loads(self.workstation.run("etcdctl get / -w json 2> /dev/null"))["header"]["revision"]
+
+    def wait_for_archive(self, key: str) -> None:
+        eventually(f"{key} in the archive", lambda: key in self.workstation.attempt('kelson archive history "$ARCHIVE" --identity archive.key')[1])
+
+    def check(self) -> None:
+        """Checks that three voters serve exactly what was written, that the doctor finds no fault, and that all is secured."""
+        eventually("no fault", lambda: self.workstation.attempt("kelson doctor")[0] == 0)
+        self.follow("Recovery 1")
+        report = json.loads(self.workstation.run("kelson status -w json"))
+        assert sorted(member["role"] for member in report["members"]) == ["follower", "follower", "leader"], report["members"]
+        for machine in self.machines:
+            lines = self.workstation.run(f"ETCDCTL_ENDPOINTS=https://{machine.address}:2379 etcdctl get /app/ --prefix").split()
+            assert dict(zip(lines[::2], lines[1::2], strict=True)) == self.written, (machine.name, lines, self.written)
+            assert not re.search("FORCE|RESTORED|STATE=new", machine.run("cat /etc/kelson/kelson.env"))
+            assert not machine.run("find /etc/kelson /var/lib/kelson -maxdepth 1 -type f -perm /o=r")
+        expect("permission denied", self.fails("ETCDCTL_CERT=app.crt ETCDCTL_KEY=app.key etcdctl get /other"))
+        places = ["minio/data", *(machine.root / "var/lib/kelson" for machine in self.machines)]
+        leaks = subprocess.run(["grep", "-rlsF", SECRET, *places], capture_output=True, text=True, check=False).stdout
+        assert not leaks, f"plaintext in {leaks}"
+
+
+def lose_disk(machine: Machine) -> None:
+    """Kills the member, and leaves its machine with an empty disk and a stopped service."""
+    machine.run("""kill -KILL $(cat /proc/$(cat /run/running)/task/*/children)
+        systemctl stop kelson; rm -r /var/lib/kelson; mkdir /var/lib/kelson""")
+
+
+def reach_production(site: Site) -> None:
+    for machine in site.machines:
+        (machine.home / "kelson").symlink_to(os.environ["KELSON"])
+        (machine.home / "deploy").symlink_to(ROOT / "deploy")
+    (site.workstation.root / "usr/local/bin/kelson").symlink_to(os.environ["KELSON"])
+    site.follow("Install 1")
+    findings = site.machines[0].run("systemd-analyze verify --man=no /etc/systemd/system/kelson.service")
+    assert "kelson" not in findings, findings
+    for step in ("Describe the cluster 1", "Create the keys 1", "Issue the certificates 1", "Configure the members 1"):
+        site.follow(step)
+    for step in ("Configure the members 2", "Start 1", "Start 2", "Enable auth 1"):
+        site.follow(step)
+    site.written["/app/greeting"] = "hello"
+    site.put("secret")
+    expect("Checked m1, m2, m3. Faults: 0.", site.follow("Check 1"))
+    findings = json.loads(site.workstation.run("kelson doctor -w json"))["findings"]
+    assert {finding["check"] for finding in findings} <= {"disk_latency", "slow_link"}, findings
+    expect("/app/greeting\nhello\n", site.follow("Practice a restore 1"))
+
+    # Each port accepts the certificates of its own CA, and no other.
+    client, peer = "--cert root.crt --key root.key", "--cert m2/peer.crt --key m2/peer.key"
+    expect("health", site.workstation.run(f"curl -sSf --cacert client-ca.crt {client} https://10.0.0.1:2379/health"))
+    for credentials in ("", peer, "--cert m2/server.crt --key m2/server.key"):
+        site.fails(f"curl -sS --cacert client-ca.crt {credentials} https://10.0.0.1:2379/health")
+    expect("unknown ca", site.fails(f"curl -sS --cacert peer-ca.crt {client} https://10.0.0.1:2380/version"))
+    expect("kelson_auth_enabled 1", site.workstation.run("curl -sSf http://10.0.0.1:2381/metrics"))
+
+
+def renew_expired_certificates(site: Site) -> None:
+    for machine in site.machines:
+        site.workstation.run(f"""openssl req -new -key {machine.name}/server.key -subj /CN=old -addext subjectAltName=IP:{machine.address} |
+            openssl x509 -req -copy_extensions copy -CA client-ca.crt -CAkey client-ca.key -days 0 -out {machine.name}/server.crt""")
+    site.workstation.run("./push")
+    site.doctor_reports("certificate expired")
+    site.follow("Issue the certificates 1")
+    site.workstation.run("./push")
+
+
+def add_again(site: Site, machine: Machine) -> None:
+    site.workstation.run(f"NAME={machine.name} ADDRESS={machine.address}")
+
+    def is_added() -> bool:
+        status, output = site.workstation.attempt(blocks()["Replace a member 3"])
+        if status:
+            expect_quoted("unhealthy cluster", output)
+        return not status
+
+    eventually("the addition", is_added)
+    site.unused.discard("Replace a member 3")
+    site.follow("Replace a member 4", machine)
+
+
+def lose_a_member(site: Site) -> None:
+    lost = site.machines[2]
+    lose_disk(lost)
+    site.put("without-m3")
+    site.doctor_reports("Member m3 is unreachable")
+    assert lost.attempt("systemctl start kelson")[0], "a member without its data has started"
+    expect_quoted("has already been bootstrapped", site.follow("A member is down 1", lost))
+    site.follow("Replace a member 1", lost)
+    site.workstation.run("NAME=m3")
+    site.follow("Replace a member 2")
+    add_again(site, lost)
+
+
+def lose_the_quorum(site: Site) -> None:
+    *lost, survivor = site.machines
+    site.put("before-the-loss")
+    site.check()
+    for machine in lost:
+        lose_disk(machine)
+    site.doctor_reports("The cluster has no leader")
+    assert re.search(r"last T\d+-\d+", site.follow("The quorum is lost 1", survivor))
+    # Two empty members are a majority, and the only member that knows better is down. They must not serve.
+    for machine in lost:
+        machine.run("systemctl start --no-block kelson")
+    site.fails("etcdctl put /app/empty-cluster 1")
+    site.follow("The quorum is lost 2", survivor)
+    site.put("alone")
+    for machine in lost:
+        site.follow("Replace a member 1", machine)
+        add_again(site, machine)
+
+
+def restore_from_the_archive(site: Site) -> None:
+    """One member still has its data, and two have empty disks."""
+    site.put("archived")
+    site.wait_for_archive("/app/archived")
+    seen = site.revision()
+    for machine in site.machines[1:]:
+        lose_disk(machine)
+    site.workstation.run("TIME=latest")
+    for number in range(1, 6):
+        site.follow(f"Restore the cluster {number}")
+    assert site.revision() > seen
+    site.machines[0].run("test -d /var/lib/kelson/member.replaced")
+
+
+def restore_from_copies(site: Site) -> None:
+    for machine in site.machines:
+        machine.run("systemctl stop kelson; cp -a /var/lib/kelson /var/lib/copy; systemctl start kelson")
+    site.workstation.run("etcdctl put /app/after-the-copies 1")
+    for machine in site.machines:
+        machine.run("systemctl stop kelson; rm -r /var/lib/kelson; mv /var/lib/copy /var/lib/kelson; TOKEN=today")
+    site.follow("Restore all members from copies 1")
+    site.follow("Restore all members from copies 2")
+
+
+def use_up_the_quota(site: Site) -> None:
+    for machine in site.machines:
+        machine.run("echo ETCD_QUOTA_BACKEND_BYTES=2000000 >> /etc/kelson/kelson.env; systemctl restart kelson")
+    fill = "head -c 500000 /dev/zero | etcdctl put /large"
+    expect_quoted("database space exceeded", site.fails(f"for _ in 1 2 3 4 5; do {fill}; done"))
+    site.doctor_reports("NOSPACE")
+    site.follow("The quota is used up 1")
+    site.workstation.run(fill)
+
+
+def run_inside() -> None:
+    """Runs the procedures in the current directory, as the first process of its namespaces."""
+    site = Site()
+    for procedure in (
+        reach_production,
+        renew_expired_certificates,
+        lose_a_member,
+        lose_the_quorum,
+        restore_from_the_archive,
+        restore_from_copies,
+        use_up_the_quota,
+    ):
+        start = time.monotonic()
+        procedure(site)
+        site.check()
+        print(f"{procedure.__name__}: ok, {time.monotonic() - start:.0f} s")
+    assert not site.unused, f"no procedure runs these blocks: {sorted(site.unused)}"
+    print(f"ran all {len(blocks())} command blocks of {' and '.join(PAGES)}")
+
+
+def main() -> None:
+    if os.getpid() == 1:
+        return run_inside()
+    if "KELSON" not in os.environ or sys.argv[1:]:
+        sys.exit(__doc__)
+    os.environ.setdefault("KELSON_ETCD_DIR", str(ROOT / "target/peers"))
+    variables = {name: str(Path(os.environ[name]).resolve()) for name in ("KELSON", "KELSON_ETCD_DIR")}
+    scratch = tempfile.mkdtemp(prefix="kelson-manual-")
+    command = ["unshare", "-nmpf", "--mount-proc", "--kill-child", sys.executable, "-uB", Path(__file__).resolve()]
+    if subprocess.run(command, cwd=scratch, env=variables | {"PATH": os.environ["PATH"]}, check=False).returncode:
+        sys.exit(f"FAILED; the logs are in {scratch}")
+    return shutil.rmtree(scratch)
+
+
+if __name__ == "__main__":
+    main()
