@@ -199,7 +199,7 @@ spec:
             - --listen-peer-urls=https://0.0.0.0:2380
             - --initial-advertise-peer-urls=https://$(POD_NAME).kelson-members.kelson.svc.cluster.local:2380
             - --listen-metrics-urls=http://0.0.0.0:2381
-            # The founders, and whom every later pod asks.
+            # The initial members, which every later pod queries.
             - --initial-cluster=kelson-0=https://kelson-0.kelson-members.kelson.svc.cluster.local:2380,kelson-1=https://kelson-1.kelson-members.kelson.svc.cluster.local:2380,kelson-2=https://kelson-2.kelson-members.kelson.svc.cluster.local:2380
             - --self-heal
             - --self-add

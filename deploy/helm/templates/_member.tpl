@@ -36,10 +36,10 @@ spec:
         - --listen-peer-urls=https://0.0.0.0:2380
         - --initial-advertise-peer-urls=https://$(POD_NAME).{{ $domain }}:2380
         - --listen-metrics-urls=http://0.0.0.0:2381
-        # The founders, and whom every later pod asks.
+        # The initial members, which every later pod queries.
         - --initial-cluster={{ include "kelson.urls" (dict "root" . "from" 0 "to" (min .Values.replicaCount 3) "port" 2380 "named" true) }}
         {{- if include "kelson.revision" . }}
-        # A restored cluster is never founded, so pods without its data serve nothing.
+        # A restored cluster is never bootstrapped, so pods without its data serve nothing.
         - --initial-cluster-state=existing
         {{- end }}
         {{- with .Values.restored }}

@@ -1,6 +1,6 @@
 {{- /*
 Refuses an install that would use only some of an earlier release's volumes. The members on the others would count towards the
-quorum without a pod, or would stop a new cluster, which has their founders' ids, as soon as it grows onto them.
+quorum without a pod, or would stop a new cluster, which has their initial members' ids, as soon as it grows onto them.
 */}}
 {{- if .Release.IsInstall }}
 {{- $hasFounder := false }}

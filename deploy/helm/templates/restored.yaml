@@ -1,4 +1,4 @@
-{{- /* Remembers the last restore. An upgrade that lost the value would return to the old volumes, or found an empty cluster. */}}
+{{- /* Remembers the last restore. An upgrade that lost the value would return to the old volumes, or bootstrap an empty cluster. */}}
 {{- $name := print (include "kelson.name" .) "-restored" }}
 {{- $revision := include "kelson.revision" . }}
 {{- with (lookup "v1" "ConfigMap" .Release.Namespace $name).data }}

@@ -10,7 +10,7 @@
 {{- end }}
 {{- end }}
 {{- if and $services (not (has (print $name "-members") $services)) }}
-{{- fail (printf "the name %s would found an empty cluster on new volumes. Keep fullnameOverride=%s" $name (first $services | trimSuffix "-members")) }}
+{{- fail (printf "the name %s would bootstrap an empty cluster on new volumes. Keep fullnameOverride=%s" $name (first $services | trimSuffix "-members")) }}
 {{- end }}
 
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $set }}

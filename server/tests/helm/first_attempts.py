@@ -40,7 +40,7 @@ def reinstall_with_right_domain(kubelet: Kubelet) -> None:
 
 
 def refuse_to_forget_data(kubelet: Kubelet) -> None:
-    """To the first pod, this looks like a cluster that has never formed. Alone, it would found an empty one."""
+    """To the first pod, this looks like a cluster that has never formed. Alone, it would bootstrap an empty one."""
     kubelet.pending = "kelson-[12]"
     run("kubectl delete pvc data-kelson-0 --wait=false")
     delete_pods("kelson-0 kelson-1 kelson-2")
