@@ -1,4 +1,4 @@
-//! `docs/doctor.md`: the member and the cause that `kelson doctor` names, with the errors of real connections.
+//! `docs/status.md`: the member and the cause that `kelson doctor` names, with the errors of real connections.
 
 use kelson_launcher::membership::unused_url;
 use kelson_launcher::{Member, command, eventually};

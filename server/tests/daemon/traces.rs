@@ -1,4 +1,4 @@
-//! `docs/tracing.md`: the spans that a collector receives.
+//! `docs/monitoring.md`: the spans that a collector receives.
 
 use std::sync::Arc;
 

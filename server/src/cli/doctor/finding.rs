@@ -1,4 +1,5 @@
-//! [`Diagnosis`]: the findings of `kelson doctor`, as text and as JSON. `docs/doctor.md` describes the fields.
+//! [`Diagnosis`]: the findings of `kelson doctor`, as text and as JSON. `docs/internals/status-report.md`
+//! describes the fields.
 
 use std::fmt::Write;
 

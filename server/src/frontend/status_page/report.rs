@@ -1,4 +1,5 @@
-//! The JSON documents of the status page, which `kelson status` reads too. `docs/status.md` describes each field.
+//! The JSON documents of the status page, which `kelson status` reads too. `docs/internals/status-report.md`
+//! describes each field.
 //!
 //! Every text that a client can choose is escaped by [`crate::base::key_text`]. Times are Unix milliseconds, and ids are
 //! hexadecimal strings, because JavaScript's numbers cannot hold them.

@@ -1,4 +1,4 @@
-//! `docs/doctor.md`: `kelson doctor` against running members.
+//! `docs/status.md`: `kelson doctor` against running members.
 
 use super::*;
 
