@@ -40,6 +40,9 @@ class Machine:
             (self.root / directory).mkdir(parents=True)
         for path in SHARED_SETTINGS:
             shell(f"[ ! -e /etc/{path} ] || cp -a /etc/{path} {self.root}/etc/{path}")
+        # The stand-ins need the interpreter, which may be in the directory that is replaced.
+        for interpreter in Path("/usr/local/bin").glob("python*"):
+            shutil.copy(interpreter, self.root / "usr/local/bin", follow_symlinks=False)
         shutil.copy("minio/certs/ca.crt", self.root / "etc/ssl/certs/ca-certificates.crt")
         (self.root / "etc/passwd").write_text(f"root:x:0:0::{self.home}:/bin/sh\n")
         (self.root / "etc/machine-id").write_text(f"{uuid.uuid4().hex}\n")

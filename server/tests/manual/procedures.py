@@ -91,7 +91,7 @@ class Site:
         for machine in self.machines:
             lines = self.workstation.run(f"ETCDCTL_ENDPOINTS=https://{machine.address}:2379 etcdctl get /app/ --prefix").split()
             assert dict(zip(lines[::2], lines[1::2], strict=True)) == self.written, (machine.name, lines, self.written)
-            assert not re.search("FORCE|RESTORED|STATE=new", machine.run("cat /etc/kelson/kelson.env"))
+            assert not re.search("FORCE|RESTORED|STATE=new", machine.run("cat /etc/kelson/kelson.env")), "a setting was left behind"
             assert not machine.run("find /etc/kelson /var/lib/kelson -maxdepth 1 -type f -perm /o=r")
         expect("permission denied", self.fails("ETCDCTL_CERT=app.crt ETCDCTL_KEY=app.key etcdctl get /other"))
         places = ["minio/data", *(machine.root / "var/lib/kelson" for machine in self.machines)]
