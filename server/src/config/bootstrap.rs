@@ -10,7 +10,7 @@ use kelson_raft::config::BootstrapMember;
 use super::urls::{self, Unresolved, Url};
 use super::{ClusterSettings, ids};
 
-/// A cluster to be founded, as one of its members sees it. All members compute the same ids.
+/// A cluster to be bootstrapped, as one of its members sees it. All members compute the same ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Bootstrap {

@@ -53,7 +53,7 @@ pub const GATES: &[Gate] = &[
         "FastLeaseKeepAlive",
         Stage::Beta,
         "",
-        Some("leases are always renewed without waiting for apply"),
+        Some("a renewal waits for apply only if a pending entry may affect its lease"),
     ),
     gate(
         "InitialCorruptCheck",
@@ -76,7 +76,7 @@ pub const GATES: &[Gate] = &[
         "PriorityRequest",
         Stage::Alpha,
         "",
-        Some("all requests share one queue"),
+        Some("requests are queued fairly by client; see --fairness"),
     ),
     gate("SetMemberLocalAddr", Stage::Alpha, "set-member-localaddr", None),
     gate(

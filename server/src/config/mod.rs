@@ -142,7 +142,7 @@ pub struct ClusterSettings {
     pub token: String,
     /// `--initial-cluster-state=existing`.
     pub joins_existing: bool,
-    /// `--initial-advertise-peer-urls`. Local, but part of the founding.
+    /// `--initial-advertise-peer-urls`. Local, but part of the bootstrap.
     pub advertise_peer_urls: Vec<Url>,
     /// `--heartbeat-interval`. Longer: fewer messages, failures are noticed later.
     pub heartbeat: Duration,

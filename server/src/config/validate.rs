@@ -329,7 +329,7 @@ fn cluster(values: &Values, name: &str, advertise_peer_urls: Vec<Url>) -> Result
             .split_once('=')
             .is_some_and(|(listed, _)| listed.trim() == name)
     };
-    // The listed members are then only whom to ask, and this one never founds a cluster.
+    // The listed members are then only whom to ask, and this one never bootstraps a cluster.
     let has_only_seeds = values.bool("self-heal") && !given.is_empty() && !given.split(',').any(is_listed);
     let initial_cluster = if given.is_empty() {
         own.join(",")

@@ -139,7 +139,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// Whether the member was added to a running cluster, as opposed to founding one.
+    /// Whether the member was added to a running cluster, as opposed to bootstrapping one.
     pub fn has_joined(&self) -> bool {
         self.joined
     }

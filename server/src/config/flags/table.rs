@@ -161,7 +161,7 @@ pub const TABLE: &[(&str, &[Flag])] = &[
         flag("max-learners", Int, "1", Served,
             "Maximum number of learners; voters that are still catching up do not count."),
         flag("discovery-endpoints", Text, "", Served,
-            "Client URLs of the etcd or Kelson cluster through which the founding members find each other."),
+            "Client URLs of the etcd or Kelson cluster through which the initial members find each other."),
         flag("discovery-token", Text, "", Served, "The new cluster's token at the discovery service."),
         flag("discovery-dial-timeout", Duration, "2s", Served,
             "Time limit for connecting to the discovery service."),
