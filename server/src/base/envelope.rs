@@ -27,6 +27,9 @@ const IDENTITY_FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// zstd's default level.
 const LEVEL: i32 = 3;
 
+/// The level for a caller that is falling behind. It leaves out zstd's entropy coding.
+const HURRIED_LEVEL: i32 = -4;
+
 /// The level for content that hardly compresses, such as values that kube-apiserver has encrypted. It searches only
 /// every 200th position for a match.
 const SKIPPING_LEVEL: i32 = -200;
@@ -139,11 +142,18 @@ impl<W: Write> Write for Outer<W> {
     }
 }
 
-/// Returns the envelope of the concatenation of `chunks`.
-pub(crate) fn pack(chunks: &[Bytes], label: &str, recipients: &Recipients) -> io::Result<Bytes> {
+/// Returns the envelope of the concatenation of `chunks`. If the caller `is_behind`, a large one is compressed faster
+/// and less.
+pub(crate) fn pack(
+    chunks: &[Bytes],
+    label: &str,
+    recipients: &Recipients,
+    is_behind: bool,
+) -> io::Result<Bytes> {
     let bytes: usize = chunks.iter().map(Bytes::len).sum();
     let level = match bytes {
         ..SAMPLED_CONTENT_BYTES_MIN => LEVEL,
+        _ if is_behind => level_for(chunks)?.min(HURRIED_LEVEL),
         _ => level_for(chunks)?,
     };
     // Capacity that stays unused is never touched, while a buffer that grows is copied each time.
@@ -297,14 +307,16 @@ mod tests {
             };
             let chunks = Vec::from_iter((0..300).map(chunk));
             assert_eq!(level_for(&chunks).unwrap(), level);
-            let file = pack(&chunks, "name", &Recipients::default()).unwrap();
             let content = chunks.concat();
-            assert!(
-                file.len() * 100 < content.len() * percent_max,
-                "{} bytes",
-                file.len()
-            );
-            assert!(read(&file, "name", None).unwrap() == content);
+            for is_behind in [false, true] {
+                let file = pack(&chunks, "name", &Recipients::default(), is_behind).unwrap();
+                assert!(
+                    file.len() * 100 < content.len() * percent_max,
+                    "{} bytes",
+                    file.len()
+                );
+                assert!(read(&file, "name", None).unwrap() == content);
+            }
         }
     }
 

@@ -16,10 +16,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kelson_raft::node::Node;
 use kelson_raft::runtime::executor::Executor;
+use kelson_storage::archive::Span;
 use kelson_storage::error::Fault;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -83,6 +85,10 @@ pub(crate) struct Archiver {
     faults: mpsc::UnboundedSender<Fault>,
     /// Whether this member, which has no recipient, has warned that others have one.
     has_met_encryption: AtomicBool,
+    /// Whether segments arrive faster than they are compressed.
+    is_behind: AtomicBool,
+    /// The segment that was compressed last, and its file.
+    newest_file: tokio::sync::Mutex<Option<(Span, Bytes)>>,
 }
 
 /// The kinds of work, of which one each runs at a time.
@@ -132,6 +138,8 @@ impl Archiver {
             },
             recipients: options.recipients,
             has_met_encryption: AtomicBool::new(false),
+            is_behind: AtomicBool::new(false),
+            newest_file: tokio::sync::Mutex::default(),
             node,
             executor,
             bucket,
@@ -157,6 +165,7 @@ impl Archiver {
             if std::mem::replace(&mut bytes_sent, self.bucket.bytes_sent()) != bytes_sent {
                 machine.advance(view.now);
             }
+            self.is_behind.store(machine.is_behind(), Ordering::Relaxed);
             for action in machine.step(&view) {
                 self.start(action, &mut running, &mut warned);
             }

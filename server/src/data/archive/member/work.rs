@@ -35,10 +35,17 @@ impl Archiver {
         let _ = self.node.propose(Command::Timeline(change)).await;
     }
 
-    /// Compresses and encrypts a segment.
+    /// Compresses and encrypts a segment. Its upload and the queue can both ask for that, and then share one result.
     pub(super) async fn pack(&self, span: Span, records: Vec<Bytes>) -> io::Result<Bytes> {
-        let recipients = self.recipients.clone();
-        spawn_blocking(move || envelope::pack(&records, &Content::Segment(span).label(), &recipients)).await?
+        let mut newest = self.newest_file.lock().await;
+        if let Some((_, file)) = newest.take().filter(|(packed, _)| *packed == span) {
+            return Ok(file);
+        }
+        let (label, recipients) = (Content::Segment(span).label(), self.recipients.clone());
+        let is_behind = self.is_behind.load(Ordering::Relaxed);
+        let file = spawn_blocking(move || envelope::pack(&records, &label, &recipients, is_behind)).await??;
+        *newest = Some((span, file.clone()));
+        Ok(file)
     }
 
     /// Uploads a segment, unless another member has had time to and has done so.

@@ -252,6 +252,11 @@ impl Machine {
         self.queue.bytes()
     }
 
+    /// Whether so much waits for compression that speed matters more than size.
+    pub(super) fn is_behind(&self) -> bool {
+        self.queue.plain_bytes() > self.rules.queue_bytes / 4
+    }
+
     /// Begins a graceful shutdown.
     pub(super) fn stop(&mut self, now: Instant, is_alone: bool) {
         assert!(self.stop.is_none(), "it stops once");

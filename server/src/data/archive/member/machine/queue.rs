@@ -91,6 +91,10 @@ impl Queue {
         self.packed_bytes + self.plain_bytes
     }
 
+    pub(super) fn plain_bytes(&self) -> usize {
+        self.plain_bytes
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.oldest().is_none()
     }

@@ -558,3 +558,24 @@ fn a_deleted_archive_gets_a_base_within_a_probe() {
     world.files().clear();
     assert!(world.seconds_until("base") <= 60);
 }
+
+/// Under saturating writes a follower's queue passes a quarter all the time, and the leader has mostly uploaded its oldest.
+#[test]
+fn a_follower_looks_for_the_leaders_upload_before_it_compresses_anything() {
+    let now = Instant::now();
+    let view = View {
+        now,
+        open: None,
+        allows_archive: true,
+        is_leader: false,
+    };
+    for (percent, expected) in [(20, (false, false)), (40, (true, false)), (60, (true, true))] {
+        let mut queue = Queue::new(now);
+        let span = Span::new(TIMELINE, boundary(1, OWN), boundary(2, OWN)).unwrap();
+        let records = vec![Bytes::from(vec![0; RULES.queue_bytes * percent / 100])];
+        queue.push(&RULES, now, span, records, &mut Vec::new());
+        let looks = queue.next_upload(&RULES, &view, false).is_some();
+        let compresses = queue.next_packing(&RULES, now).is_some();
+        assert_eq!((looks, compresses), expected, "{percent}%");
+    }
+}
