@@ -25,6 +25,10 @@ const FILES_FOR_FOLLOWERS: u64 = 4;
 /// is much cheaper to send.
 const DATABASES_FOR_FOLLOWERS: u64 = 2;
 
+/// Size of the database from which only the byte limits purge the log. The entries that are kept by count cover a few
+/// seconds of a large cluster, so each restart of a member would cost it a snapshot of gigabytes.
+const LARGE_DATABASE_BYTES: u64 = 512 * 1024 * 1024;
+
 /// Free space that is left when the log is kept for a snapshot transfer, in WAL segments. It covers what the log and
 /// the database grow between two checkpoints.
 const RESERVE_SEGMENTS: u64 = 16;
@@ -74,6 +78,14 @@ impl Retention {
             database.min(most),
             for_followers.min(most.saturating_mul(FILES_FOR_FOLLOWERS)),
         ))
+    }
+
+    /// Returns the newest entry that the count purges below a checkpoint at `index`.
+    fn beyond_count(&self, index: u64, database_bytes: u64) -> Option<u64> {
+        let has_only_byte_limits = database_bytes >= LARGE_DATABASE_BYTES && self.files_max > 0;
+        index
+            .checked_sub(self.catchup_entries)
+            .filter(|_| !has_only_byte_limits)
     }
 
     /// Whether a disk with this much space can keep more log for a follower that catches up from a snapshot.
@@ -160,7 +172,7 @@ pub(super) async fn purge_log(
         let idle_bytes = is_idle.then(|| store.tables().encoding_state().disk_bytes);
         let beyond_bytes =
             |needed_after| retention.beyond_bytes(&log, database_bytes, idle_bytes, needed_after);
-        let by_count = at.index.checked_sub(retention.catchup_entries);
+        let by_count = retention.beyond_count(at.index, database_bytes);
         let mut by_bytes = beyond_bytes(slowest);
         let usual = by_count.max(beyond_bytes(None));
         let spared = usual.map(|usual| receivers.limit(usual, |peer| matched.get(&peer).copied()));
@@ -233,6 +245,23 @@ mod tests {
         assert_eq!(limits(5, 8000), Some((320, 1280)));
         assert_eq!(limits(u64::MAX, 8000), Some((8000, 16_000)));
         assert_eq!(limits(0, 1), None);
+    }
+
+    #[test]
+    fn a_large_database_keeps_more_entries_than_the_count_if_bytes_bound_them() {
+        let purged = |files_max, database_bytes| {
+            let retention = Retention {
+                snapshot_count: 10_000,
+                catchup_entries: 5000,
+                files_max,
+                segment_bytes: 64,
+                segments_max: 32,
+            };
+            retention.beyond_count(20_000, database_bytes)
+        };
+        assert_eq!(purged(5, LARGE_DATABASE_BYTES - 1), Some(15_000));
+        assert_eq!(purged(5, LARGE_DATABASE_BYTES), None);
+        assert_eq!(purged(0, LARGE_DATABASE_BYTES), Some(15_000));
     }
 
     #[test]
