@@ -12,11 +12,9 @@ use super::api::Api;
 use super::plan::Plan;
 use super::record::{Kind, Record};
 
-/// Most requests in flight for one stream of work.
-const IN_FLIGHT_MAX: usize = 128;
-
-/// Most writes of pods in flight.
-const POD_WRITES_IN_FLIGHT_MAX: usize = POD_LIFE.len() * IN_FLIGHT_MAX;
+/// Most requests in flight for one stream of work. It covers 2 s of the fastest, so that a latency below that builds no
+/// backlog in the generator.
+const IN_FLIGHT_MAX: usize = 2048;
 
 /// Seconds between a node's renewals of its lease, and between its status updates.
 const RENEWAL_PERIOD: f64 = 10.0;
@@ -98,7 +96,7 @@ impl Traffic {
             api,
             record,
             clock: Clock::new(start),
-            pod_writes: tokio::sync::Semaphore::new(POD_WRITES_IN_FLIGHT_MAX),
+            pod_writes: tokio::sync::Semaphore::new(IN_FLIGHT_MAX),
         }
     }
 
