@@ -75,6 +75,34 @@ fn slice_after(pause_began: Instant, now: Instant) -> Option<Instant> {
     (now - pause_began <= PAUSE_MAX).then_some(now)
 }
 
+/// What [`lower_priority`] adds to a thread's nice value. The thread then gets a third of the CPU time of each other busy
+/// one, so it advances on a saturated machine too.
+const BULK_NICENESS: i32 = 5;
+
+/// Lowers the calling thread's priority for good. It is for threads that process a whole database and then end. At normal
+/// priority, a few of them take so much of two cores that requests queue for seconds.
+pub fn lower_priority() {
+    // On Linux the nice value belongs to the thread. If it cannot be changed, the work is only less polite.
+    let _ = rustix::process::nice(BULK_NICENESS);
+}
+
+/// Runs `work` on a new thread called `name` that has a [lower priority](lower_priority), and waits for its result.
+///
+/// # Errors
+/// If the thread cannot be started.
+pub fn at_lower_priority<T: Send>(name: &str, work: impl FnOnce() -> T + Send) -> io::Result<T> {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name(name.to_owned());
+        let thread = thread.spawn_scoped(scope, || {
+            lower_priority();
+            work()
+        })?;
+        Ok(thread
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })
+}
+
 /// The longest scheduler slice that Linux grants, in nanoseconds.
 #[cfg(target_os = "linux")]
 const LONGEST_SLICE: u64 = 100_000_000;
@@ -142,6 +170,18 @@ mod tests {
         let now = SLICE_BEGAN.take().expect("it has just begun");
         assert_eq!(slice_after(now, now + PAUSE_MAX), Some(now + PAUSE_MAX));
         assert_eq!(slice_after(now, now + PAUSE_MAX * 2), None);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn bulk_work_has_a_lower_priority_and_its_caller_keeps_its_own() {
+        let nice = || get_attributes().unwrap().sched_nice;
+        let before = nice();
+        assert_eq!(
+            at_lower_priority("bulk", nice).unwrap(),
+            (before + BULK_NICENESS).min(19)
+        );
+        assert_eq!(nice(), before);
     }
 
     /// A call that the system ignores would look like one that works.

@@ -82,6 +82,7 @@ impl SnapshotStream {
             let _guard = guard;
             // Without it the snapshot is only less polite to other threads.
             let _ = throttle::set_long_slice();
+            throttle::lower_priority();
             if let Err(ExportError::Read(fault)) = export(&reader, &mut producer, measured) {
                 // The receiver is gone only when the member is stopping already.
                 let _ = faults.send(fault);
