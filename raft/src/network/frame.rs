@@ -35,6 +35,9 @@ const READ_AHEAD_BYTES: usize = 64 * 1024;
 const READ_CAPACITY_BYTES_MIN: usize = 8 * 1024;
 /// Size of a flush above which a writer frees its buffer, in bytes.
 const KEEP_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Bytes that a writer encrypts and writes before it yields. A fast link takes megabytes at once, so a follower that catches
+/// up would otherwise hold up each step of every request.
+const TURN_BYTES_MAX: usize = 512 * 1024;
 
 /// The purpose of a connection, which its hello declares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -534,10 +537,18 @@ impl FrameWriter {
     async fn write_buffer(&mut self) -> io::Result<()> {
         let writer = self.writer.as_mut().ok_or_else(interrupted)?;
         let bytes = self.buffer.len();
-        writer.write_all_buf(&mut self.buffer).await?;
-        self.sent_bytes += bytes as u64;
-        if let Some(peer) = &self.peer {
-            peer.sent_bytes.add(bytes as u64);
+        while !self.buffer.is_empty() {
+            let turn = self.buffer.len().min(TURN_BYTES_MAX);
+            writer
+                .write_all_buf(&mut Buf::take(&mut self.buffer, turn))
+                .await?;
+            self.sent_bytes += turn as u64;
+            if let Some(peer) = &self.peer {
+                peer.sent_bytes.add(turn as u64);
+            }
+            if turn == TURN_BYTES_MAX {
+                tokio::task::yield_now().await;
+            }
         }
         if bytes > KEEP_BYTES_MAX {
             self.buffer = BytesMut::new();
@@ -553,6 +564,24 @@ mod tests {
     async fn send(writer: &mut FrameWriter, bytes: usize) -> io::Result<()> {
         let put: Put = Box::new(move |writer| writer.put(Kind::LeaderRequest, &request(bytes)));
         writer.send(vec![put], bytes).await
+    }
+
+    #[tokio::test]
+    async fn a_long_write_lets_other_tasks_run_although_the_connection_takes_it_at_once() {
+        for (bytes, turns) in [(1000, 1), (4 * TURN_BYTES_MAX, 5)] {
+            let (here, there) = tokio::io::duplex(2 * bytes);
+            let mut writer = FrameWriter::new(Box::new(here));
+            let mut polls = 0;
+            let mut sending = std::pin::pin!(send(&mut writer, bytes));
+            let counted = std::future::poll_fn(|cx| {
+                polls += 1;
+                sending.as_mut().poll(cx)
+            });
+            counted.await.unwrap();
+            assert_eq!(polls, turns);
+            let frame = FrameReader::new(Box::new(there)).require().await.unwrap();
+            assert!(frame.message::<peer::LeaderRequest>().unwrap() == request(bytes));
+        }
     }
 
     fn request(bytes: usize) -> peer::LeaderRequest {

@@ -58,7 +58,7 @@ impl Encoder {
             dictionaries_max: NEW_FILE_DICTIONARIES_MAX,
             unwritten: Vec::new(),
             trainer: Trainer::new(false),
-            packer: Packer::bulk(),
+            packer: Packer::default(),
         }
     }
 
@@ -99,7 +99,6 @@ impl Encoder {
             trainer: Trainer::new(active_dictionary.is_some()),
             active_dictionary,
             dictionaries_max: DICTIONARIES_MAX,
-            packer: Packer::default(),
             ..Self::new(encoding)
         };
         encoder.begin(&meta);

@@ -42,8 +42,6 @@ pub(super) struct Packer {
     /// Idle contexts, at most one for each helper.
     contexts: Mutex<Vec<CCtx<'static>>>,
     misses: Misses,
-    /// Whether the rows are those of a whole database that is being copied, so that no write waits for them.
-    is_bulk: bool,
 }
 
 /// Consecutive rows, and their result.
@@ -54,14 +52,6 @@ struct Part<'a> {
 }
 
 impl Packer {
-    /// Returns the packer of a file that is being built.
-    pub(super) fn bulk() -> Self {
-        Self {
-            is_bulk: true,
-            ..Self::default()
-        }
-    }
-
     /// Returns the stored form of each of `rows`.
     pub(super) fn pack(&mut self, rows: &[NewRow], method: Method<'_>) -> Vec<Packed> {
         let mut part_bytes = 0;
@@ -76,15 +66,14 @@ impl Packer {
         };
         let mut parts: Vec<_> = parts.map(new_part).collect();
         let has_work = (method.compresses && !self.misses.are_many()) || method.key.is_some();
-        // The caller waits for the helpers, so a single one is worth its thread only for a lower priority.
+        // The caller waits for the helpers, so a single one would only add the cost of its thread.
         let helpers = match parts.len().min(*HELPERS_MAX) {
-            1 if !self.is_bulk => 0,
-            helpers if has_work => helpers,
+            helpers @ 2.. if has_work => helpers,
             _ => 0,
         };
         let queue = Mutex::new(parts.iter_mut());
         let next = || queue.lock().next();
-        off_thread(helpers, self.is_bulk, || {
+        off_thread(helpers, || {
             while let Some(part) = next() {
                 self.pack_part(part, method);
             }
@@ -158,16 +147,13 @@ fn pack_row(revision: Revision, row: &Row, frame: Option<&[u8]>, method: Method<
     Packed { head, payload }
 }
 
-/// Runs `work` on up to `helpers` threads, which are throttled if this one is, and waits for them. They have a lower
-/// priority if the work `is_bulk`. If none starts, it runs `work` itself.
-pub(super) fn off_thread(helpers: usize, is_bulk: bool, work: impl Fn() + Sync) {
+/// Runs `work` on up to `helpers` threads, which are throttled if this one is, and waits for them. If none starts, it
+/// runs `work` itself.
+pub(super) fn off_thread(helpers: usize, work: impl Fn() + Sync) {
     let is_throttled = throttle::is_enabled();
     let help = || {
         if is_throttled {
             throttle::enable();
-        }
-        if is_bulk {
-            throttle::lower_priority();
         }
         work();
     };

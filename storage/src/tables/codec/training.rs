@@ -80,7 +80,7 @@ impl Trainer {
             self.lengths.push(sample.len());
             if self.samples.len() + SAMPLE_BYTES_MAX > SAMPLES_BYTES {
                 let result = OnceLock::new();
-                off_thread(1, false, || drop(result.set(self.attempt(active))));
+                off_thread(1, || drop(result.set(self.attempt(active))));
                 let interval = self.since_attempt.max(self.interval) * 2;
                 *self = Self::after(interval.clamp(INTERVAL_BYTES_MIN, INTERVAL_BYTES_MAX));
                 return result.into_inner().flatten();
