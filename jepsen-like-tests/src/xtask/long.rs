@@ -268,7 +268,7 @@ impl Runner {
             Action::Mutants => vec![self.xtask(&["mutants"])],
             Action::PowerCut => self.power_cut(),
             Action::Semver => vec![self.semver()],
-            Action::Counts => counts(),
+            Action::Counts => self.counts(),
             Action::Fuzz => {
                 let seconds = std::env::var("KELSON_FUZZ_SECONDS");
                 vec![self.xtask(&["fuzz", "all", "--seconds", seconds.as_deref().unwrap_or("120")])]
@@ -367,6 +367,17 @@ impl Runner {
         vec![fetch, build_server(), suite]
     }
 
+    /// Returns the commands that build the server as `cargo install` does, and count its work.
+    fn counts(&self) -> Vec<Command> {
+        let (mut server, mut bench) = (cargo::command(), cargo::command());
+        server.args(["build", "--locked", "--release", "--package", "kelson-server"]);
+        bench.args(["build", "--locked", "--workspace", "--bin", "kelson-bench"]);
+        let mut count = Command::new(self.xtask.with_file_name("kelson-bench"));
+        count.args(["count", "--server"]);
+        count.arg(self.xtask.with_file_name("../release/kelson"));
+        vec![server, bench, count]
+    }
+
     fn semver(&self) -> Command {
         let mut command = cargo::command();
         // Without the release type, a new 0.x version would excuse every break.
@@ -445,22 +456,6 @@ fn cargo_test(arguments: &[&str], settings: &[(&str, &str)]) -> Command {
 /// Returns the command that builds the server next to this program, as a part of its integration tests.
 fn build_server() -> Command {
     cargo_test(&["--test", "integration", "--no-run"], &[])
-}
-
-/// Returns the commands that build both programs with the release profile, and count the server's work.
-fn counts() -> Vec<Command> {
-    let (mut build, mut count) = (cargo::command(), cargo::command());
-    build.args(["build", "--release", "--locked"]);
-    count.args([
-        "run",
-        "--release",
-        "--locked",
-        "--bin",
-        "kelson-bench",
-        "--",
-        "count",
-    ]);
-    vec![build, count]
 }
 
 /// Formats a command as it would be typed, with the variables that it sets.
