@@ -8,6 +8,7 @@ use kelson_proto::peer;
 use kelson_storage::disk::Disk;
 use kelson_storage::mutant;
 use kelson_storage::snapshot::{ImageReader, temporary_beside};
+use kelson_storage::sys::throttle;
 use openraft::storage::Snapshot;
 use tokio::time::Instant;
 
@@ -141,7 +142,7 @@ impl PeerService {
                         );
                     }
                     let fed = self.executor.blocking(move || {
-                        image.feed(frame.body)?;
+                        throttle::run_bulk(total_bytes, || image.feed(frame.body))?;
                         Ok(image)
                     });
                     image = fed.await?;

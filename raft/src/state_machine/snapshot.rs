@@ -15,6 +15,7 @@ use kelson_storage::fail_point;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::snapshot;
 use kelson_storage::snapshot::ImageWriter;
+use kelson_storage::sys::throttle;
 use kelson_storage::tables::Tables;
 use openraft::RaftSnapshotBuilder;
 use openraft::storage::Snapshot;
@@ -73,7 +74,7 @@ impl SnapshotSource {
         mut image: ImageWriter,
     ) -> io::Result<(ImageWriter, Option<Bytes>)> {
         let read = self.executor.blocking(move || {
-            let frame = image.next_frame()?;
+            let frame = throttle::run_bulk(image.estimated_bytes(), || image.next_frame())?;
             Ok((image, frame))
         });
         Ok(read.await?)

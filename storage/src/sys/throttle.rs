@@ -75,32 +75,44 @@ fn slice_after(pause_began: Instant, now: Instant) -> Option<Instant> {
     (now - pause_began <= PAUSE_MAX).then_some(now)
 }
 
-/// What [`lower_priority`] adds to a thread's nice value. The thread then gets a third of the CPU time of each other busy
-/// one, so it advances on a saturated machine too.
-const BULK_NICENESS: i32 = 5;
+/// What [`lower_priority`] adds to a thread's nice value. The thread then gets a tenth of the CPU time of each other busy
+/// one, so it still advances on a saturated machine.
+const BULK_NICENESS: i32 = 10;
 
-/// Lowers the calling thread's priority for good. It is for threads that process a whole database and then end. At normal
-/// priority, a few of them take so much of two cores that requests queue for seconds.
-pub fn lower_priority() {
-    // On Linux the nice value belongs to the thread. If it cannot be changed, the work is only less polite.
-    let _ = rustix::process::nice(BULK_NICENESS);
+/// Bytes of data from which a pass over all of it is bulk work. A shorter one ends before requests can pile up.
+const BULK_BYTES_MIN: u64 = 256 * 1024 * 1024;
+
+/// Lowers the calling thread's priority for good, if its pass over `bytes` of data is bulk work. At normal priority, a few
+/// such threads take so much of two cores that requests queue for seconds. The storage thread must never wait for one.
+pub fn lower_priority(bytes: u64) {
+    if bytes >= BULK_BYTES_MIN {
+        // On Linux the nice value belongs to the thread. If it cannot be changed, the work is only less polite.
+        let _ = rustix::process::nice(BULK_NICENESS);
+    }
 }
 
-/// Runs `work` on a new thread called `name` that has a [lower priority](lower_priority), and waits for its result.
-///
-/// # Errors
-/// If the thread cannot be started.
-pub fn at_lower_priority<T: Send>(name: &str, work: impl FnOnce() -> T + Send) -> io::Result<T> {
-    std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().name(name.to_owned());
-        let thread = thread.spawn_scoped(scope, || {
-            lower_priority();
-            work()
-        })?;
-        Ok(thread
-            .join()
-            .unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-    })
+/// Runs `work`, a step of a pass over `bytes` of data, for a thread that must keep its own priority. Bulk work gets a new
+/// thread with a [lower one](lower_priority), if that can be started.
+pub fn run_bulk<T: Send>(bytes: u64, work: impl FnOnce() -> T + Send) -> T {
+    let mut work = Some(work);
+    let mut run = || work.take().map(|work| work());
+    let on_thread = |run: &mut (dyn FnMut() -> Option<T> + Send)| {
+        std::thread::scope(|scope| {
+            let thread = std::thread::Builder::new().name("kelson-bulk".to_owned());
+            let thread = thread.spawn_scoped(scope, || {
+                lower_priority(bytes);
+                run()
+            });
+            thread
+                .ok()?
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
+    };
+    let result = (bytes >= BULK_BYTES_MIN).then(|| on_thread(&mut run)).flatten();
+    result
+        .or_else(run)
+        .expect("the work runs on one of the two threads")
 }
 
 /// The longest scheduler slice that Linux grants, in nanoseconds.
@@ -174,13 +186,11 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn bulk_work_has_a_lower_priority_and_its_caller_keeps_its_own() {
+    fn only_bulk_work_has_a_lower_priority_and_its_caller_keeps_its_own() {
         let nice = || get_attributes().unwrap().sched_nice;
         let before = nice();
-        assert_eq!(
-            at_lower_priority("bulk", nice).unwrap(),
-            (before + BULK_NICENESS).min(19)
-        );
+        assert_eq!(run_bulk(BULK_BYTES_MIN, nice), (before + BULK_NICENESS).min(19));
+        assert_eq!(run_bulk(BULK_BYTES_MIN - 1, nice), before);
         assert_eq!(nice(), before);
     }
 

@@ -82,7 +82,7 @@ impl SnapshotStream {
             let _guard = guard;
             // Without it the snapshot is only less polite to other threads.
             let _ = throttle::set_long_slice();
-            throttle::lower_priority();
+            throttle::lower_priority(reader.projected_in_use());
             if let Err(ExportError::Read(fault)) = export(&reader, &mut producer, measured) {
                 // The receiver is gone only when the member is stopping already.
                 let _ = faults.send(fault);

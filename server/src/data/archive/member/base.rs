@@ -34,9 +34,6 @@ const GROWTH_BYTES: u64 = 1 << 30;
 /// Bytes of the snapshot between two checks of the load and of that growth.
 const STEP_BYTES: usize = 512 * 1024;
 
-/// Bytes of data from which a base takes long enough to get a thread with a lower priority.
-const LONG_BASE_BYTES: u64 = PART_BYTES as u64;
-
 /// Seconds within which the segment of a base must be sealed.
 const SEAL_SECONDS: u32 = 20;
 
@@ -89,16 +86,13 @@ impl Archiver {
             growth: Growth::from_now(&store),
         };
         let producer = spawn_blocking(move || {
-            let is_long = store.projected_in_use() >= LONG_BASE_BYTES;
-            let produce = move || produce(export, &store, &content.label(), &recipients, parts);
-            if is_long {
-                return throttle::at_lower_priority("kelson-base", produce);
-            }
-            let last_part = produce();
+            let last_part = throttle::run_bulk(store.projected_in_use(), || {
+                produce(export, &store, &content.label(), &recipients, parts)
+            });
             throttle::disable();
-            Ok(last_part)
+            last_part
         });
-        let last_part = async { producer.await??.map_err(|error| self.export_failed(error)) };
+        let last_part = async { producer.await?.map_err(|error| self.export_failed(error)) };
         let parts = stream::poll_fn(move |context| full_parts.poll_recv(context));
         self.bucket
             .put_parts(&name, parts.map(Ok).chain(stream::once(last_part)).boxed())
