@@ -80,15 +80,18 @@ impl Retention {
         ))
     }
 
-    /// Returns the newest entry that the count purges below a checkpoint at `index`.
-    fn beyond_count(&self, index: u64, database_bytes: u64) -> Option<u64> {
-        let has_only_byte_limits = database_bytes >= LARGE_DATABASE_BYTES && self.files_max > 0;
-        index
-            .checked_sub(self.catchup_entries)
-            .filter(|_| !has_only_byte_limits)
+    /// Whether the byte limits alone purge the log. They keep more, so the count returns when `space` runs low.
+    async fn ignores_count(
+        &self,
+        database_bytes: u64,
+        space: impl Future<Output = Option<DiskSpace>>,
+    ) -> bool {
+        database_bytes >= LARGE_DATABASE_BYTES
+            && self.files_max > 0
+            && space.await.is_some_and(|space| self.has_room(space))
     }
 
-    /// Whether a disk with this much space can keep more log for a follower that catches up from a snapshot.
+    /// Whether a disk with this much space can keep more log for a follower.
     fn has_room(&self, space: DiskSpace) -> bool {
         space.free_bytes > RESERVE_SEGMENTS.saturating_mul(self.segment_bytes)
             && space.free_permille() > RESERVE_PERMILLE
@@ -172,7 +175,11 @@ pub(super) async fn purge_log(
         let idle_bytes = is_idle.then(|| store.tables().encoding_state().disk_bytes);
         let beyond_bytes =
             |needed_after| retention.beyond_bytes(&log, database_bytes, idle_bytes, needed_after);
-        let by_count = retention.beyond_count(at.index, database_bytes);
+        let ignores_count = retention.ignores_count(database_bytes, space.of_log()).await;
+        let by_count = at
+            .index
+            .checked_sub(retention.catchup_entries)
+            .filter(|_| !ignores_count);
         let mut by_bytes = beyond_bytes(slowest);
         let usual = by_count.max(beyond_bytes(None));
         let spared = usual.map(|usual| receivers.limit(usual, |peer| matched.get(&peer).copied()));
@@ -247,9 +254,15 @@ mod tests {
         assert_eq!(limits(0, 1), None);
     }
 
-    #[test]
-    fn a_large_database_keeps_more_entries_than_the_count_if_bytes_bound_them() {
-        let purged = |files_max, database_bytes| {
+    #[tokio::test]
+    async fn only_a_large_database_with_a_byte_limit_and_free_space_ignores_the_count() {
+        for (files_max, database_bytes, free, expected) in [
+            (5, LARGE_DATABASE_BYTES, Some(50_000), true),
+            (5, LARGE_DATABASE_BYTES - 1, Some(50_000), false),
+            (0, LARGE_DATABASE_BYTES, Some(50_000), false),
+            (5, LARGE_DATABASE_BYTES, Some(15_000), false),
+            (5, LARGE_DATABASE_BYTES, None, false),
+        ] {
             let retention = Retention {
                 snapshot_count: 10_000,
                 catchup_entries: 5000,
@@ -257,11 +270,10 @@ mod tests {
                 segment_bytes: 64,
                 segments_max: 32,
             };
-            retention.beyond_count(20_000, database_bytes)
-        };
-        assert_eq!(purged(5, LARGE_DATABASE_BYTES - 1), Some(15_000));
-        assert_eq!(purged(5, LARGE_DATABASE_BYTES), None);
-        assert_eq!(purged(0, LARGE_DATABASE_BYTES), Some(15_000));
+            let space = std::future::ready(free.map(|free| DiskSpace::new(free, 100_000)));
+            let ignores = retention.ignores_count(database_bytes, space).await;
+            assert_eq!(ignores, expected, "{files_max} {database_bytes} {free:?}");
+        }
     }
 
     #[test]

@@ -13,7 +13,7 @@ const FREE_BYTES: usize = UNWRITTEN_BYTES_MAX / 4;
 
 /// The rate that the pauses allow halfway between [`FREE_BYTES`] and the limit, in bytes per second. It falls to zero at
 /// the limit, so its value only decides at which backlog a given disk settles.
-const HALFWAY_BYTES_PER_SECOND: f64 = 256.0 * 1024.0 * 1024.0;
+const HALFWAY_BYTES_PER_SECOND: f64 = 128.0 * 1024.0 * 1024.0;
 
 /// Shortest pause, which is the resolution of the timer. Shorter ones are added up.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
@@ -29,11 +29,12 @@ pub(super) struct Backpressure {
 }
 
 impl Backpressure {
-    /// Returns how long apply should pause, given the bytes that are `unwritten` after its newest entries.
+    /// Returns how long apply should pause, given the bytes that are `unwritten` after its newest entries. Above the limit
+    /// there is no pause, because apply then waits for the database.
     pub(super) fn pause(&mut self, unwritten: usize) -> Option<Duration> {
         let added = unwritten.saturating_sub(std::mem::replace(&mut self.unwritten, unwritten));
         let excess = unwritten.checked_sub(FREE_BYTES)?;
-        let room = UNWRITTEN_BYTES_MAX.saturating_sub(unwritten).max(1);
+        let room = UNWRITTEN_BYTES_MAX.checked_sub(unwritten)?.max(1);
         let seconds = added as f64 / HALFWAY_BYTES_PER_SECOND * excess as f64 / room as f64;
         self.owed += Duration::from_secs_f64(seconds.min(PAUSE_MAX.as_secs_f64()));
         (self.owed >= PAUSE_MIN).then(|| std::mem::take(&mut self.owed))
@@ -78,8 +79,9 @@ mod tests {
     fn small_entries_hardly_pause_behind_a_backlog_and_none_pauses_without_one() {
         let mut backpressure = Backpressure::default();
         assert_eq!(backpressure.pause(FREE_BYTES), None);
+        assert_eq!(backpressure.pause(UNWRITTEN_BYTES_MAX + 1), None);
         backpressure.pause(100 * MIB);
         let pauses = (1..=1000).filter_map(|entry| backpressure.pause(100 * MIB + entry * 1024));
-        assert!(pauses.sum::<Duration>() < Duration::from_millis(15));
+        assert!(pauses.sum::<Duration>() < Duration::from_millis(20));
     }
 }

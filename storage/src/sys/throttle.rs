@@ -83,7 +83,7 @@ const BULK_NICENESS: i32 = 10;
 const BULK_BYTES_MIN: u64 = 256 * 1024 * 1024;
 
 /// Lowers the calling thread's priority for good, if its pass over `bytes` of data is bulk work. At normal priority, a few
-/// such threads take so much of two cores that requests queue for seconds. The storage thread must never wait for one.
+/// such threads take so much of two cores that requests queue for seconds. The storage thread must not hand its work to one.
 pub fn lower_priority(bytes: u64) {
     if bytes >= BULK_BYTES_MIN {
         // On Linux the nice value belongs to the thread. If it cannot be changed, the work is only less polite.

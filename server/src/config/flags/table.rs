@@ -48,7 +48,7 @@ pub const TABLE: &[(&str, &[Flag])] = &[
         flag("snapshot-count", Uint, "10000", Served,
             "Applied entries between checkpoints, after which the log can be purged; 0: the default."),
         flag("snapshot-catchup-entries", Uint, "5000", Served,
-            "Log entries retained before a checkpoint for slow followers; 0: the default."),
+            "Log entries retained before a checkpoint for slow followers, or more with a large database; 0: the default."),
         flag("heartbeat-interval", Uint, "100", Served,
             "Interval between the leader's heartbeats, in milliseconds."),
         flag("election-timeout", Uint, "1000", Served,

@@ -4,6 +4,7 @@
 //! checkpoint is pinned, so a base is given up once clients have written too much meanwhile.
 
 use std::io::{self, Write};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -85,8 +86,11 @@ impl Archiver {
             runtime: Handle::current(),
             growth: Growth::from_now(&store),
         };
+        // Writes may have overtaken the last attempt because of its low priority.
+        let is_polite = !self.has_base_failed.load(Ordering::Relaxed);
+        let bulk_bytes = if is_polite { store.projected_in_use() } else { 0 };
         let producer = spawn_blocking(move || {
-            let last_part = throttle::run_bulk(store.projected_in_use(), || {
+            let last_part = throttle::run_bulk(bulk_bytes, || {
                 produce(export, &store, &content.label(), &recipients, parts)
             });
             throttle::disable();

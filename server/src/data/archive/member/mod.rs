@@ -87,6 +87,8 @@ pub(crate) struct Archiver {
     has_met_encryption: AtomicBool,
     /// Whether segments arrive faster than they are compressed.
     is_behind: AtomicBool,
+    /// Whether the last attempt at a base has failed.
+    has_base_failed: AtomicBool,
     /// The segment that was compressed last, and its file.
     newest_file: tokio::sync::Mutex<Option<(Span, Bytes)>>,
 }
@@ -139,6 +141,7 @@ impl Archiver {
             recipients: options.recipients,
             has_met_encryption: AtomicBool::new(false),
             is_behind: AtomicBool::new(false),
+            has_base_failed: AtomicBool::new(false),
             newest_file: tokio::sync::Mutex::default(),
             node,
             executor,

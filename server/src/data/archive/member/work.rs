@@ -50,6 +50,15 @@ impl Archiver {
 
     /// Uploads a segment, unless another member has had time to and has done so.
     pub(super) async fn upload(&self, span: Span, body: Body, is_first: bool) -> io::Result<()> {
+        self.put_if_missing(span, body, is_first).await?;
+        // If the lock is taken, another file is about to replace this one.
+        if let Ok(mut newest) = self.newest_file.try_lock() {
+            newest.take_if(|(packed, _)| *packed == span);
+        }
+        Ok(())
+    }
+
+    async fn put_if_missing(&self, span: Span, body: Body, is_first: bool) -> io::Result<()> {
         let name = Content::Segment(span).name(self.recipients.encrypts());
         if !is_first && self.bucket.exists(&name).await? {
             return Ok(());
@@ -93,7 +102,11 @@ impl Archiver {
             Upkeep::Probe(file) => Outcome::Probed {
                 is_gone: self.bucket.exists(&file.name()).await.is_ok_and(|exists| !exists),
             },
-            Upkeep::TakeBase { timeline } => Outcome::BaseTaken(text(self.take_base(timeline).await)),
+            Upkeep::TakeBase { timeline } => {
+                let taken = self.take_base(timeline).await;
+                self.has_base_failed.store(taken.is_err(), Ordering::Relaxed);
+                Outcome::BaseTaken(text(taken))
+            }
             Upkeep::Prune { timeline, files } => Outcome::Pruned(text(self.prune(timeline, files).await)),
         }
     }

@@ -254,7 +254,7 @@ impl Machine {
 
     /// Whether so much waits for compression that speed matters more than size.
     pub(super) fn is_behind(&self) -> bool {
-        self.queue.plain_bytes() > self.rules.queue_bytes / 4
+        self.queue.is_behind(&self.rules)
     }
 
     /// Begins a graceful shutdown.

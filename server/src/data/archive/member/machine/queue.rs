@@ -91,8 +91,9 @@ impl Queue {
         self.packed_bytes + self.plain_bytes
     }
 
-    pub(super) fn plain_bytes(&self) -> usize {
-        self.plain_bytes
+    /// Whether compression does not keep up. It starts at half of the queue, so up to there segments wait for the bucket.
+    pub(super) fn is_behind(&self, rules: &Rules) -> bool {
+        self.plain_bytes > rules.queue_bytes / 2
     }
 
     pub(super) fn is_empty(&self) -> bool {

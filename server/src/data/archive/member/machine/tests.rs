@@ -577,5 +577,6 @@ fn a_follower_looks_for_the_leaders_upload_before_it_compresses_anything() {
         let looks = queue.next_upload(&RULES, &view, false).is_some();
         let compresses = queue.next_packing(&RULES, now).is_some();
         assert_eq!((looks, compresses), expected, "{percent}%");
+        assert_eq!(queue.is_behind(&RULES), compresses, "{percent}%");
     }
 }
