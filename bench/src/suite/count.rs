@@ -48,6 +48,10 @@ const NODE_LEASE_BYTES: usize = 800;
 /// The factor above a recorded figure at which the check fails.
 const TOLERANCE: f64 = 1.05;
 
+/// The increase that never fails. A watch event's few allocations and system calls are the difference of two much larger
+/// counts, and vary by more than the tolerance; a real loss adds a whole one.
+const SLACK: f64 = 0.5;
+
 /// Settings of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -115,7 +119,7 @@ fn report(figures: &Figures, recorded: &Figures) -> Vec<String> {
         for ((what, count), (_, before)) in columns(*counts).into_iter().zip(columns(recorded)) {
             let change = (before > 0.0).then(|| format!(" ({:+.1}%)", (count / before - 1.0) * 100.0));
             print!(" {count}{} |", change.unwrap_or_default());
-            if count > before * TOLERANCE {
+            if count > (before * TOLERANCE).max(before + SLACK) {
                 grown.push(format!("{what} per {request}"));
             }
         }
@@ -269,6 +273,7 @@ mod tests {
             report(&put(1051.0, 100.0, 11.0), &recorded),
             ["instructions per put", "system calls per put"]
         );
+        assert_eq!(report(&put(1.0, 3.8, 0.2), &put(1.0, 3.4, 0.1)), [""; 0]);
         assert_eq!(report(&recorded, &Figures::new()).len(), 3);
     }
 }
