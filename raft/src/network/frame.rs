@@ -37,7 +37,7 @@ const READ_CAPACITY_BYTES_MIN: usize = 8 * 1024;
 const KEEP_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Bytes that a writer encrypts and writes before it yields. A fast link takes megabytes at once, so a follower that catches
 /// up would otherwise hold up each step of every request.
-const TURN_BYTES_MAX: usize = 512 * 1024;
+const CHUNK_BYTES_MAX: usize = 512 * 1024;
 
 /// The purpose of a connection, which its hello declares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -538,15 +538,15 @@ impl FrameWriter {
         let writer = self.writer.as_mut().ok_or_else(interrupted)?;
         let bytes = self.buffer.len();
         while !self.buffer.is_empty() {
-            let turn = self.buffer.len().min(TURN_BYTES_MAX);
+            let chunk = self.buffer.len().min(CHUNK_BYTES_MAX);
             writer
-                .write_all_buf(&mut Buf::take(&mut self.buffer, turn))
+                .write_all_buf(&mut Buf::take(&mut self.buffer, chunk))
                 .await?;
-            self.sent_bytes += turn as u64;
+            self.sent_bytes += chunk as u64;
             if let Some(peer) = &self.peer {
-                peer.sent_bytes.add(turn as u64);
+                peer.sent_bytes.add(chunk as u64);
             }
-            if turn == TURN_BYTES_MAX {
+            if chunk == CHUNK_BYTES_MAX {
                 tokio::task::yield_now().await;
             }
         }
@@ -568,7 +568,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_long_write_lets_other_tasks_run_although_the_connection_takes_it_at_once() {
-        for (bytes, turns) in [(1000, 1), (4 * TURN_BYTES_MAX, 5)] {
+        for (bytes, expected_polls) in [(1000, 1), (4 * CHUNK_BYTES_MAX, 5)] {
             let (here, there) = tokio::io::duplex(2 * bytes);
             let mut writer = FrameWriter::new(Box::new(here));
             let mut polls = 0;
@@ -578,7 +578,7 @@ mod tests {
                 sending.as_mut().poll(cx)
             });
             counted.await.unwrap();
-            assert_eq!(polls, turns);
+            assert_eq!(polls, expected_polls);
             let frame = FrameReader::new(Box::new(there)).require().await.unwrap();
             assert!(frame.message::<peer::LeaderRequest>().unwrap() == request(bytes));
         }

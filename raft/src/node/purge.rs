@@ -235,16 +235,20 @@ pub(super) async fn purge_log(
 mod tests {
     use super::*;
 
+    fn retention(files_max: u64) -> Retention {
+        Retention {
+            snapshot_count: 10_000,
+            catchup_entries: 5000,
+            files_max,
+            segment_bytes: 64,
+            segments_max: 32,
+        }
+    }
+
     #[test]
     fn the_log_is_bounded_by_the_database_and_by_the_flag() {
         let limits = |files_max, database_mib| {
-            let retention = Retention {
-                snapshot_count: 10_000,
-                catchup_entries: 5000,
-                files_max,
-                segment_bytes: 64,
-                segments_max: 32,
-            };
+            let retention = retention(files_max);
             retention.byte_limits(database_mib)
         };
         assert_eq!(limits(5, 1), Some((64, 128)));
@@ -263,13 +267,7 @@ mod tests {
             (5, LARGE_DATABASE_BYTES, Some(15_000), false),
             (5, LARGE_DATABASE_BYTES, None, false),
         ] {
-            let retention = Retention {
-                snapshot_count: 10_000,
-                catchup_entries: 5000,
-                files_max,
-                segment_bytes: 64,
-                segments_max: 32,
-            };
+            let retention = retention(files_max);
             let space = std::future::ready(free.map(|free| DiskSpace::new(free, 100_000)));
             let ignores = retention.ignores_count(database_bytes, space).await;
             assert_eq!(ignores, expected, "{files_max} {database_bytes} {free:?}");
@@ -278,13 +276,7 @@ mod tests {
 
     #[test]
     fn a_transfer_leaves_a_reserve_in_bytes_and_as_a_share() {
-        let retention = Retention {
-            snapshot_count: 10_000,
-            catchup_entries: 5000,
-            files_max: 5,
-            segment_bytes: 64,
-            segments_max: 32,
-        };
+        let retention = retention(5);
         let has_room = |free, total| retention.has_room(DiskSpace::new(free, total));
         assert!(has_room(1025, 2000) && !has_room(1024, 2000));
         assert!(has_room(16_000, 100_000) && !has_room(15_000, 100_000));
