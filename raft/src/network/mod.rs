@@ -1,4 +1,4 @@
-//! The peer network's lowest layer: byte streams ([`transport`]), checksummed frames (`frame.rs`) and the
+//! The peer network's lowest layer: byte streams ([`transport`]), checksummed frames (`frame/`) and the
 //! outbound handshake (`connection.rs`). `offload.rs` moves the I/O of large frames to other threads.
 //!
 //! A member opens one connection to a peer for each purpose, so that a large snapshot or a full append

@@ -11,7 +11,7 @@ use super::{Door, wanted};
 use crate::api::differences::Difference;
 use crate::api::harness::Cluster;
 
-/// Kinds of frames. Source: `raft/src/network/frame.rs`.
+/// Kinds of frames. Source: `raft/src/network/frame/mod.rs`.
 const HELLO: u8 = 1;
 const APPEND: u8 = 2;
 const APPEND_REPLY: u8 = 3;
