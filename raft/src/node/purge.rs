@@ -36,6 +36,10 @@ const RESERVE_SEGMENTS: u64 = 16;
 /// Free share of the disk that is left then, in thousandths. Source: the kubelet evicts pods below 15%.
 const RESERVE_PERMILLE: u64 = 150;
 
+/// Below that share, the free space must be this multiple of the log. A large disk can be mostly full and still have room
+/// for many logs, and a follower that is denied one asks for snapshots without end.
+const FREE_PER_LOG: u64 = 10;
+
 /// Time after which a purge that waits for its checkpoint is left to the next one.
 const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(10);
 
@@ -80,21 +84,16 @@ impl Retention {
         ))
     }
 
-    /// Whether the byte limits alone purge the log. They keep more, so the count returns when `space` runs low.
-    async fn ignores_count(
-        &self,
-        database_bytes: u64,
-        space: impl Future<Output = Option<DiskSpace>>,
-    ) -> bool {
-        database_bytes >= LARGE_DATABASE_BYTES
-            && self.files_max > 0
-            && space.await.is_some_and(|space| self.has_room(space))
+    /// Whether the byte limits alone purge the log. They keep more, so the count applies unless the disk `has_room`.
+    async fn ignores_count(&self, database_bytes: u64, has_room: impl Future<Output = bool>) -> bool {
+        database_bytes >= LARGE_DATABASE_BYTES && self.files_max > 0 && has_room.await
     }
 
-    /// Whether a disk with this much space can keep more log for a follower.
-    fn has_room(&self, space: DiskSpace) -> bool {
+    /// Whether a disk with this much space can keep more log for a follower. `log_exceeds` compares the log's size with a number
+    /// of bytes.
+    fn has_room(&self, space: DiskSpace, log_exceeds: impl FnOnce(u64) -> bool) -> bool {
         space.free_bytes > RESERVE_SEGMENTS.saturating_mul(self.segment_bytes)
-            && space.free_permille() > RESERVE_PERMILLE
+            && (space.free_permille() > RESERVE_PERMILLE || !log_exceeds(space.free_bytes / FREE_PER_LOG))
     }
 
     /// Returns the newest entry that the byte limits purge. `needed_after` is what the slowest follower has, and
@@ -175,7 +174,12 @@ pub(super) async fn purge_log(
         let idle_bytes = is_idle.then(|| store.tables().encoding_state().disk_bytes);
         let beyond_bytes =
             |needed_after| retention.beyond_bytes(&log, database_bytes, idle_bytes, needed_after);
-        let ignores_count = retention.ignores_count(database_bytes, space.of_log()).await;
+        let has_room = || async {
+            let log_exceeds = |bytes| log.newest_beyond_bytes(bytes).is_some();
+            let space = space.of_log().await;
+            space.is_some_and(|space| retention.has_room(space, log_exceeds))
+        };
+        let ignores_count = retention.ignores_count(database_bytes, has_room()).await;
         let by_count = at
             .index
             .checked_sub(retention.catchup_entries)
@@ -185,11 +189,7 @@ pub(super) async fn purge_log(
         let spared = usual.map(|usual| receivers.limit(usual, |peer| matched.get(&peer).copied()));
         // The purge by count always yields to snapshot receivers, and the purge by size while the disk has room.
         if by_bytes > spared {
-            if space
-                .of_log()
-                .await
-                .is_some_and(|space| retention.has_room(space))
-            {
+            if has_room().await {
                 let most = retention.segments_max.saturating_mul(retention.segment_bytes);
                 by_bytes = by_bytes.min(spared.max(log.newest_beyond_bytes(most)));
             } else if by_bytes > purged {
@@ -260,25 +260,30 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_large_database_with_a_byte_limit_and_free_space_ignores_the_count() {
-        for (files_max, database_bytes, free, expected) in [
-            (5, LARGE_DATABASE_BYTES, Some(50_000), true),
-            (5, LARGE_DATABASE_BYTES - 1, Some(50_000), false),
-            (0, LARGE_DATABASE_BYTES, Some(50_000), false),
-            (5, LARGE_DATABASE_BYTES, Some(15_000), false),
-            (5, LARGE_DATABASE_BYTES, None, false),
+        for (files_max, database_bytes, has_room, expected) in [
+            (5, LARGE_DATABASE_BYTES, true, true),
+            (5, LARGE_DATABASE_BYTES - 1, true, false),
+            (0, LARGE_DATABASE_BYTES, true, false),
+            (5, LARGE_DATABASE_BYTES, false, false),
         ] {
             let retention = retention(files_max);
-            let space = std::future::ready(free.map(|free| DiskSpace::new(free, 100_000)));
-            let ignores = retention.ignores_count(database_bytes, space).await;
-            assert_eq!(ignores, expected, "{files_max} {database_bytes} {free:?}");
+            let ignores = retention.ignores_count(database_bytes, std::future::ready(has_room));
+            assert_eq!(ignores.await, expected, "{files_max} {database_bytes} {has_room}");
         }
     }
 
     #[test]
     fn a_transfer_leaves_a_reserve_in_bytes_and_as_a_share() {
-        let retention = retention(5);
-        let has_room = |free, total| retention.has_room(DiskSpace::new(free, total));
-        assert!(has_room(1025, 2000) && !has_room(1024, 2000));
-        assert!(has_room(16_000, 100_000) && !has_room(15_000, 100_000));
+        assert!(has_room(1025, 2000, 1000) && !has_room(1024, 2000, 1));
+        assert!(has_room(16_000, 100_000, 10_000) && !has_room(15_000, 100_000, 10_000));
+    }
+
+    #[test]
+    fn a_mostly_full_disk_has_room_for_a_log_that_is_small_beside_its_free_space() {
+        assert!(has_room(12_000, 100_000, 1200) && !has_room(12_000, 100_000, 1201));
+    }
+
+    fn has_room(free: u64, total: u64, log_bytes: u64) -> bool {
+        retention(5).has_room(DiskSpace::new(free, total), |bytes| log_bytes > bytes)
     }
 }
