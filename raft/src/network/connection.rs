@@ -20,6 +20,10 @@ use crate::health::Health;
 use crate::metrics::{Metrics, OpenConnection};
 use crate::quarantine::Quarantine;
 
+/// Time for which a snapshot transfer may make no progress. It allows for a slow disk or a busy CPU at either end, and keeps a
+/// hung receiver from holding back the sender's log.
+pub(crate) const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
+
 /// What every peer connection needs: this member's ids, the transport, the directory, the amnesia guard, the
 /// quarantine, the members' health and the timeouts.
 pub(crate) struct PeerContext {

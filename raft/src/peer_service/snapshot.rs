@@ -16,6 +16,7 @@ use super::PeerService;
 use super::validate::vote_of_another;
 use crate::codec::{decode_membership, invalid, log_id_of, vote_message};
 use crate::metrics::{InFlight, PeerMetrics};
+use crate::network::connection::SNAPSHOT_STALL_MAX;
 use crate::network::frame::{FrameReader, FrameWriter, Kind};
 use crate::progress::Progress;
 use crate::state_machine::snapshot::SnapshotData;
@@ -128,7 +129,7 @@ impl PeerService {
             .blocking(move || ImageReader::create(disk, &target))
             .await?;
         loop {
-            let frame = reader.require_unless_silent(self.context.reply_timeout).await?;
+            let frame = reader.require_unless_silent(SNAPSHOT_STALL_MAX).await?;
             match frame.kind {
                 Kind::SnapshotData => {
                     received_bytes += frame.body.len() as u64;

@@ -11,13 +11,9 @@ use tokio::time::Instant;
 use super::PeerClient;
 use crate::codec::{invalid, vote_message, vote_of};
 use crate::metrics::InFlight;
-use crate::network::connection::Connection;
+use crate::network::connection::{Connection, SNAPSHOT_STALL_MAX};
 use crate::network::frame::{FrameReader, FrameWriter, Kind, Purpose};
 use crate::type_config::Vote;
-
-/// Time for which a receiver that is alive may accept no data. It allows for a slow disk, and keeps a hung one from
-/// holding back this member's log.
-const WRITE_STALL_MAX: Duration = Duration::from_secs(60);
 
 impl PeerClient {
     /// Sends a snapshot, records the transfer in the peer's metrics, and returns the peer's vote.
@@ -76,10 +72,10 @@ impl PeerClient {
             image = returned;
             let Some(frame) = frame else { break };
             writer.put_bytes(Kind::SnapshotData, &frame);
-            writer.flush_within(WRITE_STALL_MAX).await?;
+            writer.flush_within(SNAPSHOT_STALL_MAX).await?;
         }
         writer.put(Kind::SnapshotEnd, &peer::SnapshotReply::default());
-        writer.flush_within(WRITE_STALL_MAX).await
+        writer.flush_within(SNAPSHOT_STALL_MAX).await
     }
 }
 

@@ -21,6 +21,7 @@ const SNAPSHOT_DATA: u8 = 10;
 const SNAPSHOT_END: u8 = 11;
 const FORWARD: u8 = 13;
 const STATE_HASH: u8 = 18;
+const SNAPSHOT_PROGRESS: u8 = 20;
 /// What a connection is for. Source: as above.
 const FOR_APPENDS: u32 = 1;
 const FOR_SNAPSHOTS: u32 = 3;
@@ -348,6 +349,34 @@ async fn strangers_and_broken_members_reach_neither_state_nor_core() {
         }
         let client = cluster.client(member);
         client.put("k", "and all goes on").await;
+    }
+}
+
+/// A leader reads a large snapshot at a low priority, perhaps from a slow disk. Giving up would start the transfer again.
+#[tokio::test]
+async fn a_follower_waits_for_the_data_of_a_snapshot_longer_than_for_a_response() {
+    /// There are two per election timeout, and a response is overdue after three timeouts, or six if it has begun.
+    const PROGRESS_FRAMES: usize = 16;
+    if !wanted(42) || !Difference::PeerProtocol.applies() {
+        return;
+    }
+    let cluster = Cluster::three().await;
+    let member = cluster.follower().await;
+    let Some(endpoint) = cluster.peer_endpoint(member) else {
+        return;
+    };
+    cluster.client(member).put("k", "v").await;
+    let inside = Inside::of(&cluster, member).await;
+    let hello = hello_frame(&inside.hello(FOR_SNAPSHOTS));
+    let begin = inside.snapshot(inside.last + 1_000, &[]);
+    let mut stream = TcpStream::connect(endpoint).await.expect("the port is open");
+    let written = stream.write_all(&[hello, begin].concat()).await;
+    written.expect("a member reads");
+    for expected in [HELLO].into_iter().chain([SNAPSHOT_PROGRESS; PROGRESS_FRAMES]) {
+        let length = in_time("a frame", stream.read_u32_le()).await.expect("a frame");
+        let mut frame = vec![0; 4 + length as usize];
+        stream.read_exact(&mut frame).await.expect("a whole frame");
+        assert_eq!(frame[4], expected, "{}", String::from_utf8_lossy(&frame));
     }
 }
 
