@@ -1,4 +1,5 @@
-//! [`Cause`]: why one member cannot connect to another, as its error shows, and what to do about that.
+//! Why a connection fails, as its error shows, and what to do about that: [`Cause`] for one between members, and
+//! [`endpoint_remedy`] for the doctor's own.
 
 /// The kind of a failed dial. An earlier one says more about the fault, so it stands for the errors of several members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,6 +35,22 @@ const WORDS: [(&str, Cause); 16] = [
     ("(os error ", Cause::Silence),
 ];
 
+/// Returns the remedy for `error`, with which an endpoint gave no report.
+pub(super) fn endpoint_remedy(error: &str) -> &'static str {
+    // The words are those of rustls. An alert is the member's verdict on the doctor's certificate.
+    let has = |words| error.contains(words);
+    if has("certificate expired") || has("certificate not valid yet") {
+        "The member runs, but its --cert-file or that file's CA is not valid at this machine's time. Renew it, which needs no \
+         restart, or correct the clock."
+    } else if has("invalid peer certificate") {
+        "The member runs. Check that --cacert is the CA of its --cert-file, and that this names the endpoint's host."
+    } else if has("fatal alert") && Cause::of(error) == Cause::Certificate {
+        "The member runs, but rejects this client. Check that --cert has not expired, and is from a CA in its --trusted-ca-file."
+    } else {
+        "Check that the member runs, and check --endpoints, --cacert, --cert and --user."
+    }
+}
+
 impl Cause {
     pub(super) fn of(error: &str) -> Self {
         let error = error.to_lowercase();
@@ -68,7 +85,7 @@ impl Cause {
             ),
             Self::Refused => (
                 "the connection is refused",
-                "Start it, and check its log and its peer URL. If it is lost for good, replace it.",
+                "Start it, and check its log and its peer URL. If it is lost for good, see docs/recovery.md#replace-a-member.",
             ),
             Self::Closed => (
                 "the connection is closed without a response",
@@ -81,12 +98,12 @@ impl Cause {
             ),
             Self::Silence => (
                 "there is no response",
-                "Check its machine, its process and the network. If it is lost for good, replace it.",
+                "Check its machine, its process and the network. If it is lost for good, see docs/recovery.md#replace-a-member.",
             ),
             Self::Unknown if is_running => ("the connection fails", "See the logs of both ends."),
             Self::Unknown => (
                 "the connection fails",
-                "Start it, and check its log and its peer URL. If it is lost for good, replace it.",
+                "Start it, and check its log and its peer URL. If it is lost for good, see docs/recovery.md#replace-a-member.",
             ),
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::cause::endpoint_remedy;
 use super::finding::Finding;
 use super::finding::Severity::{Advice, Fault};
 use super::sides::Side;
@@ -42,13 +43,12 @@ pub(super) fn advice(side: &Side<'_>, survey: &Survey) -> Vec<Finding> {
 /// Returns the findings about the endpoints and members that gave no report.
 pub(super) fn silence(survey: &Survey) -> Vec<Finding> {
     let endpoints = survey.failed_endpoints.iter().map(|(url, cause)| {
-        let remedy = "Check that the member runs, and check --endpoints, --cacert, --cert and --user.";
         Finding::new(
             Fault,
             "endpoint",
             None,
             format!("{url} gave no report: {cause}."),
-            remedy,
+            endpoint_remedy(cause),
         )
     });
     // The members report one that is down, and see the disk and the lag of one that is not.

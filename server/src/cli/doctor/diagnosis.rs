@@ -19,6 +19,8 @@ pub(super) fn diagnose(survey: &Survey) -> Vec<Finding> {
         findings.extend((!is_cut_off).then(|| checks::waiting(waiting)));
     }
     findings.extend(compared);
+    // The remedies for single members need a quorum.
+    findings.sort_by_key(|found| found.check != "no_leader" || found.member_id.is_some());
     findings
 }
 
@@ -62,11 +64,12 @@ fn within<'r>(side: &Side<'r>, survey: &'r Survey) -> Vec<Finding> {
         .filter_map(|found| found.member_id.clone())
         .collect();
     let mut leaderless = side.reports.iter().filter(|report| report.leader_id().is_none());
-    let has_leader = head.leader_id().is_some();
+    // A survivor names its old leader until an election timeout has passed.
+    let has_leader = head.leader_id().is_some() && !network.is_quorum_down();
     if !has_leader || (!network.has_quorum() && leaderless.clone().next().is_some()) {
         let text = "The cluster has no leader, and serves no writes or linearizable reads.".to_owned();
-        let remedy = "Start the members that are down, and check the peer ports between them. If a majority is lost for good, \
-                      see docs/recovery.md.";
+        let remedy = "Start the members that are down, and check the peer ports between them. No member can be replaced \
+                      meanwhile: if a majority is lost for good, see docs/recovery.md#the-quorum-is-lost.";
         findings.insert(0, Finding::new(Fault, "no_leader", None, text, remedy));
     } else {
         let unexplained = leaderless

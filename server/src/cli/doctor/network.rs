@@ -93,12 +93,22 @@ impl<'s, 'r> Network<'s, 'r> {
 
     /// Whether a quorum of the voters is linked.
     pub(super) fn has_quorum(&self) -> bool {
-        let is_voter = |member: &&Member| !["learner", "joining"].contains(&member.role.as_str());
-        let voters = || self.side.head().members.iter().filter(is_voter);
-        let in_group = |group: &BTreeSet<_>| voters().filter(|member| group.contains(&*member.id)).count();
+        let in_group = |group: &BTreeSet<_>| self.voters().filter(|id| group.contains(id)).count();
         self.groups
             .iter()
-            .any(|group| in_group(group) * 2 > voters().count())
+            .any(|group| in_group(group) * 2 > self.voters().count())
+    }
+
+    /// Whether the voters that are not down are too few for a quorum.
+    pub(super) fn is_quorum_down(&self) -> bool {
+        let down = self.voters().filter(|id| self.down.contains(id)).count();
+        down > 0 && down * 2 >= self.voters().count()
+    }
+
+    fn voters(&self) -> impl Iterator<Item = &'r str> {
+        let is_voter = |member: &&Member| !["learner", "joining"].contains(&member.role.as_str());
+        let voters = self.side.head().members.iter().filter(is_voter);
+        voters.map(|member| member.id.as_str())
     }
 
     /// Returns the reports of the largest group.

@@ -94,6 +94,8 @@ fn failed_dials_are_put_on_the_member_that_has_the_fault() {
         ("abc", "abc", "**", "abc", "no_leader! unreachable!"),
         ("abc", "ab", "**", "ab", "no_leader! unreachable!c unreachable!"),
         ("abc", "a", "**", "a", "no_leader! unreachable!b unreachable!c"),
+        ("abc", "a", "**", "", "no_leader! unreachable!b unreachable!c"),
+        ("abcde", "abc", "*d *e", "", "unreachable!d unreachable!e"),
         ("abc", "abc", "", "c", "no_leader!c"),
         ("abcde", "abcd", "*e *d d*", "d", "unreachable!e unreachable!d"),
         ("abcde", "abcde", "be eb ce ec", "", "unreachable!e"),
@@ -158,6 +160,20 @@ fn a_member_that_waits_has_one_finding_and_is_not_told_to_force_if_it_is_cut_off
             .collect();
         assert_eq!(found, [(expected, Some("c"))], "{reason:?}");
     }
+}
+
+#[test]
+fn a_lost_quorum_comes_before_the_remedies_that_need_one() {
+    let mut reports = cluster("abc");
+    reports.truncate(1);
+    fail(&mut reports, "**", "");
+    let found = diagnose(&Survey {
+        reports,
+        failed_endpoints: vec![(Url::parse("http://c:2379").unwrap(), "refused".to_owned())],
+        ..Survey::default()
+    });
+    let checks: Vec<_> = found.iter().map(|it| &*it.check).collect();
+    assert_eq!(checks, ["no_leader", "endpoint", "unreachable", "unreachable"]);
 }
 
 #[test]
@@ -319,5 +335,37 @@ fn a_port_is_open_unless_it_is_local_or_asks_who_connects() {
             });
         });
         assert_eq!(found, expected, "{flags:?}");
+    }
+}
+
+#[test]
+fn the_remedy_for_an_endpoint_names_the_certificate_that_failed() {
+    for (cause, advice) in [
+        (
+            "invalid peer certificate: certificate expired: verification time 9 (UNIX)",
+            "Renew it",
+        ),
+        (
+            "invalid peer certificate: certificate not valid yet: verification time 9 (UNIX)",
+            "correct the clock",
+        ),
+        ("invalid peer certificate: UnknownIssuer", "--cacert is the CA"),
+        (
+            "received fatal alert: CertificateExpired",
+            "--cert has not expired",
+        ),
+        ("received fatal alert: UnknownCA", "--trusted-ca-file"),
+        (
+            "received fatal alert: ProtocolVersion",
+            "Check that the member runs",
+        ),
+        ("Connection refused (os error 111)", "Check that the member runs"),
+    ] {
+        let url = Url::parse("https://10.0.0.1:2379").unwrap();
+        let found = diagnose(&Survey {
+            failed_endpoints: vec![(url, cause.to_owned())],
+            ..Survey::default()
+        });
+        assert!(found[0].remedy.contains(advice), "{cause}: {found:?}");
     }
 }
