@@ -139,11 +139,12 @@ def renew_expired_certificates(site: Site) -> None:
             openssl x509 -req -copy_extensions copy -CA client-ca.crt -CAkey client-ca.key -days 0 -out {machine.name}/server.crt""")
     site.workstation.run("./push")
     site.doctor_reports("certificate expired")
+    expect("Renew it, which needs no restart", site.fails("kelson doctor"))
     site.follow("Issue the certificates 1")
     site.workstation.run("./push")
 
 
-def add_again(site: Site, machine: Machine) -> None:
+def add_again(site: Site, machine: Machine, *, is_second: bool = False) -> None:
     site.workstation.run(f"NAME={machine.name} ADDRESS={machine.address}")
 
     def is_added() -> bool:
@@ -154,6 +155,8 @@ def add_again(site: Site, machine: Machine) -> None:
 
     eventually("the addition", is_added)
     site.unused.discard("Replace a member 3")
+    if is_second:
+        expect_quoted("not enough started members", site.fails(blocks()["Replace a member 3"]))
     site.follow("Replace a member 4", machine)
 
 
@@ -165,8 +168,10 @@ def lose_a_member(site: Site) -> None:
     assert lost.attempt("systemctl start kelson")[0], "a member without its data has started"
     expect_quoted("has already been bootstrapped", site.follow("A member is down 1", lost))
     site.follow("Replace a member 1", lost)
-    site.workstation.run("NAME=m3")
+    expect("ADDRESS", site.fails(f"NAME=m3; unset ADDRESS\n{blocks()['Replace a member 3']}"))
+    site.workstation.run(f"ADDRESS={lost.address}")
     site.follow("Replace a member 2")
+    expect_quoted("bad member ID", site.fails(blocks()["Replace a member 2"]))
     add_again(site, lost)
 
 
@@ -186,7 +191,7 @@ def lose_the_quorum(site: Site) -> None:
     site.put("alone")
     for machine in lost:
         site.follow("Replace a member 1", machine)
-        add_again(site, machine)
+        add_again(site, machine, is_second=machine is lost[0])
 
 
 def restore_from_the_archive(site: Site) -> None:
