@@ -501,6 +501,7 @@ fn start_peer_service(
         disk: environment.disk.clone(),
         executor: environment.executor.clone(),
         snapshot_directory: parent(&config.database()).to_owned(),
+        snapshots_begun: 0.into(),
         evidence: consensus.evidence.clone(),
         vote_lease: VoteLease {
             id: config.id,

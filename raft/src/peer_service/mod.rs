@@ -16,6 +16,7 @@ pub(crate) mod validate;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use kelson_proto::peer;
 use kelson_storage::disk::Disk;
@@ -60,6 +61,8 @@ pub(crate) struct PeerService {
     pub(crate) executor: Executor,
     /// The directory in which received snapshots are assembled.
     pub(crate) snapshot_directory: PathBuf,
+    /// The number of snapshot transfers to this member that have begun.
+    pub(crate) snapshots_begun: AtomicU64,
     /// Where the handlers record the leader's messages and broken connections.
     pub(crate) evidence: Arc<LeaderEvidence>,
     pub(crate) vote_lease: VoteLease,

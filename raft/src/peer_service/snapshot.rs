@@ -3,6 +3,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 
 use kelson_proto::peer;
 use kelson_storage::disk::Disk;
@@ -17,7 +18,7 @@ use super::validate::vote_of_another;
 use crate::codec::{decode_membership, invalid, log_id_of, vote_message};
 use crate::metrics::{InFlight, PeerMetrics};
 use crate::network::connection::SNAPSHOT_STALL_MAX;
-use crate::network::frame::{FrameReader, FrameWriter, Kind};
+use crate::network::frame::{Frame, FrameReader, FrameWriter, Kind};
 use crate::progress::Progress;
 use crate::state_machine::snapshot::SnapshotData;
 use crate::type_config::{SnapshotMeta, StoredMembership, Vote};
@@ -122,6 +123,7 @@ impl PeerService {
     ) -> io::Result<peer::Vote> {
         let (disk, target) = (self.disk.clone(), path.to_owned());
         let began = Instant::now();
+        let transfer = self.snapshots_begun.fetch_add(1, Ordering::Relaxed) + 1;
         let (mut progress, mut received_bytes) = (Progress::new(0, began), 0);
         tracing::info!("total-bytes" = total_bytes, "receiving database snapshot");
         let mut image = self
@@ -129,7 +131,7 @@ impl PeerService {
             .blocking(move || ImageReader::create(disk, &target))
             .await?;
         loop {
-            let frame = reader.require_unless_silent(SNAPSHOT_STALL_MAX).await?;
+            let frame = self.next_frame(reader, transfer).await?;
             match frame.kind {
                 Kind::SnapshotData => {
                     received_bytes += frame.body.len() as u64;
@@ -167,6 +169,20 @@ impl PeerService {
             .await
             .map_err(|fatal| io::Error::other(fatal.to_string()))?;
         Ok(vote_message(&reply.vote))
+    }
+
+    /// Returns the next frame of the transfer with this number. Only the newest may stall for long, because the file of one
+    /// whose sender is gone takes the disk space that its successor needs.
+    async fn next_frame(&self, reader: &mut FrameReader, transfer: u64) -> io::Result<Frame> {
+        let deadline = Instant::now() + SNAPSHOT_STALL_MAX;
+        let may_stall =
+            || self.snapshots_begun.load(Ordering::Relaxed) == transfer && Instant::now() < deadline;
+        loop {
+            match reader.require_unless_silent(self.context.reply_timeout).await {
+                Err(error) if error.kind() == io::ErrorKind::TimedOut && may_stall() => {}
+                result => return result,
+            }
+        }
     }
 }
 

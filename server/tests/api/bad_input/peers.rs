@@ -19,6 +19,7 @@ const VOTE: u8 = 4;
 const SNAPSHOT_BEGIN: u8 = 9;
 const SNAPSHOT_DATA: u8 = 10;
 const SNAPSHOT_END: u8 = 11;
+const SNAPSHOT_REPLY: u8 = 12;
 const FORWARD: u8 = 13;
 const STATE_HASH: u8 = 18;
 const SNAPSHOT_PROGRESS: u8 = 20;
@@ -354,7 +355,7 @@ async fn strangers_and_broken_members_reach_neither_state_nor_core() {
 
 /// A leader reads a large snapshot at a low priority, perhaps from a slow disk. Giving up would start the transfer again.
 #[tokio::test]
-async fn a_follower_waits_for_the_data_of_a_snapshot_longer_than_for_a_response() {
+async fn a_follower_waits_long_for_the_data_of_its_newest_snapshot_only() {
     /// There are two per election timeout, and a response is overdue after three timeouts, or six if it has begun.
     const PROGRESS_FRAMES: usize = 16;
     if !wanted(42) || !Difference::PeerProtocol.applies() {
@@ -366,18 +367,34 @@ async fn a_follower_waits_for_the_data_of_a_snapshot_longer_than_for_a_response(
         return;
     };
     cluster.client(member).put("k", "v").await;
-    let inside = Inside::of(&cluster, member).await;
-    let hello = hello_frame(&inside.hello(FOR_SNAPSHOTS));
-    let begin = inside.snapshot(inside.last + 1_000, &[]);
-    let mut stream = TcpStream::connect(endpoint).await.expect("the port is open");
-    let written = stream.write_all(&[hello, begin].concat()).await;
-    written.expect("a member reads");
-    for expected in [HELLO].into_iter().chain([SNAPSHOT_PROGRESS; PROGRESS_FRAMES]) {
+    let next_kind = async |stream: &mut TcpStream| {
         let length = in_time("a frame", stream.read_u32_le()).await.expect("a frame");
         let mut frame = vec![0; 4 + length as usize];
         stream.read_exact(&mut frame).await.expect("a whole frame");
-        assert_eq!(frame[4], expected, "{}", String::from_utf8_lossy(&frame));
+        frame[4]
+    };
+    let begin_transfer = async || {
+        let inside = Inside::of(&cluster, member).await;
+        let hello = hello_frame(&inside.hello(FOR_SNAPSHOTS));
+        let begin = inside.snapshot(inside.last + 1_000, &[]);
+        let mut stream = TcpStream::connect(endpoint).await.expect("the port is open");
+        let written = stream.write_all(&[hello, begin].concat()).await;
+        written.expect("a member reads");
+        assert_eq!(next_kind(&mut stream).await, HELLO);
+        assert_eq!(next_kind(&mut stream).await, SNAPSHOT_PROGRESS);
+        stream
+    };
+    let (mut abandoned, mut newest) = (begin_transfer().await, begin_transfer().await);
+    for _ in 0..PROGRESS_FRAMES {
+        assert_eq!(next_kind(&mut newest).await, SNAPSHOT_PROGRESS);
     }
+    let mut kind = SNAPSHOT_PROGRESS;
+    for _ in 0..2 * PROGRESS_FRAMES {
+        if kind == SNAPSHOT_PROGRESS {
+            kind = next_kind(&mut abandoned).await;
+        }
+    }
+    assert_eq!(kind, SNAPSHOT_REPLY);
 }
 
 /// A leader that tells what is committed need not hear that it was heard: two of eight messages that a lone put cost.
