@@ -45,6 +45,16 @@ const PAUSE_FACTOR_DURING_EVENTS: RangeInclusive<u32> = 3..=20;
 /// its time would hold up all other unsynced watchers.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
+/// Revisions that the hindmost watcher reads for each new one. A single batch does not suffice on a busy member, where
+/// more than it holds can arrive before the task runs again.
+const CATCH_UP_GAIN: u64 = 2;
+
+/// Maximum number of history batches that are read without a pause.
+const SLICE_BATCHES: u64 = 64;
+
+/// Time after which no further history batch begins before a pause.
+const SLICE_HISTORY_TIME: Duration = Duration::from_millis(5);
+
 /// The source of the hub's events: the store, or a model of it in tests.
 pub(crate) trait Source: Past + Send + 'static {
     /// Returns the store's current revision and term.
@@ -238,10 +248,7 @@ impl<S: Source> HubTask<S> {
         }
         let mut read_history = false;
         if let Some(from) = self.history_due() {
-            let events = self.source.events_in(from);
-            (self, read_history) = self
-                .handle_revision(events, move |task| task.read_history(from))
-                .await?;
+            (self, read_history) = self.read_history(from).await?;
         }
         self.progress_ticks();
         let busy = read_history || !self.pending.is_empty() || !self.inbox.is_empty();
@@ -346,8 +353,9 @@ impl<S: Source> HubTask<S> {
         self.hub.wants_history()
     }
 
-    /// Reads one history batch from revision `from` on. Returns whether to continue.
-    fn read_history(&mut self, from: u64) -> Result<bool, Fault> {
+    /// Reads a history batch from revision `from` on, and then as many for the hindmost watcher as it needs to gain on the
+    /// new events. It picks up the others on its way, so one pass serves all. Returns whether to continue.
+    async fn read_history(mut self, mut from: u64) -> Result<(Self, bool), Fault> {
         let began = Instant::now();
         let (last, last_next) = std::mem::replace(&mut self.last_batch, (began, self.hub.next()));
         let came = self.hub.next().saturating_sub(last_next);
@@ -356,11 +364,30 @@ impl<S: Source> HubTask<S> {
         } else {
             BATCH_BYTES
         };
-        let (more, read) = self.read_batch(from, bytes)?;
+        let (mut owed, mut batches, mut most_read) = (came.saturating_mul(CATCH_UP_GAIN), 0, 0);
+        let mut is_hindmost = owed == 0 || self.hub.hindmost().is_none_or(|position| position == from);
+        let more = loop {
+            let events = self.source.events_in(from);
+            let (more, read);
+            (self, (more, read)) = self
+                .handle_revision(events, move |task| task.read_batch(from, bytes))
+                .await?;
+            (batches, most_read) = (batches + 1, read.max(most_read));
+            if is_hindmost {
+                owed = owed.saturating_sub(read);
+            }
+            if !more || owed == 0 || batches == SLICE_BATCHES || began.elapsed() >= SLICE_HISTORY_TIME {
+                break more;
+            }
+            match self.hub.hindmost().or_else(|| self.hub.wants_history()) {
+                Some(position) => (from, is_hindmost) = (position, true),
+                None => break more,
+            }
+        };
         let ended = Instant::now();
-        let pause = pause_after_batch(ended - began, read, came, began - last);
+        let pause = pause_after_batch(ended - began, most_read, came, began - last);
         self.next_batch = ended + pause.min(PAUSE_MAX.max(ended - began));
-        Ok(more)
+        Ok((self, more))
     }
 
     /// Reads and delivers one batch. Returns whether to continue, and the number of revisions that it
@@ -417,7 +444,7 @@ impl<S: Source> HubTask<S> {
 /// `came` new revisions arrived `within` the time since the previous batch began.
 ///
 /// Unsynced watchers get at most 50% of the task's time, and much less while events are arriving, so that
-/// synced watchers wait for at most the batch in progress.
+/// synced watchers wait for at most the batches in progress.
 pub(super) fn pause_after_batch(took: Duration, read: u64, came: u64, within: Duration) -> Duration {
     if came == 0 {
         return took;

@@ -2,7 +2,8 @@
 //!
 //! Scheduling is round-robin among streams, and among the watchers of a stream. One batch serves up to 512
 //! watchers whose positions fall within it, so watchers that resume together share their history reads. A
-//! stream whose queue is full is skipped until its client has drained half of the queue.
+//! stream whose queue is full is skipped until its client has drained half of the queue. Watchers that only take turns
+//! never meet, and many of them would all be slower than the writes, so further batches go to the hindmost one.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -21,8 +22,8 @@ use super::watchers::{Place, Selected, Slot};
 /// Approximate bytes of history read in one batch. It bounds how long a read blocks the runtime.
 pub(crate) const BATCH_BYTES: usize = 64 * 1024;
 
-/// Approximate bytes of history read in one batch while new events are arriving. Synced watchers wait for at
-/// most one batch, so it is smaller than [`BATCH_BYTES`].
+/// Approximate bytes of history read in one batch while new events are arriving. Synced watchers wait for
+/// it, so it is smaller than [`BATCH_BYTES`].
 pub(crate) const BATCH_BYTES_DURING_EVENTS: usize = 16 * 1024;
 
 /// Maximum number of distinct revisions in one response. Source: etcd `watchBatchMaxRevs`.
@@ -141,6 +142,13 @@ impl Hub {
             }
         }
         None
+    }
+
+    /// Returns the lowest position of a watcher with free queue capacity. It looks at no more watchers than a batch serves.
+    pub(crate) fn hindmost(&self) -> Option<u64> {
+        let mut lowest = self.unsynced.by_position().take(BATCH_WATCHERS_MAX);
+        let (position, _) = lowest.find(|(_, slot)| self.has_capacity(*slot))?;
+        Some(position)
     }
 
     /// Moves a watcher to the back of its stream's round-robin order and returns its position.

@@ -223,6 +223,35 @@ async fn slow_client_gets_everything_when_it_reads_again() {
     assert_eq!(setup.hub.counts().slow_watchers, 0);
 }
 
+/// A busy member runs the task rarely. Watchers that read one batch each time fall behind until a compaction cancels them.
+#[tokio::test(start_paused = true)]
+async fn watchers_catch_up_although_more_than_a_batch_arrives_between_two_runs() {
+    for starts in [&[1][..], &[1, 500, 1000, 1500, 2000]] {
+        let mut setup = Setup::new(usize::MAX);
+        (0..2500).for_each(|_| setup.put("a", "x"));
+        let open = |start_revision: &i64| {
+            let stream = setup.hub.open_stream();
+            let resuming = WatchCreateRequest {
+                start_revision: *start_revision,
+                ..create("quiet")
+            };
+            let resuming = request(RequestUnion::CreateRequest(resuming));
+            stream.request(resuming).expect("room");
+            stream.into_responses()
+        };
+        let _streams: Vec<_> = starts.iter().map(open).collect();
+        let behind: Vec<_> = (0..30)
+            .map(|_| {
+                // A batch has 100 revisions.
+                (0..110).for_each(|_| setup.put("a", "x"));
+                assert!((&mut setup.task).now_or_never().is_none());
+                setup.hub.counts().slow_watchers
+            })
+            .collect();
+        assert_eq!((behind[1], behind[29]), (starts.len() as u64, 0), "{behind:?}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn dropping_the_responses_closes_the_stream() {
     let mut setup = Setup::new(usize::MAX);
