@@ -69,7 +69,7 @@ fn within<'r>(side: &Side<'r>, survey: &'r Survey) -> Vec<Finding> {
     if !has_leader || (!network.has_quorum() && leaderless.clone().next().is_some()) {
         let text = "The cluster has no leader, and serves no writes or linearizable reads.".to_owned();
         let remedy = "Start the members that are down, and check the peer ports between them. No member can be replaced \
-                      meanwhile: if a majority is lost for good, see docs/recovery.md#the-quorum-is-lost.";
+                      meanwhile: if half or more are lost for good, see docs/recovery.md#the-quorum-is-lost.";
         findings.insert(0, Finding::new(Fault, "no_leader", None, text, remedy));
     } else {
         let unexplained = leaderless

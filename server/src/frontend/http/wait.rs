@@ -37,7 +37,7 @@ reasons! {
     NotAMember "not_a_member" "it has no data, and the cluster does not list it"
         "Run `etcdctl member add`, or correct --initial-advertise-peer-urls.",
     NoQuorum "no_quorum" "it needs a quorum"
-        "Start the other members. If a majority has lost its data, start a survivor with --force-new-cluster.",
+        "Start the other members. If half or more have lost their data, start a survivor with --force-new-cluster.",
     NothingToForce "nothing_to_force" "it has no data to force a cluster from" "Remove --force-new-cluster.",
     Joining "joining" "the cluster has not accepted it yet" "Wait; its log shows why.",
     Removed "removed" "it was removed, and adds itself again once a quorum runs and --self-add-rejoin-delay is over"

@@ -240,8 +240,8 @@ fn in_cluster(facts: &Facts, peers: &Peers, url: &str, view: &View) -> Outcome {
         }
         _ => {
             let text = format!(
-                "the cluster knows this member as {member_id:x}, but has no quorum. Start the other members. If a majority \
-                 has lost its data, start a survivor with --force-new-cluster and add the others to it"
+                "the cluster knows this member as {member_id:x}, but has no quorum. Start the other members. If half or more \
+                 have lost their data, start a survivor with --force-new-cluster and add the others to it"
             );
             Outcome::Wait(Reason::NoQuorum, problem(Remedy::StartPeers, text))
         }
