@@ -50,8 +50,8 @@ enum Action {
     PowerCut,
     /// `cargo semver-checks` against the newest release.
     Semver,
-    /// `kelson-bench count` on a release build.
-    Counts,
+    /// `kelson-bench` with these arguments, on a release build.
+    Bench(&'static str),
     /// `cargo xtask fuzz all`.
     Fuzz,
 }
@@ -66,7 +66,15 @@ const STEPS: &[Step] = &[
     Step {
         name: "counts",
         help: "instructions, allocations and system calls per request, against bench/counts.json (needs valgrind)",
-        action: Action::Counts,
+        action: Action::Bench("count"),
+    },
+    Step {
+        name: "production",
+        help: "a small secured cluster under Kubernetes' load and maintenance, compared with its archive",
+        action: Action::Bench(
+            "k8s --minutes 1 --nodes 500 --pods 5000 --pods-per-second 10 --compaction-seconds 20 --values compressible \
+             --mutual-tls true --with auth,encryption,archive --backup true --maintenance true",
+        ),
     },
     Step {
         name: "storage",
@@ -268,7 +276,7 @@ impl Runner {
             Action::Mutants => vec![self.xtask(&["mutants"])],
             Action::PowerCut => self.power_cut(),
             Action::Semver => vec![self.semver()],
-            Action::Counts => self.counts(),
+            Action::Bench(arguments) => self.bench(arguments),
             Action::Fuzz => {
                 let seconds = std::env::var("KELSON_FUZZ_SECONDS");
                 vec![self.xtask(&["fuzz", "all", "--seconds", seconds.as_deref().unwrap_or("120")])]
@@ -367,15 +375,15 @@ impl Runner {
         vec![fetch, build_server(), suite]
     }
 
-    /// Returns the commands that build the server as `cargo install` does, and count its work.
-    fn counts(&self) -> Vec<Command> {
+    /// Returns the commands that build the server as `cargo install` does, and run `kelson-bench` on it.
+    fn bench(&self, arguments: &str) -> Vec<Command> {
         let (mut server, mut bench) = (cargo::command(), cargo::command());
         server.args(["build", "--locked", "--release", "--package", "kelson-server"]);
         bench.args(["build", "--locked", "--workspace", "--bin", "kelson-bench"]);
-        let mut count = Command::new(self.xtask.with_file_name("kelson-bench"));
-        count.args(["count", "--server"]);
-        count.arg(self.xtask.with_file_name("../release/kelson"));
-        vec![server, bench, count]
+        let mut run = Command::new(self.xtask.with_file_name("kelson-bench"));
+        run.args(arguments.split_whitespace()).arg("--server");
+        run.arg(self.xtask.with_file_name("../release/kelson"));
+        vec![server, bench, run]
     }
 
     fn semver(&self) -> Command {

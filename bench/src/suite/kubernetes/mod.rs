@@ -92,7 +92,7 @@ async fn live(name: &str, binary: &str, plan: &Plan) -> anyhow::Result<()> {
     };
     let (lists, (), (), ()) = tokio::select! {
         done = work => done?,
-        never = record.print_timeline(name, &gauges, plan.time) => match never {},
+        never = record.print_timeline(name, &gauges, &watchers, plan.time) => match never {},
     };
     let watched = watchers.end().await?;
     let usage = cluster.usage()?;
@@ -117,6 +117,11 @@ async fn live(name: &str, binary: &str, plan: &Plan) -> anyhow::Result<()> {
         let took = cluster.crash_and_recover(0).await?;
         println!("{name}: served {took:.2?} after kill -9\n");
     }
+    let errors = record.errors() + watched.errors;
+    anyhow::ensure!(
+        !plan.maintenance || errors == 0,
+        "{errors} requests or watches failed under maintenance"
+    );
     Ok(())
 }
 

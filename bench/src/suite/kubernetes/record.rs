@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::watching::Watchers;
 use crate::cluster::gauge::{Footprint, Gauge};
 use crate::stats::latency::Summary;
 
@@ -62,6 +63,11 @@ impl Record {
         }
     }
 
+    /// Returns the number of requests that have failed.
+    pub fn errors(&self) -> u64 {
+        self.summaries.lock().all.errors
+    }
+
     /// Records the result of a request that was due at `due`, and has just ended.
     pub fn note(&self, kind: Kind, due: Instant, result: Result<(), Status>) {
         let summaries = &mut *self.summaries.lock();
@@ -86,10 +92,16 @@ impl Record {
     }
 
     /// Prints the recent latencies and the largest footprint of a running member at regular intervals.
-    pub async fn print_timeline(&self, name: &str, gauges: &[Gauge], planned: Duration) -> Infallible {
+    pub async fn print_timeline(
+        &self,
+        name: &str,
+        gauges: &[Gauge],
+        watchers: &Watchers,
+        planned: Duration,
+    ) -> Infallible {
         println!(
-            "\n| {name} | requests | p99 | longest | errors | RSS, MiB | descriptors | files | data, MiB | WAL, MiB |\n{}|",
-            "|---".repeat(10)
+            "\n| {name} | requests | p99 | longest | errors | watch delay | RSS, MiB | descriptors | files | data, MiB | WAL, MiB |\n{}|",
+            "|---".repeat(11)
         );
         let mut due = self.start;
         loop {
@@ -106,12 +118,13 @@ impl Record {
                 }
             }
             println!(
-                "| {:.0?} | {} | {:.1?} | {:.1?} | {} | {} | {} | {} | {} | {} |",
+                "| {:.0?} | {} | {:.1?} | {:.1?} | {} | {:.1?} | {} | {} | {} | {} | {} |",
                 due - self.start,
                 recent.count(),
                 recent.quantile(0.99),
                 recent.quantile(1.0),
                 recent.errors,
+                watchers.take_delay(),
                 most.resident_bytes >> 20,
                 most.descriptors,
                 most.files,

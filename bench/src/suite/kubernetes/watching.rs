@@ -1,6 +1,7 @@
 //! [`Watchers`]: one watch per resource, like those that feed kube-apiserver's watch caches.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -29,6 +30,8 @@ const PROGRESS_PERIOD: Duration = Duration::from_millis(100);
 pub struct Watchers {
     streams: JoinSet<anyhow::Result<Summary>>,
     ended: tokio::sync::watch::Sender<bool>,
+    /// The longest delay of an event since [`Watchers::take_delay`], in milliseconds.
+    delay_ms: Arc<AtomicU64>,
 }
 
 impl Watchers {
@@ -37,19 +40,28 @@ impl Watchers {
         let mut watchers = Self {
             streams: JoinSet::new(),
             ended: tokio::sync::watch::Sender::new(false),
+            delay_ms: Arc::default(),
         };
         let quiet = (0..QUIET_RESOURCES).map(|number| format!("/registry/example.com/resource-{number:03}/"));
         let resources = RESOURCES.into_iter().map(str::to_owned).chain(quiet);
         let next = api.probe().await? + 1;
         for resource in resources {
             let watch = Watch::open(api, resource, next).await?;
-            let ended = watchers.ended.subscribe();
-            watchers.streams.spawn(receive(api.clone(), watch, ended));
+            let (ended, delay_ms) = (watchers.ended.subscribe(), watchers.delay_ms.clone());
+            watchers
+                .streams
+                .spawn(receive(api.clone(), watch, ended, delay_ms));
         }
         Ok(watchers)
     }
 
-    /// Closes them. Returns how long after its write was due each event arrived.
+    /// Returns the longest delay of an event since the last call.
+    pub fn take_delay(&self) -> Duration {
+        Duration::from_millis(self.delay_ms.swap(0, Ordering::Relaxed))
+    }
+
+    /// Closes them. Returns how long after its write was due each event arrived. A busy watch that a compaction has
+    /// canceled counts as an error.
     pub async fn end(mut self) -> anyhow::Result<Summary> {
         self.ended.send_replace(true);
         let mut sum = Summary::default();
@@ -115,6 +127,7 @@ async fn receive(
     api: Arc<Api>,
     mut watch: Watch,
     mut ended: tokio::sync::watch::Receiver<bool>,
+    delay_ms: Arc<AtomicU64>,
 ) -> anyhow::Result<Summary> {
     let mut sum = Summary::default();
     let mut progress = tokio::time::interval(PROGRESS_PERIOD);
@@ -140,8 +153,15 @@ async fn receive(
                 continue;
             }
         };
-        if reply.compact_revision > 0 && !is_busy {
-            // The watch of a quiet resource has resumed behind a compaction. kube-apiserver lists it again.
+        if reply.compact_revision > 0 {
+            // kube-apiserver lists the resource again. That is harmless for a quiet one, which resumes at an old revision.
+            if is_busy {
+                println!(
+                    "the watch of {} was compacted at revision {}",
+                    watch.resource, watch.next
+                );
+                sum.errors += 1;
+            }
             watch = Watch::open(&api, watch.resource, api.probe().await? + 1).await?;
             continue;
         }
@@ -167,6 +187,7 @@ async fn receive(
                 && let Some(age) = api.age(&pair.value)
             {
                 sum.took(age);
+                delay_ms.fetch_max(age.as_millis() as u64, Ordering::Relaxed);
             }
         }
     }
