@@ -226,9 +226,10 @@ async fn slow_client_gets_everything_when_it_reads_again() {
 /// A busy member runs the task rarely. Watchers that read one batch each time fall behind until a compaction cancels them.
 #[tokio::test(start_paused = true)]
 async fn watchers_catch_up_although_more_than_a_batch_arrives_between_two_runs() {
-    for starts in [&[1][..], &[1, 500, 1000, 1500, 2000]] {
+    for starts in [&[1][..], &[1, 7000, 7700, 8400, 9100]] {
         let mut setup = Setup::new(usize::MAX);
-        (0..2500).for_each(|_| setup.put("a", "x"));
+        // More than the first run reads, which takes all of them for new.
+        (0..10_000).for_each(|_| setup.put("a", "x"));
         let open = |start_revision: &i64| {
             let stream = setup.hub.open_stream();
             let resuming = WatchCreateRequest {
