@@ -65,16 +65,12 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
             .damaged
             .extract_if(.., |(_, why)| why.ends_with(NO_MATCHING_KEY))
             .collect();
-        let confirmed = if listing.bases.len() > 1 {
-            format!(", of which {} follow from their predecessors", check.confirmed)
-        } else {
-            String::new()
-        };
         writeln!(
             output,
-            "timeline {id}: segments: {}, bases: {}{confirmed}; damaged files: {}, gaps: {}",
+            "timeline {id}: segments: {}, bases: {}, of which {} follow from their predecessors; damaged files: {}, gaps: {}",
             listing.links.len(),
             listing.bases.len(),
+            check.confirmed,
             check.damaged.len(),
             gaps
         )?;
