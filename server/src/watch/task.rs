@@ -45,15 +45,19 @@ const PAUSE_FACTOR_DURING_EVENTS: RangeInclusive<u32> = 3..=20;
 /// its time would hold up all other unsynced watchers.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// Revisions that the hindmost watcher reads for each new one. A single batch does not suffice on a busy member, where
+/// Revisions that each unsynced watcher reads for each new one. A single batch does not suffice on a busy member, where
 /// more than it holds can arrive before the task runs again.
 const CATCH_UP_GAIN: u64 = 2;
 
 /// Maximum number of history batches that are read without a pause.
-const SLICE_BATCHES: u64 = 64;
+const SLICE_BATCHES: u64 = 256;
+
+/// A slice of history may take the time since the previous one began, divided by this. So its share of the time does not
+/// fall when the task runs rarely. A divisor that the shortest pause alone reaches would make each slice longer than the last.
+const SLICE_HISTORY_DIVISOR: u32 = *PAUSE_FACTOR_DURING_EVENTS.start() + 2;
 
 /// Time after which no further history batch begins before a pause.
-const SLICE_HISTORY_TIME: Duration = Duration::from_millis(5);
+const SLICE_HISTORY_TIME_MAX: Duration = Duration::from_millis(20);
 
 /// The source of the hub's events: the store, or a model of it in tests.
 pub(crate) trait Source: Past + Send + 'static {
@@ -162,8 +166,8 @@ pub(crate) struct HubTask<S> {
     messages: Vec<Message>,
     /// The earliest time for the next history batch: see [`pause_after_batch`].
     next_batch: Instant,
-    /// When the last history batch began, and the hub's next revision at that time.
-    last_batch: (Instant, u64),
+    /// When the last slice of history began or none was wanted, and the hub's next revision at that time.
+    last_slice: (Instant, u64),
     /// Whether a history read may be waiting for `next_batch`.
     batch_deferred: bool,
     /// Revisions read from the ring but not yet delivered; bounded by the ring's capacity.
@@ -187,7 +191,7 @@ impl<S: Source> HubTask<S> {
         let revision = source.present().revision;
         let hub = Hub::new(identity, revision);
         Self {
-            last_batch: (Instant::now(), hub.next()),
+            last_slice: (Instant::now(), hub.next()),
             hub,
             source,
             applied,
@@ -346,26 +350,33 @@ impl<S: Source> HubTask<S> {
 
     /// Returns the revision from which the next unsynced watcher reads history, if a batch is due.
     fn history_due(&mut self) -> Option<u64> {
-        self.batch_deferred = Instant::now() < self.next_batch;
+        let now = Instant::now();
+        self.batch_deferred = now < self.next_batch;
         if self.batch_deferred {
             return None;
         }
-        self.hub.wants_history()
+        let from = self.hub.wants_history();
+        if from.is_none() {
+            self.last_slice = (now, self.hub.next());
+        }
+        from
     }
 
-    /// Reads a history batch from revision `from` on, and then as many for the hindmost watcher as it needs to gain on the
-    /// new events. It picks up the others on its way, so one pass serves all. Returns whether to continue.
+    /// Reads a history batch from revision `from` on, and then batches for the hindmost watcher until all that can be served
+    /// have gained on the new events. It picks up the others on its way, so one pass serves all. Returns whether to continue.
     async fn read_history(mut self, mut from: u64) -> Result<(Self, bool), Fault> {
         let began = Instant::now();
-        let (last, last_next) = std::mem::replace(&mut self.last_batch, (began, self.hub.next()));
+        let (last, last_next) = std::mem::replace(&mut self.last_slice, (began, self.hub.next()));
         let came = self.hub.next().saturating_sub(last_next);
-        let bytes = if came > 0 {
-            BATCH_BYTES_DURING_EVENTS
+        let (bytes, goal) = if came > 0 {
+            let foremost = self.hub.servable_positions(from).next_back().unwrap_or(from);
+            let gain = came.saturating_mul(CATCH_UP_GAIN);
+            (BATCH_BYTES_DURING_EVENTS, foremost.saturating_add(gain))
         } else {
-            BATCH_BYTES
+            (BATCH_BYTES, 0)
         };
-        let (mut owed, mut batches, mut most_read) = (came.saturating_mul(CATCH_UP_GAIN), 0, 0);
-        let mut is_hindmost = owed == 0 || self.hub.hindmost().is_none_or(|position| position == from);
+        let time_max = ((began - last) / SLICE_HISTORY_DIVISOR).min(SLICE_HISTORY_TIME_MAX);
+        let (mut lowest, mut batches, mut most_read) = (0, 0, 0);
         let more = loop {
             let events = self.source.events_in(from);
             let (more, read);
@@ -373,15 +384,18 @@ impl<S: Source> HubTask<S> {
                 .handle_revision(events, move |task| task.read_batch(from, bytes))
                 .await?;
             (batches, most_read) = (batches + 1, read.max(most_read));
-            if is_hindmost {
-                owed = owed.saturating_sub(read);
-            }
-            if !more || owed == 0 || batches == SLICE_BATCHES || began.elapsed() >= SLICE_HISTORY_TIME {
+            if !more || lowest >= goal {
                 break more;
             }
-            match self.hub.hindmost().or_else(|| self.hub.wants_history()) {
-                Some(position) => (from, is_hindmost) = (position, true),
-                None => break more,
+            match self.hub.servable_positions(lowest).next() {
+                Some(hindmost) if hindmost < goal => (from, lowest) = (hindmost, hindmost),
+                _ => break true,
+            }
+            // The first batch may have been another watcher's.
+            if batches == SLICE_BATCHES || (batches > 1 && began.elapsed() > time_max) {
+                // Not all have gained, so the pause is the shortest.
+                most_read = 0;
+                break true;
             }
         };
         let ended = Instant::now();

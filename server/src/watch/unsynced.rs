@@ -144,11 +144,12 @@ impl Hub {
         None
     }
 
-    /// Returns the lowest position of a watcher with free queue capacity. It looks at no more watchers than a batch serves.
-    pub(crate) fn hindmost(&self) -> Option<u64> {
-        let mut lowest = self.unsynced.by_position().take(BATCH_WATCHERS_MAX);
-        let (position, _) = lowest.find(|(_, slot)| self.has_capacity(*slot))?;
-        Some(position)
+    /// Returns the positions from `lowest` on of the watchers with free queue capacity, in ascending order.
+    pub(crate) fn servable_positions(&self, lowest: u64) -> impl DoubleEndedIterator<Item = u64> {
+        let positions = self.unsynced.positions.range((lowest, 0)..);
+        positions
+            .filter(|(_, slot)| self.has_capacity(*slot))
+            .map(|(position, _)| *position)
     }
 
     /// Moves a watcher to the back of its stream's round-robin order and returns its position.

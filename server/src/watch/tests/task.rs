@@ -226,30 +226,52 @@ async fn slow_client_gets_everything_when_it_reads_again() {
 /// A busy member runs the task rarely. Watchers that read one batch each time fall behind until a compaction cancels them.
 #[tokio::test(start_paused = true)]
 async fn watchers_catch_up_although_more_than_a_batch_arrives_between_two_runs() {
-    for starts in [&[1][..], &[1, 7000, 7700, 8400, 9100]] {
+    // The start revision and number of a stream's watchers, and how many responses its client reads in a run. Those
+    // on "a" never catch up, and must not keep the others behind.
+    type Stream = (&'static str, i64, usize, usize);
+    const PROMPT: usize = usize::MAX;
+    let prompt = |start| ("quiet", start, 1, PROMPT);
+    let slow = |start| ("a", start, 1, 1);
+    let cases: [&[Stream]; 5] = [
+        &[prompt(4000)],
+        &[1, 3000, 3700, 4400, 5100].map(prompt),
+        &[("quiet", 4000, 2000, PROMPT)],
+        &[("a", 1, 600, 0), prompt(3000), prompt(4000), prompt(5000)],
+        &[slow(1), slow(1200), slow(2400), prompt(5000)],
+    ];
+    let value = "x".repeat(4096);
+    for case in cases {
         let mut setup = Setup::new(usize::MAX);
-        // More than the first run reads, which takes all of them for new.
-        (0..10_000).for_each(|_| setup.put("a", "x"));
-        let open = |start_revision: &i64| {
-            let stream = setup.hub.open_stream();
+        (0..6000).for_each(|_| setup.put("a", &value));
+        let run = |setup: &mut Setup| assert!((&mut setup.task).now_or_never().is_none());
+        run(&mut setup);
+        let mut streams = Vec::new();
+        for &(key, start_revision, watchers, reads) in case {
+            let (requests, mut responses) = setup.hub.open_stream().split();
             let resuming = WatchCreateRequest {
-                start_revision: *start_revision,
-                ..create("quiet")
+                start_revision,
+                ..create(key)
             };
-            let resuming = request(RequestUnion::CreateRequest(resuming));
-            stream.request(resuming).expect("room");
-            stream.into_responses()
-        };
-        let _streams: Vec<_> = starts.iter().map(open).collect();
-        let behind: Vec<_> = (0..30)
-            .map(|_| {
-                // A batch has 100 revisions.
-                (0..110).for_each(|_| setup.put("a", "x"));
-                assert!((&mut setup.task).now_or_never().is_none());
-                setup.hub.counts().slow_watchers
-            })
-            .collect();
-        assert_eq!((behind[1], behind[29]), (starts.len() as u64, 0), "{behind:?}");
+            for _ in 0..watchers {
+                let resuming = request(RequestUnion::CreateRequest(resuming.clone()));
+                requests.try_request(resuming).expect("room");
+                run(&mut setup);
+                while responses.next().now_or_never().is_some() {}
+            }
+            streams.push((responses, reads));
+        }
+        let mut behind = Vec::new();
+        for _ in 0..30 {
+            // A batch has 100 revisions.
+            (0..110).for_each(|_| setup.put("a", &value));
+            run(&mut setup);
+            for (responses, reads) in &mut streams {
+                (0..*reads).find(|_| responses.next().now_or_never().is_none());
+            }
+            behind.push(setup.hub.counts().slow_watchers as usize);
+        }
+        let stays: usize = case.iter().filter(|one| one.3 != PROMPT).map(|one| one.2).sum();
+        assert_eq!(behind[29], stays, "{case:?}: {behind:?}");
     }
 }
 
