@@ -77,6 +77,10 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug + 'static {
     fn disk_bytes(&self) -> Option<u64> {
         None
     }
+    /// Whether the file has no name left, not even a hard link; `false` if the disk cannot report that.
+    fn is_unlinked(&self) -> bool {
+        false
+    }
     /// Cuts or grows (with zeros) to `length`.
     fn set_length(&self, length: u64) -> io::Result<()>;
     /// Grows to `length` and reserves the space, so that no write within it finds the disk full. File systems that cannot

@@ -201,6 +201,11 @@ impl DiskFile for RealFile {
         Some(blocks * 512)
     }
 
+    fn is_unlinked(&self) -> bool {
+        let metadata = self.file.metadata();
+        metadata.is_ok_and(|metadata| std::os::unix::fs::MetadataExt::nlink(&metadata) == 0)
+    }
+
     fn set_length(&self, length: u64) -> io::Result<()> {
         self.changing().set_len(length)
     }

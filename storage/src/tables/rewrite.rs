@@ -9,7 +9,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::{Engine, LeaseCheckpoints, Tables, WriteBatch, install, temporary_beside};
+use super::{LeaseCheckpoints, Replaced, Tables, WriteBatch, install, temporary_beside};
 use crate::error::Fault;
 use crate::fail_point;
 use crate::mutant;
@@ -48,17 +48,6 @@ pub(crate) struct Rewrite {
     /// Bytes by which the source's growth lengthens the next steps.
     owed_bytes: usize,
     unsynced_bytes: usize,
-}
-
-/// A replaced file that readers may still use. Closing it frees all its blocks, which can take long, so the writer keeps
-/// it until it is the last user.
-pub(crate) struct Replaced(Arc<Engine>);
-
-impl Replaced {
-    /// Whether a reader still uses the file.
-    pub(crate) fn is_in_use(&self) -> bool {
-        Arc::strong_count(&self.0) > 1
-    }
 }
 
 impl Rewrite {
@@ -130,7 +119,10 @@ impl Rewrite {
         fail_point!("defragBeforeRename");
         install(&*self.source.disk, &self.temporary, self.source.path()).map_err(Fatal)?;
         fail_point!("defragAfterRename");
-        self.source.reopen().map(|old| Some(Replaced(old))).map_err(Fatal)
+        self.source
+            .reopen()
+            .map(|old| Some(Replaced::new(old)))
+            .map_err(Fatal)
     }
 
     /// Returns the next write of the copy, and whether it is the last.

@@ -13,6 +13,9 @@ use super::{Shared, StorageThread};
 /// Pause between two steps of a rewrite, each of which takes about as long. It leaves the disk and a core to requests.
 const STEP_PAUSE: Duration = Duration::from_millis(10);
 
+/// Pause between two steps that shrink a replaced file, in which the device can discard the freed blocks.
+const SHRINK_PAUSE: Duration = Duration::from_millis(50);
+
 /// Interval between two attempts to close a replaced file that a reader still uses.
 const CLOSE_EVERY: Duration = Duration::from_millis(200);
 
@@ -56,6 +59,8 @@ impl StorageThread {
 pub(super) struct Rewrites {
     /// The callers that wait for it; empty if there is none.
     waiting: Vec<Done>,
+    /// Its result, while the replaced file shrinks. The callers count on that space, and so does the next rewrite.
+    result: Option<Result<(), String>>,
     /// When the next step is due; `None` without a rewrite or a replaced file.
     due: Option<Instant>,
 }
@@ -92,28 +97,30 @@ impl Rewrites {
             throttle::disable();
         }
         let mut checkpointer = shared.checkpointer.lock();
-        let result = match self
-            .is_running()
-            .then(|| checkpointer.rewrite_step())
-            .transpose()?
-        {
-            Some(RewriteStep::Continues) => None,
-            Some(RewriteStep::Abandoned(fault)) => Some(Err(fault.to_string())),
-            _ => Some(Ok(())),
-        };
-        let has_replaced_files = shared
-            .activity()
-            .suspended(|| checkpointer.close_replaced_files());
-        let pause = match result {
-            None if is_awaited => Some(Duration::ZERO),
-            None => Some(STEP_PAUSE),
-            Some(result) => {
-                for done in self.waiting.drain(..) {
-                    // The caller may have given up.
-                    let _ = done.send(result.clone());
-                }
-                has_replaced_files.then_some(CLOSE_EVERY)
+        let activity = shared.activity();
+        // A copy waits for the space of an earlier file, without which it might be abandoned.
+        let mut is_shrinking = activity.suspended(|| checkpointer.shrink_replaced_file());
+        if !is_shrinking && self.is_running() && self.result.is_none() {
+            self.result = match checkpointer.rewrite_step()? {
+                RewriteStep::Continues => None,
+                RewriteStep::Abandoned(fault) => Some(Err(fault.to_string())),
+                _ => Some(Ok(())),
+            };
+            is_shrinking = activity.suspended(|| checkpointer.shrink_replaced_file());
+        }
+        let has_replaced_files = is_shrinking || activity.suspended(|| checkpointer.close_replaced_files());
+        if let Some(result) = self.result.take_if(|_| !is_shrinking) {
+            for done in self.waiting.drain(..) {
+                // The caller may have given up.
+                let _ = done.send(result.clone());
             }
+        }
+        let pause = if is_shrinking {
+            Some(SHRINK_PAUSE)
+        } else if self.is_running() {
+            Some(if is_awaited { Duration::ZERO } else { STEP_PAUSE })
+        } else {
+            has_replaced_files.then_some(CLOSE_EVERY)
         };
         self.due = pause.map(|pause| Instant::now() + pause);
         Ok(())

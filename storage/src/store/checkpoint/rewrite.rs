@@ -53,6 +53,12 @@ impl Checkpointer {
         self.rewrite = None;
     }
 
+    /// Frees a part of a file that a rewrite has replaced and that no reader uses. Returns whether it did. Call it with
+    /// pauses until it returns `false`, so that [`Checkpointer::close_replaced_files`] has little to free.
+    pub fn shrink_replaced_file(&mut self) -> bool {
+        self.replaced.iter_mut().any(Replaced::shrink)
+    }
+
     /// Closes the files that rewrites have replaced and that no reader uses, which frees their space and can take
     /// seconds. Returns whether any remain.
     pub fn close_replaced_files(&mut self) -> bool {

@@ -1,12 +1,14 @@
 //! Compressed and encrypted databases, and the rewrites that convert between them.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use redb::ReadableTable;
 
+use crate::disk::os::RealDisk;
 use crate::disk::{Disk, EncodedDisk};
 use crate::encoding::{Encoding, KEY_BYTES, Keyring};
 use crate::error::Fault;
@@ -264,6 +266,44 @@ fn a_rewrite_follows_writes_and_deletes_and_survives_a_crash_at_any_call() {
     );
     drop(reader);
     assert!(!replaced.is_in_use());
+}
+
+#[test]
+fn a_replaced_file_shrinks_in_steps_unless_it_has_a_reader_or_another_name() {
+    for is_linked in [false, true] {
+        let scratch = tempfile::tempdir().unwrap();
+        let (path, link) = (scratch.path().join("db"), scratch.path().join("link"));
+        let open = |path: &Path| Arc::new(Tables::open(Arc::new(RealDisk::new()), path, 1 << 20).unwrap());
+        let (tables, mut model) = (open(&path), Model::at_level(2));
+        model.write(&tables, 1, 500, Vec::new());
+        if is_linked {
+            std::fs::hard_link(&path, &link).unwrap();
+        }
+        let old = std::fs::File::open(&path).unwrap();
+        let used = || old.metadata().unwrap().blocks() * 512;
+        let reader = tables.newest();
+        let mut rewrite = Rewrite::begin(Arc::clone(&tables)).unwrap();
+        let mut replaced = loop {
+            if let Some(replaced) = rewrite.step().ok().unwrap() {
+                break replaced;
+            }
+        };
+        assert!(!replaced.shrink());
+        let is_read = |(at, row): (&Revision, &Row)| reader.row(*at).unwrap().as_ref() == Some(row);
+        assert!(model.rows.iter().all(is_read));
+        drop(reader);
+        let mut steps = 0;
+        while replaced.shrink() {
+            steps += 1;
+        }
+        drop(replaced);
+        model.check(&tables);
+        if is_linked {
+            model.check(&open(&link));
+        } else {
+            assert!(steps > 5 && used() <= 64 * 1024, "{steps} steps leave {}", used());
+        }
+    }
 }
 
 #[test]

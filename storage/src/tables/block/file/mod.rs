@@ -210,6 +210,11 @@ impl BlockFile {
         &self.path
     }
 
+    /// Returns the file below the blocks.
+    pub(in crate::tables) fn disk_file(&self) -> Arc<dyn DiskFile> {
+        Arc::clone(&self.file)
+    }
+
     /// Bytes that the engine may address.
     pub(in crate::tables) fn length(&self) -> u64 {
         self.length.load(Ordering::Acquire)

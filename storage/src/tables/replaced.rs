@@ -1,0 +1,59 @@
+//! [`Replaced`]: a database file that a rewrite has replaced, from its last reader to its last block.
+//!
+//! Closing a deleted file frees all its blocks and cached pages in one system call. For gigabytes that takes seconds, in
+//! which the storage thread writes nothing and other I/O on the disk can stall. So the file is truncated in steps first.
+
+use std::io;
+use std::sync::Arc;
+
+use super::Engine;
+use crate::disk::DiskFile;
+
+/// Bytes of disk space that one step frees, approximately.
+const STEP_BYTES: u64 = if cfg!(test) { 64 * 1024 } else { 16 * 1024 * 1024 };
+
+/// A replaced file. The writer keeps it until it is the last user, so that no reader has to free it.
+pub(crate) struct Replaced {
+    /// `None` once the last reader is gone.
+    engine: Option<Arc<Engine>>,
+    file: Arc<dyn DiskFile>,
+}
+
+impl Replaced {
+    pub(super) fn new(engine: Arc<Engine>) -> Self {
+        Self {
+            file: engine.file.disk_file(),
+            engine: Some(engine),
+        }
+    }
+
+    /// Whether a reader still uses the file.
+    pub(crate) fn is_in_use(&self) -> bool {
+        (self.engine.as_ref()).is_some_and(|engine| Arc::strong_count(engine) > 1)
+    }
+
+    /// Frees a part of the file, unless it is in use, has another name, or is small. Returns whether it did.
+    pub(crate) fn shrink(&mut self) -> bool {
+        if self.is_in_use() {
+            return false;
+        }
+        self.engine = None;
+        // After an error, closing the file frees it all the same.
+        Arc::strong_count(&self.file) == 1 && self.file.is_unlinked() && self.truncate().unwrap_or(false)
+    }
+
+    fn truncate(&self) -> io::Result<bool> {
+        let used = || self.file.disk_bytes().unwrap_or(0);
+        let (before, mut length) = (used(), self.file.length()?);
+        if before <= STEP_BYTES || length == 0 {
+            return Ok(false);
+        }
+        // Holes cost nothing, so they do not count.
+        while length > 0 && before.saturating_sub(used()) < STEP_BYTES / 2 {
+            length = length.saturating_sub(STEP_BYTES);
+            self.file.set_length(length)?;
+        }
+        // A journaling file system would otherwise release the blocks of many steps together, at its next commit.
+        self.file.sync().map(|()| true)
+    }
+}
