@@ -49,6 +49,10 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// more than it holds can arrive before the task runs again.
 const CATCH_UP_GAIN: u64 = 2;
 
+/// Watchers that are at most this many revisions behind get every other batch. After a reconnection, those of busy keys
+/// would otherwise wait for those of quiet keys, which resume at revisions that are minutes old.
+const NEAR_REVISIONS: u64 = 16 * 1024;
+
 /// Maximum number of history batches that are read without a pause.
 const SLICE_BATCHES: u64 = 256;
 
@@ -362,8 +366,9 @@ impl<S: Source> HubTask<S> {
         from
     }
 
-    /// Reads a history batch from revision `from` on, and then batches for the hindmost watcher until all that can be served
-    /// have gained on the new events. It picks up the others on its way, so one pass serves all. Returns whether to continue.
+    /// Reads a history batch from revision `from` on, and then more until all watchers that can be served have gained on the
+    /// new events. Two passes alternate: one from the hindmost watcher, and one from the hindmost of those that are
+    /// [near](NEAR_REVISIONS). Each picks up the watchers on its way. Returns whether to continue.
     async fn read_history(mut self, mut from: u64) -> Result<(Self, bool), Fault> {
         let began = Instant::now();
         let (last, last_next) = std::mem::replace(&mut self.last_slice, (began, self.hub.next()));
@@ -376,7 +381,8 @@ impl<S: Source> HubTask<S> {
             (BATCH_BYTES, 0)
         };
         let time_max = ((began - last) / SLICE_HISTORY_DIVISOR).min(SLICE_HISTORY_TIME_MAX);
-        let (mut lowest, mut batches, mut most_read) = (0, 0, 0);
+        let mut passes = [0, self.hub.next().saturating_sub(NEAR_REVISIONS)];
+        let (mut batches, mut most_read) = (0, 0);
         let more = loop {
             let events = self.source.events_in(from);
             let (more, read);
@@ -384,15 +390,12 @@ impl<S: Source> HubTask<S> {
                 .handle_revision(events, move |task| task.read_batch(from, bytes))
                 .await?;
             (batches, most_read) = (batches + 1, read.max(most_read));
-            if !more || lowest >= goal {
+            let Some(next) = more.then(|| self.next_of_passes(&mut passes, goal)).flatten() else {
                 break more;
-            }
-            match self.hub.servable_positions(lowest).next() {
-                Some(hindmost) if hindmost < goal => (from, lowest) = (hindmost, hindmost),
-                _ => break true,
-            }
-            // The first batch may have been another watcher's.
-            if batches == SLICE_BATCHES || (batches > 1 && began.elapsed() > time_max) {
+            };
+            from = next;
+            // Each pass gets a batch, however slow the first one was.
+            if batches == SLICE_BATCHES || (batches > 2 && began.elapsed() > time_max) {
                 // Not all have gained, so the pause is the shortest.
                 most_read = 0;
                 break true;
@@ -402,6 +405,18 @@ impl<S: Source> HubTask<S> {
         let pause = pause_after_batch(ended - began, most_read, came, began - last);
         self.next_batch = ended + pause.min(PAUSE_MAX.max(ended - began));
         Ok((self, more))
+    }
+
+    /// Switches between two `passes`, each given by its position, and returns the revision from which the next one reads;
+    /// `None` if both have reached `goal`.
+    fn next_of_passes(&self, passes: &mut [u64; 2], goal: u64) -> Option<u64> {
+        (0..2).find_map(|_| {
+            passes.reverse();
+            if passes[0] < goal {
+                passes[0] = self.hub.servable_positions(passes[0]).next().unwrap_or(goal);
+            }
+            Some(passes[0]).filter(|position| *position < goal)
+        })
     }
 
     /// Reads and delivers one batch. Returns whether to continue, and the number of revisions that it
