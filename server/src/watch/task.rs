@@ -49,8 +49,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// more than it holds can arrive before the task runs again.
 const CATCH_UP_GAIN: u64 = 2;
 
-/// Watchers that are at most this many revisions behind get every other batch. After a reconnection, those of busy keys
-/// would otherwise wait for those of quiet keys, which resume at revisions that are minutes old.
+/// Watchers that are at most this many revisions behind are served first. After a reconnection, those of busy keys would
+/// otherwise wait for those of quiet keys, which resume at revisions that are minutes old.
 const NEAR_REVISIONS: u64 = 16 * 1024;
 
 /// Maximum number of history batches that are read without a pause.
@@ -367,13 +367,14 @@ impl<S: Source> HubTask<S> {
     }
 
     /// Reads a history batch from revision `from` on, and then more until all watchers that can be served have gained on the
-    /// new events. Two passes alternate: one from the hindmost watcher, and one from the hindmost of those that are
-    /// [near](NEAR_REVISIONS). Each picks up the watchers on its way. Returns whether to continue.
+    /// new events. One pass serves those that are [near](NEAR_REVISIONS), and a second the others. Each begins at its hindmost
+    /// watcher, and picks up the rest on its way. Passes that shared the time could both be slower than the writes.
+    /// Returns whether to continue.
     async fn read_history(mut self, mut from: u64) -> Result<(Self, bool), Fault> {
         let began = Instant::now();
         let (last, last_next) = std::mem::replace(&mut self.last_slice, (began, self.hub.next()));
         let came = self.hub.next().saturating_sub(last_next);
-        let (bytes, goal) = if came > 0 {
+        let (mut bytes, goal) = if came > 0 {
             let foremost = self.hub.servable_positions(from).next_back().unwrap_or(from);
             let gain = came.saturating_mul(CATCH_UP_GAIN);
             (BATCH_BYTES_DURING_EVENTS, foremost.saturating_add(gain))
@@ -381,7 +382,7 @@ impl<S: Source> HubTask<S> {
             (BATCH_BYTES, 0)
         };
         let time_max = ((began - last) / SLICE_HISTORY_DIVISOR).min(SLICE_HISTORY_TIME_MAX);
-        let mut passes = [0, self.hub.next().saturating_sub(NEAR_REVISIONS)];
+        let mut passes = [self.hub.next().saturating_sub(NEAR_REVISIONS), 0];
         let (mut batches, mut most_read) = (0, 0);
         let more = loop {
             let events = self.source.events_in(from);
@@ -393,9 +394,9 @@ impl<S: Source> HubTask<S> {
             let Some(next) = more.then(|| self.next_of_passes(&mut passes, goal)).flatten() else {
                 break more;
             };
-            from = next;
-            // Each pass gets a batch, however slow the first one was.
-            if batches == SLICE_BATCHES || (batches > 2 && began.elapsed() > time_max) {
+            (from, bytes) = (next, BATCH_BYTES);
+            // The first batch may have been another watcher's.
+            if batches == SLICE_BATCHES || (batches > 1 && began.elapsed() > time_max) {
                 // Not all have gained, so the pause is the shortest.
                 most_read = 0;
                 break true;
@@ -407,15 +408,11 @@ impl<S: Source> HubTask<S> {
         Ok((self, more))
     }
 
-    /// Switches between two `passes`, each given by its position, and returns the revision from which the next one reads;
-    /// `None` if both have reached `goal`.
-    fn next_of_passes(&self, passes: &mut [u64; 2], goal: u64) -> Option<u64> {
-        (0..2).find_map(|_| {
-            passes.reverse();
-            if passes[0] < goal {
-                passes[0] = self.hub.servable_positions(passes[0]).next().unwrap_or(goal);
-            }
-            Some(passes[0]).filter(|position| *position < goal)
+    /// Moves the first of `passes` that has not reached `goal` to its next watcher, and returns that position.
+    fn next_of_passes(&self, passes: &mut [u64], goal: u64) -> Option<u64> {
+        passes.iter_mut().filter(|pass| **pass < goal).find_map(|pass| {
+            *pass = self.hub.servable_positions(*pass).next().unwrap_or(goal);
+            Some(*pass).filter(|position| *position < goal)
         })
     }
 

@@ -22,7 +22,7 @@ use super::watchers::{Place, Selected, Slot};
 /// Approximate bytes of history read in one batch. It bounds how long a read blocks the runtime.
 pub(crate) const BATCH_BYTES: usize = 64 * 1024;
 
-/// Approximate bytes of history read in one batch while new events are arriving. Synced watchers wait for
+/// Approximate bytes of history read in a slice's first batch while new events are arriving. Synced watchers wait for
 /// it, so it is smaller than [`BATCH_BYTES`].
 pub(crate) const BATCH_BYTES_DURING_EVENTS: usize = 16 * 1024;
 

@@ -280,7 +280,8 @@ async fn watchers_catch_up_although_more_than_a_batch_arrives_between_two_runs()
 async fn a_watcher_that_is_nearly_synced_does_not_wait_for_one_that_is_far_behind() {
     let mut setup = Setup::new(usize::MAX);
     (0..40_000).for_each(|_| setup.put("a", "x"));
-    let streams = [("quiet", 1), ("a", 39_000)].map(|(key, start_revision)| {
+    // A run reads 25,600 revisions, and the second watcher needs more than half of them.
+    let streams = [("quiet", 1), ("other", 24_000)].map(|(key, start_revision)| {
         let stream = setup.hub.open_stream();
         let resuming = WatchCreateRequest {
             start_revision,
@@ -290,12 +291,12 @@ async fn a_watcher_that_is_nearly_synced_does_not_wait_for_one_that_is_far_behin
         stream.request(resuming).expect("room");
         stream.into_responses()
     });
-    setup.put("a", "x");
+    setup.put("other", "x");
     assert!((&mut setup.task).now_or_never().is_none());
     let [_quiet, mut busy] = streams;
     let received = std::iter::from_fn(|| busy.next().now_or_never().flatten());
     let events: usize = received.map(|response| response.events.len()).sum();
-    assert_eq!((events, setup.hub.counts().slow_watchers), (1003, 1));
+    assert_eq!((events, setup.hub.counts().slow_watchers), (1, 1));
 }
 
 #[tokio::test(start_paused = true)]
