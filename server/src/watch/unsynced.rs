@@ -3,7 +3,7 @@
 //! Scheduling is round-robin among streams, and among the watchers of a stream. One batch serves up to 512
 //! watchers whose positions fall within it, so watchers that resume together share their history reads. A
 //! stream whose queue is full is skipped until its client has drained half of the queue. Watchers that only take turns
-//! never meet, and many of them would all be slower than the writes, so further batches go to the hindmost one.
+//! never meet, and many of them would all be slower than the writes, so further batches go in order of position.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
