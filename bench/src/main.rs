@@ -33,7 +33,7 @@ use std::process::ExitCode;
 use cli::Subcommand;
 use client::connection;
 use stats::latency;
-use suite::{compare, count, everything, growth, history, kubernetes, pgo, soak, sweep};
+use suite::{compare, count, everything, growth, history, kubernetes, pgo, soak, sweep, waits};
 use workload::kv::{self, Load};
 
 /// The generator shares the cores with the servers that it measures; the C library's allocator takes a fifth of its time.
@@ -95,6 +95,7 @@ async fn run(subcommand: Subcommand) -> anyhow::Result<()> {
         Subcommand::History(plan) => history::run(&plan).await,
         Subcommand::Soak(plan) => soak::run(&plan).await,
         Subcommand::Count(plan) => count::run(&plan).await,
+        Subcommand::Waits(plan) => waits::run(&plan).await,
         Subcommand::NullServer { port, asked } => null_server::serve(port, asked).await,
     }
 }

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::cluster::binary;
 use crate::suite::growth::{self, Growing};
-use crate::suite::{compare, count, history, kubernetes, soak, sweep};
+use crate::suite::{compare, count, history, kubernetes, soak, sweep, waits};
 use crate::workload::kv::{Length, Load, Work};
 
 /// A subcommand with its settings.
@@ -46,6 +46,7 @@ pub enum Subcommand {
     History(history::Plan),
     Soak(soak::Plan),
     Count(count::Plan),
+    Waits(waits::Plan),
     NullServer {
         port: u16,
         asked: Option<u16>,
@@ -95,6 +96,7 @@ pub fn parse(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> an
             records: flags.value("record")?,
             directory: flags.value("dir")?,
         }),
+        "waits" => Subcommand::Waits(waits_plan(flags)?),
         "nothing" => Subcommand::NullServer {
             port: flags.value("port")?,
             asked: Some(flags.value("asked")?).filter(|port| *port != 0),
@@ -132,6 +134,7 @@ fn command() -> Command {
             history_command(),
             soak_command(),
             count_command(),
+            waits_command(),
             null_server,
         ])
 }
@@ -496,6 +499,29 @@ fn count_command() -> Command {
             flag("record", "true|false", "Replace the recorded figures instead of checking them").default_value("false"),
             directory_flag(),
         ])
+}
+
+fn waits_command() -> Command {
+    Command::new("waits")
+        .about("Time every RPC and operator's command on Kelson and etcd, and fail where Kelson is slower; needs haproxy")
+        .args([
+            flag("a", "BINARY", "Kelson [default: kelson in this program's directory]"),
+            flag("b", "BINARY", "etcd, with etcdctl and etcdutl in its directory or on PATH [default: etcd on PATH]"),
+            flag("only", "TEXT,...", "Run the rows whose label contains one of these texts [default: all]"),
+            flag("list", "true|false", "Print the labels of the selected rows, and run nothing").default_value("false"),
+            directory_flag(),
+        ])
+}
+
+fn waits_plan(flags: Flags<'_>) -> anyhow::Result<waits::Plan> {
+    let only = flags.text("only").unwrap_or_default().split(',');
+    Ok(waits::Plan {
+        kelson: flags.optional("a")?,
+        etcd: flags.optional("b")?,
+        only: only.filter(|text| !text.is_empty()).map(str::to_owned).collect(),
+        lists: flags.value("list")?,
+        directory: flags.value("dir")?,
+    })
 }
 
 /// Default of `--dir` for every subcommand that measures.

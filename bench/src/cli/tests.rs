@@ -248,6 +248,20 @@ fn soak_has_defaults_and_flags() {
 }
 
 #[test]
+fn waits_runs_all_rows_unless_some_are_named() {
+    parsed!(Subcommand::Waits(plan) = "waits");
+    assert!(plan.only.is_empty() && !plan.lists);
+    assert_eq!((plan.kelson, plan.etcd), (None, None));
+    parsed!(Subcommand::Waits(plan) = "waits --a k --b e --only watch:,HashKV --list true --dir d");
+    assert_eq!(plan.only, ["watch:", "HashKV"]);
+    assert_eq!(
+        (plan.kelson.as_deref(), plan.etcd.as_deref()),
+        (Some("k"), Some("e"))
+    );
+    assert!(plan.lists && plan.directory == Path::new("d"));
+}
+
+#[test]
 fn the_null_server_is_a_hidden_subcommand() {
     parsed!(Subcommand::NullServer { port, asked } = "nothing");
     assert_eq!((port, asked), (0, None));

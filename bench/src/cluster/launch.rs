@@ -91,6 +91,14 @@ impl Launch {
         })
     }
 
+    /// Returns the command line of an additional member of this one's cluster, without its secrets.
+    pub(super) fn joining(&self, name: &str) -> anyhow::Result<Self> {
+        let mut launch = self.alone(name)?;
+        launch.initial_cluster = format!("{},{}", self.initial_cluster, launch.initial_cluster);
+        launch.joins = true;
+        Ok(launch)
+    }
+
     pub(super) fn peer_url(&self) -> String {
         url(self.setup, self.ports.peer)
     }

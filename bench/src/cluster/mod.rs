@@ -8,6 +8,7 @@ pub mod callgrind;
 pub mod checkpoints;
 pub mod gauge;
 mod launch;
+mod operations;
 mod procedures;
 mod secrets;
 pub mod server;

@@ -10,3 +10,4 @@ pub mod kubernetes;
 pub mod pgo;
 pub mod soak;
 pub mod sweep;
+pub(crate) mod waits;

@@ -1,0 +1,107 @@
+//! The single steps of operating a [`Cluster`], for callers that time each one: a bootstrap, a stop, a join, a restore.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context;
+use tokio::process::Command;
+use tokio::time::Instant;
+
+use super::Cluster;
+use super::launch::{self, Launch};
+use super::server::Server;
+use super::setup::Setup;
+
+/// A member that has ports and a name, but no process yet. Its data directory is deleted with it.
+pub(crate) struct Unstarted {
+    launch: Launch,
+    directory: tempfile::TempDir,
+}
+
+impl Unstarted {
+    /// Returns the URL on which the member will listen for peers.
+    pub(crate) fn peer_url(&self) -> String {
+        self.launch.peer_url()
+    }
+
+    /// Returns the command with which `tool` creates the member's data directory from `snapshot`.
+    pub(crate) fn restore_command(&self, tool: &Path, snapshot: &Path) -> Command {
+        let mut command = Command::new(tool);
+        command.args(["snapshot", "restore"]).arg(snapshot);
+        command.args(self.launch.identity());
+        command
+    }
+
+    /// Starts the member's process, without waiting until it serves.
+    pub(crate) fn spawn(self) -> anyhow::Result<Cluster> {
+        Ok(Cluster {
+            members: vec![Server::spawn(self.launch)?],
+            directory: self.directory,
+        })
+    }
+}
+
+impl Cluster {
+    /// Starts a new cluster of `members` with this one's binary. Returns it, and the time until every member served.
+    pub(crate) async fn bootstrap_another(&self, members: usize) -> anyhow::Result<(Duration, Self)> {
+        let directory = self.scratch_directory()?;
+        let binary = &self.members[0].launch.binary;
+        let launches = launch::of_cluster(binary, directory.path(), Setup::of(members))?;
+        let start = Instant::now();
+        let members = launches
+            .into_iter()
+            .map(Server::spawn)
+            .collect::<Result<_, _>>()?;
+        let cluster = Self { members, directory };
+        cluster.wait_until_serving().await?;
+        Ok((start.elapsed(), cluster))
+    }
+
+    /// Waits until every member responds to a linearizable read.
+    pub(crate) async fn wait_until_serving(&self) -> anyhow::Result<()> {
+        for member in &self.members {
+            member.wait().await?;
+        }
+        Ok(())
+    }
+
+    /// Stops `member` with SIGTERM, and waits until its process has ended.
+    pub(crate) async fn stop_member(&mut self, member: usize) -> anyhow::Result<()> {
+        self.members[member].stop().await
+    }
+
+    /// Starts all members after they have ended, and waits until they serve.
+    pub(crate) async fn restart_all(&mut self) -> anyhow::Result<()> {
+        for member in &mut self.members {
+            member.child = member.launch.spawn()?;
+        }
+        self.wait_until_serving().await
+    }
+
+    /// Returns the Raft id of `member`.
+    pub(crate) async fn member_id(&self, member: usize) -> anyhow::Result<u64> {
+        let header = self.members[member].status().await?.header;
+        Ok(header.context("a response without a header")?.member_id)
+    }
+
+    /// Creates a directory on the members' file system.
+    pub(crate) fn scratch_directory(&self) -> anyhow::Result<tempfile::TempDir> {
+        Ok(tempfile::tempdir_in(self.directory.path())?)
+    }
+
+    /// Returns a member that will form a cluster of its own.
+    pub(crate) fn single_member(&self) -> anyhow::Result<Unstarted> {
+        self.unstarted(self.members[0].launch.alone("single")?)
+    }
+
+    /// Returns a member that will join this cluster, once its peer URL has been added.
+    pub(crate) fn joining_member(&self) -> anyhow::Result<Unstarted> {
+        self.unstarted(self.members[0].launch.joining("joining")?)
+    }
+
+    fn unstarted(&self, mut launch: Launch) -> anyhow::Result<Unstarted> {
+        let directory = self.scratch_directory()?;
+        launch.data = directory.path().join(&launch.name);
+        Ok(Unstarted { launch, directory })
+    }
+}
