@@ -20,7 +20,7 @@ const USAGE: &str = "usage: cargo xtask upgrade (--from VERSION | --from-binary 
 Partitions need root, and are left out without it.";
 
 /// The first release of each feature level, from level 1 on.
-const FIRST_RELEASES: [&str; 3] = ["0.1.0", "0.2.0", "0.3.0"];
+const FIRST_RELEASES: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
 
 /// Runs the subcommand; see [`USAGE`].
 ///

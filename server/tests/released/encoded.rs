@@ -8,7 +8,7 @@ use crate::released::assert_same;
 use crate::released::fixtures::Fixtures;
 use crate::released::member::Running;
 use crate::released::report::report;
-use crate::released::v0_3_0::{restore, value};
+use crate::released::since_0_3_0::{restore, value};
 
 const ARCHIVE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),

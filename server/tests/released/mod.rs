@@ -9,8 +9,8 @@ mod level_3;
 mod level_4;
 mod member;
 mod report;
+mod since_0_3_0;
 mod v0_2_0;
-mod v0_3_0;
 mod write;
 
 use std::path::Path;

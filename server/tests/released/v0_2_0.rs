@@ -12,7 +12,7 @@ use crate::KELSON;
 use crate::released::fixtures::Fixtures;
 use crate::released::member::Running;
 use crate::released::report::{report, revision_in};
-use crate::released::v0_3_0::restore;
+use crate::released::since_0_3_0::restore;
 use crate::released::{assert_same, checkpoint_revision};
 
 const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.2.0/data.tar.gz");

@@ -1,4 +1,5 @@
-//! The fixtures of release 0.3.0, in each encoding and with an archive: their tests, and the workload that wrote them.
+//! The fixtures of each release since 0.3.0, in each encoding and with an archive: their tests, and the workload that wrote
+//! them.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,7 +13,8 @@ use crate::released::member::Running;
 use crate::released::report::{report, revision_in};
 use crate::released::{archive, assert_same};
 
-const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.3.0/data.tar.gz");
+const RELEASE_0_3_0: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.3.0/data.tar.gz");
+const RELEASE_0_4_0: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.4.0/data.tar.gz");
 
 const LEASE: LeaseGrantRequest = LeaseGrantRequest { id: 7, ttl: 1 << 30 };
 
@@ -27,11 +29,20 @@ const DIRECTORIES: [(&str, &[&str]); 3] = [
 ];
 
 #[tokio::test]
-async fn a_directory_in_each_encoding_opens_whole_and_takes_writes() {
-    let fixtures = Fixtures::unpack_from(ARCHIVE);
+async fn a_directory_of_0_3_0_in_each_encoding_opens_whole_and_takes_writes() {
+    open_and_write(&Fixtures::unpack_from(RELEASE_0_3_0)).await;
+}
+
+#[tokio::test]
+async fn a_directory_of_0_4_0_in_each_encoding_opens_whole_and_takes_writes() {
+    open_and_write(&Fixtures::unpack_from(RELEASE_0_4_0)).await;
+}
+
+async fn open_and_write(fixtures: &Fixtures) {
     for (name, flags) in DIRECTORIES {
         let data_dir = fixtures.path(name);
-        let expected = std::fs::read_to_string(data_dir.with_extension("txt")).unwrap();
+        let expected =
+            std::fs::read_to_string(data_dir.with_extension("txt")).expect("the report of the fixture");
         let member = Running::start_with(KELSON, &data_dir, flags).await;
         assert!(member.used_index_file(), "{name}");
         assert_same(&report(&member).await, &expected);
@@ -45,11 +56,13 @@ async fn a_directory_in_each_encoding_opens_whole_and_takes_writes() {
 }
 
 #[test]
-fn its_archive_is_listed_verified_and_exported() {
-    let fixtures = Fixtures::unpack_from(ARCHIVE);
-    let expected = std::fs::read_to_string(fixtures.path("archive.txt")).unwrap();
-    let found = archive::read(KELSON, &fixtures.path(""), &[]);
-    assert_same(&without_export_sizes(&found), &without_export_sizes(&expected));
+fn the_archive_of_each_release_is_listed_verified_and_exported() {
+    for release in [RELEASE_0_3_0, RELEASE_0_4_0] {
+        let fixtures = Fixtures::unpack_from(release);
+        let expected = std::fs::read_to_string(fixtures.path("archive.txt")).unwrap();
+        let found = archive::read(KELSON, &fixtures.path(""), &[]);
+        assert_same(&without_export_sizes(&found), &without_export_sizes(&expected));
+    }
 }
 
 /// Removes the size of each export, which depends on how a release fills bbolt's pages.
