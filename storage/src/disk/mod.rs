@@ -14,6 +14,7 @@
 mod direct_io;
 mod encoded;
 pub mod os;
+mod other_handles;
 pub mod read_only;
 mod small_file;
 mod space;
@@ -80,6 +81,10 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug + 'static {
     /// Whether the file has no name left, not even a hard link; `false` if the disk cannot report that.
     fn is_unlinked(&self) -> bool {
         false
+    }
+    /// Whether the file is open through another handle too, in any process; `None` if the disk cannot report that.
+    fn is_open_elsewhere(&self) -> Option<bool> {
+        None
     }
     /// Cuts or grows (with zeros) to `length`.
     fn set_length(&self, length: u64) -> io::Result<()>;

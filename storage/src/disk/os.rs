@@ -206,6 +206,11 @@ impl DiskFile for RealFile {
         metadata.is_ok_and(|metadata| std::os::unix::fs::MetadataExt::nlink(&metadata) == 0)
     }
 
+    fn is_open_elsewhere(&self) -> Option<bool> {
+        // The descriptor for direct I/O would count as another handle.
+        super::other_handles::exist(self.changing())
+    }
+
     fn set_length(&self, length: u64) -> io::Result<()> {
         self.changing().set_len(length)
     }

@@ -2,6 +2,7 @@
 //!
 //! Closing a deleted file frees all its blocks and cached pages in one system call. For gigabytes that takes seconds, in
 //! which the storage thread writes nothing and other I/O on the disk can stall. So the file is truncated in steps first.
+//! A file that another program has open, such as a backup, is only closed. That program frees it when it has finished.
 
 use std::io;
 use std::sync::Arc;
@@ -32,14 +33,18 @@ impl Replaced {
         (self.engine.as_ref()).is_some_and(|engine| Arc::strong_count(engine) > 1)
     }
 
-    /// Frees a part of the file, unless it is in use, has another name, or is small. Returns whether it did.
+    /// Frees a part of the file, unless it is in use, has another name, may be open elsewhere, or is small.
+    /// Returns whether it did.
     pub(crate) fn shrink(&mut self) -> bool {
         if self.is_in_use() {
             return false;
         }
         self.engine = None;
+        let is_private = Arc::strong_count(&self.file) == 1
+            && self.file.is_unlinked()
+            && self.file.is_open_elsewhere() == Some(false);
         // After an error, closing the file frees it all the same.
-        Arc::strong_count(&self.file) == 1 && self.file.is_unlinked() && self.truncate().unwrap_or(false)
+        is_private && self.truncate().unwrap_or(false)
     }
 
     fn truncate(&self) -> io::Result<bool> {

@@ -240,13 +240,13 @@ impl Spares {
     }
 
     /// Truncates an unneeded file by one step; the last step removes it. Returns whether there was such a
-    /// file.
+    /// file. A file that another program has open, such as a backup, is removed without being truncated.
     pub(super) fn shrink_step(&mut self) -> Result<bool, Fault> {
         let Some(mut spare) = self.unneeded.pop() else {
             return Ok(false);
         };
         spare.bytes = spare.bytes.saturating_sub(SHRINK_STEP_BYTES);
-        if spare.bytes == 0 {
+        if spare.bytes == 0 || spare.file.is_open_elsewhere() == Some(true) {
             self.remove(&spare.path)?;
         } else {
             spare
