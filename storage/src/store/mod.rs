@@ -7,7 +7,7 @@
 //! | `apply`, [`compare`], [`outcome`] | Command execution and its results |
 //! | `reader`, `query`, `response`, `pins` | Immediate and deferred reads |
 //! | `lease_forecast` | The effect of unapplied entries on a lease |
-//! | [`event_ring`] | Recent events, for watchers |
+//! | [`event_ring`], `history` | Recent and past events, for watchers |
 //! | `checkpoint`, `index_file` | Background writes, compaction, verification and rewrites |
 //! | `recovery`, `newest_records` | Rebuilding the state from a checkpoint |
 //! | `projected_size` | The size that the quota limits |
@@ -34,6 +34,7 @@ mod builder;
 mod checkpoint;
 pub mod event_ring;
 mod hash;
+mod history;
 mod index_file;
 mod lease_forecast;
 pub mod leases;
@@ -73,6 +74,7 @@ pub use apply::batch::DecodedBatch;
 pub use apply::compare;
 pub(crate) use builder::Builder;
 pub use checkpoint::{CheckpointStep, Checkpointer, IndexFileAge, RewriteStep};
+pub use history::SpanHistory;
 pub use lease_forecast::{LeaseForecast, UnappliedLeases};
 pub use query::{RangeCursor, RangeQuery};
 pub use reader::{ReadView, StoreReader};

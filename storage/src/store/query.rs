@@ -13,10 +13,10 @@ use crate::command::{Range, SortTarget};
 use crate::error::{Fault, Rejected};
 use crate::mvcc::index::IndexRoot;
 use crate::mvcc::range::{
-    Cursor, Newest, RangeRead, RangeResult, RangeSize, Reading, Records, SortLimits, Span,
+    Cursor, FOUND_BYTES, Newest, RangeRead, RangeResult, RangeSize, Reading, Records, SortLimits, Span,
 };
 use crate::revision::Revision;
-use crate::tables::Row;
+use crate::tables::{Row, RowSize};
 
 /// A range and an index root. It holds no records, and clones are cheap.
 ///
@@ -83,6 +83,15 @@ impl RangeQuery {
     /// memory.
     pub fn is_sorted(&self) -> bool {
         self.0.range.sort_target != SortTarget::Key && !self.0.range.count_only
+    }
+
+    /// Returns the bytes of memory that [`RangeQuery::read_within`] needs for a sort by value, which reads every record of the
+    /// range; `None` for any other order. At an older revision it is an estimate.
+    pub fn value_sort_bytes(&self) -> Option<usize> {
+        let Query { range, root, .. } = &*self.0;
+        let sorts_values = range.sort_target == SortTarget::Value && !range.count_only;
+        let bytes = || Span::of(&range.key, &range.range_end).bytes(root) + self.keys() * FOUND_BYTES as u64;
+        sorts_values.then(|| usize::try_from(bytes()).unwrap_or(usize::MAX))
     }
 
     /// Whether the index alone decides which records the result has, and their order.
@@ -199,7 +208,19 @@ struct Unshared<'a>(&'a Shared);
 
 impl Records for Unshared<'_> {
     fn rows(&self, revisions: &[Revision]) -> Result<Vec<Option<Arc<Row>>>, Fault> {
-        self.0.rows(revisions)
+        let unshare = |(row, is_shared): (Arc<Row>, bool)| match is_shared {
+            true => Arc::new(Row {
+                kv: Bytes::copy_from_slice(&row.kv),
+                ..*row
+            }),
+            false => row,
+        };
+        let found = self.0.look_up(
+            revisions,
+            |row| (Arc::clone(row), true),
+            |row| (Arc::new(row), false),
+        )?;
+        Ok(found.into_iter().map(|found| found.map(unshare)).collect())
     }
 
     fn pairs(&self, revisions: &[Revision]) -> Result<Vec<Option<Bytes>>, Fault> {
@@ -215,6 +236,10 @@ impl Records for Unshared<'_> {
             }
         };
         Ok(found.into_iter().map(|found| found.map(unshare)).collect())
+    }
+
+    fn sizes(&self, revisions: &[Revision]) -> Result<Vec<Option<RowSize>>, Fault> {
+        self.0.sizes(revisions)
     }
 
     fn at_or_below(&self, keys: &[Newest], main: u64) -> Vec<Option<Revision>> {

@@ -1,6 +1,5 @@
 //! The read handles: [`StoreReader`] for the current state, and [`ReadView`] for the keys as of one revision.
 
-use std::collections::HashSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,36 +9,32 @@ use parking_lot::MutexGuard;
 
 use super::apply::compare::{self, Before, Undecided};
 use super::event_ring::EventRing;
-use super::outcome::{Applied, Event, EventBatch, EventKind, TxnApplied};
+use super::outcome::{Applied, TxnApplied};
 use super::pins::Pin;
 use super::query::{Basis, RangeQuery, named_revision};
 use super::response::DeferredResponse;
 use super::state::row_missing;
-use super::{HashKv, HistoryBatch, LeaseForecast, Operations, ReadError, Shared, UnappliedLeases, hash};
+use super::{HashKv, LeaseForecast, Operations, ReadError, Shared, UnappliedLeases, hash};
 use crate::archive::{Feed, Timeline};
 use crate::auth::{Actor, Auth};
 use crate::command::{AlarmKind, Command, Range, Txn};
 use crate::error::{Fault, Rejected};
 use crate::feature_level::FeatureLevel;
 use crate::history_id::HistoryId;
-use crate::key_value::{KeyValue, key_of};
 use crate::member::MemberRecord;
 use crate::mvcc::index::IndexRoot;
 use crate::mvcc::index::prefixes::Usage;
 use crate::mvcc::range::{Newest, RangeResult, Reading, Records, Span};
 use crate::revision::{LogPosition, Revision};
-use crate::tables::{DatabaseSize, Row, Tables};
+use crate::tables::{DatabaseSize, Row, RowSize, Tables};
 
 /// Most records looked up in memory before the state lock is released to apply.
 const ROWS_PER_LOCK: usize = 1024;
 
-/// Bytes of records that one step reads of a revision that is longer than its history batch.
-const REVISION_STEP_BYTES: usize = 64 * 1024;
-
 /// A read handle on the store's current state. It is cheap to clone and can be shared between threads.
 #[derive(Clone)]
 pub struct StoreReader {
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
 }
 
 impl StoreReader {
@@ -350,44 +345,6 @@ impl StoreReader {
         Ok(row.map(|row| row.kv.clone()))
     }
 
-    /// Returns the events from main revision `from` (inclusive) on, in complete revisions, up to about
-    /// `bytes` of records. Rejected as compacted if `from` is below the compact revision.
-    pub fn history(&self, from: u64, bytes: usize) -> Result<HistoryBatch, ReadError> {
-        let present = self.revision();
-        if self.compacted() > Some(from) {
-            return Err(Rejected::Compacted.into());
-        }
-        if from > present {
-            return Ok(HistoryBatch {
-                batches: Vec::new(),
-                next: from,
-            });
-        }
-        let mut rows = self.shared.rows_from(Revision::new(from, 0), bytes)?;
-        self.complete_last_revision(&mut rows)?;
-        // Only now: a compaction may have deleted rows while they were read.
-        let compacted = self.compacted();
-        if compacted > Some(from) {
-            return Err(Rejected::Compacted.into());
-        }
-        let next = rows.last().map_or(present, |(revision, _)| revision.main) + 1;
-        if compacted == Some(from) {
-            forget_replaced(&mut rows, from);
-        }
-        let batches = rows.chunk_by(|(one, _), (other, _)| one.main == other.main);
-        let batches = batches.map(|rows| EventBatch {
-            revision: rows[0].0.main,
-            events: rows
-                .iter()
-                .filter_map(|(revision, row)| event(*revision, row, compacted))
-                .collect(),
-        });
-        Ok(HistoryBatch {
-            batches: batches.collect(),
-            next,
-        })
-    }
-
     /// Returns the number of changes in main revision `main`; 0 if a compaction has passed it.
     pub fn changes_in(&self, main: u64) -> u64 {
         self.shared.state.lock().history.links(main)
@@ -396,97 +353,6 @@ impl StoreReader {
     /// The buffer of recent events, for synced watchers.
     pub fn event_ring(&self) -> Arc<EventRing> {
         Arc::clone(&self.shared.event_ring)
-    }
-
-    /// Makes `rows` end with a complete revision: drops a partial last one, or completes it if it is the only
-    /// one.
-    fn complete_last_revision(&self, rows: &mut Vec<(Revision, Arc<Row>)>) -> Result<(), Fault> {
-        // Most batches end with their revision, which one more row shows.
-        let mut step_bytes = 0;
-        while let Some((last, _)) = rows.last() {
-            let last = *last;
-            let rest = self
-                .shared
-                .rows_from(Revision::new(last.main, last.sub + 1), step_bytes)?;
-            if rest
-                .first()
-                .is_none_or(|(revision, _)| revision.main != last.main)
-            {
-                return Ok(());
-            }
-            if rows[0].0.main != last.main {
-                rows.retain(|(revision, _)| revision.main != last.main);
-                return Ok(());
-            }
-            rows.extend(
-                rest.into_iter()
-                    .take_while(|(revision, _)| revision.main == last.main),
-            );
-            step_bytes = REVISION_STEP_BYTES;
-        }
-        Ok(())
-    }
-}
-
-/// Drops the rows at the compact revision that are superseded within that same revision.
-fn forget_replaced(rows: &mut Vec<(Revision, Arc<Row>)>, compacted: u64) {
-    let at_it = rows.iter().take_while(|(revision, _)| revision.main == compacted);
-    let replaced: HashSet<_> = at_it.filter_map(|(_, row)| row.previous).collect();
-    rows.retain(|(revision, _)| !replaced.contains(revision) || revision.main != compacted);
-}
-
-/// Makes the event of a row again.
-fn event(revision: Revision, row: &Row, compacted: Option<u64>) -> Option<Event> {
-    let created = KeyValue::decode(&row.kv)?.version == 1;
-    // A created key's record before is a tombstone. At the compact revision, what was before is forgotten.
-    let has_previous = !created && compacted.is_none_or(|compacted| revision.main > compacted);
-    Some(Event {
-        kind: if row.tombstone {
-            EventKind::Delete
-        } else {
-            EventKind::Put
-        },
-        revision,
-        key: key_of(&row.kv)?,
-        kv: row.kv.clone(),
-        previous: row.previous.filter(|_| has_previous),
-    })
-}
-
-impl Shared {
-    /// Returns rows from `from` on, in order, until they exceed `bytes`; at least one if any exists.
-    ///
-    /// Revisions that the overlay covers are read only from there. The database may already have deleted some
-    /// of their rows, and a caller that makes several batched passes would otherwise see a row in one pass
-    /// but not in another.
-    pub(super) fn rows_from(
-        &self,
-        mut from: Revision,
-        bytes: usize,
-    ) -> Result<Vec<(Revision, Arc<Row>)>, Fault> {
-        loop {
-            let (tables, in_memory) = {
-                let state = self.state.lock();
-                if state.overlay.covers(from.main) {
-                    let mut total = 0;
-                    let rows = state.overlay.from(from).take_while(|(revision, row)| {
-                        let fits = total == 0 || total <= bytes;
-                        total += row.kv.len();
-                        fits && revision.main <= state.revision
-                    });
-                    return Ok(rows.map(|(revision, row)| (revision, Arc::clone(row))).collect());
-                }
-                (Arc::clone(&state.tables), state.overlay.first_main())
-            };
-            let mut rows = tables.read_from(from, bytes)?;
-            rows.truncate(rows.partition_point(|(revision, _)| revision.main < in_memory));
-            if !rows.is_empty() {
-                let rows = rows.into_iter();
-                return Ok(rows.map(|(revision, row)| (revision, Arc::new(row))).collect());
-            }
-            // Compaction has deleted all there was before.
-            from = Revision::new(in_memory, 0);
-        }
     }
 }
 
@@ -533,6 +399,21 @@ impl Records for Shared {
 
     fn pairs(&self, revisions: &[Revision]) -> Result<Vec<Option<Bytes>>, Fault> {
         self.look_up(revisions, |row| row.kv.clone(), |row| row.kv)
+    }
+
+    fn sizes(&self, revisions: &[Revision]) -> Result<Vec<Option<RowSize>>, Fault> {
+        let state = self.state.lock();
+        let in_memory = |revision: &Revision| state.overlay.get(*revision).map(|row| RowSize::of(row));
+        let mut sizes: Vec<_> = revisions.iter().map(in_memory).collect();
+        let tables = Arc::clone(&state.tables);
+        MutexGuard::unlock_fair(state);
+        let newest = tables.newest();
+        for (revision, size) in revisions.iter().zip(&mut sizes) {
+            if size.is_none() {
+                *size = newest.row_size(*revision)?;
+            }
+        }
+        Ok(sizes)
     }
 
     fn at_or_below(&self, keys: &[Newest], main: u64) -> Vec<Option<Revision>> {

@@ -13,6 +13,11 @@ impl Crc32c {
         self.0 = crc32c::crc32c_append(self.0, bytes);
     }
 
+    /// Appends `bytes` bytes of input whose own checksum is `next`.
+    pub(crate) fn combine(&mut self, next: Self, bytes: usize) {
+        self.0 = crc32c::crc32c_combine(self.0, next.0, bytes);
+    }
+
     /// Returns the checksum of the input so far.
     pub fn value(self) -> u32 {
         self.0
@@ -66,6 +71,9 @@ mod tests {
             crc.update(&bytes[..cut]);
             crc.update(&bytes[cut..]);
             assert_eq!(crc.value(), crc32c(&bytes));
+            let mut combined = Crc32c(crc32c(&bytes[..cut]));
+            combined.combine(Crc32c(crc32c(&bytes[cut..])), bytes.len() - cut);
+            assert_eq!(combined, crc);
         }
     }
 }

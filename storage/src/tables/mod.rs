@@ -54,7 +54,7 @@ use schema::counts::Counts;
 pub(crate) use schema::lease::LeaseCheckpoints;
 pub use schema::lease::LeaseRow;
 pub use schema::meta::Meta;
-pub use schema::row::Row;
+pub use schema::row::{Row, RowSize};
 use write::{Ledger, write_batch};
 
 /// Number of requested rows below which a list always uses point lookups.
@@ -67,6 +67,10 @@ const BULK_ROW_BYTES_MAX: u64 = 128 * 1024;
 /// Number of requested rows from which a list always uses a bulk read. One leaf per row would fill 25% of
 /// redb's default cache and evict the branch pages.
 const BULK_ROWS_ALWAYS: u64 = 2048;
+
+/// Bytes in overflow pages from which a single row is read in bulk. Below it, the bulk reader's uncached branch pages cost
+/// more system calls than it saves.
+const BULK_OVERFLOW_BYTES_MIN: usize = 64 * 1024;
 
 /// Number of durable commits after a long list during which the bulk reader is kept for the next one.
 const BULK_KEPT_COMMITS: u8 = 2;
@@ -383,12 +387,25 @@ impl Tables {
         let newest = self.newest();
         for (place, revision) in revisions.iter().enumerate() {
             if is_missing[place]
-                && let Some(row) = newest.row(*revision)?
+                && let Some(row) =
+                    newest.with_value(*revision, |value| self.row_in(&newest, *revision, value))?
             {
                 found(place, row);
             }
         }
         Ok(())
+    }
+
+    /// Returns the row of `revision`, whose table value in `newest` is `value`. A large row is read in bulk if it is
+    /// durable, because redb would read each of its overflow pages with a system call of its own.
+    fn row_in(&self, newest: &ReadTxn, revision: Revision, value: &[u8]) -> Result<Row, Fault> {
+        let mut found = None;
+        if schema::row::bytes_in_pieces(value) >= BULK_OVERFLOW_BYTES_MIN
+            && let Some(bulk) = self.bulk_for(usize::MAX)
+        {
+            bulk.rows(&[revision], |_, row| found = Some(row))?;
+        }
+        found.map_or_else(|| newest.row_in(revision, value), Ok)
     }
 
     /// Returns the reader of the newest durable commit, if a bulk read pays off for `rows` rows.
@@ -410,13 +427,14 @@ impl Tables {
     pub fn read_from(&self, from: Revision, max_bytes: usize) -> Result<Vec<(Revision, Row)>, Fault> {
         let mut rows = self.newest().rows(from)?;
         let mut found = Vec::new();
-        let mut bytes = 0;
-        while let Some((revision, row)) = rows.next()? {
+        let (mut bytes, mut bytes_left) = (0, usize::MAX);
+        while let Some((revision, row)) = rows.next_within(bytes_left)? {
             bytes += row.kv.len();
-            if bytes > max_bytes && !found.is_empty() {
-                break;
-            }
             found.push((revision, row));
+            let Some(left) = max_bytes.checked_sub(bytes) else {
+                break;
+            };
+            bytes_left = left;
         }
         Ok(found)
     }

@@ -17,7 +17,7 @@ use super::schema::envelope::{self, FileEncoding};
 use super::schema::lease::{self, LeaseRow};
 use super::schema::meta::Meta;
 use super::schema::overflow;
-use super::schema::row::{self, Entry, Row, Stored};
+use super::schema::row::{self, Entry, Row, RowSize, Stored};
 use crate::encoding::COMPRESSED_BYTES_MAX;
 use crate::error::Fault;
 use crate::revision::Revision;
@@ -103,12 +103,32 @@ impl ReadTxn {
 
     /// The row of one revision.
     pub(crate) fn row(&self, revision: Revision) -> Result<Option<Row>, Fault> {
-        let key = revision.to_bytes();
-        match self.revisions.get(&key) {
-            Ok(None) => Ok(None),
-            Ok(Some(value)) => self.decode(revision, self.stored(&key, value.value())?).map(Some),
+        self.with_value(revision, |value| self.row_in(revision, value))
+    }
+
+    /// Returns the size of the row of one revision. It reads neither overflow pages nor the record, and relies on the
+    /// checksum of the row's block.
+    pub(crate) fn row_size(&self, revision: Revision) -> Result<Option<RowSize>, Fault> {
+        self.with_value(revision, |value| {
+            row::size_of_row(value).ok_or_else(|| self.damaged_row(revision))
+        })
+    }
+
+    /// Calls `read` with the table value of the row of `revision`, if there is one.
+    pub(super) fn with_value<T>(
+        &self,
+        revision: Revision,
+        read: impl FnOnce(&[u8]) -> Result<T, Fault>,
+    ) -> Result<Option<T>, Fault> {
+        match self.revisions.get(&revision.to_bytes()) {
+            Ok(found) => found.map(|value| read(value.value())).transpose(),
             Err(error) => Err(fault(&self.file, error)),
         }
+    }
+
+    /// Returns the row of `revision` that has the table value `value`, verified and decoded.
+    pub(super) fn row_in(&self, revision: Revision, value: &[u8]) -> Result<Row, Fault> {
+        self.decode(revision, self.stored(&revision.to_bytes(), value)?)
     }
 
     /// Decrypts and decompresses a row.
@@ -224,6 +244,11 @@ impl Rows {
 
     /// The next row; none behind the last one.
     pub(crate) fn next(&mut self) -> Result<Option<(Revision, Row)>, Fault> {
+        self.next_within(usize::MAX)
+    }
+
+    /// As [`Rows::next`], but a row whose record exceeds `bytes_max` ends the scan without being decoded.
+    pub(super) fn next_within(&mut self, bytes_max: usize) -> Result<Option<(Revision, Row)>, Fault> {
         let Some(entry) = self.range.next() else {
             let expected = self.expected.unwrap_or(self.found);
             self.tables.check_count("rows", self.found, expected)?;
@@ -232,6 +257,9 @@ impl Rows {
         let (key, value) = entry.map_err(|error| fault(&self.tables.file, error))?;
         let revision = Revision::from_bytes(*key.value());
         self.found += 1;
+        if row::size_of_row(value.value()).is_some_and(|size| size.kv_bytes > bytes_max) {
+            return Ok(None);
+        }
         let stored = self.tables.stored(key.value(), value.value())?;
         let length = stored.head.plain_bytes(stored.payload.len());
         let row = match &mut self.zeros {

@@ -8,7 +8,10 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::sorted::{SortLimits, Sorter};
-use super::{FOUND_BYTES, Found, RangeRead, Reading, Records, Scan, blank, candidates_max, limit_of};
+use super::{
+    BATCH_KEY_BYTES, FOUND_BYTES, Found, RangeRead, RangeResult, Reading, Records, Scan, blank,
+    candidates_max, limit_of,
+};
 use crate::command::{Range, SortTarget};
 use crate::error::Fault;
 use crate::key_value::varint_len;
@@ -30,6 +33,20 @@ pub struct RangeSize {
 }
 
 impl RangeSize {
+    /// Returns the size of a result that is in memory.
+    pub fn of(result: &RangeResult) -> Self {
+        let lengths = || result.kvs.iter().map(Bytes::len);
+        Self {
+            count: result.count,
+            more: result.more,
+            records: result.kvs.len() as u64,
+            delimited_bytes: lengths()
+                .map(|bytes| (bytes + varint_len(bytes as u64)) as u64)
+                .sum(),
+            largest_record: lengths().max().unwrap_or(0),
+        }
+    }
+
     fn add(&mut self, range: &Range, returned_bytes: u32, stored_bytes: u32) {
         self.records += 1;
         self.delimited_bytes += u64::from(returned_bytes) + varint_len(returned_bytes.into()) as u64;
@@ -120,7 +137,7 @@ impl Cursor {
         };
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while self.returned < limit {
-            self.refill(reading, range, limits, read)?;
+            self.refill(reading, range, bytes_max.saturating_sub(bytes), limits, read)?;
             let Some(next) = self.pending.front() else {
                 break;
             };
@@ -131,6 +148,10 @@ impl Cursor {
             batch.extend(self.pending.pop_front());
             self.returned += 1;
         }
+        if !range.keys_only {
+            // A cursor holds no records between two batches.
+            self.pending.iter_mut().for_each(|found| found.kv = None);
+        }
         reading.load(&mut batch, read)?;
         let records = batch.iter_mut().filter_map(|found| found.kv.take());
         Ok(if range.keys_only {
@@ -140,11 +161,13 @@ impl Cursor {
         })
     }
 
-    /// Ensures that a record is pending, unless the result has ended.
+    /// Ensures that a record is pending, unless the result has ended. Up to `keep_bytes` of the past records that the scan
+    /// reads are kept, which saves reading them again.
     fn refill<R: Records>(
         &mut self,
         reading: &Reading<'_, R>,
         range: &Range,
+        keep_bytes: usize,
         limits: SortLimits,
         read: &mut RangeRead,
     ) -> Result<(), Fault> {
@@ -158,6 +181,11 @@ impl Cursor {
         }
         let mut scan = Scan::of(reading, range);
         scan.encode_keys = range.keys_only;
+        scan.keep_bytes = if range.keys_only {
+            keep_bytes.min(BATCH_KEY_BYTES)
+        } else {
+            keep_bytes
+        };
         (scan.last, scan.finished) = (self.last_key.take(), self.is_scanned);
         while self.pending.is_empty()
             && let Some(batch) = scan.next(read)?

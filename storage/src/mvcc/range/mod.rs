@@ -22,7 +22,7 @@ use crate::command::{Range, SortOrder, SortTarget};
 use crate::error::Fault;
 use crate::key_value::KeyValue;
 use crate::revision::Revision;
-use crate::tables::Row;
+use crate::tables::{Row, RowSize};
 
 /// Index entries looked at before their records are looked up, all at once.
 const BATCH_KEYS: usize = 256;
@@ -141,6 +141,15 @@ pub trait Records {
     fn pairs(&self, revisions: &[Revision]) -> Result<Vec<Option<Bytes>>, Fault> {
         let rows = self.rows(revisions)?.into_iter();
         Ok(rows.map(|row| Some(row?.kv.clone())).collect())
+    }
+    /// Their sizes alone, which needs no decompression.
+    fn sizes(&self, revisions: &[Revision]) -> Result<Vec<Option<RowSize>>, Fault> {
+        let mut sizes = Vec::with_capacity(revisions.len());
+        for revisions in revisions.chunks(TRACE_RECORDS) {
+            let rows = self.rows(revisions)?;
+            sizes.extend(rows.iter().map(|row| row.as_deref().map(RowSize::of)));
+        }
+        Ok(sizes)
     }
     /// For each key, its newest revision that is at or below main revision `main`.
     fn at_or_below(&self, keys: &[Newest], main: u64) -> Vec<Option<Revision>>;
@@ -414,6 +423,8 @@ struct Scan<'a, 'r, R> {
     encode_keys: bool,
     /// Bytes of past records that may still be kept, to save loading them again.
     keep_bytes: usize,
+    /// Whether the filters, the order or the result depend on more of a past record than its revision and size.
+    needs_fields: bool,
     /// Only how many there are matters: a key that has changed since, but was created before and is still there, need not be
     /// traced back.
     counts_only: bool,
@@ -439,6 +450,7 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
             keys_only: None,
             encode_keys: false,
             keep_bytes: 0,
+            needs_fields: false,
             counts_only: false,
             batch_keys: BATCH_KEYS,
             last: None,
@@ -455,6 +467,9 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
         let backwards = range.sort_target == SortTarget::Key && range.sort_order == SortOrder::Descend;
         let mut scan = Self::new(reading, Span::of(&range.key, &range.range_end), at, backwards);
         scan.keys_only = range.keys_only.then_some(range.sort_target);
+        scan.needs_fields = range.keys_only
+            || matches!(range.sort_target, SortTarget::Version | SortTarget::Create)
+            || (range.min_create_revision, range.max_create_revision) != (0, 0);
         // Without filters little is thrown away, so that the first batch need not be larger than what is wanted.
         if !has_filters(range) {
             scan.batch_keys = BATCH_KEYS.min(candidates_max(range));
@@ -557,7 +572,10 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
         let then = records.at_or_below(newer, self.at);
         let existed: Vec<_> = then.iter().copied().flatten().collect();
         let mut found = Vec::with_capacity(existed.len());
-        for revisions in existed.chunks(TRACE_RECORDS) {
+        let mut rest = existed.as_slice();
+        while !rest.is_empty() && (self.needs_fields || self.keep_bytes > 0) {
+            let revisions;
+            (revisions, rest) = rest.split_at(rest.len().min(TRACE_RECORDS));
             for (revision, row) in revisions.iter().zip(records.rows(revisions)?) {
                 if row.is_none() {
                     read.gone = read.gone.max(Some(*revision));
@@ -565,6 +583,18 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
                 let live = row.filter(|row| !row.tombstone);
                 found.push(live.map(|row| self.found_in(*revision, &row.kv)));
             }
+        }
+        // The other records would be decompressed only to be dropped.
+        for (revision, size) in rest.iter().zip(records.sizes(rest)?) {
+            if size.is_none() {
+                read.gone = read.gone.max(Some(*revision));
+            }
+            found.push(size.filter(|size| !size.tombstone).map(|size| Found {
+                modified: *revision,
+                stored_bytes: size.kv_bytes as u32,
+                returned_bytes: size.kv_bytes as u32,
+                ..Found::default()
+            }));
         }
         let mut found = found.into_iter();
         let found = then.into_iter().map(|then| then.and_then(|_| found.next()?));
@@ -580,7 +610,7 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
             .filter(|_| self.encode_keys)
             .unwrap_or_else(|| record.clone());
         let left = self.keep_bytes.checked_sub(kv.len());
-        self.keep_bytes = left.unwrap_or(self.keep_bytes);
+        self.keep_bytes = left.unwrap_or(0);
         Found {
             create: pair.create_revision as u64,
             modified,

@@ -2,9 +2,14 @@
 //! far their physical compactions have progressed.
 //!
 //! It is a CRC-32C over the bucket name and, in revision order, each row's revision key and value as etcd
-//! stores them.
+//! stores them. Each row is decoded once. A large history is cut into parts, which several threads hash.
 
 use std::collections::HashSet;
+use std::num::NonZeroUsize;
+use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::error::{Fault, Rejected};
 use crate::key_value::KeyValue;
@@ -17,7 +22,20 @@ use crate::tables::Row;
 const BUCKET: &[u8] = b"key";
 
 /// Bytes of rows read at a time.
-const BATCH_BYTES: usize = 1024 * 1024;
+const BATCH_BYTES: usize = 128 * 1024;
+
+/// Number of history links that are read before the state lock is released to apply.
+const LINKS_PER_LOCK: usize = if cfg!(test) { 3 } else { 2048 };
+
+/// Size of the database from which several threads hash it, in bytes in use. A smaller one takes a few milliseconds.
+const PARALLEL_BYTES_MIN: u64 = if cfg!(test) { 1 } else { 8 * 1024 * 1024 };
+
+/// Maximum number of threads that compute one hash.
+const THREADS_MAX: usize = 4;
+
+/// Number of parts that the revisions up to the compact revision are cut into, and also the later ones. There are more parts
+/// than threads, because rows are not spread evenly over the revisions.
+const PARTS: u64 = 16;
 
 /// Computes the hash at `revision`, or at the current revision if it is 0 or less. Starts over if a
 /// compaction or a snapshot intervenes.
@@ -57,10 +75,17 @@ pub(super) fn hash_between(
     bump_row: Option<u64>,
 ) -> Result<HashKv, Fault> {
     let mut forgotten = Forgotten::find(shared, at, compacted)?;
+    let mut digest = hash_rows(shared, at, &forgotten, bump_row)?;
     // etcd indexes the bump row as a live key, so every compaction keeps it.
-    forgotten.keeps_any |= bump_row.is_some();
+    let keeps_any = digest.live_keys > 0 || bump_row.is_some();
+    if !keeps_any && !forgotten.replaced_later.is_empty() {
+        // If a compaction at `at` would keep no row, etcd omits only the rows that are compacted already. That is known
+        // only after the pass, and it is rare, because all keys must be deleted.
+        forgotten.replaced_later.clear();
+        digest = hash_rows(shared, at, &forgotten, bump_row)?;
+    }
     Ok(HashKv {
-        hash: hash_rows(shared, at, &forgotten, bump_row)?,
+        hash: digest.crc.value(),
         compact_revision: compacted.map_or(-1, |compacted| compacted as i64),
         hash_revision: at,
         revision: at,
@@ -74,101 +99,209 @@ struct Forgotten {
     replaced_then: HashSet<Revision>,
     /// Replaced by a later row up to the hashed revision.
     replaced_later: HashSet<Revision>,
-    /// Whether a compaction at the hashed revision would keep any row. If not, etcd omits only the rows that
-    /// are already compacted.
-    keeps_any: bool,
 }
 
 impl Forgotten {
+    /// Finds the replaced rows. It uses the history links in memory, and reads only the rows that have none.
     fn find(shared: &Shared, at: u64, compacted: Option<u64>) -> Result<Self, Fault> {
         let mut forgotten = Self {
             compacted,
             replaced_then: HashSet::new(),
             replaced_later: HashSet::new(),
-            keeps_any: false,
         };
-        // Change of the number of live keys from the compact revision to the hashed one.
-        let mut change = 0_i64;
-        for_each_row(shared, at, |revision, row| {
-            if compacted.is_some_and(|compacted| revision.main <= compacted) {
-                forgotten.replaced_then.extend(row.previous);
-                return;
+        let Some(compacted) = compacted else {
+            return Ok(forgotten);
+        };
+        // Before a finished compaction's revision, only the overlay can still hold a row together with its predecessor.
+        let first = {
+            let state = shared.state.lock();
+            let finished = state.compact_finished.unwrap_or(0).min(compacted);
+            finished.min(state.overlay.first_main())
+        };
+        let mut next = Revision::new(first, 0);
+        let mut links = Vec::new();
+        while next.main <= at {
+            let state = shared.state.lock();
+            let linked = state.history.mains();
+            if next.main >= linked.end && next.main >= linked.start {
+                break;
             }
-            change += if row.tombstone {
-                -1
-            } else {
-                i64::from(created(row))
-            };
-            let is_old = |previous: &Revision| compacted.is_some_and(|compacted| previous.main <= compacted);
-            forgotten.replaced_later.extend(row.previous.filter(is_old));
-        })?;
-        let mut alive = 0_i64;
-        for_each_row(shared, compacted.unwrap_or(0), |revision, row| {
-            alive += i64::from(!row.tombstone && !forgotten.replaced_then.contains(&revision));
-        })?;
-        forgotten.keeps_any = alive + change > 0;
+            if next.main < linked.start {
+                drop(state);
+                let last = at.min(linked.start - 1);
+                for_each_row_between(shared, next.main, last, |revision, row| {
+                    forgotten.add(revision, row.previous);
+                })?;
+                next = Revision::new(linked.start, 0);
+                continue;
+            }
+            while links.len() < LINKS_PER_LOCK && next.main <= at && next.main < linked.end {
+                links.push((next, state.history.previous(next)));
+                next = match u64::from(next.sub) + 1 < state.history.links(next.main) {
+                    true => Revision::new(next.main, next.sub + 1),
+                    false => Revision::new(next.main + 1, 0),
+                };
+            }
+            MutexGuard::unlock_fair(state);
+            for (revision, previous) in links.drain(..) {
+                forgotten.add(revision, previous);
+            }
+        }
         Ok(forgotten)
     }
 
-    fn skips(&self, revision: Revision, row: &Row) -> bool {
+    /// Records that the row of `revision` replaces that of `previous`.
+    fn add(&mut self, revision: Revision, previous: Option<Revision>) {
+        if self.is_compacted(revision) {
+            self.replaced_then.extend(previous);
+        } else if let Some(previous) = previous
+            && self.is_compacted(previous)
+        {
+            self.replaced_later.insert(previous);
+        }
+    }
+
+    fn is_compacted(&self, revision: Revision) -> bool {
+        Some(revision.main) <= self.compacted
+    }
+
+    /// Returns whether the hash includes `row`, and by how much the row changes the number of live keys. A row at or below
+    /// the compact revision counts as 1 if its key was alive with it at that revision.
+    fn classify(&self, revision: Revision, row: &Row) -> (bool, i64) {
+        if !self.is_compacted(revision) {
+            let is_created = || KeyValue::decode(&row.kv).is_some_and(|kv| kv.version == 1);
+            return (true, if row.tombstone { -1 } else { is_created().into() });
+        }
         // Of the tombstones, those at the compact revision itself are stored but not hashed.
-        self.compacted.is_some_and(|compacted| revision.main <= compacted)
-            && (row.tombstone
-                || self.replaced_then.contains(&revision)
-                || (self.keeps_any && self.replaced_later.contains(&revision)))
+        let was_alive = !row.tombstone && !self.replaced_then.contains(&revision);
+        (
+            was_alive && !self.replaced_later.contains(&revision),
+            was_alive.into(),
+        )
     }
 }
 
-fn created(row: &Row) -> bool {
-    KeyValue::decode(&row.kv).is_some_and(|kv| kv.version == 1)
+/// The checksum of consecutive rows.
+#[derive(Clone, Copy, Default)]
+struct Digest {
+    crc: Crc32c,
+    /// Bytes that the checksum covers.
+    bytes: usize,
+    /// The rows' contribution to the number of keys that are alive at the hashed revision.
+    live_keys: i64,
 }
 
+impl Digest {
+    fn update(&mut self, bytes: &[u8]) {
+        self.crc.update(bytes);
+        self.bytes += bytes.len();
+    }
+
+    /// Appends etcd's key for `revision`.
+    fn update_revision(&mut self, revision: Revision) {
+        let mut key = [b'_'; 17];
+        key[..8].copy_from_slice(&revision.main.to_be_bytes());
+        key[9..].copy_from_slice(&u64::from(revision.sub).to_be_bytes());
+        self.update(&key);
+    }
+
+    /// Appends the digest of the rows that follow.
+    fn append(&mut self, next: Self) {
+        self.crc.combine(next.crc, next.bytes);
+        self.bytes += next.bytes;
+        self.live_keys += next.live_keys;
+    }
+}
+
+/// Hashes the bucket name and the rows up to main revision `at`.
 fn hash_rows(
     shared: &Shared,
     at: u64,
     forgotten: &Forgotten,
-    mut bump_row: Option<u64>,
-) -> Result<u32, Fault> {
-    let mut crc = Crc32c::default();
-    crc.update(BUCKET);
-    for_each_row(shared, at, |revision, row| {
-        if let Some(main) = bump_row.take_if(|main| *main < revision.main) {
-            hash_revision(&mut crc, Revision::new(main, 0));
+    bump_row: Option<u64>,
+) -> Result<Digest, Fault> {
+    let is_large = shared.projected_size.get() >= PARALLEL_BYTES_MIN;
+    let (parts, threads) = match is_large {
+        true => (
+            split(forgotten.compacted.unwrap_or(0), at),
+            std::thread::available_parallelism().map_or(1, NonZeroUsize::get),
+        ),
+        false => (vec![0..=at], 1),
+    };
+    let (taken, digests) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    let work = || {
+        while let Some(part) = parts.get(taken.fetch_add(1, Ordering::Relaxed)) {
+            let digest = hash_part(shared, part, forgotten, bump_row);
+            digests.lock().push((*part.start(), digest));
         }
-        if forgotten.skips(revision, row) {
+    };
+    std::thread::scope(|scope| {
+        for _ in 1..threads.min(THREADS_MAX) {
+            // If a thread cannot be started, the others take its parts.
+            let thread = std::thread::Builder::new().name("kelson-hash".to_owned());
+            let _ = thread.spawn_scoped(scope, work);
+        }
+        work();
+    });
+    let mut digests = digests.into_inner();
+    digests.sort_unstable_by_key(|(first, _)| *first);
+    let mut whole = Digest::default();
+    whole.update(BUCKET);
+    for (_, digest) in digests {
+        whole.append(digest?);
+    }
+    Ok(whole)
+}
+
+/// Cuts the main revisions up to `at` into consecutive parts. Those up to `compacted` are cut separately, because they can
+/// be far more than the later ones and hold far fewer rows.
+fn split(compacted: u64, at: u64) -> Vec<RangeInclusive<u64>> {
+    let mut parts = Vec::new();
+    for (first, last) in [(0, compacted), (compacted + 1, at)] {
+        let length = last.saturating_sub(first) / PARTS + 1;
+        let starts = (0..PARTS).map(|number| first + number * length);
+        let starts = starts.take_while(|start| *start <= last);
+        parts.extend(starts.map(|start| start..=last.min(start + length - 1)));
+    }
+    parts
+}
+
+/// Hashes the rows of the main revisions `part`, and etcd's bump row if it lies among them.
+fn hash_part(
+    shared: &Shared,
+    part: &RangeInclusive<u64>,
+    forgotten: &Forgotten,
+    bump_row: Option<u64>,
+) -> Result<Digest, Fault> {
+    let mut bump_row = bump_row.filter(|main| part.contains(main));
+    let mut digest = Digest::default();
+    for_each_row_between(shared, *part.start(), *part.end(), |revision, row| {
+        if let Some(main) = bump_row.take_if(|main| *main < revision.main) {
+            digest.update_revision(Revision::new(main, 0));
+        }
+        let (is_hashed, live_keys) = forgotten.classify(revision, row);
+        digest.live_keys += live_keys;
+        if !is_hashed {
             return;
         }
-        hash_revision(&mut crc, revision);
+        digest.update_revision(revision);
         if row.tombstone {
-            crc.update(b"t");
+            digest.update(b"t");
             // etcd stores the key alone.
             let key = KeyValue::decode(&row.kv).unwrap_or_default().key;
-            crc.update(
-                &KeyValue {
-                    key,
-                    ..KeyValue::default()
-                }
-                .to_bytes(),
-            );
+            let stored = KeyValue {
+                key,
+                ..KeyValue::default()
+            };
+            digest.update(&stored.to_bytes());
         } else {
-            crc.update(&row.kv);
+            digest.update(&row.kv);
         }
     })?;
     if let Some(main) = bump_row {
-        hash_revision(&mut crc, Revision::new(main, 0));
+        digest.update_revision(Revision::new(main, 0));
     }
-    Ok(crc.value())
-}
-
-fn hash_revision(crc: &mut Crc32c, revision: Revision) {
-    crc.update(&revision.main.to_be_bytes());
-    crc.update(b"_");
-    crc.update(&u64::from(revision.sub).to_be_bytes());
-}
-
-/// Visits all stored rows up to main revision `at`, in order.
-fn for_each_row(shared: &Shared, at: u64, visit: impl FnMut(Revision, &Row)) -> Result<(), Fault> {
-    for_each_row_between(shared, 0, at, visit)
+    Ok(digest)
 }
 
 /// Visits the stored rows of the main revisions from `first` up to `at`, in order.
@@ -193,6 +326,81 @@ pub(super) fn for_each_row_between(
                 return Ok(());
             }
             visit(*revision, row);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{Command, DeleteRange};
+    use crate::store::tests::{Fixture, put};
+
+    /// etcd's definition, on every row that was ever written.
+    fn reference(rows: &[(Revision, Row)], compacted: u64, at: u64) -> u32 {
+        let rows: Vec<_> = rows.iter().filter(|(revision, _)| revision.main <= at).collect();
+        let is_kept = |revision: Revision, row: &Row, main: u64| {
+            let replaces =
+                |(later, other): &&(Revision, Row)| later.main <= main && other.previous == Some(revision);
+            !row.tombstone && !rows.iter().any(replaces)
+        };
+        let keeps_any = rows.iter().any(|(revision, row)| is_kept(*revision, row, at));
+        let mut digest = Digest::default();
+        digest.update(BUCKET);
+        for (revision, row) in &rows {
+            if revision.main <= compacted && !is_kept(*revision, row, if keeps_any { at } else { compacted })
+            {
+                continue;
+            }
+            digest.update_revision(*revision);
+            match KeyValue::decode(&row.kv).filter(|_| row.tombstone) {
+                Some(KeyValue { key, .. }) => digest.update(&[b"t\x0a\x01", key].concat()),
+                None => digest.update(&row.kv),
+            }
+        }
+        digest.crc.value()
+    }
+
+    #[test]
+    fn the_hash_is_the_same_at_every_stage_of_a_compaction_and_after_a_restart() {
+        let mut fixture = Fixture::new();
+        for number in 0..90_usize {
+            let key = ["a", "b", "c"][number * number / 7 % 3];
+            let delete = |key: &'static str, range_end: &'static str| DeleteRange {
+                key: key.into(),
+                range_end: range_end.into(),
+                prev_kv: false,
+            };
+            let command = match number % 23 {
+                22 => Command::DeleteRange(delete("a", "z")),
+                5 | 11 => Command::DeleteRange(delete(key, "")),
+                _ => put(key, "value"),
+            };
+            fixture.run(command).unwrap();
+        }
+        let rows = fixture.store.shared.rows_from(Revision::default(), usize::MAX);
+        let rows = rows.unwrap().into_iter();
+        let rows: Vec<_> = rows.map(|(revision, row)| (revision, Row::clone(&row))).collect();
+        let present = fixture.store.reader().revision();
+        for compacted in [20, 41, 60] {
+            let revision = compacted as i64;
+            fixture.run(Command::Compact { revision }).unwrap();
+            for stage in 0..5 {
+                for at in compacted..=present {
+                    let hash = fixture.store.reader().hash_kv(at as i64).unwrap().hash;
+                    assert_eq!(
+                        hash,
+                        reference(&rows, compacted, at),
+                        "{compacted}, {at}, stage {stage}"
+                    );
+                }
+                match stage {
+                    0 => drop(fixture.checkpointer.step(true).unwrap()),
+                    1 if compacted == 20 => {}
+                    2 => while fixture.checkpointer.step(true).unwrap().compaction_pending {},
+                    _ => fixture = fixture.reopen(),
+                }
+            }
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Compressed and encrypted databases, and the rewrites that convert between them.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -269,8 +269,8 @@ fn a_rewrite_follows_writes_and_deletes_and_survives_a_crash_at_any_call() {
 }
 
 #[test]
-fn a_replaced_file_shrinks_in_steps_unless_it_has_a_reader_or_another_name() {
-    for is_linked in [false, true] {
+fn a_replaced_file_shrinks_in_steps_unless_it_has_a_reader_or_another_name_or_is_being_copied() {
+    for (is_linked, is_copied) in [(false, false), (true, false), (false, true)] {
         let scratch = tempfile::tempdir().unwrap();
         let (path, link) = (scratch.path().join("db"), scratch.path().join("link"));
         let open = |path: &Path| Arc::new(Tables::open(Arc::new(RealDisk::new()), path, 1 << 20).unwrap());
@@ -279,7 +279,11 @@ fn a_replaced_file_shrinks_in_steps_unless_it_has_a_reader_or_another_name() {
         if is_linked {
             std::fs::hard_link(&path, &link).unwrap();
         }
-        let old = std::fs::File::open(&path).unwrap();
+        // A descriptor with `O_PATH` does not count as an open file.
+        let flags = if is_copied { 0 } else { libc::O_PATH };
+        let mut options = std::fs::OpenOptions::new();
+        let old = options.read(true).custom_flags(flags).open(&path).unwrap();
+        let length = old.metadata().unwrap().len();
         let used = || old.metadata().unwrap().blocks() * 512;
         let reader = tables.newest();
         let mut rewrite = Rewrite::begin(Arc::clone(&tables)).unwrap();
@@ -299,6 +303,10 @@ fn a_replaced_file_shrinks_in_steps_unless_it_has_a_reader_or_another_name() {
         drop(replaced);
         model.check(&tables);
         if is_linked {
+            model.check(&open(&link));
+        } else if is_copied {
+            let mut copy = std::fs::File::create(&link).unwrap();
+            assert!(std::io::copy(&mut &old, &mut copy).unwrap() > length / 4);
             model.check(&open(&link));
         } else {
             assert!(steps > 5 && used() <= 64 * 1024, "{steps} steps leave {}", used());

@@ -50,6 +50,25 @@ pub struct Row {
     pub kv: Bytes,
 }
 
+/// What is known of a row without decompressing its record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RowSize {
+    /// Whether the change deleted the key.
+    pub tombstone: bool,
+    /// Bytes of the encoded `mvccpb.KeyValue`.
+    pub kv_bytes: usize,
+}
+
+impl RowSize {
+    pub(crate) fn of(row: &Row) -> Self {
+        Self {
+            tombstone: row.tombstone,
+            kv_bytes: row.kv.len(),
+        }
+    }
+}
+
 /// The fields of a row other than its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::tables) struct Head {
@@ -279,6 +298,16 @@ pub(in crate::tables) fn decode_entry<'a>(
 pub(in crate::tables) fn bytes_in_pieces(value: &[u8]) -> usize {
     let bytes = Front::of(value).map_or(0, |front| front.in_pieces);
     bytes as usize
+}
+
+/// Returns the size of the row with this value, without verifying the row's checksum.
+pub(in crate::tables) fn size_of_row(value: &[u8]) -> Option<RowSize> {
+    let front = Front::of(value)?;
+    let stored_bytes = front.payload.len() + front.in_pieces as usize;
+    Some(RowSize {
+        tombstone: front.head.tombstone,
+        kv_bytes: front.head.plain_bytes(stored_bytes),
+    })
 }
 
 /// Returns the head of the row with this value, without verifying it.

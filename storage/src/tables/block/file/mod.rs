@@ -570,7 +570,8 @@ impl BlockFile {
         }
         let (parts, rests_max) = {
             let space = self.space.lock();
-            let rests = space.uncommitted.len() <= RESTED_BLOCKS_MAX;
+            // A caller waits for an unthrottled thread.
+            let rests = throttle::is_enabled() && space.uncommitted.len() <= RESTED_BLOCKS_MAX;
             (
                 parts(&space.uncommitted),
                 if rests { RESTS_MAX } else { Duration::ZERO },
