@@ -5,17 +5,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::type_config::Vote;
 
+/// By peer: when its newest accepted heartbeat was sent, and when the response arrived.
+pub(crate) type Accepted = BTreeMap<u64, (Instant, Instant)>;
+
 /// The state of this member's newest term as the leader.
 #[derive(Default)]
 pub(crate) struct Tenure {
-    /// By peer: when its newest accepted heartbeat was sent, and when the response arrived.
-    accepted: Mutex<BTreeMap<u64, (Instant, Instant)>>,
+    accepted: watch::Sender<Accepted>,
+    heartbeat_wanted: Notify,
     stepped_down: watch::Sender<Option<StepDown>>,
 }
 
@@ -31,25 +33,42 @@ pub(crate) struct StepDown {
 impl Tenure {
     /// Discards the heartbeats of an earlier term.
     pub(crate) fn begin(&self) {
-        self.accepted.lock().clear();
+        self.accepted.send_replace(Accepted::new());
     }
 
     /// Records that `peer` has accepted the heartbeat that was sent at `sent`.
     pub(crate) fn accepted(&self, peer: u64, sent: Instant) {
-        self.accepted.lock().insert(peer, (sent, Instant::now()));
+        self.accepted.send_modify(|accepted| {
+            accepted.insert(peer, (sent, Instant::now()));
+        });
+    }
+
+    /// Returns a receiver that wakes whenever a peer has accepted a heartbeat.
+    pub(crate) fn watch_accepted(&self) -> watch::Receiver<Accepted> {
+        self.accepted.subscribe()
+    }
+
+    /// Requests a heartbeat ahead of its interval, for a caller that waits for the responses.
+    pub(crate) fn request_heartbeat(&self) {
+        self.heartbeat_wanted.notify_one();
+    }
+
+    /// Waits for a call of [`Tenure::request_heartbeat`].
+    pub(crate) async fn heartbeat_requested(&self) {
+        self.heartbeat_wanted.notified().await;
     }
 
     /// Whether `peer` has accepted a heartbeat that was sent at or after `since`.
     pub(crate) fn has_accepted_since(&self, peer: u64, since: Instant) -> bool {
         self.accepted
-            .lock()
+            .borrow()
             .get(&peer)
             .is_some_and(|(sent, _)| *sent >= since)
     }
 
     /// Whether a response of `peer` has arrived within the last `period`.
     pub(crate) fn responds(&self, peer: u64, period: Duration) -> bool {
-        let accepted = self.accepted.lock();
+        let accepted = self.accepted.borrow();
         accepted
             .get(&peer)
             .is_some_and(|(_, arrived)| arrived.elapsed() < period)

@@ -24,9 +24,6 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time after which a transfer has failed, in election timeouts.
 const FAILED_AFTER_TIMEOUTS: f32 = 2.25;
 
-/// Interval at which a transfer checks whether its target has caught up.
-const POLL_EVERY: Duration = Duration::from_millis(2);
-
 /// The newest attempt at a transfer.
 #[derive(Clone, Copy)]
 pub(crate) struct Attempt {
@@ -88,8 +85,28 @@ impl Transfer {
         let data = self.raft.data_metrics();
         let wanted = data.borrow_watched().last_log;
         let matched = || *data.borrow_watched().replication.as_ref()?.get(&target)?;
-        while self.leads() && !(matched() >= wanted && self.responds(target)) {
-            tokio::time::sleep(POLL_EVERY).await;
+        if !self.responds(target) {
+            self.tenure.request_heartbeat();
+        }
+        let has_caught_up = || matched() >= wanted && self.responds(target);
+        self.wait_for_followers(|| !self.leads() || has_caught_up()).await;
+    }
+
+    /// Waits until `condition` holds. It is checked again whenever the log, a follower's position or the leadership changes,
+    /// and whenever a follower has accepted a heartbeat. If the node stops first, the future never resolves.
+    pub(crate) async fn wait_for_followers(&self, mut condition: impl FnMut() -> bool) {
+        let (mut data, mut leadership) = (self.raft.data_metrics(), self.leadership.clone());
+        let mut accepted = self.tenure.watch_accepted();
+        while !condition() {
+            let is_running = tokio::select! {
+                biased;
+                changed = leadership.changed() => changed.is_ok(),
+                changed = data.changed() => changed.is_ok(),
+                changed = accepted.changed() => changed.is_ok(),
+            };
+            if !is_running {
+                return std::future::pending().await;
+            }
         }
     }
 

@@ -12,7 +12,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, EntryPayload};
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::rules::{Role, Roster, quorum};
 use super::{MemberChange, Request, Response, level};
@@ -24,8 +24,8 @@ use crate::network::connection::PeerContext;
 use crate::state_machine::Raft;
 use crate::type_config::{Membership, StoredMembership};
 
-/// Interval at which a change checks a condition that it waits for.
-const POLL_EVERY: Duration = Duration::from_millis(10);
+/// Pause before a change is validated again after openraft has refused its entry, as it does during a leadership transfer.
+const REFUSED_PAUSE: Duration = Duration::from_millis(10);
 
 /// Makes membership changes while this member leads.
 pub(crate) struct MemberChanges {
@@ -44,7 +44,7 @@ pub(crate) struct MemberChanges {
 impl MemberChanges {
     /// Validates and makes a change, within the request timeout.
     pub(crate) async fn execute(&self, request: &Request) -> Response {
-        let response = tokio::time::timeout(self.request_timeout, self.change(request)).await;
+        let response = timeout(self.request_timeout, self.change(request)).await;
         let response = response.unwrap_or(Err(ChangeError::Timeout));
         if matches!(request.change, MemberChange::Promote { .. }) {
             match &response {
@@ -106,7 +106,7 @@ impl MemberChanges {
             if let Some(index) = self.append(&roster.membership, next).await {
                 return Ok(Some(index));
             }
-            tokio::time::sleep(POLL_EVERY).await;
+            tokio::time::sleep(REFUSED_PAUSE).await;
         }
     }
 
@@ -116,15 +116,17 @@ impl MemberChanges {
 
     /// Waits briefly for level 2, which a new or just upgraded cluster is about to reach.
     async fn require_level_2(&self) -> Result<(), ChangeError> {
-        let deadline = Instant::now() + 2 * self.election_timeout;
-        while !self.has_level_2() {
-            if Instant::now() >= deadline || self.store.is_downgrading() {
-                return Err(level::obstacle(&self.store, &self.context)
-                    .map_or(ChangeError::Timeout, ChangeError::FeatureLevel));
-            }
-            tokio::time::sleep(POLL_EVERY).await;
+        let mut applied = self.applied.clone();
+        let decided = async {
+            while !self.has_level_2() && !self.store.is_downgrading() && applied.changed().await.is_ok() {}
+        };
+        // The level decides, whether or not the time has run out.
+        let _ = timeout(2 * self.election_timeout, decided).await;
+        if self.has_level_2() {
+            return Ok(());
         }
-        Ok(())
+        Err(level::obstacle(&self.store, &self.context)
+            .map_or(ChangeError::Timeout, ChangeError::FeatureLevel))
     }
 
     /// Returns the roster once the effective membership is committed and applied, or `None` if a quorum does not
@@ -147,7 +149,11 @@ impl MemberChanges {
                     .collect();
                 return Some(Roster::new(membership, &self.store, connected));
             }
-            tokio::time::sleep(POLL_EVERY).await;
+            let is_settled = || {
+                let is_applied = Some(index_of(&self.effective())) <= self.store.applied().map(|at| at.index);
+                is_applied || !self.raft.is_leader()
+            };
+            self.transfer.wait_for_followers(is_settled).await;
         }
     }
 
@@ -194,16 +200,14 @@ impl MemberChanges {
             return true;
         }
         let has_caught_up = self.probe();
-        // The next heartbeat leaves up to a fifth of an election timeout from now.
-        let deadline = Instant::now() + self.election_timeout * 6 / 5 + self.context.health.append_time();
-        while Instant::now() < deadline {
-            match has_caught_up(id) {
-                Some(true) => return true,
-                Some(false) => tokio::time::sleep(POLL_EVERY).await,
-                None => return false,
-            }
+        if has_caught_up(id).is_none() {
+            return false;
         }
-        false
+        self.transfer.tenure.request_heartbeat();
+        let limit = self.election_timeout * 6 / 5 + self.context.health.append_time();
+        let is_decided = || has_caught_up(id) != Some(false);
+        let decided = timeout(limit, self.transfer.wait_for_followers(is_decided)).await;
+        decided.is_ok() && has_caught_up(id) == Some(true)
     }
 
     /// Whether a quorum of the voters of `next` catches up, with two election timeouts to spare. A membership takes effect when it
@@ -211,14 +215,12 @@ impl MemberChanges {
     async fn quorum_keeps_up(&self, next: &Membership) -> bool {
         let has_caught_up = self.probe();
         let keeps_up = |id: &u64| *id == self.context.id || has_caught_up(*id) == Some(true);
-        let deadline = Instant::now() + 2 * self.election_timeout + self.context.health.append_time();
-        while Instant::now() < deadline && self.raft.is_leader() {
-            if next.voter_ids().filter(keeps_up).count() >= quorum(next.voter_ids().count()) {
-                return true;
-            }
-            tokio::time::sleep(POLL_EVERY).await;
-        }
-        false
+        let has_quorum = || next.voter_ids().filter(keeps_up).count() >= quorum(next.voter_ids().count());
+        self.transfer.tenure.request_heartbeat();
+        let limit = 2 * self.election_timeout + self.context.health.append_time();
+        let is_decided = || has_quorum() || !self.raft.is_leader();
+        let decided = timeout(limit, self.transfer.wait_for_followers(is_decided)).await;
+        decided.is_ok() && self.raft.is_leader()
     }
 
     /// Returns a test of whether a member has acknowledged the log as it is at this call, and a request that was sent
@@ -253,7 +255,7 @@ impl MemberChanges {
             for id in joining {
                 if self.catches_up(id).await {
                     // A promotion that times out is attempted again, or commits by itself.
-                    let _ = tokio::time::timeout(self.request_timeout, self.promote(id)).await;
+                    let _ = timeout(self.request_timeout, self.promote(id)).await;
                 }
             }
             tokio::time::sleep(self.election_timeout / 20).await;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use kelson_storage::command::Command;
 use kelson_storage::feature_level::FeatureLevel;
 use kelson_storage::member::MemberRecord;
+use kelson_storage::revision::LogPosition;
 use kelson_storage::store::{ResponseReads, StoreReader};
 use tokio::sync::watch;
 
@@ -25,6 +26,7 @@ pub(crate) struct LevelKeeper {
     pub(crate) store: StoreReader,
     pub(crate) forwarder: Arc<Forwarder>,
     pub(crate) leadership: watch::Receiver<Leadership>,
+    pub(crate) applied: watch::Receiver<(Option<LogPosition>, u64)>,
     /// The applied membership.
     pub(crate) membership: watch::Receiver<Arc<StoredMembership>>,
 }
@@ -36,9 +38,10 @@ impl LevelKeeper {
         loop {
             let leads = self.leadership.borrow_and_update().leader == self.context.id;
             contacts.mark_unchanged();
+            self.applied.mark_unchanged();
+            let has_proposal = leads && self.wanted().is_some();
             // A new leader may not have applied the name of a member that is down, so it decides after a barrier.
-            if leads
-                && self.wanted().is_some()
+            if has_proposal
                 && self.forwarder.read_index().await.is_ok()
                 && let Some(command) = self.wanted()
             {
@@ -52,10 +55,17 @@ impl LevelKeeper {
                     }
                 }
             }
+            // Changes of members and users wait for level 2, which a new cluster reaches once all names are applied. A
+            // proposal that has failed is repeated only after the interval.
+            let is_awaited = leads
+                && !has_proposal
+                && self.store.feature_level() < FeatureLevel::Two
+                && !self.store.is_downgrading();
             tokio::select! {
                 biased;
                 changed = self.leadership.changed() => if changed.is_err() { return },
                 _ = contacts.changed(), if leads => {}
+                changed = self.applied.changed(), if is_awaited => if changed.is_err() { return },
                 () = tokio::time::sleep(CHECK_EVERY), if leads => {}
             }
         }

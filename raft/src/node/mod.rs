@@ -240,6 +240,21 @@ impl Node {
         self.inner.storage.checkpoint().await.is_some()
     }
 
+    /// Completes, without pacing, the compactions that this member has applied, and waits until their rows are durably
+    /// deleted. Returns `false` if the member stops first. Dropping the future restores the pacing.
+    pub async fn finish_compaction(&self) -> bool {
+        let Some(revision) = self.reader().compacted() else {
+            return true;
+        };
+        // It repeats only if a snapshot has replaced the database meanwhile.
+        while !self.reader().compaction_finished(revision) {
+            if self.inner.storage.finish_compaction(revision).await.is_none() {
+                return false;
+            }
+        }
+        true
+    }
+
     /// Completes, without pacing, the compactions that this member has applied, and then rewrites the database
     /// without its free space. Returns `false` if the member stops first. Dropping the future restores the pacing.
     pub async fn reclaim_space(&self) -> bool {
@@ -340,6 +355,13 @@ impl Node {
     /// Returns a receiver of the store's main revision that wakes when apply advances it or changes a permission.
     pub fn applied_revisions(&self) -> watch::Receiver<u64> {
         self.inner.applied_revisions.clone()
+    }
+
+    /// Waits until this member has applied the log entry at `index`. Returns `false` if the member stops first.
+    pub async fn wait_for_applied(&self, index: u64) -> bool {
+        let mut applied = self.inner.applied.clone();
+        let reached = applied.wait_for(|(at, _)| at.map_or(0, |at| at.index) >= index);
+        reached.await.is_ok()
     }
 
     /// Returns the receiver of the lease changes that apply makes. There is one consumer: a second call

@@ -664,6 +664,7 @@ fn start_membership(
         store: state.reader.clone(),
         forwarder: forwarder.clone(),
         leadership: election.leadership.clone(),
+        applied: state.applied.clone(),
         membership: state.membership.clone(),
     };
     let roster = RosterWatch {

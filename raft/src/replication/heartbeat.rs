@@ -116,6 +116,7 @@ impl Heartbeats {
                     continue;
                 }
                 _ = ticks.tick() => support.tick(),
+                () = self.network.tenure.heartbeat_requested() => {}
             }
             let members = {
                 let server = metrics.borrow_watched();

@@ -63,6 +63,8 @@ impl Shared {
 struct Inbox {
     /// Whether apply has advanced since the last step.
     dirty: bool,
+    /// Whether a caller waits for the next commit, which need not be durable.
+    commit: bool,
     /// The callers that are waiting for an immediate durable checkpoint.
     checkpoints: Vec<oneshot::Sender<Option<LogPosition>>>,
     /// Number of [`StorageThread::reclaim`] calls in progress. While there is one, background work is not paced.
@@ -75,6 +77,7 @@ impl Inbox {
     fn demand(&self) -> Demand {
         Demand {
             has_new_rows: self.dirty,
+            commit: self.commit,
             checkpoint: !self.checkpoints.is_empty(),
             reclaim: self.reclaims > 0,
             stop: self.stop,
@@ -134,6 +137,16 @@ impl StorageThread {
             inbox.dirty = true;
             self.shared.ready.notify();
         }
+    }
+
+    /// Makes the thread commit without a pause, so that it learns of a new compaction.
+    fn step_now(&self) {
+        {
+            let mut inbox = self.shared.inbox.lock();
+            self.shared.activity().expect();
+            inbox.commit = true;
+        }
+        self.shared.ready.notify();
     }
 
     /// Forces a durable checkpoint and returns its position. Returns `None` if the thread has stopped,
@@ -279,7 +292,7 @@ impl Writer {
             if let Some(wait) = self.pacer.remaining(self.schedule.next_pause(demand)) {
                 return wait;
             }
-            inbox.dirty = false;
+            (inbox.dirty, inbox.commit) = (false, false);
             (demand, std::mem::take(&mut inbox.checkpoints))
         };
         match self.write(demand) {

@@ -13,7 +13,8 @@ use super::{Shared, StorageThread};
 /// Pause between two steps of a rewrite, each of which takes about as long. It leaves the disk and a core to requests.
 const STEP_PAUSE: Duration = Duration::from_millis(10);
 
-/// Pause between two steps that shrink a replaced file, in which the device can discard the freed blocks.
+/// Pause between two steps that shrink a replaced file, in which the device can discard the freed blocks. Like
+/// [`STEP_PAUSE`], it applies only while no client waits.
 const SHRINK_PAUSE: Duration = Duration::from_millis(50);
 
 /// Interval between two attempts to close a replaced file that a reader still uses.
@@ -115,10 +116,12 @@ impl Rewrites {
                 let _ = done.send(result.clone());
             }
         }
-        let pause = if is_shrinking {
+        let pause = if is_awaited && self.is_running() {
+            Some(Duration::ZERO)
+        } else if is_shrinking {
             Some(SHRINK_PAUSE)
         } else if self.is_running() {
-            Some(if is_awaited { Duration::ZERO } else { STEP_PAUSE })
+            Some(STEP_PAUSE)
         } else {
             has_replaced_files.then_some(CLOSE_EVERY)
         };

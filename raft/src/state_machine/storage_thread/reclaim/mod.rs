@@ -1,4 +1,4 @@
-//! Space reclamation on request: the storage thread's part of the Defragment RPC.
+//! Compaction and space reclamation on request: the storage thread's part of a physical Compact and of Defragment.
 //!
 //! The storage thread normally spreads a compaction and the hole punching after it over many seconds, to
 //! protect write latency. While a caller waits here, it does the same work without pauses.
@@ -50,6 +50,16 @@ impl Drop for Unpaced<'_> {
 }
 
 impl StorageThread {
+    /// Waits until the compaction at revision `target` has deleted its rows, and a checkpoint has made that durable. Returns
+    /// `None` if the thread ends first. Cancel safe: the work then continues at its normal pace.
+    pub(crate) async fn finish_compaction(&self, target: u64) -> Option<()> {
+        let _unpaced = Unpaced::new(&self.shared);
+        self.step_now();
+        self.wait_until(|progress| progress.finished >= Some(target))
+            .await?;
+        self.checkpoint_unless_ended().await
+    }
+
     /// Waits until the compaction at revision `target` has deleted its rows, and then rewrites the database. If that is
     /// abandoned, it falls back to [`StorageThread::reclaim`]. Returns `None` if the thread ends first. Cancel safe.
     pub(crate) async fn defragment(&self, target: Option<u64>) -> Option<()> {

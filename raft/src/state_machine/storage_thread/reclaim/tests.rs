@@ -16,7 +16,7 @@ use kelson_storage::wal::{Wal, WalOptions};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::super::StorageThread;
-use super::super::pacing::BATCH_PAUSE;
+use super::super::pacing::{BATCH_PAUSE, STEP_PAUSE};
 use crate::environment::IndexFilePolicy;
 use crate::log::LogStorage;
 use crate::runtime::executor::Executor;
@@ -137,6 +137,18 @@ async fn rows_and_their_space_are_gone_on_return_and_no_pause_was_taken() {
     let left = fixture.bytes_on_disk();
     assert!(left < full / 8, "{left} of {full} bytes are left");
     assert!(began.elapsed() < BATCH_PAUSE * BATCHES, "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_physical_compaction_is_durable_on_return_and_no_pause_was_taken() {
+    let mut fixture = Fixture::new().await;
+    sleep(MINUTE).await;
+    let target = fixture.compact().unwrap();
+    let began = Instant::now();
+    fixture.thread.finish_compaction(target).await.unwrap();
+    assert_eq!(fixture.rows(), 1);
+    assert!(fixture.store.reader().compaction_finished(target));
+    assert!(began.elapsed() < STEP_PAUSE, "{:?}", began.elapsed());
 }
 
 #[tokio::test(start_paused = true)]

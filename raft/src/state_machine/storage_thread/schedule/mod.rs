@@ -19,9 +19,11 @@ use crate::environment::IndexFilePolicy;
 pub(super) struct Demand {
     /// Apply has advanced since the last step.
     pub(super) has_new_rows: bool,
+    /// A caller waits for a commit, which need not be durable.
+    pub(super) commit: bool,
     /// A caller waits for a durable checkpoint.
     pub(super) checkpoint: bool,
-    /// A caller waits for space to be reclaimed.
+    /// A caller waits for a compaction, or for space to be reclaimed.
     pub(super) reclaim: bool,
     /// The thread must end after the next step.
     pub(super) stop: bool,
@@ -105,7 +107,7 @@ impl Schedule {
         let is_reclaiming = self.has_background_work && demand.reclaim && !self.last.compaction_waits;
         let index_file_lags =
             self.index_file.in_progress && self.index_file.lags() && self.compaction_pause.is_none();
-        if demand.is_urgent() || is_reclaiming || index_file_lags {
+        if demand.is_urgent() || demand.commit || is_reclaiming || index_file_lags {
             Some(Duration::ZERO)
         } else if self.has_background_work {
             Some(self.batch_pause)
@@ -130,7 +132,7 @@ impl Schedule {
             || now - self.last_durable >= self.durable_every();
         let is_awaited = demand.is_urgent() || demand.reclaim;
         // Most batches of background work commit nothing, and new rows accumulate meanwhile as usual.
-        let commit_delay = if self.has_background_work && !is_durable {
+        let commit_delay = if self.has_background_work && !is_durable && !demand.commit {
             STEP_PAUSE.saturating_sub(now - self.last_write)
         } else {
             Duration::ZERO

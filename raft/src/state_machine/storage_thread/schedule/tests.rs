@@ -7,6 +7,7 @@ type Change = fn(&mut CheckpointStep);
 
 const IDLE: Demand = Demand {
     has_new_rows: false,
+    commit: false,
     checkpoint: false,
     reclaim: false,
     stop: false,
