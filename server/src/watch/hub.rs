@@ -1,11 +1,11 @@
 //! [`Hub`]: the state machine behind all watch streams. It uses no tasks, sockets or clocks, so a test can
 //! drive any interleaving. Its inputs are method calls. Its outputs are the responses that it pushes to send
-//! queues and the history reads that [`Hub::wants_history`] requests.
+//! queues and the reads of history that [`Hub::begin_turns`] requests.
 //!
 //! This file manages streams and watchers and handles requests. `synced.rs` delivers events from the ring,
 //! and `unsynced.rs` events from history.
 //!
-//! Invariants: a watcher is in exactly one state: in the synced index, in the unsynced index, or ended. For a
+//! Invariants: a watcher is in exactly one state: synced, unsynced or ended. For a
 //! synced watcher, every matching event from its start revision to `next - 1` has been queued.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -23,9 +23,10 @@ use super::client::Client;
 use super::index::GroupIndex;
 use super::permissions;
 use super::range::{EmptyRange, WatchedRange};
+use super::schedule::Schedule;
 use super::send_queue::{Queued, SendQueue};
+use super::source::Present;
 use super::stream::{Request, StreamId};
-use super::unsynced::UnsyncedGroup;
 use super::watchers::{Filters, Place, Selected, Slot, Watcher, WatcherSlab};
 
 /// Cancel reason for a create request with a negative `start_revision`. Source: etcd `rpctypes.ErrCompacted`.
@@ -47,15 +48,6 @@ pub(crate) struct Identity {
     pub(crate) member_id: u64,
 }
 
-/// The store's revision and term at the time an input is handled.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Present {
-    /// The store's main revision. It may be ahead of the ring's.
-    pub(crate) revision: u64,
-    /// Term of the last applied entry.
-    pub(crate) term: u64,
-}
-
 /// The state of all watch streams and their watchers. It performs no I/O of its own and reads no clock.
 pub(crate) struct Hub {
     pub(super) identity: Identity,
@@ -67,12 +59,14 @@ pub(crate) struct Hub {
     pub(super) streams: HashMap<StreamId, StreamState>,
     pub(super) watchers: WatcherSlab,
     pub(super) synced: GroupIndex,
-    pub(super) unsynced: UnsyncedGroup,
+    /// The unsynced watchers, ordered by the first revision that each still needs.
+    pub(super) unsynced: BTreeSet<(u64, Slot)>,
+    pub(super) schedule: Schedule,
     /// Events queued since startup.
     pub(super) events: u64,
     /// Reused buffer: the watchers that match one event.
     pub(super) matched: Vec<Slot>,
-    /// Reused buffer: the events of one revision or history batch, sorted by watcher.
+    /// Reused buffer: the events of one revision, sorted by watcher.
     pub(super) selected: Vec<Selected>,
 }
 
@@ -85,10 +79,6 @@ pub(super) struct StreamState {
     pub(super) watchers: BTreeMap<i64, Slot>,
     /// The first candidate for an automatically assigned watch id. It never decreases.
     next_id: i64,
-    /// The stream's unsynced watchers, least recently served first.
-    pub(super) unsynced: BTreeSet<(u64, Slot)>,
-    /// Whether the stream is in the round-robin queue for history reads.
-    pub(super) in_turn: bool,
 }
 
 impl Hub {
@@ -101,7 +91,8 @@ impl Hub {
             streams: HashMap::new(),
             watchers: WatcherSlab::default(),
             synced: GroupIndex::new(),
-            unsynced: UnsyncedGroup::new(),
+            unsynced: BTreeSet::new(),
+            schedule: Schedule::default(),
             events: 0,
             matched: Vec::new(),
             selected: Vec::new(),
@@ -141,8 +132,6 @@ impl Hub {
             client: Client::default(),
             watchers: BTreeMap::new(),
             next_id: 0,
-            unsynced: BTreeSet::new(),
-            in_turn: false,
         };
         let former = self.streams.insert(stream, state);
         assert!(former.is_none(), "stream id {stream} used twice");
@@ -164,6 +153,7 @@ impl Hub {
             self.leave_groups(slot);
             self.watchers.remove(slot);
         }
+        self.schedule.close(stream);
         self.streams.remove(&stream);
     }
 
@@ -399,11 +389,9 @@ impl Hub {
         let place = std::mem::replace(&mut watcher.place, Place::Ended);
         match place {
             Place::Synced { .. } => self.synced.remove(&watcher.range, slot),
-            Place::Unsynced { position, turn } => {
-                self.unsynced.remove(&watcher.range, slot, position);
-                if let Some(stream) = self.streams.get_mut(&watcher.stream) {
-                    stream.unsynced.remove(&(turn, slot));
-                }
+            Place::Unsynced { position, rank } => {
+                self.unsynced.remove(&(position, slot));
+                self.schedule.leave(watcher.stream, slot, rank);
             }
             Place::Ended => {}
         }

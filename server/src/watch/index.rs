@@ -1,4 +1,4 @@
-//! [`GroupIndex`]: finds the watchers of one group, synced or unsynced, that match a key.
+//! [`GroupIndex`]: finds the synced watchers that match a key.
 
 use std::collections::{BTreeSet, HashMap};
 

@@ -2,8 +2,8 @@
 //! guarantees are in `docs/guarantees.md`.
 //!
 //! ```text
-//! apply ──> event ring ──> task ──> Hub (synced) ────┐
-//!           history ─────> task ──> Hub (unsynced) ──┴─> SendQueue of each stream ──> gRPC
+//! apply ──> event ring ───────────> Hub (synced) ────┐
+//!           history ──> readers ──> Hub (unsynced) ──┴─> SendQueue of each stream ──> gRPC
 //! ```
 //!
 //! As in etcd, a watcher is *synced* when every event that the hub has read from the ring has been queued for
@@ -11,21 +11,29 @@
 //! too slowly, or when the hub misses part of the ring, as after a snapshot is installed. It then reads
 //! history until it has caught up. Apply never waits for a watcher.
 //!
-//! `hub.rs`, `synced.rs` and `unsynced.rs` are the state machine, which `task.rs` drives. `stream.rs` is a
-//! client's handle. `permissions.rs` cancels watchers that lose their permission, in the form that `client.rs` says
-//! their client understands. `index.rs` finds the watchers of a key, and `encode.rs` encodes an event once for all of
-//! them. `slow.rs` describes unsynced watchers for the status page.
+//! | file | role |
+//! |---|---|
+//! | `hub.rs`, `synced.rs`, `unsynced.rs` | the state machine |
+//! | `task.rs`, `source.rs` | the task that drives it, and its view of the store |
+//! | `schedule.rs`, `history.rs` | the order in which unsynced watchers read history, and the reads, which run on other threads |
+//! | `stream.rs`, `send_queue.rs` | a client's handle, and its queue of responses |
+//! | `permissions.rs`, `client.rs` | cancels watchers that lose their permission, in a form that their client understands |
+//! | `index.rs`, `encode.rs` | finds the watchers of a key, and encodes an event once for all of them |
+//! | `slow.rs` | describes unsynced watchers for the status page |
 
 mod client;
 mod encode;
 mod fragment;
+mod history;
 mod hub;
 mod index;
 mod interval_tree;
 mod permissions;
 mod range;
+mod schedule;
 mod send_queue;
 mod slow;
+mod source;
 mod stream;
 mod synced;
 mod task;
@@ -49,9 +57,10 @@ pub(crate) use self::client::{Client, Library};
 use self::hub::Identity;
 pub(crate) use self::permissions::is_denial;
 pub(crate) use self::slow::SlowWatcher;
+use self::source::{Source, StoreSource};
 use self::stream::Message;
 pub use self::stream::{WatchRequestError, WatchRequests, WatchResponses, WatchStream};
-use self::task::{Gauges, HubTask, Source, StoreSource};
+use self::task::{Gauges, HubTask};
 
 /// Default interval between progress notifications to an idle watcher that requested them. Each period is up
 /// to 10% longer, so that streams are not all notified together. Source: etcd

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use kelson_proto::etcdserverpb::WatchResponse;
 use kelson_storage::auth::{Actor, Auth};
 
-use super::hub::{Hub, Present};
+use super::hub::Hub;
 use super::range::WatchedRange;
+use super::source::Present;
 
 /// The cancel reason. Source: etcd `rpctypes.ErrGRPCPermissionDenied`.
 const REASON_DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";

@@ -1,6 +1,7 @@
 //! [`WatchedRange`]: the key or key range of a watcher.
 
 use bytes::Bytes;
+use kelson_storage::mvcc::range::Span;
 
 /// The keys that a watcher watches. Every watcher has one, so it is kept to two machine words.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,5 +42,21 @@ impl WatchedRange {
         };
         let start = Bytes::copy_from_slice(key);
         Ok(Self::Range(Box::new(Interval { start, end })))
+    }
+
+    /// Returns the same keys as the store names them.
+    pub(crate) fn span(&self) -> Span<'_> {
+        match self {
+            Self::Key(key) => Span::Key(key),
+            Self::Range(keys) => Span::From(&keys.start, keys.end.as_deref()),
+        }
+    }
+
+    /// Returns the bytes of the key, or of both ends of the range.
+    pub(crate) fn bytes(&self) -> usize {
+        match self.span() {
+            Span::Key(key) => key.len(),
+            Span::From(start, end) => start.len() + end.map_or(0, <[u8]>::len),
+        }
     }
 }

@@ -30,7 +30,7 @@ pub(crate) struct SlowWatcher {
 impl Hub {
     /// Describes the 10 watchers that are furthest behind, in that order.
     pub(crate) fn slowest(&self) -> Vec<SlowWatcher> {
-        let described = self.unsynced.by_position().filter_map(|(position, slot)| {
+        let described = self.unsynced.iter().filter_map(|&(position, slot)| {
             let watcher = self.watchers.at(slot);
             let stream = self.streams.get(&watcher.stream)?;
             let (key, range_end) = match &watcher.range {

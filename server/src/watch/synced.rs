@@ -7,7 +7,8 @@ use kelson_storage::mutant;
 use kelson_storage::store::outcome::EventBatch;
 
 use super::encode::{Encoder, Past};
-use super::hub::{Hub, Present, header, push};
+use super::hub::{Hub, header, push};
+use super::source::Present;
 use super::watchers::{Place, Selected, Slot};
 
 impl Hub {
@@ -42,7 +43,6 @@ impl Hub {
                 if begun && watcher.filters.pass(event.kind) {
                     self.selected.push(Selected {
                         watcher: *slot,
-                        revision: batch.revision,
                         event: encoder.bytes(watcher.prev_kv, past)?,
                     });
                 }
@@ -58,11 +58,13 @@ impl Hub {
         if mutant!("M32") {
             missed_from += 1;
         }
-        let mut events = events;
+        let mut events: Vec<Bytes> = events.iter().map(|one| one.event.clone()).collect();
         // M31: the events of one revision are split over two responses.
-        if mutant!("M31") && events.len() > 1 && self.push_events(slot, &events[..1], revision, present.term)
+        if mutant!("M31")
+            && events.len() > 1
+            && self.push_events(slot, events[..1].to_vec(), revision, present.term)
         {
-            events = &events[1..];
+            events.remove(0);
         }
         if !self.push_events(slot, events, revision, present.term) {
             kelson_storage::cover!("watch_fell_behind");
@@ -75,7 +77,7 @@ impl Hub {
     pub(super) fn push_events(
         &mut self,
         slot: Slot,
-        events: &[Selected],
+        events: Vec<Bytes>,
         header_revision: u64,
         term: u64,
     ) -> bool {
@@ -89,7 +91,6 @@ impl Hub {
         kelson_storage::fail_point!("beforeSendWatchResponse");
         watcher.quiet = false;
         self.events += events.len() as u64;
-        let events: Vec<Bytes> = events.iter().map(|one| one.event.clone()).collect();
         let response = WatchResponse {
             header: Some(header(self.identity, header_revision, term)),
             watch_id: watcher.id,

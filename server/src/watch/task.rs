@@ -1,135 +1,47 @@
-//! [`HubTask`]: the task that owns the hub. It wakes when apply advances, when a stream sends a message, or
-//! when a progress notification or a history batch is due. It works in bounded slices so that it never blocks
-//! the runtime for long. A revision is never split, so a large one is handled on the blocking pool.
+//! [`HubTask`]: the task that owns the hub. It wakes when apply advances, when a stream sends a message, when a read of
+//! history ends, or when a progress notification is due. It works in bounded slices so that it never blocks the runtime
+//! for long. A revision is never split, so a large one is handled on the blocking pool.
+//!
+//! The task reads no history itself. That happens on the blocking pool, so catching up cannot delay synced watchers.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
-use kelson_storage::auth::Auth;
-use kelson_storage::error::{Fault, Rejected};
-use kelson_storage::revision::Revision;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use kelson_storage::error::Fault;
 use kelson_storage::store::event_ring::RingRead;
 use kelson_storage::store::outcome::EventBatch;
-use kelson_storage::store::{HistoryBatch, ReadError, StoreReader};
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinError;
 use tokio::time::Instant;
 use tracing::{debug, error};
 
 use super::WatchCounts;
-use super::encode::Past;
-use super::hub::{Hub, Identity, Present};
+use super::history::{FinishedTurn, HistoryReader};
+use super::hub::{Hub, Identity};
+use super::source::Source;
 use super::stream::{Message, StreamId};
-use super::unsynced::{BATCH_BYTES, BATCH_BYTES_DURING_EVENTS};
+use crate::base::blocking::spawn_blocking;
 
 /// Number of events after which the task yields to the runtime. A revision is never split.
 const SLICE_EVENTS: usize = 1024;
 
 /// Number of events above which a revision is handled on the blocking pool. Each can take a read from the disk.
-const LARGE_REVISION_EVENTS: u64 = 4096;
+const LARGE_REVISION_EVENTS: usize = 4096;
 
 /// Maximum number of stream messages handled before the task yields to the runtime.
 const SLICE_MESSAGES: usize = 256;
 
-/// Pause after a history batch while new events are arriving, as a multiple of the time that the batch took.
-///
-/// 20 limits catch-up to about 5% of the task's time; a higher factor delays synced watchers less and makes
-/// catch-up slower. The factor drops as low as 3 when events arrive so fast that unsynced watchers would
-/// otherwise never catch up.
-const PAUSE_FACTOR_DURING_EVENTS: RangeInclusive<u32> = 3..=20;
+/// Maximum number of concurrent reads of history, each on a thread of the blocking pool. With two, one very large revision
+/// does not hold up all other unsynced watchers. More would take cores from requests.
+const READS_MAX: usize = 2;
 
-/// The longest pause, unless the batch itself took longer. A batch holds a whole revision of any size, and a multiple of
-/// its time would hold up all other unsynced watchers.
-const PAUSE_MAX: Duration = Duration::from_millis(100);
-
-/// Revisions that each unsynced watcher reads for each new one. A single batch does not suffice on a busy member, where
-/// more than it holds can arrive before the task runs again.
-const CATCH_UP_GAIN: u64 = 2;
-
-/// Watchers that are at most this many revisions behind are served first. After a reconnection, those of busy keys would
-/// otherwise wait for those of quiet keys, which resume at revisions that are minutes old.
-const NEAR_REVISIONS: u64 = 16 * 1024;
-
-/// Maximum number of history batches that are read without a pause.
-const SLICE_BATCHES: u64 = 256;
-
-/// A slice of history may take the time since the previous one began, divided by this. So its share of the time does not
-/// fall when the task runs rarely. A divisor that the shortest pause alone reaches would make each slice longer than the last.
-const SLICE_HISTORY_DIVISOR: u32 = *PAUSE_FACTOR_DURING_EVENTS.start() + 2;
-
-/// Time after which no further history batch begins before a pause.
-const SLICE_HISTORY_TIME_MAX: Duration = Duration::from_millis(20);
-
-/// The source of the hub's events: the store, or a model of it in tests.
-pub(crate) trait Source: Past + Send + 'static {
-    /// Returns the store's current revision and term.
-    fn present(&self) -> Present;
-    /// Reads the event ring from revision `from` on. `present` is the store's revision, read before this
-    /// call.
-    fn ring(&self, from: u64, present: u64) -> RingRead;
-    /// Reads about `bytes` of history from revision `from` on.
-    fn history(&self, from: u64, bytes: usize) -> Result<HistoryBatch, ReadError>;
-    /// Returns the compaction revision, below which history cannot be read; 0 if there is none.
-    fn compacted(&self) -> u64;
-    /// Returns the number of events of `revision`; 0 if it is not known.
-    fn events_in(&self, _revision: u64) -> u64 {
-        0
-    }
-    /// Returns the users and roles; `None` if the source has none.
-    fn auth(&self) -> Option<Arc<Auth>> {
-        None
-    }
-}
-
-/// The [`Source`] backed by this member's store.
-pub(crate) struct StoreSource {
-    reader: StoreReader,
-}
-
-impl StoreSource {
-    /// Creates a source that reads from `reader`.
-    pub(crate) fn new(reader: StoreReader) -> Self {
-        Self { reader }
-    }
-}
-
-impl Past for StoreSource {
-    fn record(&self, revision: Revision) -> Result<Option<Bytes>, Fault> {
-        self.reader.record(revision)
-    }
-}
-
-impl Source for StoreSource {
-    fn present(&self) -> Present {
-        Present {
-            revision: self.reader.revision(),
-            term: self.reader.applied().map_or(0, |at| at.term),
-        }
-    }
-
-    fn ring(&self, from: u64, present: u64) -> RingRead {
-        self.reader.event_ring().read_from(from, present)
-    }
-
-    fn history(&self, from: u64, bytes: usize) -> Result<HistoryBatch, ReadError> {
-        self.reader.history(from, bytes)
-    }
-
-    fn compacted(&self) -> u64 {
-        self.reader.compacted().unwrap_or(0)
-    }
-
-    fn events_in(&self, revision: u64) -> u64 {
-        self.reader.changes_in(revision)
-    }
-
-    fn auth(&self) -> Option<Arc<Auth>> {
-        Some(self.reader.auth())
-    }
-}
+/// The result of one read of history.
+type Read = Result<Vec<FinishedTurn>, Fault>;
 
 /// [`WatchCounts`] as atomics, written by the task and read through the hub's handles.
 #[derive(Default)]
@@ -163,17 +75,16 @@ impl Gauges {
 /// The task that owns the [`Hub`] and feeds it events, history, stream messages and progress ticks.
 pub(crate) struct HubTask<S> {
     hub: Hub,
-    source: S,
+    source: Arc<S>,
     applied: watch::Receiver<u64>,
     inbox: mpsc::UnboundedReceiver<Message>,
     /// Messages taken from the inbox and not yet handled; at most [`SLICE_MESSAGES`].
     messages: Vec<Message>,
-    /// The earliest time for the next history batch: see [`pause_after_batch`].
-    next_batch: Instant,
-    /// When the last slice of history began or none was wanted, and the hub's next revision at that time.
-    last_slice: (Instant, u64),
-    /// Whether a history read may be waiting for `next_batch`.
-    batch_deferred: bool,
+    history: Arc<HistoryReader>,
+    /// The reads of history in flight; at most [`READS_MAX`].
+    reads: FuturesUnordered<BoxFuture<'static, Read>>,
+    /// A read that has ended while the task waited.
+    ended_read: Option<Read>,
     /// Revisions read from the ring but not yet delivered; bounded by the ring's capacity.
     pending: VecDeque<Arc<EventBatch>>,
     progress_interval: Duration,
@@ -193,16 +104,15 @@ impl<S: Source> HubTask<S> {
         gauges: Arc<Gauges>,
     ) -> Self {
         let revision = source.present().revision;
-        let hub = Hub::new(identity, revision);
         Self {
-            last_slice: (Instant::now(), hub.next()),
-            hub,
-            source,
+            hub: Hub::new(identity, revision),
+            source: Arc::new(source),
             applied,
             inbox,
             messages: Vec::new(),
-            next_batch: Instant::now(),
-            batch_deferred: false,
+            history: Arc::default(),
+            reads: FuturesUnordered::new(),
+            ended_read: None,
             pending: VecDeque::new(),
             progress_interval,
             progress_due: BTreeSet::new(),
@@ -225,10 +135,6 @@ impl<S: Source> HubTask<S> {
                 continue;
             }
             let due = self.progress_due.first().map(|(due, _stream)| *due);
-            let due = due
-                .into_iter()
-                .chain(self.batch_deferred.then_some(self.next_batch))
-                .min();
             tokio::select! {
                 biased;
                 changed = self.applied.changed() => if changed.is_err() {
@@ -238,6 +144,7 @@ impl<S: Source> HubTask<S> {
                     Some(message) => self.messages.push(message),
                     None => return Ok(()),
                 },
+                Some(read) = self.reads.next() => self.ended_read = Some(read),
                 () = sleep_until(due) => {}
             }
         }
@@ -249,36 +156,21 @@ impl<S: Source> HubTask<S> {
         self.take_messages();
         self.take_ring();
         self.enforce_permissions();
-        let events = self.pending.front().map_or(0, |batch| batch.events.len() as u64);
-        (self, ()) = self.handle_revision(events, Self::deliver_pending).await?;
+        let events = self.pending.front().map_or(0, |batch| batch.events.len());
+        if events <= LARGE_REVISION_EVENTS {
+            self.deliver_pending()?;
+        } else {
+            let deliver = move || self.deliver_pending().map(|()| self);
+            self = output_of(spawn_blocking(deliver)).await?;
+        }
         for message in std::mem::take(&mut self.messages) {
             self.on_message(message);
         }
-        let mut read_history = false;
-        if let Some(from) = self.history_due() {
-            (self, read_history) = self.read_history(from).await?;
-        }
+        self.finish_reads()?;
+        self.begin_reads();
         self.progress_ticks();
-        let busy = read_history || !self.pending.is_empty() || !self.inbox.is_empty();
+        let busy = !self.pending.is_empty() || !self.inbox.is_empty();
         Ok((self, busy))
-    }
-
-    /// Runs `step`, which begins with a revision of `events` events: on the blocking pool if that is large.
-    async fn handle_revision<T: Send + 'static>(
-        mut self,
-        events: u64,
-        step: impl FnOnce(&mut Self) -> Result<T, Fault> + Send + 'static,
-    ) -> Result<(Self, T), Fault> {
-        let run = move || step(&mut self).map(|done| (self, done));
-        if events <= LARGE_REVISION_EVENTS {
-            return run();
-        }
-        match tokio::task::spawn_blocking(run).await {
-            Ok(done) => done,
-            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-            // The runtime is shutting down.
-            Err(_) => std::future::pending().await,
-        }
     }
 
     /// Must run between reading events and delivering them.
@@ -316,12 +208,12 @@ impl<S: Source> HubTask<S> {
             let Some(batch) = self.pending.pop_front() else {
                 break;
             };
-            if events > 0 && batch.events.len() as u64 > LARGE_REVISION_EVENTS {
+            if events > 0 && batch.events.len() > LARGE_REVISION_EVENTS {
                 self.pending.push_front(batch);
                 break;
             }
             events += batch.events.len().max(1);
-            self.hub.applied(&batch, present, &self.source)?;
+            self.hub.applied(&batch, present, &*self.source)?;
         }
         Ok(())
     }
@@ -352,90 +244,27 @@ impl<S: Source> HubTask<S> {
         }
     }
 
-    /// Returns the revision from which the next unsynced watcher reads history, if a batch is due.
-    fn history_due(&mut self) -> Option<u64> {
-        let now = Instant::now();
-        self.batch_deferred = now < self.next_batch;
-        if self.batch_deferred {
-            return None;
+    /// Delivers the events of the reads of history that have ended.
+    fn finish_reads(&mut self) -> Result<(), Fault> {
+        while let Some(read) = (self.ended_read.take()).or_else(|| self.reads.next().now_or_never()?) {
+            self.hub.finish_turns(read?, &*self.source)?;
         }
-        let from = self.hub.wants_history();
-        if from.is_none() {
-            self.last_slice = (now, self.hub.next());
+        Ok(())
+    }
+
+    /// Starts reads of history for the unsynced watchers whose turn it is.
+    fn begin_reads(&mut self) {
+        while self.reads.len() < READS_MAX {
+            let turns = self.hub.begin_turns();
+            if turns.is_empty() {
+                break;
+            }
+            let (history, source) = (self.history.clone(), self.source.clone());
+            let read = spawn_blocking(move || history.read(turns, &*source));
+            self.reads.push(output_of(read).boxed());
         }
-        from
-    }
-
-    /// Reads a history batch from revision `from` on, and then more until all watchers that can be served have gained on the
-    /// new events. One pass serves those that are [near](NEAR_REVISIONS), and a second the others. Each begins at its hindmost
-    /// watcher, and picks up the rest on its way. Passes that shared the time could both be slower than the writes.
-    /// Returns whether to continue.
-    async fn read_history(mut self, mut from: u64) -> Result<(Self, bool), Fault> {
-        let began = Instant::now();
-        let (last, last_next) = std::mem::replace(&mut self.last_slice, (began, self.hub.next()));
-        let came = self.hub.next().saturating_sub(last_next);
-        let (mut bytes, goal) = if came > 0 {
-            let foremost = self.hub.servable_positions(from).next_back().unwrap_or(from);
-            let gain = came.saturating_mul(CATCH_UP_GAIN);
-            (BATCH_BYTES_DURING_EVENTS, foremost.saturating_add(gain))
-        } else {
-            (BATCH_BYTES, 0)
-        };
-        let time_max = ((began - last) / SLICE_HISTORY_DIVISOR).min(SLICE_HISTORY_TIME_MAX);
-        let mut passes = [self.hub.next().saturating_sub(NEAR_REVISIONS), 0];
-        let (mut batches, mut most_read) = (0, 0);
-        let more = loop {
-            let events = self.source.events_in(from);
-            let (more, read);
-            (self, (more, read)) = self
-                .handle_revision(events, move |task| task.read_batch(from, bytes))
-                .await?;
-            (batches, most_read) = (batches + 1, read.max(most_read));
-            let Some(next) = more.then(|| self.next_of_passes(&mut passes, goal)).flatten() else {
-                break more;
-            };
-            (from, bytes) = (next, BATCH_BYTES);
-            // The first batch may have been another watcher's.
-            if batches == SLICE_BATCHES || (batches > 1 && began.elapsed() > time_max) {
-                // Not all have gained, so the pause is the shortest.
-                most_read = 0;
-                break true;
-            }
-        };
-        let ended = Instant::now();
-        let pause = pause_after_batch(ended - began, most_read, came, began - last);
-        self.next_batch = ended + pause.min(PAUSE_MAX.max(ended - began));
-        Ok((self, more))
-    }
-
-    /// Moves the first of `passes` that has not reached `goal` to its next watcher, and returns that position.
-    fn next_of_passes(&self, passes: &mut [u64], goal: u64) -> Option<u64> {
-        passes.iter_mut().filter(|pass| **pass < goal).find_map(|pass| {
-            *pass = self.hub.servable_positions(*pass).next().unwrap_or(goal);
-            Some(*pass).filter(|position| *position < goal)
-        })
-    }
-
-    /// Reads and delivers one batch. Returns whether to continue, and the number of revisions that it
-    /// covered.
-    fn read_batch(&mut self, from: u64, bytes: usize) -> Result<(bool, u64), Fault> {
-        let present = self.source.present();
-        match self.source.history(from, bytes) {
-            Ok(history) => {
-                self.enforce_permissions();
-                let more = self.hub.history(from, &history, present, &self.source)?;
-                Ok((more, history.next.saturating_sub(from)))
-            }
-            Err(ReadError::Rejected(Rejected::Compacted)) => {
-                self.hub.history_compacted(self.source.compacted(), present);
-                Ok((true, 0))
-            }
-            Err(ReadError::Rejected(rejected)) => {
-                // The store rejects history for no other reason; the watchers concerned stay behind and ask again.
-                error!(from, %rejected, "history read rejected");
-                Ok((false, 0))
-            }
-            Err(ReadError::Fault(fault)) => Err(fault),
+        if self.reads.is_empty() {
+            self.history.trim(self.hub.unsynced_count() > 0);
         }
     }
 
@@ -466,22 +295,14 @@ impl<S: Source> HubTask<S> {
     }
 }
 
-/// Returns the pause after a history batch that `took` that long and covered `read` revisions, given that
-/// `came` new revisions arrived `within` the time since the previous batch began.
-///
-/// Unsynced watchers get at most 50% of the task's time, and much less while events are arriving, so that
-/// synced watchers wait for at most the batches in progress.
-pub(super) fn pause_after_batch(took: Duration, read: u64, came: u64, within: Duration) -> Duration {
-    if came == 0 {
-        return took;
+/// Waits for `work` on the blocking pool, and passes a panic on.
+async fn output_of<T>(work: impl Future<Output = Result<T, JoinError>>) -> T {
+    match work.await {
+        Ok(output) => output,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime is shutting down.
+        Err(_) => std::future::pending().await,
     }
-    // Half as many come meanwhile as were read. A restore can leave billions of revisions between two records.
-    let [half, came] = [read / 2, came].map(|revisions| u32::try_from(revisions).unwrap_or(u32::MAX));
-    let gaining = within.saturating_mul(half) / came;
-    gaining.clamp(
-        took * *PAUSE_FACTOR_DURING_EVENTS.start(),
-        took * *PAUSE_FACTOR_DURING_EVENTS.end(),
-    )
 }
 
 impl<S> Drop for HubTask<S> {

@@ -45,8 +45,8 @@ pub(crate) enum Place {
     Unsynced {
         /// The first revision that the watcher still needs.
         position: u64,
-        /// The watcher's rank in its stream's round-robin order; the lowest is served first.
-        turn: u64,
+        /// The watcher's rank in the schedule of turns.
+        rank: u64,
     },
     /// Ended by a compaction; keeps its id until the client cancels it.
     Ended,
@@ -75,8 +75,6 @@ impl Filters {
 pub(crate) struct Selected {
     /// The recipient.
     pub(crate) watcher: Slot,
-    /// Main revision.
-    pub(crate) revision: u64,
     /// Encoded `mvccpb.Event`.
     pub(crate) event: Bytes,
 }
@@ -104,6 +102,11 @@ impl WatcherSlab {
         let watcher = self.slots.get_mut(slot as usize)?.take()?;
         self.free.push(slot);
         Some(watcher)
+    }
+
+    /// Returns the watcher in `slot`; `None` if the slot is vacant.
+    pub(crate) fn get(&self, slot: Slot) -> Option<&Watcher> {
+        self.slots.get(slot as usize)?.as_ref()
     }
 
     /// Returns the watcher in `slot`. Panics if it is vacant, which a slot in an index or a stream never is.

@@ -14,8 +14,9 @@ use prost::Message;
 
 use super::world::{IDENTITY, TERM};
 use crate::watch::encode::Past;
-use crate::watch::hub::{Hub, Present};
+use crate::watch::hub::Hub;
 use crate::watch::send_queue::SendQueue;
+use crate::watch::source::Present;
 use crate::watch::stream::{Request, StreamId};
 
 /// A hub and its streams.

@@ -51,7 +51,8 @@ fn step(choose: &mut impl FnMut(usize) -> Option<usize>) -> Option<Step> {
         19..21 => Step::Progress(number(CLIENTS)),
         21 => Step::Tick(number(CLIENTS)),
         22..27 => Step::ReadRing(1 + number(4)),
-        27..32 => Step::ReadHistory,
+        27..29 => Step::BeginRead,
+        29..32 => Step::ReadHistory,
         32 => Step::InstallSnapshot((0..number(3)).map(|_| writes(&mut number)).collect()),
         _ => Step::Reopen(number(CLIENTS)),
     })

@@ -53,6 +53,8 @@ pub(crate) enum Step {
     Progress(usize),
     Tick(usize),
     ReadRing(usize),
+    /// Reads history, and holds the result back until the next `ReadHistory`.
+    BeginRead,
     ReadHistory,
     InstallSnapshot(Vec<Vec<Write>>),
     Reopen(usize),
@@ -119,6 +121,9 @@ impl Play {
             Step::Progress(client) => self.world.progress(client),
             Step::Tick(client) => self.world.tick(client),
             Step::ReadRing(batches) => self.world.read_ring(batches),
+            Step::BeginRead => {
+                self.world.begin_read();
+            }
             Step::ReadHistory => {
                 self.world.read_history();
             }
@@ -128,7 +133,7 @@ impl Play {
             }
             Step::Reopen(client) => self.world.reopen(client),
         }
-        self.world.hub.assert_consistent();
+        self.world.assert_consistent();
     }
 
     /// Everybody reads to the end, and must have got everything.

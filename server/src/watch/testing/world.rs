@@ -14,18 +14,20 @@ use kelson_proto::etcdserverpb::{
 };
 use kelson_proto::mvccpb;
 use kelson_storage::error::{Fault, Rejected};
+use kelson_storage::mvcc::range::Span;
 use kelson_storage::revision::Revision;
 use kelson_storage::store::event_ring::{EventRing, RingRead};
 use kelson_storage::store::outcome::{Event, EventBatch, EventKind};
-use kelson_storage::store::{HistoryBatch, ReadError};
+use kelson_storage::store::{ReadError, SpanHistory};
 use parking_lot::Mutex;
 use prost::Message;
 
 use crate::watch::encode::Past;
-use crate::watch::hub::{Hub, Identity, Present};
+use crate::watch::history::{FinishedTurn, HistoryReader};
+use crate::watch::hub::{Hub, Identity};
 use crate::watch::send_queue::SendQueue;
+use crate::watch::source::{Present, Source};
 use crate::watch::stream::{Request, StreamId};
-use crate::watch::task::Source;
 
 pub(crate) const IDENTITY: Identity = Identity {
     cluster_id: 11,
@@ -46,6 +48,8 @@ pub(crate) struct Chronicle {
     ring: EventRing,
     /// Revisions per history batch.
     batch_revisions: usize,
+    /// Held by a test to stall reads of history.
+    pub(crate) disk: Mutex<()>,
 }
 
 #[derive(Default)]
@@ -54,6 +58,8 @@ struct Inner {
     live: BTreeMap<Bytes, (mvccpb::KeyValue, Revision)>,
     rows: BTreeMap<Revision, mvccpb::KeyValue>,
     compacted: u64,
+    /// Number of reads of history.
+    reads: usize,
 }
 
 impl Chronicle {
@@ -62,6 +68,7 @@ impl Chronicle {
             inner: Mutex::new(Inner::default()),
             ring: EventRing::new(ring_bytes),
             batch_revisions,
+            disk: Mutex::new(()),
         }
     }
 
@@ -97,6 +104,10 @@ impl Chronicle {
 
     pub(crate) fn revision(&self) -> u64 {
         self.inner.lock().revision()
+    }
+
+    pub(crate) fn reads(&self) -> usize {
+        self.inner.lock().reads
     }
 }
 
@@ -220,22 +231,27 @@ impl Source for Chronicle {
         self.ring.read_from(from, present)
     }
 
-    fn history(&self, from: u64, _bytes: usize) -> Result<HistoryBatch, ReadError> {
-        let inner = self.inner.lock();
+    fn history(&self, span: Span<'_>, from: u64, _bytes: usize) -> Result<SpanHistory, ReadError> {
+        drop(self.disk.lock());
+        let mut inner = self.inner.lock();
+        inner.reads += 1;
         if from < inner.compacted {
             return Err(Rejected::Compacted.into());
         }
-        let batches: Vec<EventBatch> = inner
-            .batches
-            .iter()
-            .skip_while(|batch| batch.revision < from)
-            .take(self.batch_revisions)
-            .cloned()
-            .collect();
-        let present = inner.revision();
-        let next = batches.last().map_or(present, |last| last.revision) + 1;
-        let next = next.max(from);
-        Ok(HistoryBatch { batches, next })
+        let mut history = SpanHistory::default();
+        history.next = from.max(inner.revision() + 1);
+        let batches = inner.batches.iter().skip_while(|batch| batch.revision < from);
+        for batch in batches.take(self.batch_revisions) {
+            history.next = batch.revision + 1;
+            // As if rows of 4 KiB had been read, so that some batches are kept for other watchers and some are not.
+            history.read_bytes += 4096;
+            let mut own = batch.clone();
+            own.events.retain(|event| span.contains(&event.key));
+            history
+                .batches
+                .extend(Some(own).filter(|own| !own.events.is_empty()));
+        }
+        Ok(history)
     }
 
     fn compacted(&self) -> u64 {
@@ -249,15 +265,15 @@ impl<T: Past> Past for Arc<T> {
     }
 }
 
-impl<T: Source + Sync> Source for Arc<T> {
+impl<T: Source> Source for Arc<T> {
     fn present(&self) -> Present {
         self.as_ref().present()
     }
     fn ring(&self, from: u64, present: u64) -> RingRead {
         self.as_ref().ring(from, present)
     }
-    fn history(&self, from: u64, bytes: usize) -> Result<HistoryBatch, ReadError> {
-        self.as_ref().history(from, bytes)
+    fn history(&self, span: Span<'_>, from: u64, bytes: usize) -> Result<SpanHistory, ReadError> {
+        self.as_ref().history(span, from, bytes)
     }
     fn compacted(&self) -> u64 {
         self.as_ref().compacted()
@@ -294,6 +310,9 @@ pub(crate) struct World {
     pub(crate) hub: Hub,
     pub(crate) clients: Vec<Client>,
     pending: VecDeque<Arc<EventBatch>>,
+    history: HistoryReader,
+    /// The reads of history whose results the hub has not received.
+    reads: Vec<Vec<FinishedTurn>>,
     responses_max: usize,
 }
 
@@ -306,6 +325,8 @@ impl World {
             hub,
             clients: Vec::new(),
             pending: VecDeque::new(),
+            history: HistoryReader::default(),
+            reads: Vec::new(),
             responses_max,
         };
         for id in 0..clients {
@@ -399,23 +420,33 @@ impl World {
         }
     }
 
-    /// Lets the hub read one history batch; false if no watcher needs one.
+    /// Reads history for the watchers whose turn it is, and holds the result back. Returns false if there are none.
+    pub(crate) fn begin_read(&mut self) -> bool {
+        let turns = self.hub.begin_turns();
+        if turns.is_empty() {
+            return false;
+        }
+        let read = self.history.read(turns, &self.store);
+        self.reads.push(read.expect("the store can be read"));
+        true
+    }
+
+    /// Hands the newest read to the hub, and begins one first if there is none. Returns false if no watcher needs one.
     pub(crate) fn read_history(&mut self) -> bool {
-        let Some(from) = self.hub.wants_history() else {
+        if self.reads.is_empty() {
+            self.begin_read();
+        }
+        let Some(read) = self.reads.pop() else {
             return false;
         };
-        let present = self.store.present();
-        match self.store.history(from, 0) {
-            Ok(history) => {
-                let useful = self.hub.history(from, &history, present, &self.store);
-                assert!(useful.expect("the store can be read"), "bite without use");
-            }
-            Err(ReadError::Rejected(Rejected::Compacted)) => {
-                self.hub.history_compacted(self.store.compacted(), present);
-            }
-            Err(other) => panic!("{other}"),
-        }
+        let finished = self.hub.finish_turns(read, &self.store);
+        finished.expect("the store can be read");
         true
+    }
+
+    pub(crate) fn assert_consistent(&self) {
+        let reading = self.reads.iter().flatten().map(|(turn, _)| turn);
+        self.hub.assert_consistent(reading);
     }
 
     /// Takes one response as it is, checked.
@@ -429,7 +460,7 @@ impl World {
         if taken.notify_hub {
             self.hub.drained(of.id);
         }
-        self.hub.assert_consistent();
+        self.assert_consistent();
         Some(response)
     }
 

@@ -10,7 +10,7 @@ const STEPS_MAX: u32 = 5;
 
 type Step = fn(&mut World);
 
-const STEPS: [Step; 9] = [
+const STEPS: [Step; 10] = [
     |world| {
         world.store.put("a", "x");
     },
@@ -23,6 +23,9 @@ const STEPS: [Step; 9] = [
     |world| world.read_ring(1),
     |world| {
         world.read_history();
+    },
+    |world| {
+        world.begin_read();
     },
     |world| world.progress(0),
     |world| world.store.compact(world.store.revision()),

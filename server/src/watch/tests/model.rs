@@ -51,7 +51,8 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (0..CLIENTS).prop_map(Step::Progress),
         1 => (0..CLIENTS).prop_map(Step::Tick),
         5 => (1..5usize).prop_map(Step::ReadRing),
-        5 => Just(Step::ReadHistory),
+        2 => Just(Step::BeginRead),
+        3 => Just(Step::ReadHistory),
         1 => prop::collection::vec(changes(), 0..3).prop_map(Step::InstallSnapshot),
         1 => (0..CLIENTS).prop_map(Step::Reopen),
     ]

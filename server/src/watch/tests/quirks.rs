@@ -5,10 +5,10 @@ use kelson_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use kelson_proto::mvccpb;
 use prost::Message;
 
+use crate::watch::history::RESPONSE_REVISIONS_MAX;
 use crate::watch::hub::Hub;
 use crate::watch::stream::Request;
 use crate::watch::testing::world::{Change, Chronicle, World};
-use crate::watch::unsynced::RESPONSE_REVISIONS_MAX;
 
 fn world() -> World {
     World::new(Chronicle::new(usize::MAX, 1 << 20), 1, 128)
@@ -406,7 +406,7 @@ fn watchers_of_one_stream_take_turns() {
 }
 
 #[test]
-fn one_bite_serves_all_who_stand_in_it() {
+fn watchers_of_the_same_keys_share_one_read() {
     let mut world = World::new(Chronicle::new(usize::MAX, 1), 1, 1000);
     for round in 0..50 {
         world.store.put("a", &round.to_string());
@@ -414,9 +414,35 @@ fn one_bite_serves_all_who_stand_in_it() {
     for start in 1..40 {
         world.create(0, starting(start, key("a")));
     }
-    assert!(world.read_history());
-    assert!(!world.read_history(), "nobody is behind any more");
     world.settle_and_check();
+    assert_eq!(world.store.reads(), 1);
+}
+
+#[test]
+fn a_watcher_becomes_synced_although_writes_arrive_during_every_read() {
+    let mut world = world();
+    world.store.put("a", "old");
+    world.create(0, starting(1, key("a")));
+    assert!(world.begin_read());
+    world.store.put("a", "read from the ring by the hub");
+    world.read_ring(usize::MAX);
+    world.store.put("a", "not read yet");
+    assert!(world.read_history());
+    assert_eq!(world.hub.unsynced_count(), 0);
+    world.settle_and_check();
+}
+
+#[test]
+fn a_read_for_a_canceled_watcher_does_not_reach_the_next_one_in_its_slot() {
+    let mut world = world();
+    world.store.put("a", "x");
+    world.store.put("b", "x");
+    world.create(0, starting(1, key("a")));
+    assert!(world.begin_read());
+    world.cancel(0, 0);
+    world.create(0, starting(1, key("b")));
+    let events: Vec<_> = settled(&mut world).iter().flat_map(keys).collect();
+    assert_eq!(events, ["b"]);
 }
 
 #[test]

@@ -1,9 +1,8 @@
 //! The hub over the real store: events from the ring and from history are byte for byte the same.
-//!
-//! The clock is paused, so a history batch takes no time and no pause follows it.
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt};
@@ -17,7 +16,7 @@ use kelson_storage::revision::LogPosition;
 use kelson_storage::store::{Checkpointer, Store, StoreOptions};
 use tokio::sync::watch;
 
-use crate::watch::task::StoreSource;
+use crate::watch::source::StoreSource;
 use crate::watch::testing::world::IDENTITY;
 use crate::watch::{PROGRESS_INTERVAL_DEFAULT, WatchHub, WatchOptions, WatchResponses};
 
@@ -87,16 +86,11 @@ impl Setup {
     }
 
     /// Everything that comes before the hub has no more to do.
-    fn taken(&mut self, responses: &mut WatchResponses) -> Vec<WatchResponse> {
-        let mut taken = Vec::new();
-        // The task yields between slices; a few turns finish these small amounts of work.
-        for _ in 0..20 {
-            assert!((&mut self.task).now_or_never().is_none(), "the task goes on");
-            while let Some(Some(response)) = responses.next().now_or_never() {
-                taken.push(response);
-            }
-        }
-        taken
+    async fn taken(&mut self, responses: &mut WatchResponses) -> Vec<WatchResponse> {
+        // The paused clock advances only once the task is idle, and no read is in flight on the blocking pool.
+        let ended = tokio::time::timeout(Duration::from_secs(1), &mut self.task).await;
+        assert!(ended.is_err(), "the task goes on");
+        std::iter::from_fn(|| responses.next().now_or_never()?).collect()
     }
 }
 
@@ -146,12 +140,12 @@ async fn ring_overlay_and_tables_give_the_same_events() {
     let directory = tempfile::tempdir().expect("a scratch directory");
     let mut setup = Setup::open(directory.path());
     let mut synced = setup.watch(0);
-    assert!(setup.taken(&mut synced)[0].created);
+    assert!(setup.taken(&mut synced).await[0].created);
     changes(&mut setup);
-    let from_ring = setup.taken(&mut synced);
+    let from_ring = setup.taken(&mut synced).await;
     assert_eq!(from_ring.len(), 5, "one response per revision");
     let mut late = setup.watch(1);
-    let from_overlay = setup.taken(&mut late);
+    let from_overlay = setup.taken(&mut late).await;
     assert_eq!(events(&from_overlay), events(&from_ring));
     assert_eq!(from_overlay[1].header.map(|header| header.raft_term), Some(3));
 
@@ -159,11 +153,11 @@ async fn ring_overlay_and_tables_give_the_same_events() {
     drop(setup);
     let mut setup = Setup::open(directory.path());
     let mut late = setup.watch(1);
-    let from_tables = setup.taken(&mut late);
+    let from_tables = setup.taken(&mut late).await;
     assert_eq!(events(&from_tables), events(&from_ring));
     setup.apply(put("a", "6"));
     assert_eq!(
-        setup.taken(&mut late).len(),
+        setup.taken(&mut late).await.len(),
         1,
         "level with the ring of the new process"
     );
@@ -178,10 +172,10 @@ async fn compacted_history_ends_watchers_below_it_and_serves_the_others() {
     setup.apply(Command::Compact { revision: 5 });
     for finished in [false, true] {
         let mut at = setup.watch(5);
-        let served = setup.taken(&mut at);
+        let served = setup.taken(&mut at).await;
         assert_eq!(events(&served).len(), 2, "the tombstone and what follows");
         let mut below = setup.watch(4);
-        let ended = setup.taken(&mut below);
+        let ended = setup.taken(&mut below).await;
         let [created, cancelled] = &ended[..] else {
             panic!("two replies expected: {ended:?}")
         };

@@ -13,9 +13,8 @@ use kelson_storage::error::Fault;
 use tokio::sync::watch;
 
 use crate::watch::stream::STREAM_REQUESTS_MAX;
-use crate::watch::task::pause_after_batch;
-use crate::watch::testing::world::{Chronicle, IDENTITY};
-use crate::watch::{WatchHub, WatchOptions, WatchRequestError};
+use crate::watch::testing::world::{Chronicle, IDENTITY, World};
+use crate::watch::{WatchHub, WatchOptions, WatchRequestError, WatchResponses};
 
 const INTERVAL: Duration = Duration::from_secs(600);
 
@@ -55,6 +54,19 @@ impl Setup {
             ended = &mut self.task => panic!("task ended: {ended:?}"),
             () = tokio::time::sleep(Duration::from_secs(24 * 3600)) => panic!("no response comes"),
         }
+    }
+
+    /// Opens a stream with a watcher of `key` from `start_revision` on.
+    fn resume(&self, key: &'static str, start_revision: i64) -> WatchResponses {
+        let resuming = WatchCreateRequest {
+            start_revision,
+            ..create(key)
+        };
+        let stream = self.hub.open_stream();
+        stream
+            .request(request(RequestUnion::CreateRequest(resuming)))
+            .expect("room");
+        stream.into_responses()
     }
 
     /// Whether nothing comes within `time`.
@@ -223,80 +235,64 @@ async fn slow_client_gets_everything_when_it_reads_again() {
     assert_eq!(setup.hub.counts().slow_watchers, 0);
 }
 
-/// A busy member runs the task rarely. Watchers that read one batch each time fall behind until a compaction cancels them.
+/// The clock is paused, so only a sleep can make time pass.
 #[tokio::test(start_paused = true)]
-async fn watchers_catch_up_although_more_than_a_batch_arrives_between_two_runs() {
-    // The start revision and number of a stream's watchers, and how many responses its client reads in a run. Those
-    // on "a" never catch up, and must not keep the others behind.
-    type Stream = (&'static str, i64, usize, usize);
-    const PROMPT: usize = usize::MAX;
-    let prompt = |start| ("quiet", start, 1, PROMPT);
-    let slow = |start| ("a", start, 1, 1);
-    let cases: [&[Stream]; 5] = [
-        &[prompt(4000)],
-        &[1, 3000, 3700, 4400, 5100].map(prompt),
-        &[("quiet", 4000, 2000, PROMPT)],
-        &[("a", 1, 600, 0), prompt(3000), prompt(4000), prompt(5000)],
-        &[slow(1), slow(1200), slow(2400), prompt(5000)],
-    ];
+async fn catching_up_takes_no_pause_while_writes_continue_and_other_clients_do_not_read() {
+    let mut setup = Setup::new(usize::MAX);
     let value = "x".repeat(4096);
-    for case in cases {
-        let mut setup = Setup::new(usize::MAX);
-        (0..6000).for_each(|_| setup.put("a", &value));
-        let run = |setup: &mut Setup| assert!((&mut setup.task).now_or_never().is_none());
-        run(&mut setup);
-        let mut streams = Vec::new();
-        for &(key, start_revision, watchers, reads) in case {
-            let (requests, mut responses) = setup.hub.open_stream().split();
-            let resuming = WatchCreateRequest {
-                start_revision,
-                ..create(key)
-            };
-            for _ in 0..watchers {
-                let resuming = request(RequestUnion::CreateRequest(resuming.clone()));
-                requests.try_request(resuming).expect("room");
-                run(&mut setup);
-                while responses.next().now_or_never().is_some() {}
-            }
-            streams.push((responses, reads));
+    (0..6000).for_each(|_| setup.put("a", &value));
+    let _unread = [1, 1200, 2400].map(|start| setup.resume("a", start));
+    let (began, mut responses) = (tokio::time::Instant::now(), setup.resume("a", 1));
+    let mut missing = 6000;
+    while missing > 0 {
+        missing -= setup.next(&mut responses).await.events.len();
+        // A batch has 100 revisions.
+        if missing > 100 {
+            (0..50).for_each(|_| setup.put("a", &value));
+            missing += 50;
         }
-        let mut behind = Vec::new();
-        for _ in 0..30 {
-            // A batch has 100 revisions.
-            (0..110).for_each(|_| setup.put("a", &value));
-            run(&mut setup);
-            for (responses, reads) in &mut streams {
-                (0..*reads).find(|_| responses.next().now_or_never().is_none());
-            }
-            behind.push(setup.hub.counts().slow_watchers as usize);
-        }
-        let stays: usize = case.iter().filter(|one| one.3 != PROMPT).map(|one| one.2).sum();
-        assert_eq!(behind[29], stays, "{case:?}: {behind:?}");
     }
+    assert_eq!(began.elapsed(), Duration::ZERO);
+    assert!(setup.is_silent(&mut responses, INTERVAL).await);
+    assert_eq!(setup.hub.counts().slow_watchers, 3);
 }
 
 /// When a member restarts, kube-apiserver resumes its busy watches at recent revisions and its quiet ones at old ones.
-#[tokio::test(start_paused = true)]
-async fn a_watcher_that_is_nearly_synced_does_not_wait_for_one_that_is_far_behind() {
+#[test]
+fn a_watcher_that_is_a_little_behind_is_not_set_back_by_those_that_resume_far_behind() {
+    let mut world = World::new(Chronicle::new(10, 1), 20, 128);
+    for _ in 0..1000 {
+        world.store.put("busy", "x");
+    }
+    let revision = world.store.put("late", "x");
+    let resuming = |key, start_revision| WatchCreateRequest {
+        start_revision,
+        ..create(key)
+    };
+    world.create(0, resuming("late", 975));
+    for client in 1..20 {
+        world.create(client, resuming("quiet", 1));
+        world.read_history();
+    }
+    while world.take(0).is_some() {}
+    assert_eq!(world.clients[0].position(0), revision + 1);
+    assert_eq!(world.hub.unsynced_count(), 19);
+}
+
+#[tokio::test]
+#[expect(clippy::await_holding_lock, reason = "the lock stalls another thread")]
+async fn a_stalled_read_of_history_does_not_delay_a_synced_watcher() {
     let mut setup = Setup::new(usize::MAX);
-    (0..40_000).for_each(|_| setup.put("a", "x"));
-    // A run reads 25,600 revisions, and the second watcher needs more than half of them.
-    let streams = [("quiet", 1), ("other", 24_000)].map(|(key, start_revision)| {
-        let stream = setup.hub.open_stream();
-        let resuming = WatchCreateRequest {
-            start_revision,
-            ..create(key)
-        };
-        let resuming = request(RequestUnion::CreateRequest(resuming));
-        stream.request(resuming).expect("room");
-        stream.into_responses()
-    });
-    setup.put("other", "x");
-    assert!((&mut setup.task).now_or_never().is_none());
-    let [_quiet, mut busy] = streams;
-    let received = std::iter::from_fn(|| busy.next().now_or_never().flatten());
-    let events: usize = received.map(|response| response.events.len()).sum();
-    assert_eq!((events, setup.hub.counts().slow_watchers), (1, 1));
+    setup.put("a", "old");
+    let store = setup.store.clone();
+    let stall = store.disk.lock();
+    let [mut behind, mut synced] = [1, 0].map(|start| setup.resume("a", start));
+    assert!(setup.next(&mut behind).await.created && setup.next(&mut synced).await.created);
+    setup.put("a", "new");
+    assert_eq!(setup.next(&mut synced).await.events.len(), 1);
+    assert!(behind.next().now_or_never().is_none());
+    drop(stall);
+    assert_eq!(setup.next(&mut behind).await.events.len(), 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -339,29 +335,4 @@ async fn task_ends_with_the_node_or_with_the_last_handle() {
     let _node_lives = setup.applied;
     drop(setup.hub);
     assert!(setup.task.await.is_ok());
-}
-
-/// With the longest rest alone, one who is behind would fall further behind as soon as events come at a twentieth of the speed that
-/// history is read at.
-#[test]
-fn those_who_are_behind_gain_on_events_that_come_fast() {
-    const READ: u64 = 50;
-    const TOOK: Duration = Duration::from_micros(100);
-    for events_per_batch in 1..=10 {
-        let came = |time: Duration| events_per_batch * time.div_duration_f64(TOOK) as u64;
-        let (mut behind, mut within) = (100_000, TOOK);
-        for _ in 0..20_000 {
-            within = TOOK + pause_after_batch(TOOK, READ, came(within), within);
-            behind = (behind + came(within)).saturating_sub(READ);
-        }
-        assert_eq!(behind, 0, "with {events_per_batch} events while a bite is read");
-    }
-}
-
-/// The rest was reckoned with fractions of seconds, which end the process when they are too many.
-#[test]
-fn a_bite_across_the_gap_that_a_restore_left_has_a_rest_like_others() {
-    let (took, day) = (Duration::from_micros(100), Duration::from_secs(24 * 3600));
-    assert_eq!(pause_after_batch(took, u64::MAX, 1, day), took * 20);
-    assert_eq!(pause_after_batch(took, 1, u64::MAX, day), took * 3);
 }
