@@ -60,12 +60,59 @@ async fn a_bulk_loader_is_slowed_down_and_not_refused() {
             .map(|status| status.to_string()),
         None
     );
-    let flow_controlled = (32 << 20) + PUTS as u64 * (400 << 10);
+    let each_counted_once = PUTS as u64 * 1_410_000;
     assert!(
-        (1..flow_controlled).contains(&largest_backlog),
+        (1..each_counted_once).contains(&largest_backlog),
         "{largest_backlog}"
     );
     assert_eq!(cluster[0].metric(BACKLOG).await, 0);
+}
+
+/// A proxy has one buffer for all uploads of a connection. It cannot finish any of them while the member leaves one unread.
+#[tokio::test]
+async fn no_upload_is_left_unread_while_others_on_its_connection_are_incomplete() {
+    if !Difference::Fairness.applies() {
+        return;
+    }
+    const UPLOADS: u64 = 80;
+    let cluster = Cluster::fresh(1, &[]).await;
+    let proxy = http2::Connection::open(&cluster).await;
+    let message = http2::framed(0, &put("k", &"v".repeat(1_000_000)).encode_to_vec());
+    let mut uploads = Vec::new();
+    for _ in 0..UPLOADS {
+        let (response, mut body) = proxy.begin("/etcdserverpb.KV/Put", "identity").await;
+        let start = Bytes::copy_from_slice(&message[..1000]);
+        body.send_data(start, false).expect("the stream is open");
+        uploads.push((response, body));
+    }
+    soon("every upload is being read", || async {
+        cluster[0].metric(BACKLOG).await > UPLOADS * 1_000_000
+    })
+    .await;
+    for (response, mut body) in uploads.into_iter().rev() {
+        let rest = Bytes::copy_from_slice(&message[1000..]);
+        body.send_data(rest, true).expect("the stream is open");
+        assert!(http2::finish(response).await.1.starts_with('0'));
+    }
+    assert_eq!(cluster[0].metric("kelson_fairness_waits_total").await, 0);
+}
+
+#[tokio::test]
+async fn a_request_of_the_maximum_size_fits_the_initial_window_of_its_stream() {
+    if !Difference::Fairness.applies() {
+        return;
+    }
+    for request_bytes in [1536 << 10, 40 << 20] {
+        let cluster = Cluster::fresh(1, &[&format!("--max-request-bytes={request_bytes}")]).await;
+        let connection = http2::Connection::open(&cluster).await;
+        let (_response, mut body) = connection.begin("/etcdserverpb.KV/Put", "identity").await;
+        body.reserve_capacity(2 * request_bytes);
+        // Nothing is sent, so the member has no reason to widen the window.
+        soon("the member's settings", || async {
+            body.capacity() > request_bytes + 1024
+        })
+        .await;
+    }
 }
 
 #[tokio::test]
@@ -73,7 +120,7 @@ async fn a_full_backlog_refuses_the_floods_writes_unwritten_and_keeps_a_light_on
     if !Difference::Fairness.applies() {
         return;
     }
-    // A message that waits for its turn then counts as 32 MiB, although little of it has been sent.
+    // Each message counts with the 32 MiB that it announces, although little of it has been sent.
     let cluster = Cluster::fresh(1, &["--max-request-bytes=134217728"]).await;
     let greedy = http2::Connection::open(&cluster).await;
     let mut flood = Vec::new();
@@ -100,7 +147,7 @@ async fn a_full_backlog_refuses_the_floods_writes_unwritten_and_keeps_a_light_on
         refused >= 9 && heaviest["refusals"] == refused,
         "{refused}: {heaviest}"
     );
-    assert!(heaviest["remote"] == "127.0.0.1" && heaviest["waits"].as_u64() > Some(0));
+    assert!(heaviest["remote"] == "127.0.0.1");
     let series = format!(
         "kelson_client_refusals_total{{client=\"{}\",address=\"127.0.0.1\"}}",
         heaviest["number"]

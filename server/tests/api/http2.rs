@@ -26,7 +26,7 @@ use crate::api::harness::Cluster;
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
 /// Returns `message` with its gRPC prefix.
-fn framed(format: u8, message: &[u8]) -> Vec<u8> {
+pub fn framed(format: u8, message: &[u8]) -> Vec<u8> {
     let length = u32::try_from(message.len()).expect("a short message");
     [&[format][..], &length.to_be_bytes(), message].concat()
 }
@@ -161,6 +161,7 @@ impl Connection {
         stream.set_nodelay(true).expect("a TCP socket");
         let handshake = h2::client::Builder::new()
             .data_frame_budget(usize::MAX)
+            .max_send_buffer_size(1 << 30)
             .initial_window_size(1 << 20)
             .handshake(stream);
         let (requests, connection) = handshake.await.expect("an HTTP/2 server");

@@ -36,10 +36,9 @@ use crate::api::services::{
     ServiceContext, auth, cluster, health, kv, lease, maintenance, reflection, snapshot, watch,
 };
 use crate::rpc::errors::ClientError;
-use crate::rpc::fairness::{CALL_COST_BYTES, Source, Turn, stream_window_bytes};
+use crate::rpc::fairness::{CALL_COST_BYTES, Source};
 use crate::rpc::grpc::decode::{Messages, check_encoding, decode_request};
 use crate::rpc::grpc::encode::{ReplyBody, chunked_stream_reply, encode, failure, reply, stream_reply};
-use crate::rpc::grpc::is_endless;
 use crate::rpc::response_budget::Reservation;
 use crate::security::auth::Peer;
 use crate::watch::Library;
@@ -101,8 +100,6 @@ struct Call<'a> {
     messages: Messages<RequestBody>,
     admission: &'a mut Admission,
     trace: &'a mut Trace,
-    /// Kept until the call is answered, so that its connection sends long requests no faster than they are served.
-    turn: Option<Turn>,
 }
 
 impl Call<'_> {
@@ -116,8 +113,7 @@ impl Call<'_> {
 
     /// Reads the one request of a call without decoding it.
     async fn encoded_request(&mut self) -> Result<Bytes, ClientError> {
-        let (wire, turn) = self.messages.single_with_turn().await?;
-        self.turn = turn.filter(|_| !is_endless(self.admission.rpc));
+        let wire = self.messages.single_encoded().await?;
         self.admission.request_bytes = wire.len();
         self.trace.request = Some(wire.clone());
         Ok(wire)
@@ -164,13 +160,11 @@ async fn answer(
     let source = admission.connection().map(|connection| Source {
         connection: connection.clone(),
         fairness: context.shared.fairness.clone(),
-        token: crate::security::auth::token_header(&parts.headers).cloned(),
     });
     let call = Call {
         messages: Messages::new(body, context.receive_limit_bytes(), tally)
             .with_encoding(&parts.headers)
-            .paced_by(source, stream_window_bytes(context.limits.max_request_bytes)),
-        turn: None,
+            .counted_for(source),
         context,
         headers: parts.headers,
         admission: &mut admission,

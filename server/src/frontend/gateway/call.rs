@@ -33,8 +33,6 @@ impl Call {
         let source = Source {
             fairness: gateway.router.context().shared.fairness.clone(),
             connection: gateway.peer.connection().clone(),
-            // Its requests are counted, and take no turns.
-            token: None,
         };
         let body = interruption
             .guard(Requests::open(input, rpc, gateway.json_bytes_max, Some(source)))

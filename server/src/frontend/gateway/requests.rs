@@ -116,10 +116,7 @@ impl Requests {
             if json.capacity() > counted {
                 drop(arrival.take());
                 counted = json.capacity();
-                arrival = self
-                    .source
-                    .as_ref()
-                    .and_then(|source| Some(source.intake(counted)?.count(counted)));
+                arrival = self.source.as_ref().and_then(|source| source.count(counted));
             }
             let next = tokio::select! {
                 biased;

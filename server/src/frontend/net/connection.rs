@@ -19,6 +19,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use kelson_raft::runtime::wakeups::batched;
+use kelson_storage::limits::REQUEST_BYTES_DEFAULT;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -36,18 +37,19 @@ use crate::base::workers::Pool;
 use crate::config::Keepalive;
 use crate::frontend::gateway::{self, GatewayBody, Session};
 use crate::frontend::http::{Endpoints, Surface};
-use crate::rpc::fairness::{BACKLOG_BYTES_MAX, stream_window_bytes};
+use crate::rpc::fairness::BACKLOG_BYTES_MAX;
 use crate::rpc::grpc::is_endless;
 use crate::rpc::grpc::slices::Sliced;
 use crate::security::auth::Peer;
 
-/// Bytes that a client may send on one stream of a site without a member before the server takes them.
-const STREAM_WINDOW_BYTES: usize = 2 * 1024 * 1024;
+/// Bytes by which a stream's flow-control window exceeds `--max-request-bytes`, so that a request of the maximum size needs
+/// no extra round trip. Source: etcd `grpcOverheadBytes`.
+const STREAM_WINDOW_MARGIN_BYTES: usize = 512 * 1024;
 /// Bytes that a client may send on all streams of a connection before the server takes them.
 ///
-/// It exceeds what the requests that wait for their turn may hold, so that they never keep the others, or a renewal,
-/// from arriving. Also, h2 closes a connection whose unread small DATA frames, at about 250 bytes each, exceed half of
-/// this window. That is more than a stream's window holds, so flow control slows a burst of keepalives first.
+/// It exceeds the backlog, so that it never limits a burst of requests, or keeps a renewal from arriving. Also, h2 closes a
+/// connection whose unread small DATA frames, at about 250 bytes each, exceed half of this window. That is more than a
+/// stream's default window holds, so flow control slows a burst of keepalives first.
 const CONNECTION_WINDOW_BYTES: u32 = BACKLOG_BYTES_MAX as u32 + 256 * 1024 * 1024;
 /// Largest header list of a request. Source: grpc-go's `defaultServerMaxHeaderListSize` is 16 MiB; metadata of etcd
 /// clients is a token and little else.
@@ -276,9 +278,11 @@ impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Stream
 }
 
 fn builder(settings: Http2Settings, web: Option<&Web>) -> Builder<StreamExecutor> {
-    let stream_window = web.map_or(STREAM_WINDOW_BYTES, |web| {
-        stream_window_bytes(web.max_request_bytes())
-    });
+    let request_bytes = web.map_or(REQUEST_BYTES_DEFAULT, Web::max_request_bytes);
+    let stream_window = request_bytes
+        .max(REQUEST_BYTES_DEFAULT)
+        .saturating_add(STREAM_WINDOW_MARGIN_BYTES)
+        .min(BACKLOG_BYTES_MAX as usize);
     let mut builder = Builder::new(StreamExecutor);
     builder
         .http1()

@@ -53,15 +53,6 @@ pub(crate) struct Held {
     refusal: oneshot::Receiver<()>,
 }
 
-impl Held {
-    /// Returns a place for the same request with `bytes`, in exchange for this one.
-    pub(super) fn resize(self, bytes: u64) -> Self {
-        let (backlog, flow) = (self.backlog.clone(), self.flow.clone());
-        drop(self);
-        backlog.hold(&flow, bytes)
-    }
-}
-
 impl Future for Held {
     type Output = ClientError;
 

@@ -9,7 +9,6 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::clients::{Client, Clients, Identity};
-use super::intake::Turns;
 use super::queue::FlowKey;
 
 /// What fairness knows about one client connection.
@@ -22,7 +21,6 @@ pub(crate) struct Connection {
     /// The number of [`Unread`] marks, and since when the client has taken nothing.
     unread: Mutex<(usize, Option<Instant>)>,
     closing: CancellationToken,
-    pub(super) turns: Turns,
 }
 
 #[derive(Debug)]

@@ -8,7 +8,6 @@
 //! | `queue.rs` | the order in which flows are served, and in which they are refused |
 //! | `gate.rs` | a queue in front of a capacity: writes, long reads and logins |
 //! | `window.rs` | the capacity for writes, which follows their latency |
-//! | `intake.rs` | flow control for the long requests of one connection |
 //! | `backlog.rs` | the bound on all requests that are incomplete or wait |
 //!
 //! [`crate::rpc::response_budget`] uses the same flows and queue.
@@ -17,7 +16,6 @@ mod backlog;
 mod clients;
 mod flow;
 mod gate;
-mod intake;
 mod queue;
 #[cfg(test)]
 mod tests;
@@ -26,20 +24,19 @@ mod window;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use http::HeaderValue;
-
-pub(crate) use self::backlog::{BACKLOG_BYTES_MAX, Backlog, Waiter};
+pub(crate) use self::backlog::{BACKLOG_BYTES_MAX, Backlog, Held, Waiter};
 use self::clients::Clients;
 pub(crate) use self::clients::{ClientLoad, Counts};
 pub(crate) use self::flow::{Connection, Flow, Unread};
 pub(crate) use self::gate::{Gate, Patience, Permit, Slots};
-use self::intake::Intake;
-pub(crate) use self::intake::{Arrival, Turn, UNCOUNTED_BYTES_MAX, stream_window_bytes};
 pub(crate) use self::queue::{FairQueue, FlowKey};
 pub(crate) use self::window::Window;
 
 /// The load of any call, in bytes: about what its headers and its task cost, next to the cost of a stored byte.
 pub(crate) const CALL_COST_BYTES: u64 = 256;
+
+/// Messages of up to this many bytes need not be counted: they are about the size of one HTTP/2 frame.
+pub(crate) const UNCOUNTED_BYTES_MAX: usize = 16 * 1024;
 
 /// The fairness state of one member.
 pub(crate) struct Fairness {
@@ -58,25 +55,21 @@ pub(crate) struct Fairness {
 pub(crate) struct Source {
     pub fairness: Arc<Fairness>,
     pub connection: Arc<Connection>,
-    /// The call's token, which tells the clients of a proxy apart.
-    pub token: Option<HeaderValue>,
 }
 
 impl Source {
-    /// Returns what takes in an incomplete message of `bytes`; `None` if it is short, or fairness is off. Its caller is not
+    /// Counts an incomplete message of `bytes` in the backlog; `None` if it is short, or fairness is off. Its caller is not
     /// verified yet, so it counts for that of the connection's last request.
-    pub(crate) fn intake(&self, bytes: usize) -> Option<Intake<'_>> {
+    ///
+    /// The message must be read on until it is complete or refused. A proxy has one buffer for all streams of a connection,
+    /// so a stream that is left unread can keep the others from arriving.
+    pub(crate) fn count(&self, bytes: usize) -> Option<Held> {
         if bytes <= UNCOUNTED_BYTES_MAX {
             return None;
         }
         let (fairness, connection) = (&self.fairness, &self.connection);
         let flow = fairness.flow(connection, connection.last_user().as_ref());
-        (!flow.is_none()).then_some(Intake {
-            backlog: &fairness.backlog,
-            flow,
-            turns: &connection.turns,
-            token: self.token.as_ref(),
-        })
+        (!flow.is_none()).then(|| fairness.backlog.hold(&flow, bytes as u64))
     }
 }
 

@@ -9,14 +9,12 @@ use tokio::time::{Instant, advance};
 
 use super::backlog::CALL_BYTES;
 use super::gate::Capacity;
-use super::intake::{RESUME_WITHIN, SILENCE_MAX, TURNS_BYTES};
 use super::window::BYTES_MIN;
 use super::*;
 use crate::rpc::errors::ClientError;
 
 const MIB: u64 = 1 << 20;
 const TIMEOUT: Duration = Duration::from_secs(7);
-const WINDOW: usize = 384 * 1024;
 
 fn connection(address: u32, common_name: Option<&str>) -> Arc<Connection> {
     let address = Some(Ipv4Addr::from(address).into());
@@ -40,20 +38,7 @@ fn source(fairness: &Arc<Fairness>) -> Source {
     Source {
         fairness: fairness.clone(),
         connection: connection(1, None),
-        token: None,
     }
-}
-
-fn arrive(source: &Source, bytes: u64) -> Arrival {
-    source
-        .intake(bytes as usize)
-        .unwrap()
-        .begin(bytes as usize, WINDOW)
-}
-
-/// Returns whether `arrival` may be read; `None` if it waits.
-fn turn_of(arrival: &mut Arrival) -> Option<Result<(), ClientError>> {
-    std::future::poll_fn(|cx| arrival.poll_turn(cx)).now_or_never()
 }
 
 fn serve_next<T>(queue: &mut FairQueue<T>) -> (FlowKey, u64) {
@@ -251,85 +236,28 @@ async fn a_request_waits_while_others_succeed_and_gives_up_a_timeout_after_the_l
     assert_eq!(refusals[22..], [Some(TIMEOUT * (10 + 15 + 1)); 2]);
 }
 
-#[tokio::test(start_paused = true)]
-async fn long_messages_of_a_connection_take_turns_and_hold_one_window_until_then() {
-    let fairness = Arc::new(Fairness::new(1));
-    let (loader, other) = (source(&fairness), source(&fairness));
-    let turns = TURNS_BYTES as u64 / MIB;
-    let mut reading: Vec<_> = (0..turns).map(|_| arrive(&loader, MIB)).collect();
-    let mut waiting = [MIB, 100 * MIB].map(|bytes| arrive(&loader, bytes));
-    assert!(waiting.iter_mut().all(|arrival| turn_of(arrival).is_none()));
-    let held = turns * MIB + 2 * WINDOW as u64 + (turns + 2) * CALL_BYTES;
-    assert_eq!(fairness.usage().backlog_bytes, held);
-    let behind_the_same_proxy = Source {
-        token: Some(HeaderValue::from_static("token")),
-        ..loader.clone()
-    };
-    for mut passing in [
-        arrive(&loader, WINDOW as u64),
-        arrive(&other, MIB),
-        arrive(&behind_the_same_proxy, MIB),
-    ] {
-        assert_eq!(turn_of(&mut passing), Some(Ok(())));
-    }
-    let served = reading.pop().unwrap().into_turn();
-    assert!(turn_of(&mut waiting[0]).is_none());
-    drop(served);
-    assert_eq!(turn_of(&mut waiting[0]), Some(Ok(())));
-
-    // Only a silent message loses its turn. The last one needs them all.
-    for is_sending in [true, true, false] {
-        for _ in 0..2 {
-            advance(SILENCE_MAX * 3 / 4).await;
-            reading
-                .iter_mut()
-                .take(usize::from(is_sending))
-                .for_each(Arrival::advance);
-            assert!(reading.iter_mut().all(|arrival| turn_of(arrival) == Some(Ok(()))));
-            assert_eq!(turn_of(&mut waiting[0]), Some(Ok(())));
-        }
-        assert_eq!(turn_of(&mut waiting[1]).is_none(), is_sending);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_message_that_has_waited_keeps_its_turn_only_if_it_goes_on() {
-    for goes_on in [false, true] {
-        let proxy = source(&Arc::new(Fairness::new(1)));
-        let [mut hung, mut next, mut last] = [TURNS_BYTES as u64; 3].map(|bytes| arrive(&proxy, bytes));
-        assert!(turn_of(&mut next).is_none() && turn_of(&mut last).is_none());
-        advance(SILENCE_MAX).await;
-        assert_eq!([&mut hung, &mut next].map(turn_of), [Some(Ok(())), Some(Ok(()))]);
-        // What came during the wait says nothing of the sender's present state.
-        next.advance();
-        next.run_dry();
-        if goes_on {
-            next.advance();
-        }
-        advance(RESUME_WITHIN).await;
-        assert_eq!(turn_of(&mut next), Some(Ok(())));
-        assert_eq!(turn_of(&mut last).is_none(), goes_on);
-    }
-}
-
 #[tokio::test]
 async fn incomplete_requests_beyond_the_bound_are_refused_to_the_heavy_flow() {
     let fairness = Arc::new(Fairness::new(1));
     let (heavy, light) = (source(&fairness), source(&fairness));
+    let arrive = |source: &Source| source.count(MIB as usize).unwrap();
     let mut held = Vec::new();
     let refusal = loop {
-        let mut arrival = arrive(&heavy, MIB);
-        match turn_of(&mut arrival) {
-            Some(Err(refusal)) => break refusal,
-            _ => held.push(arrival),
+        let mut arrival = arrive(&heavy);
+        match (&mut arrival).now_or_never() {
+            Some(refusal) => break refusal,
+            None => held.push(arrival),
         }
     };
-    assert_eq!((refusal, held.len()), (ClientError::TooManyRequests, 2622));
-    assert_eq!(turn_of(&mut arrive(&light, MIB)), Some(Ok(())));
-    assert_eq!(turn_of(&mut held[2621]), Some(Err(ClientError::TooManyRequests)));
-    assert_eq!(turn_of(&mut held[2600]), None);
+    assert_eq!((refusal, held.len()), (ClientError::TooManyRequests, 1016));
+    assert_eq!(arrive(&light).now_or_never(), None);
+    assert_eq!(
+        (&mut held[1015]).now_or_never(),
+        Some(ClientError::TooManyRequests)
+    );
+    assert_eq!((&mut held[1014]).now_or_never(), None);
     fairness.set_enabled(false);
-    assert!(heavy.intake(MIB as usize).is_none());
+    assert!(heavy.count(MIB as usize).is_none());
 }
 
 /// Saturates `window` for `seconds` with writes of 100 KB, on a cluster that takes `round_trip` plus the time to write them

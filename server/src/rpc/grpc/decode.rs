@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
-use futures::Stream;
+use futures::{FutureExt, Stream};
 use http::{HeaderMap, HeaderName};
 use hyper::body::Body;
 use prost::Message;
@@ -16,7 +16,7 @@ use prost::Message;
 use super::metrics::Tally;
 use super::{PREFIX_BYTES, gzip};
 use crate::rpc::errors::{ClientError, Code};
-use crate::rpc::fairness::{Arrival, Source, Turn};
+use crate::rpc::fairness::{Held, Source};
 
 const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
@@ -40,10 +40,10 @@ pub struct Messages<B> {
     decompressing: Option<Decompression>,
     /// Counts what comes in.
     tally: Option<Tally>,
-    /// The connection, and the bytes of its streams' flow-control window.
-    source: Option<(Source, usize)>,
-    /// Counts and paces the message in `partial`.
-    arrival: Option<Box<Arrival>>,
+    /// The connection that the messages count for.
+    source: Option<Source>,
+    /// Counts the message in `partial` in the backlog.
+    arrival: Option<Box<Held>>,
 }
 
 type Decompression = Pin<Box<dyn Future<Output = Result<Bytes, ClientError>> + Send + Sync>>;
@@ -64,10 +64,9 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
         }
     }
 
-    /// Takes long messages in as `source` allows, on a stream with a window of `window_bytes`. A refusal is an error
-    /// of the message.
-    pub(crate) fn paced_by(mut self, source: Option<Source>, window_bytes: usize) -> Self {
-        self.source = source.map(|source| (source, window_bytes));
+    /// Counts long messages in the backlog for `source` while they arrive. A refusal is an error of the message.
+    pub(crate) fn counted_for(mut self, source: Option<Source>) -> Self {
+        self.source = source;
         self
     }
 
@@ -91,11 +90,6 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
 
     /// The one message of a unary call, still encoded.
     pub async fn single_encoded(&mut self) -> Result<Bytes, ClientError> {
-        Ok(self.single_with_turn().await?.0)
-    }
-
-    /// As [`Messages::single_encoded`], and the turn of a long message, which is for the caller to end.
-    pub(crate) async fn single_with_turn(&mut self) -> Result<(Bytes, Option<Turn>), ClientError> {
         // grpc-go's words for a call without a message.
         let none = || Err(ClientError::other(Code::Unknown, "EOF"));
         let mut received = None;
@@ -110,7 +104,7 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
             if self.poll_finish(cx).is_ready() {
                 return Poll::Ready(received.take().unwrap_or_else(none));
             }
-            if let Poll::Ready(Err(refusal)) = self.poll_turn(cx) {
+            if let Err(refusal) = self.check_backlog(cx) {
                 received = Some(Err(refusal));
             }
             Poll::Pending
@@ -120,15 +114,13 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
             Some(message) => message,
             None => std::future::poll_fn(|cx| self.poll_decompressed(cx)).await?,
         };
-        Ok((
-            message,
-            self.arrival.take().and_then(|arrival| arrival.into_turn()),
-        ))
+        self.arrival = None;
+        Ok(message)
     }
 
     /// Polls the message in `decompressing`. It stays in the backlog meanwhile, because decompressions queue.
     fn poll_decompressed(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, ClientError>> {
-        let message = match ready!(self.poll_turn(cx)) {
+        let message = match self.check_backlog(cx) {
             Ok(()) => {
                 let decompressing = self.decompressing.as_mut().expect("a message is compressed");
                 ready!(decompressing.as_mut().poll(cx))
@@ -139,16 +131,14 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
         Poll::Ready(message.inspect(|message| self.count(message)))
     }
 
-    /// Polls whether the message in progress may be read on. A refusal frees what has arrived of it.
-    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ClientError>> {
-        let Some(arrival) = &mut self.arrival else {
-            return Poll::Ready(Ok(()));
+    /// Fails if the backlog has refused the message in progress, and frees what has arrived of it. Otherwise the task is
+    /// woken for a later refusal.
+    fn check_backlog(&mut self, cx: &mut Context<'_>) -> Result<(), ClientError> {
+        let Some(Poll::Ready(refusal)) = self.arrival.as_mut().map(|arrival| arrival.poll_unpin(cx)) else {
+            return Ok(());
         };
-        let turn = ready!(arrival.poll_turn(cx));
-        if turn.is_err() {
-            (self.arrival, self.partial, self.chunk) = (None, BytesMut::new(), Bytes::new());
-        }
-        Poll::Ready(turn)
+        (self.arrival, self.partial, self.chunk) = (None, BytesMut::new(), Bytes::new());
+        Err(refusal)
     }
 
     /// Waits for the end of the request side. A reply before it makes our HTTP/2 library reset the stream, and after
@@ -196,7 +186,7 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
     /// Polls for the next message as it was sent, with its prefix.
     fn poll_framed(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, ClientError>>> {
         loop {
-            ready!(self.poll_turn(cx))?;
+            self.check_backlog(cx)?;
             let was_counted = self.arrival.is_some();
             match self.cut() {
                 Ok(Some(framed)) => return Poll::Ready(Some(Ok(framed))),
@@ -204,15 +194,10 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
                 Ok(None) => {}
                 Err(error) => return Poll::Ready(Some(Err(error))),
             }
-            let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) else {
-                self.arrival.iter_mut().for_each(|arrival| arrival.run_dry());
-                return Poll::Pending;
-            };
-            match frame {
+            match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 Some(Ok(frame)) => {
                     if let Ok(data) = frame.into_data() {
                         self.chunk = data;
-                        self.arrival.iter_mut().for_each(|arrival| arrival.advance());
                     }
                 }
                 Some(Err(_)) => return Poll::Ready(Some(Err(ClientError::ContextCanceled))),
@@ -243,10 +228,11 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
             if missing == 0 && length.is_some() {
                 return Ok(Some(std::mem::take(&mut self.partial).freeze()));
             }
-            if let (None, Some((source, window_bytes))) = (&self.arrival, &self.source)
-                && let Some(intake) = source.intake(wanted)
+            if self.arrival.is_none()
+                && let Some(arrival) = self.source.as_ref().and_then(|source| source.count(wanted))
             {
-                self.arrival = Some(Box::new(intake.begin(wanted, *window_bytes)));
+                // The backlog may refuse the message before any memory is reserved for it.
+                self.arrival = Some(Box::new(arrival));
                 return Ok(None);
             }
             if self.chunk.is_empty() {
@@ -418,11 +404,10 @@ mod tests {
             let source = Source {
                 fairness: fairness.clone(),
                 connection: Arc::new(Connection::new(None, None)),
-                token: None,
             };
             let frames = Frames(wire.chunks(16_384).map(Bytes::copy_from_slice).collect());
             let messages = Messages::new(frames, 200_000, None).with_encoding(&headers);
-            let mut messages = messages.paced_by(Some(source), 200_000);
+            let mut messages = messages.counted_for(Some(source));
             let (occupant, occupied) = std::sync::mpsc::channel::<()>();
             runtime.spawn_blocking(move || occupied.recv());
             runtime.block_on(async {
