@@ -24,7 +24,8 @@ const BATCH_LEASES_MAX: usize = 1000;
 /// Time between two checks for due checkpoints. Source: the period of etcd's lessor.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
-/// Pause after a batch. These entries bypass the limit on unapplied ones, so their rate needs a limit of its own.
+/// Pause between two full batches of checkpoints, and after a failure. These entries bypass the limit on unapplied ones, so
+/// their rate needs a limit of its own. That also limits the clearings, which need a checkpoint and are not delayed.
 const BATCH_PAUSE: Duration = Duration::from_millis(50);
 
 /// A renewal that waits until the checkpoint of its lease is cleared.
@@ -43,13 +44,17 @@ pub(crate) async fn run<H: Host>(shared: &Shared<H>, mut clearings: mpsc::Unboun
         let mut waiting = Vec::new();
         match timeout_at(next_check, clearings.recv_many(&mut waiting, BATCH_LEASES_MAX)).await {
             Ok(0) => return,
-            Ok(_) => drop(clear(shared, waiting).await),
+            Ok(_) => {
+                if clear(shared, waiting).await.is_none() {
+                    sleep(BATCH_PAUSE).await;
+                }
+            }
             Err(_elapsed) => {}
         }
-        if Instant::now() >= next_check && write(shared).await != Some(BATCH_LEASES_MAX) {
-            next_check = Instant::now() + CHECK_EVERY;
+        if Instant::now() >= next_check {
+            let has_more = write(shared).await == Some(BATCH_LEASES_MAX);
+            next_check = Instant::now() + if has_more { BATCH_PAUSE } else { CHECK_EVERY };
         }
-        sleep(BATCH_PAUSE).await;
     }
 }
 

@@ -5,16 +5,13 @@ use std::time::Duration;
 
 use kelson_storage::mutant;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::LeaseError;
 use super::host::Host;
 
 /// How long the leader may take to apply what it has committed. Source: etcd `applyTimeout`.
 const APPLY_WAIT_MAX: Duration = Duration::from_secs(1);
-
-/// Interval at which the applied position is polled, because an entry that changes no key sends no notification.
-const APPLY_POLL: Duration = Duration::from_millis(10);
 
 /// The leader's log at a time after a request arrived.
 #[derive(Clone, Copy, Debug)]
@@ -81,17 +78,9 @@ pub(super) async fn leadership<H: Host>(host: &H) -> Option<(u64, u64)> {
 
 /// Waits up to [`APPLY_WAIT_MAX`] until the entries up to `committed` are applied.
 pub(crate) async fn wait_for_apply<H: Host>(host: &H, committed: u64) -> Result<(), LeaseError> {
-    let applying = timeout(APPLY_WAIT_MAX, until_applied(host, committed));
-    applying.await.map_err(|_elapsed| LeaseError::ApplyTimeout)
-}
-
-async fn until_applied<H: Host>(host: &H, committed: u64) {
-    let mut moves = host.applied_revisions();
-    while host.applied().map_or(0, |at| at.index) < committed {
-        tokio::select! {
-            biased;
-            _ = moves.changed() => {}
-            () = sleep(APPLY_POLL) => {}
-        }
+    match timeout(APPLY_WAIT_MAX, host.wait_for_applied(committed)).await {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(LeaseError::NotPrimary),
+        Err(_elapsed) => Err(LeaseError::ApplyTimeout),
     }
 }

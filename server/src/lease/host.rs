@@ -40,7 +40,7 @@ pub(crate) trait Host: Clone + Send + Sync + 'static {
     fn serve_leader(&self, service: Arc<dyn LeaderService>);
     fn lease_changes(&self) -> mpsc::UnboundedReceiver<LeaseChange>;
     fn leader_changes(&self) -> watch::Receiver<(u64, u64)>;
-    fn applied_revisions(&self) -> watch::Receiver<u64>;
+    fn wait_for_applied(&self, index: u64) -> impl Future<Output = bool> + Send;
     fn request_timeout(&self) -> Duration;
     fn election_timeout(&self) -> Duration;
 }
@@ -144,8 +144,8 @@ impl Host for NodeHost {
         self.node.leader_changes()
     }
 
-    fn applied_revisions(&self) -> watch::Receiver<u64> {
-        self.node.applied_revisions()
+    async fn wait_for_applied(&self, index: u64) -> bool {
+        self.node.wait_for_applied(index).await
     }
 
     fn request_timeout(&self) -> Duration {

@@ -229,6 +229,8 @@ impl<H: Host> Shared<H> {
     async fn send(&self, request: Request) -> Result<Reply, LeaseError> {
         let deadline = Instant::now() + self.host.request_timeout();
         loop {
+            let mut leaders = self.host.leader_changes();
+            leaders.mark_unchanged();
             let attempt = async {
                 if self.host.status().is_leader() {
                     self.serve(&request).await
@@ -238,7 +240,12 @@ impl<H: Host> Shared<H> {
             };
             match timeout_at(deadline, attempt).await {
                 Ok(Err(LeaseError::NotPrimary)) if Instant::now() + RETRY_DELAY < deadline => {
-                    sleep(RETRY_DELAY).await;
+                    // A new leader ends the delay.
+                    tokio::select! {
+                        biased;
+                        Ok(()) = leaders.changed() => {}
+                        () = sleep(RETRY_DELAY) => {}
+                    }
                 }
                 Ok(result) => return result,
                 Err(_elapsed) if self.host.status().leader == 0 => return Err(LeaseError::NoLeader),

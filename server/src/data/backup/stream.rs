@@ -138,9 +138,7 @@ fn export(
 ) -> Result<(), ExportError> {
     let export = Export::pin(reader.tables())?;
     let revision = export.revision();
-    let mut pacer = Pacer::new(reader, revision);
     let export = export.measure(&mut |_| {
-        pacer.step();
         if measured.is_closed() {
             Err(cancelled())
         } else {
@@ -151,40 +149,12 @@ fn export(
     measured.send(size).map_err(|_| cancelled())?;
     export.write(&mut Blocks {
         block: Vec::with_capacity(BLOCK_BYTES),
-        send: |block| {
-            producer.send(block)?;
-            pacer.step();
-            Ok(())
-        },
+        send: |block| producer.send(block),
     })
 }
 
 fn cancelled() -> io::Error {
     io::ErrorKind::BrokenPipe.into()
-}
-
-/// Throttles the export while clients write, and lets it run at full speed on an idle member.
-pub(crate) struct Pacer<'a> {
-    reader: &'a StoreReader,
-    /// The store's revision at the previous step.
-    revision: u64,
-}
-
-impl<'a> Pacer<'a> {
-    /// Begins with an export at `revision`.
-    pub(crate) fn new(reader: &'a StoreReader, revision: u64) -> Self {
-        Self { reader, revision }
-    }
-
-    /// Throttles this thread if a client has written since the last step.
-    pub(crate) fn step(&mut self) {
-        let before = std::mem::replace(&mut self.revision, self.reader.revision());
-        if before == self.revision {
-            throttle::disable();
-        } else {
-            throttle::enable();
-        }
-    }
 }
 
 /// Cuts what is written into blocks. A flush sends the last one.

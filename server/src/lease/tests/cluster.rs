@@ -470,8 +470,14 @@ impl Host for Member {
         self.world.lock().members[&self.id].belief.subscribe()
     }
 
-    fn applied_revisions(&self) -> watch::Receiver<u64> {
-        self.world.lock().members[&self.id].applied.subscribe()
+    async fn wait_for_applied(&self, index: u64) -> bool {
+        let mut moves = self.world.lock().members[&self.id].applied.subscribe();
+        while self.world.lock().applied.index < index {
+            if moves.changed().await.is_err() {
+                return false;
+            }
+        }
+        true
     }
 
     fn request_timeout(&self) -> Duration {

@@ -82,7 +82,7 @@ impl Credentials {
 }
 
 /// Returns the header that carries a request's token.
-pub(crate) fn token_header(headers: &HeaderMap) -> Option<&HeaderValue> {
+fn token_header(headers: &HeaderMap) -> Option<&HeaderValue> {
     headers.get(TOKEN).or_else(|| headers.get(header::AUTHORIZATION))
 }
 

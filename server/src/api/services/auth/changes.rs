@@ -1,8 +1,6 @@
 //! The RPCs that change users, roles and the switch. Passwords are hashed here, so only hashes enter the log. Apply
 //! validates each change and checks its caller.
 
-use std::time::Duration;
-
 use kelson_proto::etcdserverpb::{self as pb, ResponseHeader};
 use kelson_storage::auth::AuthChange;
 use kelson_storage::command::Command;
@@ -16,9 +14,6 @@ use crate::base::key_text::{bounded, printable};
 use crate::rpc::convert::auth::{IntoChange, has_password, hashed_password};
 use crate::rpc::errors::{ClientError, Code};
 use crate::security::auth::new_token_key;
-
-/// How often a change looks whether the cluster has reached feature level 2.
-const LEVEL_POLL: Duration = Duration::from_millis(20);
 
 /// Characters of a change that the log shows.
 const DESCRIPTION_CHARS_MAX: usize = 512;
@@ -131,14 +126,19 @@ async fn require_level_2(context: &ServiceContext) -> Result<(), ClientError> {
     // The level may also have fallen without this member's knowledge.
     node.read_index().await?;
     let deadline = Instant::now() + 2 * node.election_timeout();
-    while reader.feature_level() < FeatureLevel::Two || reader.is_downgrading() {
+    loop {
+        let applied = reader.applied().map_or(0, |at| at.index);
+        if reader.feature_level() >= FeatureLevel::Two && !reader.is_downgrading() {
+            return Ok(());
+        }
         if reader.is_downgrading() || Instant::now() >= deadline {
             let refusal = |why| ClientError::other(Code::FailedPrecondition, format!("etcdserver: {why}"));
             return Err(node
                 .feature_level_obstacle()
                 .map_or(ClientError::Timeout, refusal));
         }
-        tokio::time::sleep(LEVEL_POLL).await;
+        if tokio::time::timeout_at(deadline, node.wait_for_applied(applied + 1)).await == Ok(false) {
+            return Err(ClientError::Stopped);
+        }
     }
-    Ok(())
 }

@@ -12,6 +12,8 @@ use kelson_storage::store::RangeQuery;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, key_len};
 
+use super::windows::Loaded;
+
 /// Field numbers, from `proto/etcd/rpc.proto`.
 const RANGE_KVS: u32 = 2;
 const PUT_PREV_KV: u32 = 2;
@@ -28,6 +30,8 @@ pub(super) struct Measured {
     pub operation: usize,
     pub query: RangeQuery,
     pub size: RangeSize,
+    /// The result, if it is in memory already.
+    pub loaded: Option<Loaded>,
 }
 
 /// A stretch of an encoded message.

@@ -11,6 +11,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use kelson_storage::mvcc::range::SortLimits;
 use kelson_storage::store::RangeQuery;
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::layout::{Measured, Outline, Part, Reads, length_of};
 use super::reply::WHOLE_BYTES_MAX;
@@ -37,7 +38,8 @@ pub struct LongReply {
     pub pieces: BoxStream<'static, Result<Bytes, ClientError>>,
 }
 
-/// A response that has been measured and laid out. It holds no records.
+/// A response that has been measured and laid out. It holds no records, except those of a sort by value that have their
+/// own reservation.
 pub(super) struct Plan {
     parts: Vec<Part>,
     length: usize,
@@ -52,11 +54,15 @@ impl Plan {
     ) -> Result<Self, ClientError> {
         let mut measured = Vec::with_capacity(reads.len());
         for (operation, query) in reads {
-            let size = windows::measure(context, &query).await?;
+            let (size, loaded) = match windows::load_sorted(context, &query).await? {
+                Some((size, loaded)) => (size, Some(loaded)),
+                None => (windows::measure(context, &query).await?, None),
+            };
             measured.push(Measured {
                 operation,
                 query,
                 size,
+                loaded,
             });
         }
         let parts = outline.lay_out(&mut Reads::new(measured));
@@ -71,6 +77,7 @@ impl Plan {
         for part in &self.parts {
             match part {
                 Part::Encoded(bytes) => encoded += bytes.len(),
+                Part::Records(_, read) if read.loaded.is_some() => {}
                 Part::Records(_, read) => {
                     let mut bytes = windows::memory_bytes(&read.size, CHUNK_BYTES);
                     if read.query.is_sorted() {
@@ -99,7 +106,9 @@ impl Plan {
     pub(crate) fn start(self, context: &Arc<ServiceContext>, reservation: &mut Reservation) -> LongReply {
         kelson_storage::cover!("response_streamed");
         let sorted = self.parts.iter().filter_map(|part| match part {
-            Part::Records(_, read) if read.query.is_sorted() => Some(sort_entries(read)),
+            Part::Records(_, read) if read.query.is_sorted() && read.loaded.is_none() => {
+                Some(sort_entries(read))
+            }
             _ => None,
         });
         let scratch_bytes = context.budget.scratch_bytes();
@@ -114,6 +123,7 @@ impl Plan {
             parts: self.parts.into_iter(),
             read: None,
             field: RepeatedField::default(),
+            field_memory: None,
             left: self.length,
         };
         let chunks = futures::stream::try_unfold(writer, |mut writer| async move {
@@ -139,6 +149,8 @@ struct Writer {
     read: Option<(u32, Windows)>,
     /// What is in memory and not yet encoded.
     field: RepeatedField,
+    /// Covers `field` if it holds a whole result.
+    field_memory: Option<(OwnedSemaphorePermit, Reservation)>,
     /// Bytes of the announced length that have not been produced.
     left: usize,
 }
@@ -166,7 +178,17 @@ impl Writer {
             }
             self.read = None;
         }
+        self.field_memory = None;
         match self.parts.next() {
+            Some(Part::Records(
+                number,
+                Measured {
+                    loaded: Some(loaded), ..
+                },
+            )) => {
+                self.field = RepeatedField::new(number, loaded.records);
+                self.field_memory = Some(loaded.memory);
+            }
             Some(Part::Encoded(bytes)) => self.field = RepeatedField::encoded(bytes),
             Some(Part::Records(number, read)) => {
                 self.read = Some((number, Windows::new(&read.query, read.size, self.limits)));

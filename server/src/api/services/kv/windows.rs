@@ -23,6 +23,39 @@ const CURSOR_BYTES: usize = 96 * 1024;
 /// Results of up to this many bytes, of at most [`INLINE_KEYS_MAX`] keys, are read on the runtime.
 const INLINE_BYTES_MAX: usize = 64 * 1024;
 
+/// The records of a whole result.
+pub(super) struct Loaded {
+    pub records: Vec<Bytes>,
+    /// Covers them, and must be kept until they have been encoded.
+    pub memory: (OwnedSemaphorePermit, Reservation),
+}
+
+/// Reads the whole result of a sort by value, if memory is plentiful. Such a sort must read every record before it can send
+/// the first, so keeping the records saves reading them a second time. Returns `None` for any other query.
+pub(super) async fn load_sorted(
+    context: &ServiceContext,
+    query: &RangeQuery,
+) -> Result<Option<(RangeSize, Loaded)>, ClientError> {
+    let reserve = |bytes| {
+        Some((
+            bytes,
+            (context.window()?, context.budget.try_reserve_spare(bytes)?),
+        ))
+    };
+    let Some((mut allowance, memory)) = query.value_sort_bytes().and_then(reserve) else {
+        return Ok(None);
+    };
+    let query = query.clone();
+    let read = move || {
+        let result = query.read_within(&mut allowance)?;
+        Ok(result.map(|result| {
+            let (size, records) = (RangeSize::of(&result), result.kvs);
+            (size, Loaded { records, memory })
+        }))
+    };
+    context.long_read(read).await
+}
+
 /// Returns the size of the result of `query`.
 pub(super) async fn measure(context: &ServiceContext, query: &RangeQuery) -> Result<RangeSize, ClientError> {
     let (measured, scratch_bytes) = (query.clone(), context.budget.scratch_bytes());

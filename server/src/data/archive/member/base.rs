@@ -21,7 +21,6 @@ use super::Archiver;
 use crate::base::blocking::spawn_blocking;
 use crate::base::envelope::{Packer, Recipients};
 use crate::data::archive::name::{Base, Content};
-use crate::data::backup::stream::Pacer;
 
 /// Size of each part of an upload but the last, in bytes. S3 takes 10,000 parts, so a base can have 78 GiB.
 const PART_BYTES: usize = 8 * 1024 * 1024;
@@ -221,5 +220,30 @@ impl Write for Parts {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+/// Throttles the export of a base while clients write, and lets it run at full speed on an idle member. No caller waits
+/// for a base.
+struct Pacer<'a> {
+    reader: &'a StoreReader,
+    /// The store's revision at the previous step.
+    revision: u64,
+}
+
+impl<'a> Pacer<'a> {
+    /// Begins with an export at `revision`.
+    fn new(reader: &'a StoreReader, revision: u64) -> Self {
+        Self { reader, revision }
+    }
+
+    /// Throttles this thread if a client has written since the last step.
+    fn step(&mut self) {
+        let before = std::mem::replace(&mut self.revision, self.reader.revision());
+        if before == self.revision {
+            throttle::disable();
+        } else {
+            throttle::enable();
+        }
     }
 }
