@@ -9,8 +9,11 @@ use tokio::time::Instant;
 
 use super::Cluster;
 use super::launch::{self, Launch};
-use super::server::Server;
+use super::server::{START_TIMEOUT, Server};
 use super::setup::Setup;
+
+/// How often a member that is catching up is checked.
+const POLL_PERIOD: Duration = Duration::from_millis(10);
 
 /// A member that has ports and a name, but no process yet. Its data directory is deleted with it.
 pub(crate) struct Unstarted {
@@ -82,6 +85,26 @@ impl Cluster {
     pub(crate) async fn member_id(&self, member: usize) -> anyhow::Result<u64> {
         let header = self.members[member].status().await?.header;
         Ok(header.context("a response without a header")?.member_id)
+    }
+
+    /// Waits until the first member has applied `revision`. It may be a learner, which refuses linearizable reads.
+    pub(crate) async fn wait_until_applied(&self, revision: i64) -> anyhow::Result<()> {
+        let deadline = Instant::now() + START_TIMEOUT;
+        loop {
+            let header = self.members[0]
+                .status()
+                .await
+                .ok()
+                .and_then(|status| status.header);
+            if header.is_some_and(|header| header.revision >= revision) {
+                return Ok(());
+            }
+            anyhow::ensure!(
+                Instant::now() < deadline,
+                "revision {revision} was not applied within {START_TIMEOUT:?}"
+            );
+            tokio::time::sleep(POLL_PERIOD).await;
+        }
     }
 
     /// Creates a directory on the members' file system.

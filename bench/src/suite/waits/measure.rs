@@ -11,11 +11,10 @@ use super::proxy::Proxy;
 use super::scenario::{Condition, Scenario};
 use super::slow_link;
 use super::target::{Target, connect};
-use crate::stats::latency::median;
 
 /// A scenario is repeated until it has run this often or for [`REPEAT_TIME`].
 const REPEATS_MAX: usize = 5;
-/// A longer time steadies the rows of 50 to 500 ms, and lengthens the run by up to 400 times as much.
+/// A longer time steadies the rows of 50 to 500 ms, but is spent twice for each scenario and condition.
 const REPEAT_TIME: Duration = Duration::from_millis(300);
 /// The limit on all repeats of a scenario, so that a server that never responds fails only its row.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -55,9 +54,13 @@ pub(super) async fn measure(
     let runs = measured
         .await
         .with_context(|| format!("no result within {TIMEOUT:?}"))??;
-    let median_of = |step| median(runs.iter().map(|times| times[step]).collect());
-    let medians: Option<_> = (0..scenario.names.len()).map(median_of).collect();
-    medians.context("the scenario has not run")
+    let median_of = |step| {
+        let mut times: Vec<Duration> = runs.iter().map(|times| times[step]).collect();
+        times.sort_unstable();
+        // Of two middle times the lower one counts, because noise only adds time.
+        times[(times.len() - 1) / 2]
+    };
+    Ok((0..scenario.names.len()).map(median_of).collect())
 }
 
 async fn under_condition(

@@ -75,10 +75,13 @@ mod tests {
     #[test]
     fn patterns_select_single_steps_in_the_order_of_the_table() {
         let groups = groups();
-        let cases = select(&groups, &["RoleGet".into(), "Status (100 ms".into()]).unwrap();
+        let cases = select(&groups, &["AuthEnable".into(), "Status (100 ms".into()]).unwrap();
         let selected: Vec<&str> = labels(&cases).collect();
-        assert_eq!(selected, ["maintenance: Status (100 ms link)", "auth: RoleGet"]);
-        assert_eq!(cases[1].scenario.names[cases[1].rows[0].0], "RoleGet");
+        assert_eq!(
+            selected,
+            ["maintenance: Status (100 ms link)", "auth: AuthEnable"]
+        );
+        assert_eq!(cases[1].scenario.names[cases[1].rows[0].0], "AuthEnable");
     }
 
     #[test]

@@ -36,7 +36,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
         Scenario::steps(["LeaseGrant on a follower", "LeaseKeepAlive on a follower", "LeaseTimeToLive on a follower", "LeaseRevoke on a follower"], IDLE, async |t| lease::lifecycle(&follower(t).await?, 1).await),
         Scenario::steps(["member add --learner", "member list", "member update", "member remove of a learner"], DIRECT, async |t| add_and_remove(t, true).await),
         Scenario::steps(["member add", "member remove of an unstarted member"], IDLE, async |t| add_and_remove(t, false).await.map(|[add, .., remove]| [add, remove])),
-        Scenario::steps(["a new learner until it is promoted and has 110 MB", "member promote", "member remove of a voter"], IDLE, join),
+        Scenario::steps(["a new learner catches up on 110 MB", "member promote", "member remove of a voter"], IDLE, join),
         Scenario::steps(["move-leader", "move-leader until the first put"], IDLE, move_leader),
         Scenario::steps(["a graceful stop of a follower", "a follower restarts and catches up on 20 MB"], IDLE, follower_catches_up),
         Scenario::steps(["a graceful stop of the leader", "a graceful stop of the leader until the first put"], IDLE, async |t| lose_leader(t, true).await),
@@ -152,27 +152,30 @@ async fn add_and_remove(target: &Target, is_learner: bool) -> anyhow::Result<[Du
     Ok([added, listed, updated, remove(&target.channel, id).await?])
 }
 
+/// Times a learner from its start until it has all data, then its promotion, and its removal.
 async fn join(target: &mut Target) -> anyhow::Result<[Duration; 3]> {
     let member = target.cluster.joining_member()?;
     let (_, id) = add(&target.channel, member.peer_url(), true).await?;
     // A new member refuses to start if the peer that it happens to query has not applied its addition.
     target.cluster.wait_until_serving().await?;
+    let revision = rpc::revision(&target.channel).await?;
+    let (joined, voter) = timed(async {
+        let learner = member.spawn()?;
+        learner.wait_until_applied(revision).await?;
+        Ok(learner)
+    })
+    .await?;
     let promote = async || {
         ClusterClient::new(target.channel.clone())
             .member_promote(MemberPromoteRequest { id })
             .await
     };
-    let (joined, (voter, promoted)) = timed(async {
-        let voter = member.spawn()?;
-        let (promoted, list) = timed_change(promote).await?;
-        ensure!(
-            list.members.iter().all(|member| !member.is_learner),
-            "the member is still a learner"
-        );
-        voter.wait_until_serving().await?;
-        Ok((voter, promoted))
-    })
-    .await?;
+    let (promoted, list) = timed_change(promote).await?;
+    ensure!(
+        list.members.iter().all(|member| !member.is_learner),
+        "the member is still a learner"
+    );
+    voter.wait_until_serving().await?;
     check_count(&connect(&voter.endpoints()[0]).await?, PODS.prefix, PODS.keys).await?;
     Ok([joined, promoted, remove(&target.channel, id).await?])
 }

@@ -19,19 +19,21 @@ const VALUE_BYTES: usize = 500;
 #[rustfmt::skip] // One line for each scenario.
 pub(super) fn scenarios() -> Vec<Scenario> {
     vec![
-        Scenario::one("compact --physical of 50 rows", DIRECT, async |t| compact(t, 50, 1, true).await),
-        Scenario::one("compact --physical of 30000 rows", DIRECT, async |t| compact(t, 3000, 10, true).await),
-        Scenario::one("compact of 30000 rows", IDLE, async |t| compact(t, 3000, 10, false).await),
+        Scenario::one("compact --physical of 50 rows", IDLE, async |t| compact(t, 50, 1, true).await),
+        Scenario::one("compact --physical of 30000 rows", IDLE, async |t| compact(t, 3000, 10, true).await),
         Scenario::one("defrag", DIRECT, defragment),
         Scenario::one("the slowest put during defrag", IDLE, async |t| slowest_put_during(t, defragment).await),
     ]
 }
 
+/// Returns the stricter scenarios: etcd's compaction scans all rows with pauses, so it is fast only on a small member.
 #[rustfmt::skip] // One line for each scenario.
 pub(super) fn on_small_member() -> Vec<Scenario> {
     vec![
-        Scenario::one("compact --physical of 50 rows", IDLE, async |t| compact(t, 50, 1, true).await),
         Scenario::one("defrag", IDLE, defragment),
+        Scenario::one("compact --physical of 50 rows", DIRECT, async |t| compact(t, 50, 1, true).await),
+        Scenario::one("compact --physical of 30000 rows", DIRECT, async |t| compact(t, 3000, 10, true).await),
+        Scenario::one("compact of 30000 rows", IDLE, async |t| compact(t, 3000, 10, false).await),
     ]
 }
 

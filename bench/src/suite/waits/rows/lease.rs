@@ -29,7 +29,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
     vec![
         Scenario::steps(["LeaseGrant", "LeaseKeepAlive", "LeaseTimeToLive", "LeaseRevoke"], ALL, async |t| lifecycle(&t.channel, 1).await),
         Scenario::steps(["LeaseTimeToLive with 10000 keys", "LeaseRevoke with 10000 keys"], DIRECT, many_keys),
-        Scenario::steps(["grant 2000 leases", "renew 2000 leases", "LeaseLeases of 2000", "revoke 2000 leases"], IDLE, many_leases),
+        Scenario::steps(["grant 500 leases", "renew 500 leases", "LeaseLeases of 500", "revoke 500 leases"], IDLE, many_leases),
         Scenario::one("a grant of 2 s until its 1000 keys are deleted", IDLE, expiry),
     ]
 }
@@ -97,7 +97,7 @@ async fn many_keys(target: &mut Target) -> anyhow::Result<[Duration; 2]> {
 }
 
 async fn many_leases(target: &mut Target) -> anyhow::Result<[Duration; 4]> {
-    const LEASES: usize = 2000;
+    const LEASES: usize = 500;
     let channel = &target.channel;
     let mut client = LeaseClient::new(channel.clone());
     let grants =
@@ -124,15 +124,16 @@ async fn many_leases(target: &mut Target) -> anyhow::Result<[Duration; 4]> {
     Ok([granted, renewed, listed, revoked])
 }
 
+/// Runs `calls`, 64 at a time. With thousands in flight, etcd's requests time out.
 async fn concurrently<T: Send + 'static>(
-    calls: impl Iterator<Item = impl Future<Output = anyhow::Result<T>> + Send + 'static>,
+    mut calls: impl Iterator<Item = impl Future<Output = anyhow::Result<T>> + Send + 'static>,
 ) -> anyhow::Result<Vec<T>> {
-    calls
-        .collect::<JoinSet<_>>()
-        .join_all()
-        .await
-        .into_iter()
-        .collect()
+    let (mut running, mut results) = (calls.by_ref().take(64).collect::<JoinSet<_>>(), Vec::new());
+    while let Some(result) = running.join_next().await {
+        results.push(result??);
+        running.extend(calls.next());
+    }
+    Ok(results)
 }
 
 /// Times the whole life of a lease. The delay after its TTL alone would be a random phase of etcd's 500 ms timer.
