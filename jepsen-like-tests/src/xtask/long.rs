@@ -52,6 +52,8 @@ enum Action {
     Semver,
     /// `kelson-bench` with these arguments, on a release build.
     Bench(&'static str),
+    /// `kelson-bench waits` on a release build and the reference etcd.
+    Waits,
     /// `cargo xtask fuzz all`.
     Fuzz,
 }
@@ -67,6 +69,11 @@ const STEPS: &[Step] = &[
         name: "counts",
         help: "instructions, allocations and system calls per request, against bench/counts.json (needs valgrind)",
         action: Action::Bench("count"),
+    },
+    Step {
+        name: "waits",
+        help: "the time of every RPC and operator's command, compared with etcd (needs Go and haproxy)",
+        action: Action::Waits,
     },
     Step {
         name: "production",
@@ -277,6 +284,7 @@ impl Runner {
             Action::PowerCut => self.power_cut(),
             Action::Semver => vec![self.semver()],
             Action::Bench(arguments) => self.bench(arguments),
+            Action::Waits => self.waits(),
             Action::Fuzz => {
                 let seconds = std::env::var("KELSON_FUZZ_SECONDS");
                 vec![self.xtask(&["fuzz", "all", "--seconds", seconds.as_deref().unwrap_or("120")])]
@@ -384,6 +392,22 @@ impl Runner {
         run.args(arguments.split_whitespace()).arg("--server");
         run.arg(self.xtask.with_file_name("../release/kelson"));
         vec![server, bench, run]
+    }
+
+    /// Returns the commands that fetch the reference, build the server, and run `kelson-bench waits` on both.
+    ///
+    /// `kelson-bench` is a release build too, because a slow client adds the same time to both servers and hides a loss.
+    fn waits(&self) -> Vec<Command> {
+        let mut fetch = Command::new("bash");
+        fetch.args([".ci/fetch-etcd", "reference"]);
+        let [server, bench] = ["kelson-server", "kelson-bench"].map(|package| {
+            let mut build = cargo::command();
+            build.args(["build", "--locked", "--release", "--package", package]);
+            build
+        });
+        let mut run = Command::new(self.xtask.with_file_name("../release/kelson-bench"));
+        run.args(["waits", "--b", "target/peers/etcd"]);
+        vec![fetch, server, bench, run]
     }
 
     fn semver(&self) -> Command {
