@@ -124,13 +124,13 @@ impl WatchHub {
             cluster_id: node.cluster_id(),
             member_id: node.id(),
         };
-        let source = StoreSource::new(node.reader().clone());
+        let source = Arc::new(StoreSource::new(node.reader().clone()));
         Self::over(source, identity, node.applied_revisions(), options)
     }
 
     /// Creates a hub over any event source, so that tests can supply their own.
     fn over<S: Source>(
-        source: S,
+        source: Arc<S>,
         identity: Identity,
         applied: watch::Receiver<u64>,
         options: WatchOptions,

@@ -33,9 +33,7 @@ pub(crate) trait Source: Past + Send + Sync + 'static {
     /// Returns the compaction revision, below which history cannot be read; 0 if there is none.
     fn compacted(&self) -> u64;
     /// Returns the users and roles; `None` if the source has none.
-    fn auth(&self) -> Option<Arc<Auth>> {
-        None
-    }
+    fn auth(&self) -> Option<Arc<Auth>>;
 }
 
 /// The [`Source`] backed by this member's store.

@@ -96,7 +96,7 @@ pub(crate) struct HubTask<S> {
 impl<S: Source> HubTask<S> {
     /// Creates a task whose hub is synced with `source`.
     pub(crate) fn new(
-        source: S,
+        source: Arc<S>,
         identity: Identity,
         applied: watch::Receiver<u64>,
         inbox: mpsc::UnboundedReceiver<Message>,
@@ -106,7 +106,7 @@ impl<S: Source> HubTask<S> {
         let revision = source.present().revision;
         Self {
             hub: Hub::new(identity, revision),
-            source: Arc::new(source),
+            source,
             applied,
             inbox,
             messages: Vec::new(),

@@ -13,6 +13,7 @@ use kelson_proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use kelson_proto::mvccpb;
+use kelson_storage::auth::Auth;
 use kelson_storage::error::{Fault, Rejected};
 use kelson_storage::mvcc::range::Span;
 use kelson_storage::revision::Revision;
@@ -257,26 +258,9 @@ impl Source for Chronicle {
     fn compacted(&self) -> u64 {
         self.inner.lock().compacted
     }
-}
 
-impl<T: Past> Past for Arc<T> {
-    fn record(&self, revision: Revision) -> Result<Option<Bytes>, Fault> {
-        self.as_ref().record(revision)
-    }
-}
-
-impl<T: Source> Source for Arc<T> {
-    fn present(&self) -> Present {
-        self.as_ref().present()
-    }
-    fn ring(&self, from: u64, present: u64) -> RingRead {
-        self.as_ref().ring(from, present)
-    }
-    fn history(&self, span: Span<'_>, from: u64, bytes: usize) -> Result<SpanHistory, ReadError> {
-        self.as_ref().history(span, from, bytes)
-    }
-    fn compacted(&self) -> u64 {
-        self.as_ref().compacted()
+    fn auth(&self) -> Option<Arc<Auth>> {
+        None
     }
 }
 

@@ -41,7 +41,12 @@ impl Setup {
         let store = Store::open(Arc::new(RealDisk::default()), options).expect("a scratch directory");
         let (applied, seen) = watch::channel(store.reader().revision());
         let options = WatchOptions::new(PROGRESS_INTERVAL_DEFAULT, 1 << 20);
-        let (hub, task) = WatchHub::over(StoreSource::new(store.reader()), IDENTITY, seen, options);
+        let (hub, task) = WatchHub::over(
+            Arc::new(StoreSource::new(store.reader())),
+            IDENTITY,
+            seen,
+            options,
+        );
         Self {
             checkpointer: store.checkpointer(),
             store,
