@@ -101,6 +101,8 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug + 'static {
     fn write_back(&self) -> io::Result<()> {
         Ok(())
     }
+    /// As [`DiskFile::write_back`], but does not wait. The next sync reports any error of these writes.
+    fn start_write_back(&self) {}
     /// As [`DiskFile::write_back`] for these bytes, part after part, and leaves the device to others after each part for as
     /// long as it took, but for no longer than the given time in all.
     fn write_back_in_parts(&self, _parts: &[Range<u64>], _rests_max: Duration) -> io::Result<()> {

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, FlockOperation};
 
 use super::direct_io::Direct;
-use super::write_back::write_back;
+use super::write_back::{start_write_back, write_back};
 use crate::disk::{Disk, DiskFile, DiskSpace};
 
 /// Mode of a new directory: its owner only.
@@ -234,6 +234,12 @@ impl DiskFile for RealFile {
             return Ok(());
         }
         write_back(&self.file, 0..0)
+    }
+
+    fn start_write_back(&self) {
+        if self.syncs {
+            start_write_back(&self.file);
+        }
     }
 
     #[expect(

@@ -28,6 +28,18 @@ pub(super) fn write_back(_file: &File, _bytes: Range<u64>) -> io::Result<()> {
     Ok(())
 }
 
+/// Hands the file's dirty pages to the device. Only a call that waits consumes the error of a write, so the next sync still
+/// reports it.
+#[cfg(target_os = "linux")]
+pub(super) fn start_write_back(file: &File) {
+    use std::os::fd::AsRawFd;
+    // SAFETY: the descriptor is open while `file` is borrowed, and the call takes no pointers.
+    unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) fn start_write_back(_file: &File) {}
+
 /// Calls `sync_file_range` with the flags that write and wait, and drops its error only if the call is unsupported.
 #[cfg(target_os = "linux")]
 fn write_and_wait(sync_file_range: impl Fn(libc::c_uint) -> io::Result<()>) -> io::Result<()> {

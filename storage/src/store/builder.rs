@@ -25,17 +25,17 @@ use crate::mvcc::history::History;
 use crate::mvcc::index::{Index, KeyMeta};
 use crate::mvcc::live_changes::LiveChanges;
 use crate::revision::Revision;
-use crate::tables::{LeaseCheckpoints, LeaseRow, Meta, Row, Tables, WriteBatch};
+use crate::tables::{LeaseCheckpoints, LeaseRow, Loader, Meta, Row, Tables, WriteBatch};
 
 /// Most bytes of rows, and most rows, that are collected before they are written.
 const BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 const BATCH_ROWS_MAX: usize = 8 * 1024;
 
-/// A database file under construction. It needs the memory of the key index, 24 bytes per row and one batch. The file is
+/// A database file under construction. It needs the memory of the key index, 24 bytes per row and two batches. The file is
 /// not a valid checkpoint before [`Builder::finish`]; the caller removes it after an error.
 pub(crate) struct Builder {
     disk: Arc<dyn Disk>,
-    tables: Tables,
+    loader: Loader,
     batch: WriteBatch,
     batch_bytes: usize,
     index: Index,
@@ -62,7 +62,7 @@ impl Builder {
         compact_finished: Option<u64>,
     ) -> Result<Self, Fault> {
         Ok(Self {
-            tables: Tables::create(Arc::clone(&disk), path)?,
+            loader: Loader::new(Tables::create(Arc::clone(&disk), path)?),
             disk,
             batch: WriteBatch::default(),
             batch_bytes: 0,
@@ -79,7 +79,7 @@ impl Builder {
 
     /// Compresses the rows although the state starts below feature level 3, unless the disk's encoding forbids it.
     pub(crate) fn compress(&self) {
-        self.tables.compress_at_any_level();
+        self.loader.tables().compress_at_any_level();
     }
 
     /// Adds the next row in revision order. `encoded` is the encoding of `kv`, and a version of 0 makes it a
@@ -136,8 +136,7 @@ impl Builder {
         };
         self.batch.rows.push((revision, Arc::new(row)));
         if self.batch_bytes >= BATCH_BYTES_MAX || self.batch.rows.len() >= BATCH_ROWS_MAX {
-            self.tables.write(&self.batch, false)?;
-            self.batch.rows.clear();
+            self.loader.write(std::mem::take(&mut self.batch))?;
             self.batch_bytes = 0;
         }
         Ok(Ok(()))
@@ -218,16 +217,17 @@ impl Builder {
         meta.hash = self.hash.value();
         self.batch.leases_put = leases.map(|(id, ttl)| LeaseRow { id, ttl }).collect();
         self.batch.meta = meta;
-        self.tables.write_with(&self.batch, checkpoints, true)?;
+        let tables = self.loader.finish()?;
+        tables.write_with(&self.batch, checkpoints, true)?;
         // Without it the first startup would read all rows again, and need about twice the memory.
         let moment = Moment {
             revision: self.batch.meta.revision,
             root: self.index.root(),
             live_changes: self.live_changes,
         };
-        let mut index_file = index_file::Writer::begin(self.disk, self.tables.path(), moment)?;
+        let mut index_file = index_file::Writer::begin(self.disk, tables.path(), moment)?;
         while !index_file.step(&mut |visit| visit(&self.history))? {}
-        self.tables.close()
+        tables.close()
     }
 
     /// Folds the live rows and the uncompacted ones into the hash, so that members that were restored from different

@@ -14,6 +14,7 @@
 //! | `rewrite` | Replacement of the file by a fresh copy, while it is in use |
 //! | `room` | The free space that such a copy needs |
 //! | `codec` | Compression and encryption of rows |
+//! | `loader` | Filling a new file on a second thread |
 //! | `install` | Atomic installation of a complete file |
 //! | `schema` | The key and value encoding of each table |
 //! | `engine` | Opening redb, and all code that parses its internal format |
@@ -32,6 +33,7 @@ mod block;
 pub(crate) mod codec;
 mod engine;
 mod install;
+mod loader;
 mod read_txn;
 mod replaced;
 mod rewrite;
@@ -47,6 +49,7 @@ use engine::Engine;
 use engine::bulk_read::BulkReader;
 use engine::reclaim::FreeSpace;
 pub use install::{install, remove_leftovers, temporary_beside};
+pub(crate) use loader::Loader;
 pub(crate) use read_txn::{Leases, ReadTxn, Rows};
 pub(crate) use replaced::Replaced;
 pub(crate) use rewrite::{Rewrite, RewriteError};
@@ -139,12 +142,12 @@ struct Summary {
     encoding: EncodingState,
 }
 
-/// The bulk reader of the newest durable commit. It keeps that commit's pages from being reused, so it
-/// outlives a newer commit only while long lists need it.
+/// The newest durable commit, for bulk reads after a later commit has deleted rows. It keeps its pages from being reused, so
+/// it outlives a newer commit only while long lists need it.
 #[derive(Default)]
 struct Bulk {
-    reader: Option<Arc<BulkReader>>,
-    /// Number of further durable commits during which `reader` is kept despite newer non-durable commits.
+    durable: Option<Arc<ReadTxn>>,
+    /// Number of further durable commits during which `durable` is kept despite newer non-durable commits.
     kept_commits: u8,
     /// Estimated bytes of the `rev` table's leaf pages.
     leaf_bytes: u64,
@@ -176,8 +179,11 @@ impl WriteState {
         }
     }
 
-    fn read_newest(&self) -> Result<Arc<ReadTxn>, Fault> {
-        ReadTxn::newest(&self.engine, self.ledger.encoder.decoder()).map(Arc::new)
+    /// Opens the newest commit, with `bulk` as its bulk reader.
+    fn read_newest(&self, bulk: Option<Arc<BulkReader>>) -> Result<Arc<ReadTxn>, Fault> {
+        let mut newest = ReadTxn::newest(&self.engine, self.ledger.encoder.decoder())?;
+        newest.bulk = bulk;
+        Ok(Arc::new(newest))
     }
 }
 
@@ -241,7 +247,8 @@ impl Tables {
             encoder: Encoder::load(&encoding, &stored)?,
         };
         let opened = Self::over(disk, engine, ledger, cache_bytes)?;
-        opened.renew_bulk(&opened.writer.lock(), opened.newest(), true)?;
+        let bulk = BulkReader::of(&opened.writer.lock().engine.file)?;
+        opened.publish(&opened.writer.lock(), bulk.map(Arc::new), true)?;
         Ok(opened)
     }
 
@@ -306,7 +313,7 @@ impl Tables {
             path: writer.engine.file.path().to_owned(),
             cache_bytes,
             bulk: Mutex::default(),
-            newest: RwLock::new(writer.read_newest()?),
+            newest: RwLock::new(writer.read_newest(None)?),
             summary: Mutex::new(writer.summary()),
             writer: Mutex::new(writer),
         })
@@ -378,7 +385,7 @@ impl Tables {
     ) -> Result<(), Fault> {
         let mut is_missing = vec![true; revisions.len()];
         if let Some(bulk) = self.bulk_for(revisions.len()) {
-            bulk.rows(revisions, |place, row| {
+            bulk.look_up_in_bulk(revisions, |place, row| {
                 is_missing[place] = false;
                 found(place, row);
             })?;
@@ -403,13 +410,13 @@ impl Tables {
         if schema::row::bytes_in_pieces(value) >= BULK_OVERFLOW_BYTES_MIN
             && let Some(bulk) = self.bulk_for(usize::MAX)
         {
-            bulk.rows(&[revision], |_, row| found = Some(row))?;
+            bulk.look_up_in_bulk(&[revision], |_, row| found = Some(row))?;
         }
         found.map_or_else(|| newest.row_in(revision, value), Ok)
     }
 
-    /// Returns the reader of the newest durable commit, if a bulk read pays off for `rows` rows.
-    fn bulk_for(&self, rows: usize) -> Option<Arc<BulkReader>> {
+    /// Returns a commit that has a bulk reader, if a bulk read pays off for `rows` rows.
+    fn bulk_for(&self, rows: usize) -> Option<Arc<ReadTxn>> {
         let rows = rows as u64;
         if rows < BULK_ROWS_MIN {
             return None;
@@ -419,7 +426,7 @@ impl Tables {
             return None;
         }
         bulk.kept_commits = BULK_KEPT_COMMITS;
-        bulk.reader.clone()
+        (bulk.durable.clone()).or_else(|| Some(self.newest()).filter(|newest| newest.bulk.is_some()))
     }
 
     /// Returns rows in order, starting at `from`, with at most `max_bytes` of `kv` in total. The first row is
@@ -461,7 +468,7 @@ impl Tables {
             writer.free_space.plan_anew();
         }
         let WriteState { engine, ledger, .. } = &mut *writer;
-        write_batch(engine, batch, checkpoints, ledger, durable)
+        let only_appends = write_batch(engine, batch, checkpoints, ledger, durable)
             .map_err(|error| engine::fault(&engine.file, error))?;
         if let Some(fault) = engine.file.failure() {
             return Err(fault);
@@ -469,9 +476,16 @@ impl Tables {
         let summary = writer.summary();
         *self.summary.lock() = summary;
         writer.is_durable = durable;
-        let newest = writer.read_newest()?;
-        *self.newest.write() = Arc::clone(&newest);
-        self.renew_bulk(&writer, newest, durable)
+        let bulk = match durable {
+            true => BulkReader::of(&writer.engine.file)?.map(Arc::new),
+            false => self.newest().bulk.clone().filter(|_| only_appends),
+        };
+        self.publish(&writer, bulk, durable)
+    }
+
+    /// Lets the device begin on the earlier writes, so that the next durable write has less to wait for.
+    fn start_write_back(&self) {
+        self.newest().engine.file.disk_file().start_write_back();
     }
 
     /// Returns the bytes of earlier writes that the next durable write must flush. It is never `None`.
@@ -499,19 +513,22 @@ impl Tables {
         Ok(has_more)
     }
 
-    /// Updates the bulk reader for the commit `newest`. The caller holds the write lock.
-    fn renew_bulk(&self, writer: &WriteState, newest: Arc<ReadTxn>, durable: bool) -> Result<(), Fault> {
-        let reader = match durable {
-            true => BulkReader::of(newest, &writer.engine.file)?.map(Arc::new),
-            false => None,
-        };
+    /// Makes the newest commit visible to reads, with `reader` as its bulk reader. The caller holds the write lock.
+    fn publish(
+        &self,
+        writer: &WriteState,
+        reader: Option<Arc<BulkReader>>,
+        durable: bool,
+    ) -> Result<(), Fault> {
+        let newest = writer.read_newest(reader)?;
+        *self.newest.write() = Arc::clone(&newest);
         let mut bulk = self.bulk.lock();
         bulk.leaf_bytes = writer.ledger.counts.leaf_bytes();
         if durable {
             bulk.kept_commits = bulk.kept_commits.saturating_sub(1);
-            bulk.reader = reader;
+            bulk.durable = Some(newest).filter(|newest| newest.bulk.is_some());
         } else if bulk.kept_commits == 0 {
-            bulk.reader = None;
+            bulk.durable = None;
         }
         Ok(())
     }

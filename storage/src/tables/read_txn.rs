@@ -1,6 +1,7 @@
 //! [`ReadTxn`]: a read transaction, which sees the tables as of one commit and verifies the records that it
 //! returns.
 
+use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -9,6 +10,7 @@ use redb::{OwnedRange, ReadOnlyTable, ReadableDatabase, TableError};
 
 use super::block::file::BlockFile;
 use super::codec::Decoder;
+use super::engine::bulk_read::{BulkReader, BulkScan};
 use super::engine::{
     DICTIONARIES, Engine, LEASES, META, PIECES, PieceKey, REVISIONS, RevisionKey, STATE, fault,
 };
@@ -39,6 +41,8 @@ pub(crate) struct ReadTxn {
     /// Missing until the first dictionary is written.
     dictionaries: Option<DictionaryTable>,
     pub(super) decoder: Arc<Decoder>,
+    /// The reader of the newest durable commit, if this is that commit or has only appended rows to it.
+    pub(super) bulk: Option<Arc<BulkReader>>,
     /// Keeps redb open after a rewrite has replaced its file. It is last, so that it outlives the tables.
     pub(super) engine: Arc<Engine>,
 }
@@ -65,6 +69,7 @@ impl ReadTxn {
                 meta: transaction.open_table(META)?,
                 dictionaries,
                 decoder,
+                bulk: None,
                 engine: Arc::clone(engine),
             })
         };
@@ -104,6 +109,15 @@ impl ReadTxn {
     /// The row of one revision.
     pub(crate) fn row(&self, revision: Revision) -> Result<Option<Row>, Fault> {
         self.with_value(revision, |value| self.row_in(revision, value))
+    }
+
+    /// Hands those rows of `revisions` that the bulk reader finds to `found`; see [`BulkReader::rows`].
+    pub(super) fn look_up_in_bulk(
+        &self,
+        revisions: &[Revision],
+        found: impl FnMut(usize, Row),
+    ) -> Result<(), Fault> {
+        (self.bulk.as_ref()).map_or(Ok(()), |bulk| bulk.rows(&self.decoder, revisions, found))
     }
 
     /// Returns the size of the row of one revision. It reads neither overflow pages nor the record, and relies on the
@@ -166,14 +180,11 @@ impl ReadTxn {
             Revision { main: 0, sub: 0 } => Some(self.state()?.1.rows),
             _ => None,
         };
-        let first = from.to_bytes();
-        let range = self
-            .revisions
-            .range_owned::<&[u8; Revision::ENCODED_BYTES]>(&first..)
-            .map_err(|error| fault(&self.file, error))?;
         Ok(Rows {
+            bulk: self.bulk.as_ref().map(|bulk| Box::new(BulkScan::new(bulk, from))),
+            rest: Bound::Included(from.to_bytes()),
+            range: None,
             tables: self.clone(),
-            range,
             found: 0,
             expected,
             zeros: None,
@@ -225,7 +236,12 @@ impl ReadTxn {
 
 /// Rows in history order. After an error it must not be asked again.
 pub(crate) struct Rows {
-    range: OwnedRange<RevisionKey, &'static [u8]>,
+    /// Yields the rows first, as far as it can.
+    bulk: Option<Box<BulkScan>>,
+    /// Where the rows begin that `bulk` has not yielded.
+    rest: Bound<[u8; Revision::ENCODED_BYTES]>,
+    /// Yields those rows, once `bulk` has ended.
+    range: Option<OwnedRange<RevisionKey, &'static [u8]>>,
     tables: Arc<ReadTxn>,
     found: u64,
     /// How many there must be in the end, if the range is the whole table.
@@ -249,29 +265,66 @@ impl Rows {
 
     /// As [`Rows::next`], but a row whose record exceeds `bytes_max` ends the scan without being decoded.
     pub(super) fn next_within(&mut self, bytes_max: usize) -> Result<Option<(Revision, Row)>, Fault> {
-        let Some(entry) = self.range.next() else {
-            let expected = self.expected.unwrap_or(self.found);
-            self.tables.check_count("rows", self.found, expected)?;
+        let is_too_large = |size: Option<RowSize>| size.is_some_and(|size| size.kv_bytes > bytes_max);
+        let tables = &self.tables;
+        if let Some(bulk) = &mut self.bulk {
+            if is_too_large(bulk.next_size()?) {
+                return Ok(None);
+            }
+            if let Some((revision, stored)) = bulk.next()? {
+                self.found += 1;
+                self.rest = Bound::Excluded(revision.to_bytes());
+                return Self::decode(tables, &mut self.zeros, revision, stored).map(Some);
+            }
+            self.bulk = None;
+        }
+        let range = match &mut self.range {
+            Some(range) => range,
+            unopened @ None => {
+                let rest = (self.rest.as_ref(), Bound::Unbounded);
+                let range = tables
+                    .revisions
+                    .range_owned::<&[u8; Revision::ENCODED_BYTES]>(rest);
+                unopened.insert(range.map_err(|error| fault(&tables.file, error))?)
+            }
+        };
+        let Some(entry) = range.next() else {
+            tables.check_count("rows", self.found, self.expected.unwrap_or(self.found))?;
             return Ok(None);
         };
-        let (key, value) = entry.map_err(|error| fault(&self.tables.file, error))?;
-        let revision = Revision::from_bytes(*key.value());
+        let (key, value) = entry.map_err(|error| fault(&tables.file, error))?;
         self.found += 1;
-        if row::size_of_row(value.value()).is_some_and(|size| size.kv_bytes > bytes_max) {
+        if is_too_large(row::size_of_row(value.value())) {
             return Ok(None);
         }
-        let stored = self.tables.stored(key.value(), value.value())?;
+        let stored = tables.stored(key.value(), value.value())?;
+        Self::decode(
+            tables,
+            &mut self.zeros,
+            Revision::from_bytes(*key.value()),
+            stored,
+        )
+        .map(Some)
+    }
+
+    /// Decodes `stored`, unless `zeros` stand in for its record.
+    fn decode(
+        tables: &ReadTxn,
+        zeros: &mut Option<Bytes>,
+        revision: Revision,
+        stored: Stored<'_>,
+    ) -> Result<(Revision, Row), Fault> {
         let length = stored.head.plain_bytes(stored.payload.len());
-        let row = match &mut self.zeros {
+        let row = match zeros {
             Some(zeros) if !stored.head.tombstone && length <= COMPRESSED_BYTES_MAX => {
                 if zeros.len() < length {
                     *zeros = vec![0; length].into();
                 }
                 stored.head.with_kv(zeros.slice(..length))
             }
-            _ => self.tables.decode(revision, stored)?,
+            _ => tables.decode(revision, stored)?,
         };
-        Ok(Some((revision, row)))
+        Ok((revision, row))
     }
 }
 

@@ -105,6 +105,7 @@ impl Rewrite {
             .map_err(Abandoned)?;
         fail_point!("defragAfterCopyStep");
         if !is_last {
+            copy.start_write_back();
             return Ok(None);
         }
         let (copied, expected) = (copy.contents().rows, self.source.contents().rows);

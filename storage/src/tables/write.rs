@@ -34,7 +34,8 @@ impl Ledger {
     }
 }
 
-/// Writes `batch` on top of the commit that `ledger` describes, and updates `ledger`.
+/// Writes `batch` on top of the commit that `ledger` describes, and updates `ledger`. Returns whether the rows that existed
+/// are unchanged, because it has only appended rows.
 ///
 /// Rows that exceed redb's memory budget for one transaction are split over several. Only the last one
 /// carries the new state and can be durable, and readers never see the earlier ones, so the write stays
@@ -45,15 +46,17 @@ pub(super) fn write_batch(
     checkpoints: &LeaseCheckpoints,
     ledger: &mut Ledger,
     durable: bool,
-) -> Result<(), redb::Error> {
+) -> Result<bool, redb::Error> {
     ledger.encoder.begin(&batch.meta);
     let mut rows = batch.rows.as_slice();
+    let mut only_appends = true;
     while let Some((first, rest)) = split_off(rows, engine.transaction_bytes) {
         // M04: a batch's first rows become durable before the applied position that covers them.
-        write_transaction(engine, first, None, ledger, durable && mutant!("M04"))?;
+        only_appends &= write_transaction(engine, first, None, ledger, durable && mutant!("M04"))?;
         rows = rest;
     }
-    write_transaction(engine, rows, Some((batch, checkpoints)), ledger, durable)
+    only_appends &= write_transaction(engine, rows, Some((batch, checkpoints)), ledger, durable)?;
+    Ok(only_appends)
 }
 
 /// Splits `rows` after the longest prefix that fits in `bytes`, but after at least one row. Returns `None` if
@@ -69,14 +72,15 @@ fn split_off(rows: &[NewRow], bytes: usize) -> Option<(&[NewRow], &[NewRow])> {
     (first < rows.len()).then(|| rows.split_at(first))
 }
 
-/// Commits one transaction of [`write_batch`]: `rows` and, in the last one, the other changes of `batch`.
+/// Commits one transaction of [`write_batch`]: `rows` and, in the last one, the other changes of `batch`. Returns
+/// whether it has only appended rows.
 fn write_transaction(
     engine: &Engine,
     rows: &[NewRow],
     batch: Option<(&WriteBatch, &LeaseCheckpoints)>,
     ledger: &mut Ledger,
     durable: bool,
-) -> Result<(), redb::Error> {
+) -> Result<bool, redb::Error> {
     let mut transaction = engine.database.begin_write()?;
     if durable {
         // Two-phase, and with the allocator's state, so that opening after a crash takes milliseconds.
@@ -85,30 +89,33 @@ fn write_transaction(
         transaction.set_durability(Durability::None)?;
     }
     let deletes = batch.map_or(&[][..], |(batch, _)| &batch.deletes);
-    write_rows(&transaction, rows, deletes, ledger)?;
+    let only_appends = write_rows(&transaction, rows, deletes, ledger)?;
     if let Some((batch, checkpoints)) = batch {
         write_leases(&transaction, batch, checkpoints, ledger)?;
         let record = ledger.encoder.finish(&transaction, &batch.meta, ledger.counts)?;
         transaction.open_table(META)?.insert(STATE, record.as_slice())?;
     }
     transaction.commit()?;
-    Ok(())
+    Ok(only_appends)
 }
 
+/// Writes `rows` and deletes `deletes`. Returns whether it has only appended rows.
 fn write_rows(
     transaction: &WriteTransaction,
     rows: &[NewRow],
     deletes: &[Revision],
     ledger: &mut Ledger,
-) -> Result<(), redb::Error> {
+) -> Result<bool, redb::Error> {
     let mut table = transaction.open_table(REVISIONS)?;
     let mut pieces = transaction.open_table(PIECES)?;
-    if appends(&table, rows)? {
+    let appends = appends(&table, rows)?;
+    if appends {
         append_rows(&mut table, &mut pieces, rows, ledger)?;
     } else {
         insert_rows(&mut table, &mut pieces, rows, ledger)?;
     }
-    delete_rows(&mut table, &mut pieces, deletes, ledger)
+    delete_rows(&mut table, &mut pieces, deletes, ledger)?;
+    Ok(appends && deletes.is_empty())
 }
 
 /// Deletes rows. Nearby rows, which are the usual case in a compaction, are deleted in one range scan that

@@ -22,7 +22,7 @@ use crate::tables::Row;
 const BUCKET: &[u8] = b"key";
 
 /// Bytes of rows read at a time.
-const BATCH_BYTES: usize = 128 * 1024;
+const BATCH_BYTES: usize = 512 * 1024;
 
 /// Number of history links that are read before the state lock is released to apply.
 const LINKS_PER_LOCK: usize = if cfg!(test) { 3 } else { 2048 };

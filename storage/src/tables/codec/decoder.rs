@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use zstd::zstd_safe::{DCtx, DDict};
+use zstd::zstd_safe::{DCtx, DDict, WriteBuf};
 
 use crate::encoding::{COMPRESSED_BYTES_MAX, Key, Keyring, Purpose};
 use crate::revision::Revision;
@@ -77,24 +77,32 @@ impl Decoder {
     ) -> Option<Bytes> {
         let length =
             Some(compressed.plain_bytes as usize).filter(|length| *length <= COMPRESSED_BYTES_MAX)?;
-        let mut kv = match chunk {
-            Some(chunk) => {
-                make_room(chunk, length);
-                chunk.resize(length, 0);
-                chunk.split()
-            }
-            None => BytesMut::zeroed(length),
+        let Some(chunk) = chunk.filter(|_| length <= CHUNK_BYTES) else {
+            let mut kv = Vec::with_capacity(length);
+            let written = self.decompress_into(&mut kv, compressed.dictionary, frame);
+            return (written == Some(length)).then(|| kv.into());
         };
-        let written = CONTEXT.with_borrow_mut(|context| match compressed.dictionary {
-            0 => context.decompress(&mut kv[..], frame).ok(),
+        make_room(chunk, length);
+        chunk.resize(length, 0);
+        let mut kv = chunk.split();
+        let written = self.decompress_into(&mut kv[..], compressed.dictionary, frame);
+        (written == Some(length)).then(|| kv.freeze())
+    }
+
+    /// Decompresses `frame` with the dictionary of that number, and returns the bytes written.
+    fn decompress_into(
+        &self,
+        kv: &mut (impl WriteBuf + ?Sized),
+        dictionary: u8,
+        frame: &[u8],
+    ) -> Option<usize> {
+        CONTEXT.with_borrow_mut(|context| match dictionary {
+            0 => context.decompress(kv, frame).ok(),
             number => {
                 let dictionary = self.dictionaries.get(&number)?;
-                context
-                    .decompress_using_ddict(&mut kv[..], frame, dictionary)
-                    .ok()
+                context.decompress_using_ddict(kv, frame, dictionary).ok()
             }
-        });
-        (written == Some(length)).then(|| kv.freeze())
+        })
     }
 }
 

@@ -175,9 +175,10 @@ pub(in crate::tables) enum Entry<'a> {
 /// A row whose pieces are still to come, in any order.
 pub(in crate::tables) struct Unfinished {
     head: Head,
-    /// What is there of the payload, and room for the pieces.
+    /// The payload up to the end of the furthest piece so far, with capacity for all of it.
     payload: Vec<u8>,
     in_entry: usize,
+    in_pieces: usize,
     missing: usize,
     expected_crc: u32,
     /// Of everything in front of the pieces.
@@ -187,19 +188,24 @@ pub(in crate::tables) struct Unfinished {
 impl Unfinished {
     /// How many pieces the row has, numbered from 0.
     pub(in crate::tables) fn pieces(&self) -> u32 {
-        let pieces = (self.payload.len() - self.in_entry).div_ceil(PIECE_BYTES);
+        let pieces = self.in_pieces.div_ceil(PIECE_BYTES);
         u32::try_from(pieces).expect("their bytes are a u32")
     }
 
     /// Takes a piece. None if it is not one of this row.
     pub(in crate::tables) fn put(&mut self, number: u32, piece: &[u8]) -> Option<()> {
-        let place = self.payload[self.in_entry..]
-            .chunks_mut(PIECE_BYTES)
-            .nth(number as usize)?;
-        if place.len() != piece.len() {
+        let offset = number as usize * PIECE_BYTES;
+        if piece.is_empty() || piece.len() != self.in_pieces.checked_sub(offset)?.min(PIECE_BYTES) {
             return None;
         }
-        place.copy_from_slice(piece);
+        let start = self.in_entry + offset;
+        match self.payload.get_mut(start..start + piece.len()) {
+            Some(place) => place.copy_from_slice(piece),
+            None => {
+                self.payload.resize(start, 0);
+                self.payload.extend_from_slice(piece);
+            }
+        }
         self.missing = self.missing.checked_sub(piece.len())?;
         Some(())
     }
@@ -281,13 +287,15 @@ pub(in crate::tables) fn decode_entry<'a>(
         return (crc.finalize() == front.crc).then_some(Entry::Whole(stored));
     }
     let missing = front.in_pieces as usize;
-    // Zeros that nobody has written take no memory: a length that is wrong costs none.
-    let mut payload = vec![0; front.payload.len() + missing];
-    payload[..front.payload.len()].copy_from_slice(front.payload);
+    // Capacity that nobody has written takes no memory: a length that is wrong costs none. It is not zeroed, because jemalloc
+    // zeroes a large allocation by returning its pages to the kernel, and each then costs a page fault.
+    let mut payload = Vec::with_capacity(front.payload.len() + missing);
+    payload.extend_from_slice(front.payload);
     Some(Entry::InPieces(Unfinished {
         head: front.head,
         payload,
         in_entry: front.payload.len(),
+        in_pieces: missing,
         missing,
         expected_crc: front.crc,
         crc,

@@ -1,0 +1,121 @@
+//! [`BulkReader`]: reads many rows of one durable commit in a single pass over the file, bypassing redb.
+//!
+//! A large range read needs rows from all over the file. Through redb, each costs a descent from the root and
+//! evicts a page from the cache. This reader walks the tree once for all rows, level by level, and fetches
+//! nearby pages with one system call into a reused buffer. Rows with overflow pages are completed by a second
+//! walk, over the overflow table.
+//!
+//! A row that cannot be parsed or verified counts as not found, and the caller looks it up through redb,
+//! where every block is verified. This reader verifies branch pages in full, but in a leaf only the rows that
+//! it takes: a row's checksum covers its revision and its overflow pages.
+//!
+//! `tree.rs` parses the pages of one table. `scan.rs` reads consecutive rows instead of chosen ones.
+
+mod scan;
+mod tree;
+
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use redb::TableHandle;
+
+pub(in crate::tables) use self::scan::BulkScan;
+use self::tree::Tree;
+use super::format::Commit;
+use super::{PIECES, REVISIONS};
+use crate::error::Fault;
+use crate::revision::Revision;
+use crate::tables::block::file::BlockFile;
+use crate::tables::codec::Decoder;
+use crate::tables::schema::overflow;
+use crate::tables::schema::row::{self, Entry, Row, Stored, Unfinished};
+
+/// The rows as one durable commit left them.
+///
+/// Its user must hold a read transaction that keeps their pages from being reused: of that commit, or of a later one if rows
+/// have only been appended in between. An append replaces no page but those on a tree's right edge, of which the reader has
+/// copies.
+pub(crate) struct BulkReader {
+    rows: Arc<Tree<{ Revision::ENCODED_BYTES }>>,
+    /// None if no row has any.
+    pieces: Option<Arc<Tree<{ overflow::KEY_BYTES }>>>,
+}
+
+impl BulkReader {
+    /// Returns the reader of the newest commit, which must be durable. None if the table is empty, or not as expected.
+    pub(in crate::tables) fn of(file: &Arc<BlockFile>) -> Result<Option<Self>, Fault> {
+        let Some(commit) = Commit::newest_durable(file)? else {
+            return Ok(None);
+        };
+        let Some(rows) = Tree::of(file, commit, REVISIONS.name())? else {
+            return Ok(None);
+        };
+        Ok(Some(Self {
+            rows: Arc::new(rows),
+            pieces: Tree::of(file, commit, PIECES.name())?.map(Arc::new),
+        }))
+    }
+
+    /// Looks up the rows of `revisions`, which must ascend, and hands those that it finds to `found`, with their place
+    /// among `revisions`, in any order.
+    pub(in crate::tables) fn rows(
+        &self,
+        decoder: &Decoder,
+        revisions: &[Revision],
+        mut found: impl FnMut(usize, Row),
+    ) -> Result<(), Fault> {
+        debug_assert!(revisions.is_sorted(), "revisions must ascend");
+        let keys: Vec<_> = revisions.iter().map(|revision| revision.to_bytes()).collect();
+        let mut blocks = Vec::new();
+        let mut chunk = BytesMut::new();
+        let mut decode = |place: usize, stored: Stored<'_>| {
+            if let Some(row) = decoder.row(revisions[place], stored, Some(&mut chunk)) {
+                found(place, row);
+            }
+        };
+        let mut in_pieces = Vec::new();
+        self.rows.look_up(&keys, &mut blocks, |place, value| {
+            match row::decode_entry(&keys[place], value) {
+                Some(Entry::Whole(stored)) => decode(place, stored),
+                Some(Entry::InPieces(row)) => in_pieces.push((place, row)),
+                None => {}
+            }
+        })?;
+        self.put_together(&keys, &mut in_pieces, &mut blocks)?;
+        for (place, row) in in_pieces.into_iter().filter(|(_, row)| row.is_whole()) {
+            if let Some(stored) = row.finish() {
+                decode(place, stored);
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives those rows, which have these places among `keys`, their pieces.
+    fn put_together(
+        &self,
+        keys: &[[u8; Revision::ENCODED_BYTES]],
+        rows: &mut [(usize, Unfinished)],
+        blocks: &mut Vec<u8>,
+    ) -> Result<(), Fault> {
+        let Some(pieces) = &self.pieces else {
+            return Ok(());
+        };
+        rows.sort_unstable_by_key(|(place, _)| *place);
+        let mut piece_keys = Vec::new();
+        let mut pieces_of = Vec::new();
+        for (at, (place, row)) in rows.iter().enumerate() {
+            for number in 0..row.pieces() {
+                piece_keys.push(overflow::key(&keys[*place], number));
+                pieces_of.push((at, number));
+            }
+        }
+        pieces.look_up(&piece_keys, blocks, |place, content| {
+            let (at, number) = pieces_of[place];
+            // One that is not the row's own leaves it without, and to the engine.
+            let _ = rows[at].1.put(number, content);
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,243 @@
+//! [`Tree`]: the pages of one redb table in a durable commit, read from the file and parsed.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use crate::error::Fault;
+use crate::tables::block::file::BlockFile;
+use crate::tables::engine::format::{
+    BRANCH, BRANCH_HEAD_BYTES, CHECKSUM_BYTES, Commit, LEAF, LEAF_HEAD_BYTES, PAGE_NUMBER_BYTES, PageNumber,
+    Regions, VALUE_END_BYTES, entries_of, root_of_table, u32_at, u64_at,
+};
+
+/// No tree of a file that fits a disk is as high.
+const LEVELS_MAX: usize = 16;
+
+/// A table with keys of so many bytes as one durable commit left it. Whoever uses it keeps its pages from being reused,
+/// except for those on its right edge.
+pub(super) struct Tree<const KEY_BYTES: usize> {
+    pub(super) file: Arc<BlockFile>,
+    pub(super) regions: Regions,
+    /// The last page of each level with its content, from the root down to a leaf.
+    pub(super) right_edge: Vec<(PageNumber, Vec<u8>)>,
+}
+
+impl<const KEY_BYTES: usize> Tree<KEY_BYTES> {
+    /// None if there is no such table, or it is empty or not as expected.
+    pub(super) fn of(file: &Arc<BlockFile>, commit: Commit, name: &str) -> Result<Option<Self>, Fault> {
+        let Some(mut page) = root_of_table(file, commit.regions, commit.tables, name)? else {
+            return Ok(None);
+        };
+        let mut right_edge = Vec::new();
+        while right_edge.len() < LEVELS_MAX
+            && let Some(content) = file.read_range(commit.regions.blocks(page))?
+        {
+            let is_leaf = content[0] == LEAF;
+            let child = Branch::<KEY_BYTES>::of(&content).map(|branch| branch.child(branch.children() - 1));
+            right_edge.push((page, content));
+            match child {
+                Some(child) => page = child,
+                None => {
+                    return Ok(is_leaf.then(|| Self {
+                        file: file.clone(),
+                        regions: commit.regions,
+                        right_edge,
+                    }));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) fn root(&self) -> PageNumber {
+        self.right_edge[0].0
+    }
+
+    /// Returns the number of branches above each leaf.
+    pub(super) fn height(&self) -> usize {
+        self.right_edge.len() - 1
+    }
+
+    /// Hands the content of each of `pages`, which are at `depth` below the root, to `visit` with its place among them.
+    /// Pages that are not in the file are left out. The last page of the level must be last, if it is among them.
+    /// `blocks` is memory that is used again.
+    pub(super) fn read(
+        &self,
+        (depth, pages): (usize, impl Iterator<Item = PageNumber>),
+        verifies: bool,
+        blocks: &mut Vec<u8>,
+        mut visit: impl FnMut(usize, &[u8]),
+    ) -> Result<(), Fault> {
+        let (last, last_content) = &self.right_edge[depth];
+        let mut has_last = false;
+        let in_file = pages.take_while(|page| {
+            has_last = page == last;
+            !has_last
+        });
+        let places: Vec<_> = in_file.map(|page| self.regions.blocks(page)).collect();
+        match verifies {
+            true => self.file.read_checked(&places, blocks, &mut visit)?,
+            false => self.file.read_scattered(&places, blocks, &mut visit)?,
+        }
+        if has_last {
+            visit(places.len(), last_content);
+        }
+        Ok(())
+    }
+
+    /// Hands the values of `keys`, which must ascend, to `found`, with their place among `keys`, in any order; none of
+    /// those that it doesn't find. `blocks` is memory that is used again.
+    pub(super) fn look_up(
+        &self,
+        keys: &[[u8; KEY_BYTES]],
+        blocks: &mut Vec<u8>,
+        mut found: impl FnMut(usize, &[u8]),
+    ) -> Result<(), Fault> {
+        let mut level = vec![(self.root(), 0..keys.len())];
+        for depth in 0..self.height() {
+            self.sort_for_reading(depth, &mut level);
+            let mut below = Vec::new();
+            let pages = level.iter().map(|(page, _)| *page);
+            self.read((depth, pages), true, blocks, |place, content| {
+                if let Some(branch) = Branch::of(content) {
+                    branch.split(keys, level[place].1.clone(), &mut below);
+                }
+            })?;
+            level = below;
+        }
+        self.sort_for_reading(self.height(), &mut level);
+        let pages = level.iter().map(|(page, _)| *page);
+        self.read((self.height(), pages), false, blocks, |place, content| {
+            let wanted = level[place].1.clone();
+            let values = values_of_leaf(content, &keys[wanted.clone()], |place, value| {
+                found(wanted.start + place, value);
+            });
+            debug_assert!(
+                values.is_some(),
+                "a redb leaf page does not match the expected format"
+            );
+        })
+    }
+
+    /// Sorts the pages of the level at `depth` as they lie in the file, but the level's last page behind the others.
+    fn sort_for_reading(&self, depth: usize, level: &mut [WantedPage]) {
+        let last = self.right_edge[depth].0;
+        level.sort_by_key(|(page, _)| (*page == last, self.regions.blocks(*page).start));
+    }
+}
+
+/// A page, and the places of the keys that are looked for in or below it.
+type WantedPage = (PageNumber, Range<usize>);
+
+/// A branch of a table with keys of so many bytes.
+pub(super) struct Branch<'a, const KEY_BYTES: usize> {
+    children: &'a [u8],
+    /// Each is at or above all keys of the child at its place, and below those of the next.
+    separators: &'a [u8],
+}
+
+impl<'a, const KEY_BYTES: usize> Branch<'a, KEY_BYTES> {
+    pub(super) fn of(page: &'a [u8]) -> Option<Self> {
+        if page[0] != BRANCH {
+            return None;
+        }
+        let keys = entries_of(page)?;
+        let children = BRANCH_HEAD_BYTES + CHECKSUM_BYTES * (keys + 1);
+        let separators = children + PAGE_NUMBER_BYTES * (keys + 1);
+        Some(Self {
+            children: page.get(children..separators)?,
+            separators: page.get(separators..separators + KEY_BYTES * keys)?,
+        })
+    }
+
+    pub(super) fn children(&self) -> usize {
+        self.children.len() / PAGE_NUMBER_BYTES
+    }
+
+    /// Returns the place of the child that holds `key`, if any does.
+    pub(super) fn place_of(&self, key: &[u8; KEY_BYTES]) -> usize {
+        let (separators, _) = self.separators.as_chunks::<KEY_BYTES>();
+        separators.partition_point(|separator| number(separator) < number(key))
+    }
+
+    pub(super) fn child(&self, place: usize) -> PageNumber {
+        u64_at(self.children, PAGE_NUMBER_BYTES * place).expect("there are as many children")
+    }
+
+    /// Adds those to `children` that have any of the keys at the places `wanted`.
+    fn split(&self, keys: &[[u8; KEY_BYTES]], mut wanted: Range<usize>, children: &mut Vec<WantedPage>) {
+        let (separators, _) = self.separators.as_chunks::<KEY_BYTES>();
+        while let [first, others @ ..] = &keys[wanted.clone()] {
+            let place = self.place_of(first);
+            let last = separators.get(place).map_or(u128::MAX, number);
+            // One after the other: most children have one of them.
+            let end = wanted.start + 1 + others.iter().take_while(|key| number(key) <= last).count();
+            children.push((self.child(place), wanted.start..end));
+            wanted.start = end;
+        }
+    }
+}
+
+/// A number that sorts as `key` does, and is compared without a branch.
+fn number<const KEY_BYTES: usize>(key: &[u8; KEY_BYTES]) -> u128 {
+    const {
+        assert!(
+            8 <= KEY_BYTES && KEY_BYTES <= 16,
+            "its first and last eight bytes are all"
+        )
+    };
+    let word = |bytes: Option<&[u8; 8]>| u128::from(u64::from_be_bytes(*bytes.expect("asserted above")));
+    word(key.first_chunk()) << 64 | word(key.last_chunk())
+}
+
+/// A leaf of a table with keys of so many bytes.
+pub(super) struct Leaf<'a, const KEY_BYTES: usize> {
+    page: &'a [u8],
+    /// The keys, which ascend.
+    pub(super) keys: &'a [[u8; KEY_BYTES]],
+    values_start: usize,
+}
+
+impl<'a, const KEY_BYTES: usize> Leaf<'a, KEY_BYTES> {
+    pub(super) fn of(page: &'a [u8]) -> Option<Self> {
+        if page[0] != LEAF {
+            return None;
+        }
+        let entries = entries_of(page)?;
+        let keys_start = LEAF_HEAD_BYTES + VALUE_END_BYTES * entries;
+        let values_start = keys_start + KEY_BYTES * entries;
+        let (keys, _) = page.get(keys_start..values_start)?.as_chunks::<KEY_BYTES>();
+        Some(Self {
+            page,
+            keys,
+            values_start,
+        })
+    }
+
+    /// Returns the value of the key at `place`.
+    pub(super) fn value(&self, place: usize) -> Option<&'a [u8]> {
+        let end = |place: usize| u32_at(self.page, LEAF_HEAD_BYTES + VALUE_END_BYTES * place);
+        let start = match place {
+            0 => self.values_start,
+            _ => end(place - 1)? as usize,
+        };
+        self.page.get(start..end(place)? as usize)
+    }
+}
+
+/// Finds the values of `wanted` in a leaf: their places and they. None if it is no leaf.
+fn values_of_leaf<const KEY_BYTES: usize>(
+    page: &[u8],
+    wanted: &[[u8; KEY_BYTES]],
+    mut found: impl FnMut(usize, &[u8]),
+) -> Option<()> {
+    let leaf = Leaf::<KEY_BYTES>::of(page)?;
+    let mut at = 0;
+    for (place, wanted) in wanted.iter().enumerate() {
+        at += leaf.keys[at..].partition_point(|key| number(key) < number(wanted));
+        if leaf.keys.get(at) == Some(wanted) {
+            found(place, leaf.value(at)?);
+        }
+    }
+    Some(())
+}
