@@ -2,7 +2,8 @@
 //! history ends, or when a progress notification is due. It works in bounded slices so that it never blocks the runtime
 //! for long. A revision is never split, so a large one is handled on the blocking pool.
 //!
-//! The task reads no history itself. That happens on the blocking pool, so catching up cannot delay synced watchers.
+//! The task reads no history itself. That happens on the blocking pool, so catching up does not delay synced watchers. Only a
+//! watcher's last few events come from the ring, and are encoded here as those of a synced watcher are.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -65,6 +65,11 @@ impl StoreReader {
         let mut has_walked_far = false;
         loop {
             let wanted_bytes = bytes - sample.own_bytes;
+            // A scan cannot stop within a revision, so a walk is worth trying for as long as a large one would take.
+            let revision_cost = self.scan_cost_of(history.next);
+            if !has_walked_far && revision_cost > keys.max(SHORT_WALK_STEPS) {
+                (walk_steps, has_walked_far) = (Some(revision_cost), true);
+            }
             if let Some(steps_max) = walk_steps
                 && let Some(rest) = walk::read(&self.shared, span, history.next, wanted_bytes, steps_max)?
             {
@@ -92,6 +97,15 @@ impl StoreReader {
                 false => sample.steps_worth_walking(keys, rows_left, bytes - sample.own_bytes),
             };
             has_walked_far |= walk_steps.is_some();
+        }
+    }
+
+    /// Estimates the cost of scanning main revision `main`. The size of the compact revision is not known, so it counts as huge.
+    fn scan_cost_of(&self, main: u64) -> u64 {
+        let state = self.shared.state.lock();
+        match state.compacted == Some(main) {
+            true => u64::MAX,
+            false => state.history.links(main) * ROW_COST,
         }
     }
 }

@@ -138,6 +138,30 @@ fn a_quiet_span_reads_few_rows_of_other_keys_however_many_keys_it_has() {
 }
 
 #[test]
+fn a_large_revision_of_other_keys_is_not_read_even_at_the_compact_revision() {
+    let mut fixture = Fixture::new();
+    for (prefix, keys) in [("own", SHORT_WALK_STEPS + 1), ("other", 2000)] {
+        let puts = (0..keys).map(|number| TxnOp::Put(put(format!("{prefix}/{number}"), 0)));
+        let txn = Txn {
+            success: puts.collect(),
+            ..Txn::default()
+        };
+        fixture.run(Command::Txn(txn)).unwrap();
+    }
+    let reader = fixture.store.reader();
+    let large = reader.revision();
+    for is_compacted in [false, true] {
+        if is_compacted {
+            let revision = large.cast_signed();
+            fixture.run(Command::Compact { revision }).unwrap();
+        }
+        for span in [Span::Key(b"own/7"), Span::From(b"own/", Some(b"own0"))] {
+            assert_eq!(read_all(&reader, span, large, 1024), (Vec::new(), 0));
+        }
+    }
+}
+
+#[test]
 fn a_walk_is_chosen_only_where_it_saves_work() {
     // Of 32 scanned rows of 1 KiB, how many are the span's; the span's keys; the rows ahead; whether to walk.
     let cases = [

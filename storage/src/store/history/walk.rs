@@ -37,14 +37,15 @@ pub(super) fn read(
 ) -> Result<Option<SpanHistory>, Fault> {
     let state = shared.state.lock();
     let (root, present, generation) = (state.visible_root(), state.revision, state.generation);
-    // The compact revision itself is left to the scan, which knows which of its rows still count.
-    let is_linked =
-        state.history.first_main() <= from.max(FIRST_REVISION + 1) && state.compacted < Some(from);
+    let compacted = state.compacted;
+    // The links of the compact revision itself are not needed: of its changes, only each key's last one counts.
+    let first_linked = from.max(compacted.unwrap_or(0) + 1).max(FIRST_REVISION + 1);
+    let is_linked = state.history.first_main() <= first_linked && compacted <= Some(from);
     drop(state);
     if !is_linked {
         return Ok(None);
     }
-    let mut changes = Changes::new(from, present, steps_max);
+    let mut changes = Changes::new(from, first_linked, present, steps_max);
     if changes.find(shared, &root, span).is_break() {
         return Ok(None);
     }
@@ -72,8 +73,8 @@ pub(super) fn read(
 
     // This check comes last, because links and rows may have been deleted while they were read.
     let state = shared.state.lock();
-    let (compacted, tables) = (state.compacted, Arc::clone(&state.tables));
-    if state.generation != generation || compacted >= Some(from) {
+    let tables = Arc::clone(&state.tables);
+    if state.generation != generation || (state.compacted != compacted && state.compacted >= Some(from)) {
         return Ok(None);
     }
     drop(state);
@@ -87,6 +88,8 @@ pub(super) fn read(
 /// The oldest changes of a span from one main revision on.
 struct Changes {
     from: u64,
+    /// The first main revision whose links are followed.
+    first_linked: u64,
     /// Every change of the main revisions `from..end` that has been visited.
     revisions: Vec<Revision>,
     end: u64,
@@ -99,9 +102,10 @@ struct Changes {
 }
 
 impl Changes {
-    fn new(from: u64, present: u64, steps_max: u64) -> Self {
+    fn new(from: u64, first_linked: u64, present: u64, steps_max: u64) -> Self {
         Self {
             from,
+            first_linked,
             revisions: Vec::new(),
             end: from.max(present + 1),
             length_max: 2 * CHANGES_KEPT,
@@ -147,8 +151,9 @@ impl Changes {
                     self.revisions.push(revision);
                 }
                 let previous = state.history.previous(revision);
-                self.unvisited
-                    .extend(previous.filter(|previous| previous.main >= self.from));
+                let counts =
+                    |previous: &Revision| revision.main >= self.first_linked && previous.main >= self.from;
+                self.unvisited.extend(previous.filter(counts));
             }
             MutexGuard::unlock_fair(state);
             if self.revisions.len() >= self.length_max {
