@@ -278,7 +278,8 @@ impl Tables {
             .map_err(|error| Fault::io("look up", path, error))
     }
 
-    /// Creates an empty database in a new file. The file is not valid until the first durable write.
+    /// Creates an empty database in a new file. The file is not valid after a crash until a durable write and
+    /// [`Tables::close`] have both succeeded.
     pub(crate) fn create(disk: Arc<dyn Disk>, path: &Path) -> Result<Self, Fault> {
         let engine = Engine::create(&*disk, path)?;
         let mut ledger = Ledger {
@@ -324,11 +325,12 @@ impl Tables {
         self.writer.lock().ledger.encoder.ignore_level();
     }
 
-    /// Makes all writes durable and closes the file. Dropping does the same but ignores errors.
+    /// Makes all writes durable and closes the file. Dropping does the same for an opened database, but
+    /// ignores errors.
     pub(crate) fn close(self) -> Result<(), Fault> {
         let file = Arc::clone(&self.newest().engine.file);
         drop(self);
-        file.failure().map_or(Ok(()), Err)
+        file.failure().map_or_else(|| file.keep(), Err)
     }
 
     /// Returns the stored state. A fresh database is at revision 1 and holds nothing else.

@@ -22,8 +22,12 @@ pub(crate) struct Replaced {
 
 impl Replaced {
     pub(super) fn new(engine: Arc<Engine>) -> Self {
+        let file = engine.file.disk_file();
+        if file.is_unlinked() {
+            engine.file.make_disposable();
+        }
         Self {
-            file: engine.file.disk_file(),
+            file,
             engine: Some(engine),
         }
     }

@@ -24,7 +24,7 @@ const STEP_BYTES_MAX: usize = 32 * STEP_BYTES;
 /// Bytes that a row counts beyond its record, so that a step of tiny rows takes no longer than others.
 const ROW_COST_BYTES: usize = 256;
 
-/// Unsynced bytes of the copy from which a step is durable. The WAL's fsyncs would wait behind a larger flush.
+/// Unsynced bytes of the copy from which a step waits until the device has them. The WAL's fsyncs would wait behind a larger flush.
 const UNSYNCED_BYTES_MAX: usize = 8 * STEP_BYTES;
 
 /// Why a step failed.

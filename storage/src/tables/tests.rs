@@ -9,7 +9,7 @@ use super::engine::PIECES;
 use super::schema::{meta, overflow};
 use super::*;
 use crate::disk::os::RealDisk;
-use crate::testing::FaultyDisk;
+use crate::testing::{DiskError, DiskOperation, FaultyDisk};
 
 fn row(value: usize, previous: Option<Revision>) -> Arc<Row> {
     Arc::new(Row {
@@ -291,6 +291,26 @@ fn reading_from_a_revision_returns_as_much_as_asked_for_and_at_least_one_row() {
     assert_eq!(mains(5, 399), [5, 6, 7]);
     assert_eq!(mains(18, 10_000), [18, 19]);
     assert_eq!(mains(20, 10_000), []);
+}
+
+#[test]
+fn a_new_file_is_synced_once_when_it_is_closed_and_then_survives_a_crash() {
+    let (disk, path) = (FaultyDisk::new(), Path::new("/data/db"));
+    disk.create_directory(Path::new("/data")).unwrap();
+    disk.fail_nth(2, Some(DiskOperation::Sync), DiskError::Broken);
+    let tables = Tables::create(Arc::new(disk.clone()), path).unwrap();
+    for from in (2..4_002).step_by(1_000) {
+        tables.write(&batch(from, from + 1_000), true).unwrap();
+    }
+    let rows = all_rows(&tables);
+    tables.close().unwrap();
+    assert!(disk.failure_is_pending());
+    disk.fail_nth(u64::MAX, None, DiskError::Broken);
+    disk.sync_directory(Path::new("/data")).unwrap();
+    for seed in 0..4 {
+        let reopened = Tables::open(Arc::new(disk.crash(seed)), path, 1 << 20).unwrap();
+        assert!(all_rows(&reopened) == rows);
+    }
 }
 
 #[test]

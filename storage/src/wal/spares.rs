@@ -240,7 +240,7 @@ impl Spares {
     }
 
     /// Truncates an unneeded file by one step; the last step removes it. Returns whether there was such a
-    /// file. A file that another program has open, such as a backup, is removed without being truncated.
+    /// file. A file that is known to be open in another program, such as a backup, is removed without being truncated.
     pub(super) fn shrink_step(&mut self) -> Result<bool, Fault> {
         let Some(mut spare) = self.unneeded.pop() else {
             return Ok(false);

@@ -53,10 +53,9 @@ impl Engine {
         let file = disk
             .open(path, true)
             .map_err(|error| Fault::io("create", path, error))?;
-        Self::over(
-            Arc::new(BlockFile::create(file, path)?),
-            CacheBudget::default().tables,
-        )
+        let file = BlockFile::create(file, path)?;
+        file.make_disposable();
+        Self::over(Arc::new(file), CacheBudget::default().tables)
     }
 
     /// Opens a database, of whose pages `cache_bytes` are kept in memory, and takes its lock.

@@ -31,7 +31,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -91,6 +91,8 @@ pub(in crate::tables) struct BlockFile {
     space: Mutex<Space>,
     failure: Mutex<Option<Failure>>,
     header_copy: Mutex<HeaderCopy>,
+    /// Whether no crash can leave this file in use, so that its syncs need not reach the device.
+    is_disposable: AtomicBool,
 }
 
 /// Which blocks can become holes.
@@ -202,7 +204,22 @@ impl BlockFile {
             space: Mutex::default(),
             failure: Mutex::new(None),
             header_copy: Mutex::default(),
+            is_disposable: AtomicBool::new(false),
         }
+    }
+
+    /// Omits the fsync from all further syncs, for a file that a crash would leave unused: one that is not complete, or that has no
+    /// name any more. redb syncs several times for each commit and whenever the file grows, which adds up on a slow disk.
+    pub(in crate::tables) fn make_disposable(&self) {
+        self.is_disposable.store(true, Ordering::Relaxed);
+    }
+
+    /// Makes up for the fsyncs that [`BlockFile::make_disposable`] has omitted, and omits no more.
+    pub(in crate::tables) fn keep(&self) -> Result<(), Fault> {
+        if !self.is_disposable.swap(false, Ordering::Relaxed) {
+            return Ok(());
+        }
+        (self.file.sync()).map_err(|error| self.fault(self.failed("sync", error)))
     }
 
     /// Where the file is.
@@ -560,7 +577,7 @@ impl BlockFile {
         Ok(())
     }
 
-    /// Makes all writes durable.
+    /// Makes all writes durable, unless the file is disposable.
     pub(in crate::tables) fn sync(&self) -> io::Result<()> {
         self.settle()?;
         for (group, page) in self.checksums.take_changed() {
@@ -579,7 +596,10 @@ impl BlockFile {
         };
         self.file
             .write_back_in_parts(&parts, rests_max)
-            .and_then(|()| self.file.sync())
+            .and_then(|()| match self.is_disposable.load(Ordering::Relaxed) {
+                true => Ok(()),
+                false => self.file.sync(),
+            })
             .map_err(|error| self.failed("sync", error))?;
         let copied = self.header_copy.lock().store(&*self.file);
         copied.map_err(|error| self.failed("write", error))?;
