@@ -70,7 +70,7 @@ async fn clear<H: Host>(shared: &Shared<H>, mut waiting: Vec<Clearing>) -> Optio
         let cleared = ids.iter().map(|id| (*id, LeaseCheckpoint::Clear));
         commit(&shared.host, term, cleared.collect()).await?;
     }
-    shared.state.lock().expiry.cleared(term, &ids);
+    shared.state.lock().expiry.cleared(term, &ids, Instant::now());
     Some(())
 }
 

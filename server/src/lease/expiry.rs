@@ -276,11 +276,20 @@ impl Expiry {
         self.leases.get(&id).is_some_and(|tracked| tracked.has_checkpoint)
     }
 
-    /// Records that an entry which clears the checkpoints of `ids` was committed in `term`.
-    pub(crate) fn cleared(&mut self, term: u64, ids: &[i64]) {
+    /// Records that an entry which clears the checkpoints of `ids` was committed in `term`, at `now`.
+    ///
+    /// The interval until their next checkpoint starts over, because a renewal waits for each. If the clearing has taken longer
+    /// than that interval, a new checkpoint would otherwise overtake the renewal, again and again.
+    pub(crate) fn cleared(&mut self, term: u64, ids: &[i64], now: Instant) {
         for id in ids.iter().filter(|_| self.term == Some(term)) {
-            if let Some(tracked) = self.leases.get_mut(id) {
-                tracked.has_checkpoint = false;
+            let Some(tracked) = self.leases.get_mut(id) else {
+                continue;
+            };
+            tracked.has_checkpoint = false;
+            if let Some(at) = tracked.idle_at {
+                self.idle.remove(&(at, *id));
+                tracked.idle_at = next_checkpoint(self.interval, tracked.deadline, now);
+                self.idle.extend(tracked.idle_at.map(|at| (at, *id)));
             }
         }
     }

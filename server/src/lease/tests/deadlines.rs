@@ -197,3 +197,13 @@ fn an_early_renewal_overrides_a_checkpoint_only_in_its_own_term() {
         assert_eq!(expiry.remaining(7, now), Some(seconds(expected)));
     }
 }
+
+#[test]
+fn a_slow_clearing_is_not_followed_by_a_checkpoint_at_once() {
+    let (mut expiry, now) = (Expiry::new(Some(seconds(2))), Instant::now());
+    expiry.become_leader(1, now, vec![(7, 60)], vec![(7, 25)], EXTENSION);
+    assert_eq!(expiry.renew(7, 60, now), Renewal::Renewed);
+    expiry.cleared(1, &[7], now + seconds(3));
+    assert!(expiry.idle(now + seconds(4), 10).is_empty());
+    assert_eq!(expiry.idle(now + seconds(5), 10), [7]);
+}
