@@ -130,13 +130,12 @@ impl HeaderCopy {
         }
     }
 
-    /// Durably writes the copy if it is due. The header must be durable.
-    pub(super) fn store(&mut self, file: &dyn DiskFile) -> io::Result<()> {
+    /// Writes the copy if it is due, and returns whether it was. The caller syncs the header before, and the copy afterwards.
+    pub(super) fn store(&mut self, file: &dyn DiskFile) -> io::Result<bool> {
         let Some(header) = self.pending.take() else {
-            return Ok(());
+            return Ok(false);
         };
-        file.write_all_at(&header, COPY_AT as u64)?;
-        file.sync()
+        file.write_all_at(&header, COPY_AT as u64).map(|()| true)
     }
 }
 

@@ -594,15 +594,18 @@ impl BlockFile {
                 if rests { RESTS_MAX } else { Duration::ZERO },
             )
         };
+        let sync = || match self.is_disposable.load(Ordering::Relaxed) {
+            true => Ok(()),
+            false => self.file.sync(),
+        };
         self.file
             .write_back_in_parts(&parts, rests_max)
-            .and_then(|()| match self.is_disposable.load(Ordering::Relaxed) {
-                true => Ok(()),
-                false => self.file.sync(),
-            })
+            .and_then(|()| sync())
             .map_err(|error| self.failed("sync", error))?;
         let copied = self.header_copy.lock().store(&*self.file);
-        copied.map_err(|error| self.failed("write", error))?;
+        copied
+            .and_then(|is_copied| if is_copied { sync() } else { Ok(()) })
+            .map_err(|error| self.failed("write", error))?;
         let mut space = self.space.lock();
         if std::mem::take(&mut space.commits) {
             space.uncommitted = BlockSet::default();
