@@ -15,6 +15,7 @@ use kelson_storage::feature_level::FeatureLevel;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::confirm;
 use super::host::Host;
 use super::keeper::Shared;
 
@@ -64,11 +65,21 @@ async fn clear<H: Host>(shared: &Shared<H>, mut waiting: Vec<Clearing>) -> Optio
     let mut ids: Vec<i64> = waiting.iter().map(|clearing| clearing.id).collect();
     ids.sort_unstable();
     ids.dedup();
+    let (_, committed) = confirm::leadership(&shared.host)
+        .await
+        .filter(|(led, _)| *led == term)?;
     shared.host.refresh(term).await?;
+    // A renewal waits for any clearing that is not committed. So with a needless one, two renewals of a lease would keep each
+    // other waiting.
+    let has_checkpoint = |id: &&i64| {
+        let is_written = shared.state.lock().expiry.has_checkpoint(**id);
+        is_written || shared.host.checkpoint_after_log(**id, committed).is_some()
+    };
+    let needed = ids.iter().filter(has_checkpoint);
+    let cleared: Vec<_> = needed.map(|id| (*id, LeaseCheckpoint::Clear)).collect();
     // Leaving level 3 has cleared them all.
-    if !ids.is_empty() && shared.host.level_after_log()? >= FeatureLevel::Three {
-        let cleared = ids.iter().map(|id| (*id, LeaseCheckpoint::Clear));
-        commit(&shared.host, term, cleared.collect()).await?;
+    if !cleared.is_empty() && shared.host.level_after_log()? >= FeatureLevel::Three {
+        commit(&shared.host, term, cleared).await?;
     }
     shared.state.lock().expiry.cleared(term, &ids, Instant::now());
     Some(())

@@ -274,6 +274,22 @@ async fn lease_that_is_renewed_within_the_interval_writes_nothing() {
     assert_eq!(cluster.checkpoint_entries(), 0);
 }
 
+#[tokio::test(start_paused = true)]
+async fn overlapping_renewals_clear_a_checkpoint_once() {
+    let cluster = Cluster::start_with(3, Some(10 * SECOND));
+    sleep(SECOND).await;
+    cluster.grant(1, 100);
+    sleep(15 * SECOND).await;
+    let before = cluster.checkpoint_entries();
+    let later = async {
+        sleep(Duration::from_millis(50)).await;
+        keep_alive(&cluster, 1, 1).await
+    };
+    let renewals = tokio::join!(biased; keep_alive(&cluster, 1, 1), later);
+    assert_eq!(renewals, (Ok(100), Ok(100)));
+    assert_eq!(cluster.checkpoint_entries(), before + 1);
+}
+
 /// The renewal comes before, between and after the two entries of a checkpoint.
 #[tokio::test(start_paused = true)]
 async fn renewal_outlasts_a_checkpoint_at_any_moment() {
