@@ -321,10 +321,7 @@ impl Log {
         Ok(())
     }
 
-    fn payload(
-        &self,
-        entry: WalEntry,
-    ) -> Result<EntryPayload<crate::type_config::Batch, u64, crate::type_config::PeerNode>, Fault> {
+    fn payload(&self, entry: WalEntry) -> Result<crate::type_config::Payload, Fault> {
         let decoded = entry_of(log_id(entry.position), entry.payload);
         decoded
             .map(|entry| entry.payload)

@@ -9,7 +9,6 @@ use crate::codec::{decode_membership, log_id_of, vote_of};
 use crate::membership::wire::{request_of, response_of};
 use crate::network::frame::{Frame, Kind, take_frame};
 use crate::peer_service::validate::{append_request, proposals, vote_request};
-use crate::replication::ConflictExtension;
 use crate::replication::append::append_result;
 
 /// The id of the member that receives the bytes.
@@ -113,11 +112,10 @@ fn read(frame: Frame) -> io::Result<()> {
             append_request(frame, OWN)?;
         }
         Kind::AppendReply => {
-            let (reply, _): (_, ConflictExtension) = frame.extended(Kind::AppendReply)?;
-            let _: Result<_, _> = append_result(reply)?;
+            let _: Result<_, _> = append_result(frame)?;
         }
         Kind::Vote | Kind::PreVote => {
-            vote_request(frame, OWN)?;
+            vote_request(frame, OWN, None)?;
         }
         Kind::VoteReply => {
             let reply: peer::VoteReply = frame.message()?;

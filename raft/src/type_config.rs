@@ -26,6 +26,8 @@ pub(crate) type LogId = openraft::alias::LogIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::alias::VoteOf<TypeConfig>;
 /// A log entry.
 pub(crate) type Entry = openraft::alias::EntryOf<TypeConfig>;
+/// What a log entry holds.
+pub(crate) type Payload = openraft::EntryPayload<Batch, Membership>;
 /// The voters and learners of the cluster.
 pub(crate) type Membership = openraft::Membership<u64, PeerNode>;
 /// A membership with the log id of its entry.

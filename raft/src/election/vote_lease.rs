@@ -43,7 +43,7 @@ impl VoteLease {
             is_pre_vote && (save.in_progress || save.saved_at.is_some_and(|at| at.elapsed() < lease))
         };
         // A leader that transfers its leadership, and a holder that campaigns again, have given up the lease.
-        if holds && !request.leadership_transfer && request.vote.leader_id.voted_for != holder {
+        if holds && request.leadership_transfer_from.is_none() && request.vote.leader_id.voted_for != holder {
             let last = self.raft.data_metrics().borrow_watched().last_log;
             return Some(VoteResponse::new(own, last, false));
         }

@@ -6,9 +6,7 @@
 //! follower without that connection. Each request carries the number of the newest round at the time it was
 //! sent, so a delayed response confirms only rounds that are older than its own request.
 //!
-//! openraft's ReadIndex is never used. In 0.10.0-alpha.37 it credits a delayed append response with the send
-//! time of a later request (`drain_acked` in `replication/inflight_append_queue.rs`), which lets a deposed
-//! leader confirm a read.
+//! openraft's ReadIndex is never used, because it waits for the Raft core of two members, and so for their disks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

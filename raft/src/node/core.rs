@@ -11,9 +11,9 @@ use crate::config::NodeConfig;
 use crate::runtime::fault::FaultSignal;
 use crate::state_machine::Raft;
 
-/// openraft's deadline for a vote request (`spawn_parallel_vote_requests` in its `core/raft_core.rs`). It is an hour, so
-/// that a late vote counts.
-const VOTE_DEADLINE_MILLIS: u64 = 3600 * 1000;
+/// Time for which the target of a leadership transfer waits for the leader's log (`ensure_log_flushed_for_transfer_leader` in
+/// openraft's `raft/api/protocol.rs`). It is an hour, so that a slow disk does not end a transfer.
+const TRANSFER_WAIT_MILLIS: u64 = 3600 * 1000;
 
 /// openraft's leader lease. A leader refuses writes if no quorum has acknowledged an append for this long
 /// (`ensure_writable_leader_handler`), so it is ten years.
@@ -29,8 +29,8 @@ pub(super) fn raft_config(config: &NodeConfig) -> Result<Config, Fault> {
         enable_heartbeat: false,
         enable_elect: false,
         // Without heartbeats, this is only the time for which a removed leader waits for its successor.
-        heartbeat_interval: millis(config.election_timeout).clamp(1, VOTE_DEADLINE_MILLIS - 1),
-        election_timeout_min: VOTE_DEADLINE_MILLIS,
+        heartbeat_interval: millis(config.election_timeout).clamp(1, TRANSFER_WAIT_MILLIS - 1),
+        election_timeout_min: TRANSFER_WAIT_MILLIS,
         election_timeout_max: LEASE_MILLIS,
         // The log may be purged only below a durable checkpoint, so `purge` triggers snapshots and purges.
         snapshot_policy: SnapshotPolicy::Never,
@@ -42,7 +42,7 @@ pub(super) fn raft_config(config: &NodeConfig) -> Result<Config, Fault> {
         // Each commit queues one small command, and the core stops acknowledging appends when the queue is full. That
         // must not happen during one long apply.
         state_machine_channel_size: Some(65_536),
-        backoff: "50ms 100ms ..200ms".to_owned(),
+        backoff: Some("50ms 100ms ..200ms".to_owned()),
         ..Config::default()
     };
     raft.validate()

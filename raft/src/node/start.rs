@@ -437,7 +437,6 @@ async fn start_consensus(
         snapshot_receivers: Arc::default(),
         acknowledged: Arc::default(),
         waiting_peers: waiting_peers.clone(),
-        raft: Arc::default(),
         tenure: Arc::default(),
         vote_state: vote_state.clone(),
         pending: state.pending.clone(),
@@ -454,7 +453,6 @@ async fn start_consensus(
     .await
     .map_err(|error| unusable(&config.data_dir, format!("consensus did not start: {error}")))?;
     server_metrics.get_or_init(|| raft.server_metrics());
-    network.raft.get_or_init(|| raft.clone());
     if let Some(applied) = state.applied.borrow().0 {
         vote_state.commits(log_id(applied));
     }

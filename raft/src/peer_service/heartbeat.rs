@@ -6,7 +6,7 @@
 
 use std::io;
 
-use openraft::raft::{AppendEntriesResponse, StreamAppendError};
+use openraft::raft::AppendError;
 
 use super::PeerService;
 use super::raft::append_reply;
@@ -34,7 +34,7 @@ impl PeerService {
                         self.heartbeat.send_replace(Some(request));
                         Ok(previous)
                     }
-                    Err(higher) => Err(StreamAppendError::HigherVote(higher)),
+                    Err(higher) => Err(AppendError::HigherVote(higher)),
                 };
                 inbound.writer.put(Kind::AppendReply, &append_reply(&result));
                 inbound.writer.flush_within(self.context.reply_timeout).await?;
@@ -57,7 +57,7 @@ impl PeerService {
             };
             let leader = request.vote.leader_id.voted_for;
             // A heartbeat names only an entry that this member has acknowledged to that leader.
-            if let Ok(AppendEntriesResponse::Conflict) = self.raft.append_entries(request).await {
+            if let Ok(Err(AppendError::Conflict { .. })) = self.raft.append_entries(request).await {
                 self.context.amnesia.stop(leader);
             }
         }

@@ -6,11 +6,9 @@ use futures::stream::FuturesOrdered;
 use futures::{FutureExt, StreamExt};
 use kelson_proto::peer;
 use kelson_storage::fail_point;
-use openraft::async_runtime::WatchReceiver;
 use openraft::entry::RaftEntry;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use tokio::task::coop::unconstrained;
 
@@ -37,7 +35,7 @@ enum Request {
 }
 
 enum Reply {
-    Append(StreamAppendResult<TypeConfig>),
+    Append(AppendResult<TypeConfig>),
     Vote(VoteResponse<TypeConfig>),
     Transfer,
     None,
@@ -75,7 +73,7 @@ impl PeerService {
     }
 
     fn take(&self, frame: Frame) -> io::Result<Request> {
-        let id = self.context.id;
+        let (id, own_vote) = (self.context.id, || self.vote_lease.vote_state.newest().vote);
         Ok(match frame.kind {
             Kind::Append => {
                 let append = append_request(frame, id)?;
@@ -85,8 +83,8 @@ impl PeerService {
                 }
                 Request::Append(append)
             }
-            Kind::Vote => Request::Vote(vote_request(frame, id)?),
-            Kind::PreVote => Request::PreVote(vote_request(frame, id)?),
+            Kind::Vote => Request::Vote(vote_request(frame, id, own_vote())?),
+            Kind::PreVote => Request::PreVote(vote_request(frame, id, own_vote())?),
             Kind::Transfer => {
                 self.take_transfer(&frame.message()?)?;
                 Request::Transfer
@@ -147,11 +145,9 @@ impl PeerService {
     async fn respond(&self, request: Request) -> io::Result<Reply> {
         let reply = match request {
             Request::Append(Append { request, quiet }) => {
-                let previous = request.prev_log_id;
-                let last = request.entries.last().map(RaftEntry::log_id).or(previous);
                 self.raft.append_entries(request).await.map(|reply| match quiet {
                     true => Reply::None,
-                    false => Reply::Append(reply.into_stream_result(previous, last)),
+                    false => Reply::Append(reply),
                 })
             }
             Request::Vote(request) => match self.vote_lease.refusal(&request, false).await {
@@ -169,8 +165,14 @@ impl PeerService {
 
     fn put_reply(&self, writer: &mut FrameWriter, reply: Reply) {
         match reply {
-            Reply::Append(result @ Err(StreamAppendError::Conflict(_))) => {
-                writer.put_extended(Kind::AppendReply, &append_reply(&result), &self.conflict_hint());
+            Reply::Append(ref result @ Err(AppendError::Conflict { ref hint, .. })) => {
+                let committed = self.vote_lease.vote_state.committed();
+                let log = hint.as_ref().map(|hint| FollowerLog::of(hint, committed));
+                writer.put_extended(
+                    Kind::AppendReply,
+                    &append_reply(result),
+                    &ConflictExtension { log },
+                );
             }
             Reply::Append(result) => {
                 fail_point!("raftBeforeFollowerSend");
@@ -187,26 +189,17 @@ impl PeerService {
             Reply::None => {}
         }
     }
-
-    fn conflict_hint(&self) -> ConflictExtension {
-        let last = self.raft.data_metrics().borrow_watched().last_log;
-        let log = FollowerLog {
-            last: last.as_ref().map(log_id_message),
-            commit_index: self.vote_lease.vote_state.committed().map(|id| id.index()),
-        };
-        ConflictExtension { log: Some(log) }
-    }
 }
 
 /// Converts the result of an append or heartbeat to its wire message.
-pub(super) fn append_reply(result: &StreamAppendResult<TypeConfig>) -> peer::AppendReply {
+pub(super) fn append_reply(result: &AppendResult<TypeConfig>) -> peer::AppendReply {
     use peer::append_reply::Outcome;
     let outcome = match result {
         Ok(matching) => Outcome::Accepted(peer::Accepted {
             matching: matching.as_ref().map(log_id_message),
         }),
-        Err(StreamAppendError::Conflict(id)) => Outcome::Conflict(log_id_message(id)),
-        Err(StreamAppendError::HigherVote(vote)) => Outcome::HigherVote(vote_message(vote)),
+        Err(AppendError::Conflict { log_id, .. }) => Outcome::Conflict(log_id_message(log_id)),
+        Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(vote_message(vote)),
     };
     peer::AppendReply {
         outcome: Some(outcome),

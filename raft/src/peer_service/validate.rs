@@ -103,14 +103,20 @@ fn check_commands(batch: &Bytes) -> Result<(), String> {
         .map_err(|error| error.to_string())
 }
 
-/// Decodes a vote or pre-vote request for member `own`.
-pub(crate) fn vote_request(frame: Frame, own: u64) -> io::Result<VoteRequest<TypeConfig>> {
+/// Decodes a vote or pre-vote request for member `own`, whose vote is `own_vote`.
+///
+/// The wire does not say which leader has asked for a transfer, so it counts as the one that this member follows.
+pub(crate) fn vote_request(
+    frame: Frame,
+    own: u64,
+    own_vote: Option<Vote>,
+) -> io::Result<VoteRequest<TypeConfig>> {
     let message: peer::VoteRequest = frame.message()?;
     let mut request = VoteRequest::new(
         vote_of_another(message.vote.as_ref(), own)?,
         message.last.as_ref().map(log_id_of),
     );
-    request.leadership_transfer = message.leadership_transfer;
+    request.leadership_transfer_from = own_vote.filter(|_| message.leadership_transfer);
     Ok(request)
 }
 

@@ -11,10 +11,10 @@ use kelson_storage::mutant;
 use openraft::OptionalSend;
 use openraft::base::BoxStream;
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::position::{Search, answer_probe};
+use super::hint::ConflictExtension;
 use super::waiting_peers::{COMMIT_NOTIFY_DELAY, WaitingPeer};
 use super::{PeerClient, RpcResult, rpc_error};
 use crate::codec::{invalid, log_id_message, log_id_of, payload_bytes, vote_message, vote_of};
@@ -27,7 +27,7 @@ use crate::vote_state::VoteState;
 /// connection stays, and the next stream waits for the same responses.
 const STREAM_STALL_MAX: Duration = Duration::from_secs(10);
 
-type Replies<'s> = BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>;
+type Replies<'s> = BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>;
 
 impl PeerClient {
     /// Sends or answers the first request of `input`, and returns the stream that sends the others and yields the
@@ -59,14 +59,15 @@ impl PeerClient {
             )?;
             return Ok(only(Ok(first.prev_log_id)));
         }
-        if self.search == Search::NotDone {
-            self.search = self.search(&session, first.vote).await?;
-        }
-        if self.search == Search::Found {
-            let matching = self.network.acknowledged.matching(self.target, &first.vote);
-            if let Some(result) = answer_probe(&first, matching) {
-                return Ok(only(result));
-            }
+        // The responses that an earlier stream has left may cover these entries, which openraft does not know.
+        let matching = self.network.acknowledged.matching(self.target, &first.vote);
+        if first.prev_log_id < matching {
+            // The response must lie within the request, as openraft asserts.
+            return Ok(only(Ok(first
+                .entries
+                .last()
+                .map(RaftEntry::log_id)
+                .min(matching))));
         }
         self.in_flight.push_back(session.request(Kind::Append, message)?);
         let pipeline = Pipeline {
@@ -93,7 +94,7 @@ impl PeerClient {
     async fn settle(&mut self, session: &Session, vote: &Vote) -> io::Result<()> {
         while !self.in_flight.is_empty() {
             match self.response().await {
-                Ok(frame) => drop(self.record(vote, append_result(frame.expect(Kind::AppendReply)?)?)?),
+                Ok(frame) => drop(self.record(vote, append_result(frame)?)?),
                 // It was sent on a connection that has ended.
                 Err(error) if error.kind() == ended().kind() => {}
                 Err(error) => return Err(error),
@@ -105,24 +106,18 @@ impl PeerClient {
     }
 
     /// Returns the response to the oldest append in flight. After a timeout that append stays in flight.
-    pub(super) async fn response(&mut self) -> io::Result<Frame> {
+    async fn response(&mut self) -> io::Result<Frame> {
         next_response(&mut self.in_flight, Instant::now() + STREAM_STALL_MAX).await
     }
 
     /// Records the peer's acknowledgement. Returns an error if `result` shows that it has lost acknowledged
     /// entries.
-    pub(super) fn record(
-        &self,
-        vote: &Vote,
-        result: StreamAppendResult<TypeConfig>,
-    ) -> io::Result<StreamAppendResult<TypeConfig>> {
+    fn record(&self, vote: &Vote, result: AppendResult<TypeConfig>) -> io::Result<AppendResult<TypeConfig>> {
         let acknowledged = &self.network.acknowledged;
         match &result {
             Ok(Some(matching)) => acknowledged.accepted(self.target, vote, *matching),
-            Err(StreamAppendError::Conflict(conflict)) => {
-                acknowledged.refused(self.target, vote, conflict)?;
-            }
-            Ok(None) | Err(StreamAppendError::HigherVote(_)) => {}
+            Err(AppendError::Conflict { log_id, .. }) => acknowledged.refused(self.target, vote, log_id)?,
+            Ok(None) | Err(AppendError::HigherVote(_)) => {}
         }
         Ok(result)
     }
@@ -155,10 +150,7 @@ fn acknowledge_all<'s>(
 
 /// Converts an append request to its wire message. It first records the commit index in `vote_state`, because
 /// the receiver may expose those entries to its clients.
-pub(super) fn append_message(
-    vote_state: &VoteState,
-    request: &AppendEntriesRequest<TypeConfig>,
-) -> peer::AppendRequest {
+fn append_message(vote_state: &VoteState, request: &AppendEntriesRequest<TypeConfig>) -> peer::AppendRequest {
     if let Some(committed) = request.leader_commit {
         vote_state.commits(committed);
     }
@@ -182,12 +174,20 @@ pub(super) fn append_message(
 }
 
 /// Converts an append response from the wire to openraft's result.
-pub(crate) fn append_result(reply: peer::AppendReply) -> io::Result<StreamAppendResult<TypeConfig>> {
+pub(crate) fn append_result(response: Frame) -> io::Result<AppendResult<TypeConfig>> {
     use peer::append_reply::Outcome;
+    let (reply, extension): (peer::AppendReply, ConflictExtension) = response.extended(Kind::AppendReply)?;
     match reply.outcome {
         Some(Outcome::Accepted(accepted)) => Ok(Ok(accepted.matching.as_ref().map(log_id_of))),
-        Some(Outcome::Conflict(id)) => Ok(Err(StreamAppendError::Conflict(log_id_of(&id)))),
-        Some(Outcome::HigherVote(vote)) => Ok(Err(StreamAppendError::HigherVote(vote_of(Some(&vote))?))),
+        Some(Outcome::Conflict(id)) => {
+            let hint = extension.log.map(|log| log.hint());
+            if hint.is_some() {
+                kelson_storage::cover!("follower_position_hinted");
+            }
+            let log_id = log_id_of(&id);
+            Ok(Err(AppendError::Conflict { log_id, hint }))
+        }
+        Some(Outcome::HigherVote(vote)) => Ok(Err(AppendError::HigherVote(vote_of(Some(&vote))?))),
         None => Err(invalid("append reply without an outcome".to_owned())),
     }
 }
@@ -211,7 +211,7 @@ where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
     /// Sends the requests of `input` and returns the next response, or `None` once all have one.
-    async fn next(&mut self) -> io::Result<Option<StreamAppendResult<TypeConfig>>> {
+    async fn next(&mut self) -> io::Result<Option<AppendResult<TypeConfig>>> {
         loop {
             let waiting = !self.client.in_flight.is_empty();
             if !waiting && self.input.is_none() && self.notification.is_none() {
@@ -222,7 +222,7 @@ where
             let mut message = tokio::select! {
                 biased;
                 frame = next_response(&mut self.client.in_flight, self.reply_deadline), if waiting => {
-                    let result = append_result(frame?.expect(Kind::AppendReply)?)?;
+                    let result = append_result(frame?)?;
                     self.reply_deadline = Instant::now() + STREAM_STALL_MAX;
                     return self.client.record(&self.vote, result).map(Some);
                 }

@@ -14,7 +14,7 @@ use kelson_storage::revision::LogPosition;
 use kelson_storage::{cover, mutant};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::{StreamAppendError, VoteRequest};
+use openraft::raft::{AppendError, VoteRequest};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::Network;
@@ -71,22 +71,22 @@ impl Heartbeats {
                 () = self.lead(vote) => None,
             };
             if let Some(decided) = decided
-                && self.cast(decided.next).await.is_err()
+                && self.cast(vote, decided.next).await.is_err()
             {
                 return;
             }
         }
     }
 
-    /// Makes openraft a follower by a vote for another member, which bypasses its leases and the check of the log
-    /// (`handle_vote_req` in openraft's `engine/engine_impl.rs`). The vote elects nobody by itself: a request of that
-    /// member still has its log checked. It fails only if the core has stopped.
-    async fn cast(&self, vote: Vote) -> io::Result<()> {
+    /// Makes openraft, which leads with `own`, a follower by a `vote` for another member. The request poses as a transfer, which
+    /// passes the leases, and claims a log that passes the check (`handle_vote_req` in openraft's `engine/engine_impl.rs`). The
+    /// vote elects nobody by itself: a request of that member still has its log checked. It fails only if the core has stopped.
+    async fn cast(&self, own: Vote, vote: Vote) -> io::Result<()> {
         let term = vote.leader_id.term;
         let request = VoteRequest {
             vote,
             last_log_id: Some(log_id(LogPosition { term, index: 0 })),
-            leadership_transfer: true,
+            leadership_transfer_from: Some(own),
         };
         self.raft.vote(request).await.map(drop).map_err(io::Error::other)
     }
@@ -169,7 +169,7 @@ impl Heartbeats {
     /// Acts on the response to a heartbeat, and returns whether the peer follows this leader.
     fn is_accepted(&self, vote: &Vote, sent: Sent, response: Frame) -> bool {
         let Network { reads, tenure, .. } = &self.network;
-        match response.expect(Kind::AppendReply).and_then(append_result) {
+        match append_result(response) {
             Ok(Ok(_)) => {
                 // M49: a delayed response is credited to the reads that arrived meanwhile.
                 let round = if mutant!("M49") {
@@ -181,7 +181,7 @@ impl Heartbeats {
                 tenure.accepted(sent.peer, sent.at);
                 return true;
             }
-            Ok(Err(StreamAppendError::HigherVote(higher))) => {
+            Ok(Err(AppendError::HigherVote(higher))) => {
                 cover!("heartbeat_met_higher_vote");
                 let (term, mut candidate) = (higher.leader_id.term, higher.leader_id.voted_for);
                 if candidate == self.network.context.id {
@@ -197,8 +197,8 @@ impl Heartbeats {
                 tenure.step_down_to(own, Vote::new(term.max(own.saturating_add(1)), candidate));
             }
             // Only a release before 0.4.0 checks its log first. This logs its loss.
-            Ok(Err(StreamAppendError::Conflict(conflict))) => {
-                drop(self.network.acknowledged.refused(sent.peer, vote, &conflict));
+            Ok(Err(AppendError::Conflict { log_id, .. })) => {
+                drop(self.network.acknowledged.refused(sent.peer, vote, &log_id));
             }
             Err(error) => tracing::debug!(%error, "invalid response to a heartbeat"),
         }

@@ -1,7 +1,7 @@
 //! Outbound Raft RPCs: openraft's network interface.
 //!
-//! openraft creates a [`PeerClient`] for each peer and term, and for each vote request. [`append`] pipelines appends once
-//! [`position`] has found where to begin, [`vote`] sends votes and transfers, and [`snapshot`] streams snapshots.
+//! openraft creates a [`PeerClient`] for each peer and term, and for each vote request. [`append`] pipelines appends, and
+//! [`hint`] tells where to begin. [`vote`] sends votes and transfers, and [`snapshot`] streams snapshots.
 //! [`heartbeat`] bypasses openraft. [`acked`] detects a peer that has lost acknowledged entries, and [`waiting_peers`]
 //! tracks which peers need commit notifications without delay. [`receivers`] keeps the log for followers that catch up
 //! from a snapshot. [`crate::peer_service`] is the other end.
@@ -9,7 +9,7 @@
 mod acked;
 pub(crate) mod append;
 pub(crate) mod heartbeat;
-mod position;
+mod hint;
 pub(crate) mod receivers;
 mod snapshot;
 mod vote;
@@ -18,7 +18,7 @@ pub(crate) mod waiting_peers;
 use std::collections::VecDeque;
 use std::future::Future;
 use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, TryFutureExt};
@@ -28,14 +28,13 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use parking_lot::Mutex;
 
 use self::acked::Acknowledged;
-use self::position::Search;
-pub(crate) use self::position::{ConflictExtension, FollowerLog};
+pub(crate) use self::hint::{ConflictExtension, FollowerLog};
 use self::receivers::SnapshotReceivers;
 pub(crate) use self::vote::TransferRequest;
 use self::waiting_peers::WaitingPeers;
@@ -46,7 +45,6 @@ use crate::network::frame::Kind;
 use crate::network::link::PeerLinks;
 use crate::network::session::Response;
 use crate::pending::PendingProposals;
-use crate::state_machine::Raft;
 use crate::state_machine::snapshot::{SnapshotData, SnapshotSource};
 use crate::type_config::{PeerNode, TypeConfig, Vote};
 use crate::vote_state::VoteState;
@@ -59,8 +57,6 @@ pub(crate) struct Network {
     pub(crate) snapshot_receivers: Arc<SnapshotReceivers>,
     pub(crate) acknowledged: Arc<Acknowledged>,
     pub(crate) waiting_peers: Arc<WaitingPeers>,
-    /// openraft's handle, which exists only after this factory does.
-    pub(crate) raft: Arc<OnceLock<Raft>>,
     pub(crate) tenure: Arc<Tenure>,
     pub(crate) vote_state: Arc<VoteState>,
     pub(crate) pending: Arc<Mutex<PendingProposals>>,
@@ -75,7 +71,6 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             network: self.clone(),
             target,
             links: self.context.links.to(target),
-            search: Search::NotDone,
             in_flight: VecDeque::new(),
         }
     }
@@ -99,7 +94,6 @@ pub(crate) struct PeerClient {
     network: Network,
     target: u64,
     links: Arc<PeerLinks>,
-    search: Search,
     /// The appends without a response, oldest first. They outlive a stream that has stalled, so that the next one need not
     /// send them again.
     in_flight: VecDeque<Response>,
@@ -127,7 +121,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         &mut self,
         _request: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
+    ) -> RpcResult<AppendResult<TypeConfig>> {
         Err(rpc_error(io::Error::other("appends are sent as streams")))
     }
 
@@ -135,7 +129,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {

@@ -36,7 +36,7 @@ impl PeerClient {
         let message = peer::VoteRequest {
             vote: Some(vote_message(&request.vote)),
             last: request.last_log_id.as_ref().map(log_id_message),
-            leadership_transfer: request.leadership_transfer,
+            leadership_transfer: request.leadership_transfer_from.is_some(),
         };
         self.links.heartbeat.wait_within(self.connection_wait()).await?;
         let reply: peer::VoteReply = self.call(kind, message).await?.expect(Kind::VoteReply)?;

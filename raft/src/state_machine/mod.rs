@@ -45,7 +45,9 @@ use crate::pending::PendingProposals;
 use crate::runtime::executor::{Blocked, Executor};
 use crate::runtime::fault::FaultSignal;
 use crate::runtime::sim_process::Job;
-use crate::type_config::{LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig, log_id, position};
+use crate::type_config::{
+    LogId, Membership, Payload, SnapshotMeta, StoredMembership, TypeConfig, log_id, position,
+};
 
 /// Number of entries applied before yielding to other tasks. An entry holds up to 1,024 commands, which take
 /// 1 to 2 ms.
@@ -55,7 +57,6 @@ const ENTRIES_PER_YIELD: usize = 4;
 const OFFLOAD_ENTRY_BYTES_MIN: usize = 32 * 1024;
 
 /// What an entry says.
-type Payload = EntryPayload<crate::type_config::Batch, u64, crate::type_config::PeerNode>;
 
 /// The handle of openraft's core.
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
@@ -384,7 +385,7 @@ pub(crate) fn apply_entry(
 }
 
 fn member_records(membership: &Membership) -> Vec<MemberRecord> {
-    let learners: Vec<u64> = membership.learner_ids().collect();
+    let learners: Vec<u64> = membership.non_write_voter_ids().collect();
     membership
         .nodes()
         .map(|(id, node)| MemberRecord {

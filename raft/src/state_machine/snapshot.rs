@@ -116,12 +116,7 @@ impl StateMachine {
     pub(super) fn snapshot_at(
         &mut self,
         at: Option<LogPosition>,
-    ) -> Snapshot<
-        openraft::alias::CommittedLeaderIdOf<TypeConfig>,
-        u64,
-        crate::type_config::PeerNode,
-        SnapshotData,
-    > {
+    ) -> openraft::alias::SnapshotOf<TypeConfig, SnapshotData> {
         Snapshot {
             meta: SnapshotMeta {
                 last_log_id: at.map(log_id),

@@ -6,11 +6,10 @@ use kelson_storage::error::Fault;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::store::Store;
 use kelson_storage::wal::{Recovered, Wal, WalEntry};
-use openraft::EntryPayload;
 
 use crate::codec::{decode_membership, decode_vote, encode_vote, entry_of};
 use crate::config::NodeConfig;
-use crate::type_config::{Batch, Membership, PeerNode, Vote, log_id};
+use crate::type_config::{Membership, Payload, Vote, log_id};
 
 /// Size of one read of the log, in bytes.
 const READ_BYTES: usize = 4 * 1024 * 1024;
@@ -63,7 +62,7 @@ impl Opened {
         &self,
         config: &NodeConfig,
         last: Option<LogPosition>,
-        mut visit: impl FnMut(LogPosition, EntryPayload<Batch, u64, PeerNode>) -> bool,
+        mut visit: impl FnMut(LogPosition, Payload) -> bool,
     ) -> Result<(), Fault> {
         let after = |position: Option<LogPosition>| position.map_or(0, |at| at.index + 1);
         let (mut next, end) = (after(self.store.applied()), after(last));
