@@ -10,6 +10,7 @@ use crate::membership::wire::{request_of, response_of};
 use crate::network::frame::{Frame, Kind, take_frame};
 use crate::peer_service::validate::{append_request, proposals, vote_request};
 use crate::replication::append::append_result;
+use crate::replication::reported_vote::Exchange;
 
 /// The id of the member that receives the bytes.
 const OWN: u64 = 1;
@@ -112,7 +113,12 @@ fn read(frame: Frame) -> io::Result<()> {
             append_request(frame, OWN)?;
         }
         Kind::AppendReply => {
-            let _: Result<_, _> = append_result(frame)?;
+            let exchange = Exchange {
+                own: OWN,
+                term: 1,
+                peer: OWN + 1,
+            };
+            let _: Result<_, _> = append_result(frame, exchange)?;
         }
         Kind::Vote | Kind::PreVote => {
             vote_request(frame, OWN, None)?;

@@ -22,6 +22,9 @@ const EVIDENCE_PERCENT: u32 = 30;
 /// Time between the turns of two members on a link without delay, in percent of the election timeout.
 const STEP_PERCENT: u32 = 4;
 
+/// Further wait of a member that leaves the election to the others, in election timeouts. It allows them two attempts.
+const DEFERRAL_TIMEOUTS: u32 = 3;
+
 /// Largest random delay, as a share of a step. It separates two members that disagree about their ranks.
 const JITTER_MAX: f64 = 0.25;
 
@@ -32,6 +35,8 @@ pub(super) struct Situation {
     pub(super) may_stand: bool,
     /// Whether this member is the only voter.
     pub(super) alone: bool,
+    /// Whether this member has just failed as the leader. It may have the longest log, and would then win and fail again.
+    pub(super) defers: bool,
     pub(super) leader: Option<u64>,
     pub(super) heard: Option<Heard>,
     /// Number of connected voters with a lower id, other than the leader.
@@ -117,7 +122,8 @@ impl<R: Rng> Timer<R> {
         let round_trip = situation.round_trip.min(self.election_timeout);
         let step = self.election_timeout * STEP_PERCENT / 100 + round_trip;
         let turn = step.mul_f64(f64::from(situation.rank) + self.jitter);
-        Some(sign + self.election_timeout * percent / 100 + turn)
+        let deferral = self.election_timeout * DEFERRAL_TIMEOUTS * u32::from(situation.defers);
+        Some(sign + self.election_timeout * percent / 100 + turn + deferral)
     }
 }
 
@@ -138,6 +144,7 @@ mod tests {
         Situation {
             may_stand: true,
             alone: false,
+            defers: false,
             leader: Some(1),
             heard: Some(Heard {
                 leader: 1,

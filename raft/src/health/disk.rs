@@ -198,6 +198,12 @@ impl DiskMonitor {
         *self.space.lock() = space;
     }
 
+    /// Returns the length of the newest fsync of the WAL. Unlike the median, it shows a disk that has only just become slow.
+    pub(super) fn newest_fsync(&self) -> Duration {
+        let fsyncs = self.fsyncs.lock();
+        fsyncs.newest.back().map_or(Duration::ZERO, |(_, took)| *took)
+    }
+
     /// Returns the state at `now`, with stalls judged by `election_timeout`.
     pub(crate) fn state(&self, election_timeout: Duration, now: Instant) -> DiskState {
         let unit = election_timeout.max(Duration::from_secs(1));

@@ -3,11 +3,13 @@
 //! A leader uses it to give way to a member that can serve better (`leader/give_way.rs`), and the server shows it to
 //! operators. Safety never depends on it.
 //!
+//! * `delivery` keeps what a leader has observed about the links that carry its entries.
 //! * `disk` tracks whether the log thread and the storage thread make progress.
 //! * `links` tracks which peers this member exchanges reports with, and finds the connected quorums.
 //! * `elections` keeps the recent leader changes with their reasons.
 //! * `report` is what the members send each other.
 
+mod delivery;
 mod disk;
 mod elections;
 mod links;
@@ -23,6 +25,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use self::delivery::DeliveryFaults;
 pub(crate) use self::disk::{Activity, DiskMonitor};
 pub use self::disk::{DiskPart, Stall};
 pub(crate) use self::elections::Elections;
@@ -49,6 +52,10 @@ pub struct MemberHealth {
     pub one_way_links: Vec<OneWayLink>,
     /// When its first certificate expires, in seconds since the Unix epoch.
     pub certificate_expiry: Option<i64>,
+    /// Whether it has stepped down in the last 30 s, because its heartbeats reached a quorum and its entries did not.
+    pub cannot_send_entries: bool,
+    /// The members whose links have delayed its entries by seconds, in the last 30 s.
+    pub narrow_links: Vec<u64>,
 }
 
 /// Whether a member takes part in Raft, and whether its state is beyond doubt.
@@ -75,6 +82,7 @@ pub(crate) struct Health {
     pub(crate) election_timeout: Duration,
     pub(crate) disk: Arc<DiskMonitor>,
     pub(crate) elections: Elections,
+    pub(crate) delivery: DeliveryFaults,
     links: Mutex<Links>,
     certificate_expiry: Mutex<Option<i64>>,
     urgent: watch::Sender<Urgent>,
@@ -98,6 +106,7 @@ impl Health {
             election_timeout,
             disk,
             elections: Elections::default(),
+            delivery: DeliveryFaults::default(),
             links: Mutex::new(Links::new(election_timeout)),
             certificate_expiry: Mutex::default(),
             urgent: watch::Sender::default(),
@@ -157,6 +166,8 @@ impl Health {
         report.certificate_expiry = *self.certificate_expiry.lock();
         report.is_healthy = admission.is_admitted && report.stall().is_none();
         report.is_in_doubt = admission.is_in_doubt;
+        report.cannot_send_entries = self.delivery.cannot_send_entries();
+        report.narrow_links = self.delivery.narrow_links();
 
         let links = self.links.lock();
         (report.dials_only, report.dialed_only_by) = links.one_way(now);
@@ -240,6 +251,32 @@ impl Health {
     pub(crate) fn append_time(&self) -> Duration {
         let fsync = self.disk.state(self.election_timeout, Instant::now()).fsync;
         self.longest_round_trip() + 2 * fsync.unwrap_or_default()
+    }
+
+    /// As [`Health::append_time`], or longer if the newest fsync was.
+    pub(crate) fn append_time_now(&self) -> Duration {
+        self.append_time().max(2 * self.disk.newest_fsync())
+    }
+
+    /// Whether this member's own WAL or database makes no progress.
+    pub(crate) fn has_stalled(&self) -> bool {
+        self.disk
+            .state(self.election_timeout, Instant::now())
+            .stall
+            .is_some()
+    }
+
+    /// Records that an append to `peer` has been in flight for seconds. That is the fault of its link, unless its own report shows
+    /// a disk that could explain it, or the round trip does.
+    pub(crate) fn appends_are_slow(&self, peer: u64) {
+        let links = self.links.lock();
+        let Some((report, round_trip)) = links.report_of(peer, Instant::now()) else {
+            return;
+        };
+        let disk = Duration::from_micros(report.wal_delay.max(report.fsync.unwrap_or(0)));
+        if report.is_healthy && disk + round_trip.unwrap_or_default() < self.election_timeout / 2 {
+            self.delivery.record_narrow_link(peer);
+        }
     }
 
     /// Records whether this leader is about to give way.

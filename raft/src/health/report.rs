@@ -67,6 +67,12 @@ pub(crate) struct Report {
     /// The discriminant of that election's [`super::ElectionReason`].
     #[prost(uint32, tag = "18")]
     pub(crate) election_reason: u32,
+    /// Whether it has just stepped down because its entries reached no quorum.
+    #[prost(bool, tag = "19")]
+    pub(crate) cannot_send_entries: bool,
+    /// The peers whose links have just delayed its entries by seconds.
+    #[prost(fixed64, repeated, tag = "20")]
+    pub(crate) narrow_links: Vec<u64>,
 }
 
 impl Report {
@@ -89,7 +95,12 @@ impl Report {
 
     /// Cuts the lists of a received report to the length that a cluster can have.
     pub(super) fn bounded(mut self) -> Self {
-        for list in [&mut self.links, &mut self.dials_only, &mut self.dialed_only_by] {
+        for list in [
+            &mut self.links,
+            &mut self.dials_only,
+            &mut self.dialed_only_by,
+            &mut self.narrow_links,
+        ] {
             list.truncate(MEMBERS_MAX);
             list.shrink_to_fit();
         }
@@ -118,6 +129,8 @@ impl Report {
                 .map(|(from, to)| OneWayLink { from, to })
                 .collect(),
             certificate_expiry: self.certificate_expiry,
+            cannot_send_entries: self.cannot_send_entries,
+            narrow_links: self.narrow_links.clone(),
         }
     }
 }

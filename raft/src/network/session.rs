@@ -68,16 +68,29 @@ struct Queue {
     /// The receiver of the frames on a forwarding connection, which come in any order.
     subscriber: Option<mpsc::Sender<Frame>>,
     has_received: bool,
+    /// Number of keepalive ticks so far.
+    ticks: u64,
+    /// The newest of those ticks before which bytes had arrived.
+    heard_at: u64,
 }
 
 struct Owed {
     /// The kind of the response.
     kind: Kind,
     bytes: usize,
+    /// The number of keepalive ticks when the request was queued.
+    queued_at: u64,
     receiver: oneshot::Sender<Frame>,
 }
 
 impl Queue {
+    fn tick(&mut self, is_quiet: bool) {
+        self.ticks += 1;
+        if !is_quiet {
+            self.heard_at = self.ticks;
+        }
+    }
+
     fn frames(&self) -> usize {
         self.unwritten.len().max(self.owed.len())
     }
@@ -127,9 +140,11 @@ impl Session {
         };
         let (receiver, response) = oneshot::channel();
         let mut queue = self.queue.lock();
+        let queued_at = queue.ticks;
         queue.owed.push_back(Owed {
             kind,
             bytes,
+            queued_at,
             receiver,
         });
         queue.owed_bytes += bytes;
@@ -156,6 +171,14 @@ impl Session {
         let queue = self.queue.lock();
         queue.frames() < FRAMES_IN_FLIGHT_MAX
             && queue.unwritten_bytes.max(queue.owed_bytes) < BYTES_IN_FLIGHT_MAX
+    }
+
+    /// Whether the oldest request without a response has been in flight for some seconds, and its bytes reach the peer. The peer
+    /// sends keepalives only while it receives bytes, and nothing passes that request on the connection.
+    pub(crate) fn is_slowly_delivering(&self) -> bool {
+        let queue = self.queue.lock();
+        let oldest = queue.owed.front();
+        oldest.is_some_and(|oldest| queue.heard_at >= oldest.queued_at + u64::from(SILENT_TICKS))
     }
 
     /// Resolves once [`Self::has_room`] holds, which it does after the connection has ended.
@@ -275,6 +298,7 @@ impl Session {
         loop {
             ticks.tick().await;
             let is_quiet = std::mem::replace(&mut seen, received.get()) == seen;
+            self.queue.lock().tick(is_quiet);
             quiet_ticks = if is_quiet && self.probe(has_keepalives) {
                 quiet_ticks.saturating_add(1)
             } else {

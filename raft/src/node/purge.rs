@@ -2,7 +2,7 @@
 //! covers are discarded. It also evicts those that every follower has from the log's cache.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kelson_storage::disk::DiskSpace;
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use super::space::SpaceProbe;
 use crate::log::LogStorage;
-use crate::replication::receivers::SnapshotReceivers;
+use crate::replication::Network;
 use crate::state_machine::Raft;
 use crate::state_machine::storage_thread::StorageThread;
 
@@ -84,6 +84,12 @@ impl Retention {
         ))
     }
 
+    /// Whether the log is larger than what is kept for a follower.
+    fn exceeds_limit_for_followers(&self, log: &LogStorage, database_bytes: u64) -> bool {
+        let limits = self.byte_limits(database_bytes);
+        limits.is_some_and(|(_, for_followers)| log.newest_beyond_bytes(for_followers).is_some())
+    }
+
     /// Whether the byte limits alone purge the log. They keep more, so the count applies unless the disk `has_room`.
     async fn ignores_count(&self, database_bytes: u64, has_room: impl Future<Output = bool>) -> bool {
         database_bytes >= LARGE_DATABASE_BYTES && self.files_max > 0 && has_room.await
@@ -151,12 +157,12 @@ pub(super) async fn purge_log(
     log: LogStorage,
     store: StoreReader,
     mut durable: watch::Receiver<Option<LogPosition>>,
-    receivers: Arc<SnapshotReceivers>,
+    network: Network,
     space: SpaceProbe,
     retention: Retention,
 ) {
     let mut last = durable.borrow_and_update().map_or(0, |at| at.index);
-    let mut purged = None;
+    let (mut purged, receivers) = (None, &network.snapshot_receivers);
     loop {
         let is_idle = match tokio::time::timeout(IDLE_AFTER, durable.changed()).await {
             Ok(Ok(())) => false,
@@ -171,6 +177,10 @@ pub(super) async fn purge_log(
         log.evict_up_to(slowest.unwrap_or(at.index).min(at.index));
         let is_due = at.index >= last.saturating_add(retention.snapshot_count);
         let database_bytes = store.size().in_use;
+        // openraft postpones a purge for as long as an open stream needs its entries, so that stream has to end.
+        if let Some(upto) = purged.filter(|_| retention.exceeds_limit_for_followers(&log, database_bytes)) {
+            network.overdue_purge.store(upto, Ordering::Relaxed);
+        }
         let idle_bytes = is_idle.then(|| store.tables().encoding_state().disk_bytes);
         let beyond_bytes =
             |needed_after| retention.beyond_bytes(&log, database_bytes, idle_bytes, needed_after);

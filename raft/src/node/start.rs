@@ -435,6 +435,7 @@ async fn start_consensus(
         context: context.clone(),
         snapshots,
         snapshot_receivers: Arc::default(),
+        overdue_purge: Arc::default(),
         acknowledged: Arc::default(),
         waiting_peers: waiting_peers.clone(),
         tenure: Arc::default(),
@@ -604,7 +605,7 @@ fn start_maintenance(
         log.log.clone(),
         state.reader.clone(),
         state.storage.durable(),
-        consensus.network.snapshot_receivers.clone(),
+        consensus.network.clone(),
         space,
         retention,
     ));

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
@@ -15,12 +16,13 @@ use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::hint::ConflictExtension;
+use super::reported_vote::Exchange;
 use super::waiting_peers::{COMMIT_NOTIFY_DELAY, WaitingPeer};
 use super::{PeerClient, RpcResult, rpc_error};
-use crate::codec::{invalid, log_id_message, log_id_of, payload_bytes, vote_message, vote_of};
+use crate::codec::{invalid, log_id_message, log_id_of, payload_bytes, vote_message};
 use crate::network::frame::{Frame, Kind};
 use crate::network::session::{Response, Session, ended};
-use crate::type_config::{TypeConfig, Vote};
+use crate::type_config::{LogId, TypeConfig, Vote};
 use crate::vote_state::VoteState;
 
 /// Time without a response after which a stream ends, because openraft purges no entry that an open stream may need. The
@@ -36,7 +38,6 @@ impl PeerClient {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let only = |result| Box::pin(futures::stream::iter([Ok(result)])) as Replies<'s>;
         let Some(first) = input.next().await else {
             return Ok(Box::pin(futures::stream::empty()));
         };
@@ -46,30 +47,24 @@ impl PeerClient {
             return Ok(acknowledge_all(futures::stream::iter([first]).chain(input)));
         }
         let session = session?;
-        self.settle(&session, &first.vote).await?;
-        let message = append_message(&self.network.vote_state, &first);
-        if first.entries.is_empty() {
-            // A commit notification names only what the peer has acknowledged.
-            session.send(
-                Kind::Append,
-                peer::AppendRequest {
-                    quiet: true,
-                    ..message
-                },
-            )?;
-            return Ok(only(Ok(first.prev_log_id)));
-        }
+        self.settle(&session, &first).await?;
         // The responses that an earlier stream has left may cover these entries, which openraft does not know.
         let matching = self.network.acknowledged.matching(self.target, &first.vote);
-        if first.prev_log_id < matching {
+        if let Some(last) = first.entries.last().filter(|_| first.prev_log_id < matching) {
             // The response must lie within the request, as openraft asserts.
-            return Ok(only(Ok(first
-                .entries
-                .last()
-                .map(RaftEntry::log_id)
-                .min(matching))));
+            let result = Ok(Some(last.log_id()).min(matching));
+            return Ok(Box::pin(futures::stream::iter([Ok(result)])));
         }
-        self.in_flight.push_back(session.request(Kind::Append, message)?);
+        let mut message = append_message(&self.network.vote_state, &first);
+        // A commit notification names only what the peer has acknowledged. The stream must go on after it, because openraft
+        // begins each new one with another.
+        message.quiet = first.entries.is_empty();
+        let known = message.quiet.then_some(Ok(Ok(first.prev_log_id)));
+        if message.quiet {
+            session.send(Kind::Append, message)?;
+        } else {
+            self.in_flight.push_back(session.request(Kind::Append, message)?);
+        }
         let pipeline = Pipeline {
             waiting_peer: self.network.waiting_peers.follow(self.target, &first),
             client: self,
@@ -79,22 +74,25 @@ impl PeerClient {
             reply_deadline: Instant::now() + STREAM_STALL_MAX,
             notification: None,
         };
-        Ok(Box::pin(futures::stream::unfold(
-            Some(pipeline),
-            |pipeline| async move {
-                let mut pipeline = pipeline?;
-                let result = pipeline.next().await.map_err(rpc_error).transpose()?;
-                let goes_on = matches!(result, Ok(Ok(_)));
-                Some((result, goes_on.then_some(pipeline)))
-            },
-        )))
+        let replies = futures::stream::unfold(Some(pipeline), |pipeline| async move {
+            let mut pipeline = pipeline?;
+            let result = pipeline.next().await.map_err(rpc_error).transpose()?;
+            let goes_on = matches!(result, Ok(Ok(_)));
+            Some((result, goes_on.then_some(pipeline)))
+        });
+        Ok(Box::pin(futures::stream::iter(known).chain(replies)))
     }
 
-    /// Waits for the responses that an earlier stream has left, and for room on the connection.
-    async fn settle(&mut self, session: &Session, vote: &Vote) -> io::Result<()> {
+    /// Waits for the responses that an earlier stream has left, and for room on the connection. `first` opens the new stream.
+    async fn settle(
+        &mut self,
+        session: &Session,
+        first: &AppendEntriesRequest<TypeConfig>,
+    ) -> io::Result<()> {
         while !self.in_flight.is_empty() {
+            self.spare_log(first.prev_log_id)?;
             match self.response().await {
-                Ok(frame) => drop(self.record(vote, append_result(frame)?)?),
+                Ok(frame) => drop(self.record(&first.vote, frame)?),
                 // It was sent on a connection that has ended.
                 Err(error) if error.kind() == ended().kind() => {}
                 Err(error) => return Err(error),
@@ -105,14 +103,26 @@ impl PeerClient {
             .map_err(|_| stalled())
     }
 
+    /// Fails if a stream that continues behind `position` holds back an overdue purge. That ends the stream, and the peer then
+    /// gets a snapshot.
+    fn spare_log(&self, position: Option<LogId>) -> io::Result<()> {
+        if position.map_or(0, |id| id.index()) < self.network.overdue_purge.load(Ordering::Relaxed) {
+            return Err(io::Error::other(
+                "the peer is too far behind to keep the log for it",
+            ));
+        }
+        Ok(())
+    }
+
     /// Returns the response to the oldest append in flight. After a timeout that append stays in flight.
     async fn response(&mut self) -> io::Result<Frame> {
         next_response(&mut self.in_flight, Instant::now() + STREAM_STALL_MAX).await
     }
 
-    /// Records the peer's acknowledgement. Returns an error if `result` shows that it has lost acknowledged
-    /// entries.
-    fn record(&self, vote: &Vote, result: AppendResult<TypeConfig>) -> io::Result<AppendResult<TypeConfig>> {
+    /// Decodes the `response` to an append of the leader of `vote`, and records the peer's acknowledgement. Returns an error if
+    /// the peer has lost acknowledged entries.
+    fn record(&self, vote: &Vote, response: Frame) -> io::Result<AppendResult<TypeConfig>> {
+        let result = append_result(response, Exchange::of(vote, self.target))?;
         let acknowledged = &self.network.acknowledged;
         match &result {
             Ok(Some(matching)) => acknowledged.accepted(self.target, vote, *matching),
@@ -174,7 +184,7 @@ fn append_message(vote_state: &VoteState, request: &AppendEntriesRequest<TypeCon
 }
 
 /// Converts an append response from the wire to openraft's result.
-pub(crate) fn append_result(response: Frame) -> io::Result<AppendResult<TypeConfig>> {
+pub(crate) fn append_result(response: Frame, exchange: Exchange) -> io::Result<AppendResult<TypeConfig>> {
     use peer::append_reply::Outcome;
     let (reply, extension): (peer::AppendReply, ConflictExtension) = response.extended(Kind::AppendReply)?;
     match reply.outcome {
@@ -187,7 +197,9 @@ pub(crate) fn append_result(response: Frame) -> io::Result<AppendResult<TypeConf
             let log_id = log_id_of(&id);
             Ok(Err(AppendError::Conflict { log_id, hint }))
         }
-        Some(Outcome::HigherVote(vote)) => Ok(Err(AppendError::HigherVote(vote_of(Some(&vote))?))),
+        Some(Outcome::HigherVote(vote)) => {
+            Ok(Err(AppendError::HigherVote(exchange.reported_vote(Some(&vote))?)))
+        }
         None => Err(invalid("append reply without an outcome".to_owned())),
     }
 }
@@ -222,9 +234,12 @@ where
             let mut message = tokio::select! {
                 biased;
                 frame = next_response(&mut self.client.in_flight, self.reply_deadline), if waiting => {
-                    let result = append_result(frame?)?;
                     self.reply_deadline = Instant::now() + STREAM_STALL_MAX;
-                    return self.client.record(&self.vote, result).map(Some);
+                    let result = self.client.record(&self.vote, frame?)?;
+                    if let Ok(matching) = result {
+                        self.client.spare_log(matching)?;
+                    }
+                    return Ok(Some(result));
                 }
                 room = timeout(STREAM_STALL_MAX, self.session.room()), if !may_send => {
                     room.map_err(|_| stalled())?;

@@ -1,4 +1,5 @@
-//! [`Heartbeats`]: the task that sends this leader's heartbeats, and ends its term when it has no quorum.
+//! [`Heartbeats`]: the task that sends this leader's heartbeats, and ends its term when they or its entries reach no
+//! quorum.
 //!
 //! openraft's heartbeats wait for its core and for the follower's fsync, so a slow disk would look like a dead member.
 //! These are built and accepted from memory. They confirm reads, and never count towards a commit.
@@ -19,16 +20,22 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::Network;
 use super::append::append_result;
+use super::delivery::{Delivery, Progress};
+use super::reported_vote::Exchange;
 use crate::codec::{log_id_message, vote_message};
 use crate::election::tenure::StepDown;
 use crate::network::frame::{Frame, Kind};
 use crate::network::session::Response;
 use crate::state_machine::Raft;
-use crate::type_config::{Vote, log_id};
+use crate::type_config::{StoredMembership, Vote, log_id};
 
 /// Time without a quorum after which a leader steps down, in election timeouts. It must not keep the followers that it
 /// still reaches from voting (Raft thesis 6.2).
 const QUORUM_TIMEOUTS: u32 = 2;
+
+/// Time for which entries may reach no quorum, in election timeouts of at least a second. A connection needs up to five to show
+/// that it is slow and not stuck.
+const DELIVERY_TIMEOUTS: u32 = 8;
 
 /// Sends heartbeats whenever this member leads.
 pub(crate) struct Heartbeats {
@@ -99,11 +106,14 @@ impl Heartbeats {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let timeout = QUORUM_TIMEOUTS * context.health.election_timeout;
         let mut support = Support::new(timeout.div_duration_f64(interval).ceil() as u64);
+        let patience = DELIVERY_TIMEOUTS * context.health.election_timeout.max(Duration::from_secs(1));
+        let mut delivery = Delivery::new(patience.div_duration_f64(interval).ceil() as u64);
         let mut in_flight = FuturesUnordered::new();
         let metrics = self.raft.server_metrics();
         self.network.tenure.begin();
+        context.health.delivery.forget_failure();
         loop {
-            tokio::select! {
+            let is_tick = tokio::select! {
                 biased;
                 Some((sent, response)) = in_flight.next() => {
                     let Sent { peer, .. } = sent;
@@ -115,9 +125,9 @@ impl Heartbeats {
                     }
                     continue;
                 }
-                _ = ticks.tick() => support.tick(),
-                () = self.network.tenure.heartbeat_requested() => {}
-            }
+                _ = ticks.tick() => true,
+                () = self.network.tenure.heartbeat_requested() => false,
+            };
             let members = {
                 let server = metrics.borrow_watched();
                 if server.state != ServerState::Leader {
@@ -125,6 +135,10 @@ impl Heartbeats {
                 }
                 server.membership_config.clone()
             };
+            if is_tick {
+                support.tick();
+                delivery.tick(self.progress(&vote, &members));
+            }
             // M56: a leader without a quorum keeps sending heartbeats.
             if let Some(successor) = support
                 .successor(context.id, members.voter_ids())
@@ -133,6 +147,19 @@ impl Heartbeats {
                 cover!("leader_lost_quorum");
                 let term = vote.leader_id.term;
                 tracing::warn!(term, "stepped down since quorum is not active");
+                return self.network.tenure.step_down(term, successor);
+            }
+            // A leader whose own disk has stalled gives way only if another voter's works.
+            if !delivery.reaches_quorum(members.voter_ids())
+                && !context.health.has_stalled()
+                && let Some(successor) = support.successor_among_others(context.id, members.voter_ids())
+            {
+                let term = vote.leader_id.term;
+                tracing::warn!(
+                    term,
+                    "stepped down since its entries reach no quorum, although its heartbeats do; check the MTU of the network"
+                );
+                context.health.delivery.record_failure();
                 return self.network.tenure.step_down(term, successor);
             }
             for (&peer, _) in members.nodes().filter(|(id, _)| **id != context.id) {
@@ -153,6 +180,28 @@ impl Heartbeats {
         }
     }
 
+    /// Returns how far replication to each other member has come, and reports the links that hold it back.
+    fn progress(&self, vote: &Vote, members: &StoredMembership) -> impl Iterator<Item = (u64, Progress)> {
+        let context = &self.network.context;
+        let last = self.raft.data_metrics().borrow_watched().last_log;
+        let peers = members.nodes().map(|(id, _)| *id).filter(|id| *id != context.id);
+        peers.map(move |peer| {
+            let acknowledged = self.network.acknowledged.matching(peer, vote);
+            let session = context.links.to(peer).append.session();
+            let is_slow = session.is_some_and(|session| session.is_slowly_delivering());
+            if is_slow {
+                context.health.appends_are_slow(peer);
+            }
+            let progress = Progress {
+                acknowledged: acknowledged.map(|id| id.index()),
+                has_waiting_entries: acknowledged < last,
+                is_receiving: is_slow,
+                awaits_snapshot: self.network.snapshot_receivers.is_receiving(peer),
+            };
+            (peer, progress)
+        })
+    }
+
     fn send(&self, vote: &Vote, peer: u64) -> Option<Response> {
         let session = self.network.context.links.to(peer).heartbeat.session()?;
         // A follower that lacks this entry has lost data and stops, so it must be one that it acknowledged in this term.
@@ -169,7 +218,7 @@ impl Heartbeats {
     /// Acts on the response to a heartbeat, and returns whether the peer follows this leader.
     fn is_accepted(&self, vote: &Vote, sent: Sent, response: Frame) -> bool {
         let Network { reads, tenure, .. } = &self.network;
-        match append_result(response) {
+        match append_result(response, Exchange::of(vote, sent.peer)) {
             Ok(Ok(_)) => {
                 // M49: a delayed response is credited to the reads that arrived meanwhile.
                 let round = if mutant!("M49") {
@@ -183,10 +232,7 @@ impl Heartbeats {
             }
             Ok(Err(AppendError::HigherVote(higher))) => {
                 cover!("heartbeat_met_higher_vote");
-                let (term, mut candidate) = (higher.leader_id.term, higher.leader_id.voted_for);
-                if candidate == self.network.context.id {
-                    candidate = sent.peer;
-                }
+                let (term, candidate) = (higher.leader_id.term, higher.leader_id.voted_for);
                 let own = vote.leader_id.term;
                 let remote_peer_id = format!("{:x}", sent.peer);
                 tracing::info!(
@@ -236,15 +282,31 @@ impl Support {
     /// Returns `None` while leader `id` has a quorum of `voters`, and otherwise the other voter that responded last.
     fn successor(&self, id: u64, voters: impl Iterator<Item = u64>) -> Option<u64> {
         let voters: Vec<u64> = voters.collect();
-        let newest = |peer: u64| self.accepted.get(&peer).copied().unwrap_or(0);
-        let supports = |voter: &&u64| **voter == id || self.tick - newest(**voter) <= self.ticks_max;
+        let supports = |voter: &&u64| **voter == id || self.tick - self.newest(**voter) <= self.ticks_max;
         if voters.iter().filter(supports).count() * 2 > voters.len() {
             return None;
         }
+        self.newest_other(id, voters.into_iter())
+    }
+
+    /// Returns the other voter that responded last, if the other `voters` could elect a leader without leader `id`. Otherwise a
+    /// step-down would only stop the reads too.
+    fn successor_among_others(&self, id: u64, voters: impl Iterator<Item = u64>) -> Option<u64> {
+        let responds = |voter: &u64| *voter != id && self.tick - self.newest(*voter) <= self.ticks_max;
+        let (others, rest): (Vec<u64>, Vec<u64>) = voters.partition(responds);
+        let is_quorum = others.len() > rest.len();
+        self.newest_other(id, others.into_iter()).filter(|_| is_quorum)
+    }
+
+    /// Returns the one of `voters` that responded last, other than `id`.
+    fn newest_other(&self, id: u64, voters: impl Iterator<Item = u64>) -> Option<u64> {
         voters
-            .into_iter()
             .filter(|voter| *voter != id)
-            .max_by_key(|voter| newest(*voter))
+            .max_by_key(|voter| self.newest(*voter))
+    }
+
+    fn newest(&self, peer: u64) -> u64 {
+        self.accepted.get(&peer).copied().unwrap_or(0)
     }
 }
 

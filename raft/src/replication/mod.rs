@@ -2,15 +2,19 @@
 //!
 //! openraft creates a [`PeerClient`] for each peer and term, and for each vote request. [`append`] pipelines appends, and
 //! [`hint`] tells where to begin. [`vote`] sends votes and transfers, and [`snapshot`] streams snapshots.
-//! [`heartbeat`] bypasses openraft. [`acked`] detects a peer that has lost acknowledged entries, and [`waiting_peers`]
+//! [`heartbeat`] bypasses openraft, and asks [`delivery`] whether entries arrive too.
+//! [`acked`] detects a peer that has lost acknowledged entries, and [`waiting_peers`]
 //! tracks which peers need commit notifications without delay. [`receivers`] keeps the log for followers that catch up
-//! from a snapshot. [`crate::peer_service`] is the other end.
+//! from a snapshot. [`reported_vote`] reads the vote in every response.
+//! [`crate::peer_service`] is the other end.
 
 mod acked;
 pub(crate) mod append;
+mod delivery;
 pub(crate) mod heartbeat;
 mod hint;
 pub(crate) mod receivers;
+pub(crate) mod reported_vote;
 mod snapshot;
 mod vote;
 pub(crate) mod waiting_peers;
@@ -19,6 +23,7 @@ use std::collections::VecDeque;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use futures::{Stream, TryFutureExt};
@@ -55,6 +60,8 @@ pub(crate) struct Network {
     pub(crate) context: Arc<PeerContext>,
     pub(crate) snapshots: SnapshotSource,
     pub(crate) snapshot_receivers: Arc<SnapshotReceivers>,
+    /// The index up to which the log must be purged even if a follower still needs it; 0 if there is none.
+    pub(crate) overdue_purge: Arc<AtomicU64>,
     pub(crate) acknowledged: Arc<Acknowledged>,
     pub(crate) waiting_peers: Arc<WaitingPeers>,
     pub(crate) tenure: Arc<Tenure>,

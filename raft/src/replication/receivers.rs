@@ -1,7 +1,8 @@
 //! [`SnapshotReceivers`]: the followers that are catching up from a snapshot, and the log that they need.
 //!
 //! Writes continue while a snapshot is sent and installed. If the leader purged those entries, the follower would
-//! need another snapshot at once, and under steady load it would never catch up.
+//! need another snapshot at once, and under steady load it would never catch up. A follower that is slower than the writes does
+//! not catch up either way, so the log is not kept for it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Time without progress after which a follower that has installed its snapshot no longer holds back purging.
+/// Time without gaining on the log after which a follower that has installed its snapshot no longer holds back purging.
 const STALL_MAX: Duration = Duration::from_secs(10);
 
 /// Written by snapshot transfers and read by log purging. It has at most one entry per peer.
@@ -22,7 +23,9 @@ pub(crate) struct SnapshotReceivers {
 struct Receiver {
     /// The follower needs the entries after this index.
     index: u64,
-    /// When the follower last advanced; `None` during the transfer, which has its own timeouts.
+    /// The fewest entries by which it has been behind the purge so far.
+    lag: u64,
+    /// When `lag` last fell; `None` during the transfer, which has its own timeouts.
     advanced: Option<Instant>,
 }
 
@@ -38,6 +41,7 @@ impl SnapshotReceivers {
     pub(super) fn begin(&self, peer: u64, index: u64) -> Transfer<'_> {
         let sending = Receiver {
             index,
+            lag: u64::MAX,
             advanced: None,
         };
         self.peers.lock().insert(peer, sending);
@@ -48,8 +52,13 @@ impl SnapshotReceivers {
         }
     }
 
+    /// Whether a snapshot is being sent to `peer`, or installed there.
+    pub(super) fn is_receiving(&self, peer: u64) -> bool {
+        (self.peers.lock().get(&peer)).is_some_and(|receiver| receiver.advanced.is_none())
+    }
+
     /// Returns how much of a purge up to `wanted` spares the entries that receivers need, and forgets those that
-    /// have caught up or stalled. `matched` gives a follower's last index, or `None` if this member does not lead it.
+    /// have caught up or do not gain. `matched` gives a follower's last index, or `None` if this member does not lead it.
     pub(crate) fn limit(&self, wanted: u64, matched: impl Fn(u64) -> Option<u64>) -> u64 {
         let now = Instant::now();
         let mut peers = self.peers.lock();
@@ -60,9 +69,11 @@ impl SnapshotReceivers {
             let Some(matched) = matched(*peer) else {
                 return false;
             };
-            if matched > receiver.index {
-                (receiver.index, *advanced) = (matched, now);
+            let lag = wanted.saturating_sub(matched);
+            if matched > receiver.index && lag < receiver.lag {
+                (receiver.lag, *advanced) = (lag, now);
             }
+            receiver.index = receiver.index.max(matched);
             matched < wanted && now - *advanced < STALL_MAX
         });
         peers
@@ -111,6 +122,17 @@ mod tests {
         }
         assert_eq!(receivers.limit(500, |_| Some(520)), 500);
         assert_eq!(receivers.limit(900, |_| Some(520)), 900);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_follower_that_is_slower_than_the_writes_releases_the_log() {
+        let receivers = SnapshotReceivers::default();
+        receivers.begin(2, 100).installed();
+        assert_eq!(receivers.limit(500, |_| Some(200)), 200);
+        advance(STALL_MAX / 2).await;
+        assert_eq!(receivers.limit(700, |_| Some(300)), 300);
+        advance(STALL_MAX / 2).await;
+        assert_eq!(receivers.limit(900, |_| Some(400)), 900);
     }
 
     #[tokio::test(start_paused = true)]

@@ -9,7 +9,8 @@ use kelson_storage::snapshot::ImageWriter;
 use tokio::time::Instant;
 
 use super::PeerClient;
-use crate::codec::{invalid, vote_message, vote_of};
+use super::reported_vote::Exchange;
+use crate::codec::{invalid, vote_message};
 use crate::metrics::InFlight;
 use crate::network::connection::{Connection, SNAPSHOT_STALL_MAX};
 use crate::network::frame::{FrameReader, FrameWriter, Kind, Purpose};
@@ -63,7 +64,7 @@ impl PeerClient {
         }
         kelson_storage::cover!("snapshot_sent");
         transfer.installed();
-        vote_of(reply.vote.as_ref())
+        Exchange::of(vote, self.target).reported_vote(reply.vote.as_ref())
     }
 
     async fn write_image(&self, mut image: ImageWriter, writer: &mut FrameWriter) -> io::Result<()> {

@@ -7,7 +7,8 @@ use kelson_proto::peer;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 
 use super::PeerClient;
-use crate::codec::{log_id_message, log_id_of, vote_message, vote_of};
+use super::reported_vote::Exchange;
+use crate::codec::{log_id_message, log_id_of, vote_message};
 use crate::network::frame::{Frame, Kind};
 use crate::network::session::ended;
 use crate::type_config::TypeConfig;
@@ -40,9 +41,14 @@ impl PeerClient {
         };
         self.links.heartbeat.wait_within(self.connection_wait()).await?;
         let reply: peer::VoteReply = self.call(kind, message).await?.expect(Kind::VoteReply)?;
+        let mut exchange = Exchange::of(&request.vote, self.target);
+        if kind == Kind::PreVote {
+            // A pre-vote names the next term.
+            exchange.term = exchange.term.saturating_sub(1);
+        }
         let last = reply.last.as_ref().map(log_id_of);
         Ok(VoteResponse::new(
-            vote_of(reply.vote.as_ref())?,
+            exchange.reported_vote(reply.vote.as_ref())?,
             last,
             reply.granted,
         ))

@@ -56,8 +56,6 @@ const ENTRIES_PER_YIELD: usize = 4;
 /// Size from which a member with spare cores applies an entry on the blocking pool, in bytes.
 const OFFLOAD_ENTRY_BYTES_MIN: usize = 32 * 1024;
 
-/// What an entry says.
-
 /// The handle of openraft's core.
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 

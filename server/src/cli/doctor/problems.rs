@@ -57,7 +57,7 @@ fn judge(report: &Report, problem: &Problem, member_id: Option<&str>) -> Finding
             false,
             Some("Find the client with `kelson status`, and make it read faster or watch fewer keys."),
         ),
-        "slow_disk" => (true, None),
+        "slow_disk" | "narrow_link" => (true, None),
         _ => (false, None),
     };
     // The other texts end with their remedy, in sentences of its own.

@@ -101,6 +101,7 @@ impl Member for Running {
         let read = async {
             // A read can succeed on a stalled disk, as long as no write waits to be applied.
             disk_progress(&self.node)?;
+            entry_delivery(&self.node)?;
             let read = self.node.read_index().await;
             // A stall that was detected during the wait explains a timeout.
             disk_progress(&self.node)?;
@@ -142,6 +143,20 @@ fn disk_progress(node: &Node) -> Result<(), String> {
     Err(format!(
         "disk stalled: the {part} has made no progress for {seconds} s"
     ))
+}
+
+/// Fails for a while after the member has stepped down because its entries reached no quorum. The large writes that it forwards
+/// are likely to vanish too, although a read succeeds.
+fn entry_delivery(node: &Node) -> Result<(), String> {
+    match node
+        .health(node.id())
+        .is_some_and(|health| health.cannot_send_entries)
+    {
+        true => {
+            Err("cannot send entries: its heartbeats reached a quorum, and its entries did not".to_owned())
+        }
+        false => Ok(()),
+    }
 }
 
 /// The read behind every check: the first key of all, without its value.

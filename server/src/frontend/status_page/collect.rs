@@ -227,6 +227,8 @@ fn add_health(member: &mut report::Member, health: &MemberHealth) {
     member.disk_total_bytes = space.map(|space| space.total_bytes);
     member.round_trip_us = health.round_trip.map(micros);
     member.certificate_expiry_ms = health.certificate_expiry.map(unix_millis);
+    member.cannot_send_entries = health.cannot_send_entries;
+    member.narrow_links = health.narrow_links.iter().map(|id| format!("{id:x}")).collect();
 }
 
 /// Returns each link once, although both of its ends may report it.

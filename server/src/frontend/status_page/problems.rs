@@ -50,6 +50,7 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
         problems.extend(contact(report, member, name));
         problems.extend(disk_speed(member, name));
         problems.extend(disk_space(member, name));
+        problems.extend(entry_delivery(report, member, name));
         if member.id != report.member_id {
             problems.extend(peer_certificate(report, member, name));
         }
@@ -148,6 +149,26 @@ fn disk_space(member: &Member, name: &str) -> Option<Problem> {
         percent(free, total),
     );
     Some(warning("full_disk", Some(&member.id), text).critical_if(is_full))
+}
+
+/// Returns what `member` has observed, as the leader, about the links that carry its entries.
+fn entry_delivery(report: &Report, member: &Member, name: &str) -> Vec<Problem> {
+    let narrow = member.narrow_links.iter().map(|id| {
+        let text = format!(
+            "The link from {name} to member {} is too narrow for the writes: entries take seconds to arrive. Check its \
+             bandwidth and its packet loss.",
+            report.name_of(id)
+        );
+        warning("narrow_link", Some(id), text)
+    });
+    let lost = member.cannot_send_entries.then(|| {
+        let text = format!(
+            "Member {name} has stepped down, because its heartbeats reached a quorum and its entries did not. Check the \
+             MTU between it and its followers, and any firewall or proxy that limits the size of packets."
+        );
+        warning("cannot_send_entries", Some(&member.id), text).critical_if(true)
+    });
+    narrow.chain(lost).collect()
 }
 
 fn one_way_links(report: &Report) -> impl Iterator<Item = Problem> {
@@ -348,6 +369,18 @@ mod tests {
             };
             assert_eq!(kinds(|report, _| report.certificates.push(own)), expected);
         }
+    }
+
+    #[test]
+    fn lost_and_delayed_entries_are_problems() {
+        assert_eq!(
+            kinds(|_, peer| peer.cannot_send_entries = true),
+            "cannot_send_entries!"
+        );
+        assert_eq!(
+            kinds(|_, peer| peer.narrow_links.push("a1".to_owned())),
+            "narrow_link"
+        );
     }
 
     #[test]
