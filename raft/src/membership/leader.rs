@@ -27,6 +27,10 @@ use crate::type_config::{Membership, StoredMembership};
 /// Pause before a change is validated again after openraft has refused its entry, as it does during a leadership transfer.
 const REFUSED_PAUSE: Duration = Duration::from_millis(10);
 
+/// The disk and network time of the longest change, in appends. Removing the leader takes a transfer, an election, the new leader's
+/// first entry and the change itself.
+const APPENDS_PER_CHANGE_MAX: u32 = 6;
+
 /// Makes membership changes while this member leads.
 pub(crate) struct MemberChanges {
     pub(crate) context: Arc<PeerContext>,
@@ -42,10 +46,26 @@ pub(crate) struct MemberChanges {
 }
 
 impl MemberChanges {
-    /// Validates and makes a change, within the request timeout.
+    /// Returns the time for a change: the request timeout, plus what the disks and links need for the longest change.
+    pub(super) fn time_limit(&self) -> Duration {
+        self.request_timeout + APPENDS_PER_CHANGE_MAX * self.context.health.append_time_now()
+    }
+
+    /// Resolves once [`Self::time_limit`] has passed. The limit is read again then, because a disk may have become slow.
+    pub(super) async fn out_of_time(&self) {
+        let began = Instant::now();
+        while began.elapsed() < self.time_limit() {
+            tokio::time::sleep_until(began + self.time_limit()).await;
+        }
+    }
+
+    /// Validates and makes a change, within [`Self::time_limit`].
     pub(crate) async fn execute(&self, request: &Request) -> Response {
-        let response = timeout(self.request_timeout, self.change(request)).await;
-        let response = response.unwrap_or(Err(ChangeError::Timeout));
+        let response = tokio::select! {
+            biased;
+            response = self.change(request) => response,
+            () = self.out_of_time() => Err(ChangeError::Timeout),
+        };
         if matches!(request.change, MemberChange::Promote { .. }) {
             match &response {
                 Ok(index) => self.context.metrics.promotions.add(index.is_some().into()),

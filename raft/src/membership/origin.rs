@@ -50,7 +50,7 @@ impl ChangeOrigin {
         members
     }
 
-    /// Makes `change` within the request timeout, and returns the members after it.
+    /// Makes `change` within [`MemberChanges::time_limit`], and returns the members after it.
     pub(crate) async fn change(&self, change: MemberChange) -> Result<Vec<MemberRecord>, ChangeError> {
         let context = &self.local.context;
         self.check(&change)?;
@@ -72,7 +72,7 @@ impl ChangeOrigin {
             biased;
             changed = changing => changed?,
             () = context.directory.removed() => removes_self.then_some(()).ok_or(ChangeError::Stopped)?,
-            () = tokio::time::sleep(self.local.request_timeout) => return Err(ChangeError::Timeout),
+            () = self.local.out_of_time() => return Err(ChangeError::Timeout),
         }
         let mut members = self.members();
         members.retain(|member| !removes_self || member.id != context.id);
@@ -173,7 +173,7 @@ impl ChangeOrigin {
                 context.id
             ))));
         }
-        let (message, timeout) = (request_message(request), self.local.request_timeout);
+        let (message, timeout) = (request_message(request), self.local.time_limit());
         let reply = connection
             .call(Kind::Change, &message, Kind::ChangeReply, timeout)
             .await?;
