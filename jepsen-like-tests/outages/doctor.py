@@ -6,9 +6,11 @@ import time
 from pathlib import Path
 
 from cluster import Cluster
-from situations import Step
+from situations import Situation, Step
 
 TIMEOUT_SECONDS = 2
+# The check that must name a link which hinders entries, by the action that causes it.
+CHECKS = {"wrong-mtu": "cannot_send_entries", "narrow-link": "narrow_link"}
 
 
 def at_fault(cluster: Cluster, step: Step | None) -> tuple[set[int], set[int]]:
@@ -29,10 +31,13 @@ def at_fault(cluster: Cluster, step: Step | None) -> tuple[set[int], set[int]]:
     return must, may
 
 
-def misdiagnoses(binary: Path, cluster: Cluster, through: int, step: Step | None) -> list[str]:
+def misdiagnoses(binary: Path, cluster: Cluster, situation: Situation, step: Step | None) -> list[str]:
     """Asks the doctor through one member, adds its findings to `doctor.log`, and returns what is wrong with them."""
     must, may = at_fault(cluster, step)
-    endpoint = f"{cluster.hosts[through].client_address}:2379"
+    # Members report these faults for some time after their end.
+    hindered = {(cause.members[0], CHECKS[cause.action]) for cause in situation.event.steps if cause.action in CHECKS}
+    may |= {number for number, _ in hindered}
+    endpoint = f"{cluster.hosts[situation.witnesses[0]].client_address}:2379"
     command = [str(binary), "doctor", "-w", "json", f"--endpoints={endpoint}", f"--command-timeout={TIMEOUT_SECONDS}s"]
     output = subprocess.run(command, capture_output=True, text=True, check=False).stdout
     with Path("doctor.log").open("a") as log:
@@ -42,6 +47,9 @@ def misdiagnoses(binary: Path, cluster: Cluster, through: int, step: Step | None
     when = f"during {step.action}" if step else "at the end"
     wrong = [f"the doctor misses m{number} {when}" for number in sorted(must - named.keys())]
     wrong += [f"the doctor blames m{number} for {named[number]} {when}" for number in sorted(named.keys() - must - may)]
+    if step:
+        found = {(cluster.number_of(fault["member_id"]), fault["check"]) for fault in faults if fault["member_id"]}
+        wrong += [f"the doctor misses {check} of m{number} {when}" for number, check in sorted(hindered - found)]
     if step and cluster.router.cut:
         links = " ".join(fault["text"] for fault in faults if fault["check"] in ("unreachable", "one_way_link"))
         wrong += [f"the doctor mentions no link of m{number} {when}" for number in step.members if f"m{number}" not in links]

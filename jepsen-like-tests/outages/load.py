@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import itertools
+import os
 import threading
 import time
 from collections.abc import Callable
@@ -19,6 +20,7 @@ RENEWAL_INTERVAL_SECONDS = 1
 # Longer than the servers' own 7 s. With the intervals, it bounds the calls in flight.
 TIMEOUT_SECONDS = 10
 PREFIX, PREFIX_END = "outages/", "outages0"
+LARGE_VALUE_BYTES = 1_000_000
 LEASE_ID, LEASE_KEY = 1, PREFIX + "lease"
 
 
@@ -77,6 +79,13 @@ def encode(text: str) -> str:
 
 def put(endpoint: Endpoint, key: str, lease: int = 0) -> None:
     endpoint.call("/v3/kv/put", {"key": encode(key), "value": encode(key), "lease": lease}, TIMEOUT_SECONDS)
+
+
+def put_large(endpoint: Endpoint) -> None:
+    """Sends one put that does not compress. It need not succeed."""
+    value = base64.b64encode(os.urandom(LARGE_VALUE_BYTES)).decode()
+    with contextlib.suppress(CallError):
+        endpoint.call("/v3/kv/put", {"key": encode("large"), "value": value}, TIMEOUT_SECONDS)
 
 
 def read_keys(endpoint: Endpoint) -> set[str]:

@@ -3,17 +3,22 @@
 It needs no netem in the kernel. Clients' packets do not pass through it.
 """
 
+import heapq
+import itertools
 import os
 import random
 import select
 import socket
 import time
-from collections import deque
 
 from hosts import Host
 from sandbox import background
 
 TCP_SYN, TCP_ACK = 0x02, 0x10
+# The largest packet that a member with a wrong MTU gets through.
+SMALL_PACKET_BYTES = 1400
+# A narrow link drops packets that would have to queue for longer.
+NARROW_BYTES_PER_SECOND, NARROW_QUEUE_SECONDS = 60_000, 0.2
 
 
 def is_dial(packet: bytes) -> bool:
@@ -32,16 +37,22 @@ class Router:
         self.cut: set[tuple[int, int]] = set()
         # Members that receive no new connections.
         self.undialable: set[int] = set()
+        # Members whose large packets are dropped.
+        self.wrong_mtu: set[int] = set()
+        # Members that receive through a narrow link, and until when that link is busy.
+        self.narrow: dict[int, float] = {}
         # The longest time by which this thread woke late, which shows an overloaded machine.
         self.lag_seconds = 0.0
         self._tuns = [host.tun for host in hosts]
         self._members = {socket.inet_aton(host.peer_address): member for member, host in enumerate(hosts)}
-        # TCP's windows bound it.
-        self._in_flight: deque[tuple[float, int, bytes]] = deque()
+        # A heap by time of arrival, and then by order of sending. TCP's windows bound it.
+        self._in_flight: list[tuple[float, int, int, bytes]] = []
+        self._numbers = itertools.count()
         background(self._forward)
 
     def heal(self) -> None:
         self.round_trip_seconds, self.loss, self.cut, self.undialable = 0, 0, set(), set()
+        self.wrong_mtu, self.narrow = set(), {}
 
     def _forward(self) -> None:
         while True:
@@ -52,7 +63,7 @@ class Router:
             for tun in readable:
                 self._accept(self._tuns.index(tun), os.read(tun, 65536))
             while self._in_flight and self._in_flight[0][0] <= time.monotonic():
-                _, receiver, packet = self._in_flight.popleft()
+                _, _, receiver, packet = heapq.heappop(self._in_flight)
                 os.write(self._tuns[receiver], packet)
 
     def _accept(self, sender: int, packet: bytes) -> None:
@@ -61,4 +72,11 @@ class Router:
             return
         if receiver in self.undialable and is_dial(packet):
             return
-        self._in_flight.append((time.monotonic() + self.round_trip_seconds / 2, receiver, packet))
+        if sender in self.wrong_mtu and len(packet) > SMALL_PACKET_BYTES:
+            return
+        sent, narrow = time.monotonic(), self.narrow
+        if receiver in narrow:
+            if narrow[receiver] > sent + NARROW_QUEUE_SECONDS:
+                return
+            sent = narrow[receiver] = max(sent, narrow[receiver]) + len(packet) / NARROW_BYTES_PER_SECOND
+        heapq.heappush(self._in_flight, (sent + self.round_trip_seconds / 2, next(self._numbers), receiver, packet))

@@ -21,6 +21,9 @@ Action = Literal[
     "isolate",
     "drop-sent",
     "cut-link",
+    "wrong-mtu",
+    "narrow-link",
+    "write-large",
     "restore-links",
     "block-dials",
     "dns-times-out",
@@ -146,6 +149,12 @@ def cut(how: Action, members: tuple[int, ...], description: str) -> Event:
     return Event("cut links", description, (Step(how, members, 7), Step("restore-links")), members)
 
 
+def hinder_large_write(how: Action, member: int, description: str) -> Event:
+    """Heartbeats pass the faulty link, and one large entry passes it slowly or not at all."""
+    steps = (Step(how, (member,)), Step("write-large", (0,), 14), Step("restore-links"))
+    return Event("hindered entries", description, steps, (member,))
+
+
 def block_dials(members: tuple[int, ...], then: Step, description: str) -> Event:
     victims = then.members if then.action == "kill" else ()
     return Event("blocked dials", description, (Step("block-dials", members, 2), then), victims)
@@ -186,6 +195,13 @@ FIXED = (
     Situation(Environment(round_trip_ms=200, has_long_log=True), move_leader()),
     Situation(Environment(), pause_and_restart()),
 )
+
+
+# Further fixed situations, by seed.
+HINDERED = {
+    61: Situation(Environment(), hinder_large_write("wrong-mtu", 0, "the leader's large packets are dropped")),
+    62: Situation(Environment(), hinder_large_write("narrow-link", 1, "a follower's link is narrow")),
+}
 
 
 def draw_environment(rng: random.Random) -> Environment:
@@ -256,6 +272,8 @@ def draw(seed: int) -> Situation:
     """Returns the situation of a seed, which is 1 or more."""
     if seed <= len(FIXED):
         return FIXED[seed - 1]
+    if seed in HINDERED:
+        return HINDERED[seed]
     rng = random.Random(seed)
     while True:
         environment = draw_environment(rng)

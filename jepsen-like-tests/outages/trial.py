@@ -13,9 +13,18 @@ import doctor
 from certificates import DAY_SECONDS
 from cluster import Cluster
 from gateway import CallError, retry
-from load import LEASE_KEY, PREFIX, Writer, hold_lease, longest_gap, put, read_keys
+from load import (
+    LEASE_KEY,
+    PREFIX,
+    Writer,
+    hold_lease,
+    longest_gap,
+    put,
+    put_large,
+    read_keys,
+)
 from outcomes import Outcome
-from sandbox import RunError
+from sandbox import RunError, background
 from situations import Situation, Step
 
 # The measurement lasts from this long before the first step until at least this long after the last.
@@ -39,7 +48,7 @@ class Trial:
     has_doctor: bool
 
     def misdiagnoses(self, cluster: Cluster, step: Step | None) -> list[str]:
-        return doctor.misdiagnoses(self.binary, cluster, self.situation.witnesses[0], step) if self.has_doctor else []
+        return doctor.misdiagnoses(self.binary, cluster, self.situation, step) if self.has_doctor else []
 
 
 def log(message: str) -> None:
@@ -69,8 +78,14 @@ def perform(step: Step, cluster: Cluster) -> None:
             router.cut = outgoing
         case "cut-link":
             router.cut = {(sender, receiver) for sender, receiver in outgoing if receiver in step.members}
+        case "wrong-mtu":
+            router.wrong_mtu = set(step.members)
+        case "narrow-link":
+            router.narrow = dict.fromkeys(step.members, 0.0)
+        case "write-large":
+            background(partial(put_large, members[0].endpoint))
         case "restore-links":
-            router.cut = set()
+            router.cut, router.wrong_mtu, router.narrow = set(), set(), {}
         case "block-dials":
             router.undialable = set(step.members)
         case "dns-fails":

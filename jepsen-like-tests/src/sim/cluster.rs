@@ -627,6 +627,11 @@ impl Cluster {
         *self.slot(member).lock().stalls.borrow()
     }
 
+    /// Returns the member's disk.
+    pub(super) fn disk(&self, member: u64) -> FaultyDisk {
+        self.slot(member).lock().disk.clone()
+    }
+
     /// Stops a member's process.
     pub fn stop(&self, member: u64) {
         if let Some(present) = &mut self.slot(member).lock().present {

@@ -2,7 +2,8 @@
 //!
 //! A connection keeps order and loses nothing while it lives. A link (one direction between two members) can be slow,
 //! lose packets (which on a connection is a delay of some retransmissions, and holds up all that follows), or be cut
-//! (what was sent waits for the end of the cut). Connections end in resets, sometimes in the middle of a frame. What an
+//! (what was sent waits for the end of the cut). It can also have little bandwidth, or lose only large segments.
+//! Connections end in resets, sometimes in the middle of a frame. What an
 //! abandoned connection still carries arrives late, beside its successor's: so messages do come twice and out of
 //! order. See `docs/decisions/0004-simulation-on-a-paused-clock.md`.
 
@@ -26,6 +27,9 @@ pub(super) const WINDOW_BYTES: usize = 256 * 1024;
 const RETRANSMIT: Duration = Duration::from_millis(200);
 /// Retransmissions of one segment, at most: more would be a cut.
 const LOSSES_MAX: u64 = 5;
+
+/// Bytes of the segments on a link with limited bandwidth, so that a large write arrives gradually.
+const NARROW_SEGMENT_BYTES: usize = 1460;
 
 /// How a link is when nothing is wrong, and how bad it may get.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,6 +65,10 @@ pub(super) struct Net {
     quality: LinkQuality,
     slow: BTreeMap<(u64, u64), LinkQuality>,
     cut: BTreeMap<(u64, u64), u64>,
+    /// The bytes per second of each connection on a narrow link.
+    bandwidths: BTreeMap<(u64, u64), u64>,
+    /// The largest segment that passes a link which loses large ones.
+    size_limits: BTreeMap<(u64, u64), usize>,
     /// By (dialer, listener).
     dial_blocks: BTreeMap<(u64, u64), DialBlock>,
     /// The (dialer, listener) of each block that left the open connections alone.
@@ -142,6 +150,8 @@ impl SimNetwork {
                 quality,
                 slow: BTreeMap::new(),
                 cut: BTreeMap::new(),
+                bandwidths: BTreeMap::new(),
+                size_limits: BTreeMap::new(),
                 dial_blocks: BTreeMap::new(),
                 spared: Vec::new(),
                 hosts: BTreeMap::new(),
@@ -197,8 +207,9 @@ impl SimNetwork {
         net.slow.clear();
         net.dial_blocks.clear();
         net.spared.clear();
-        let cut = std::mem::take(&mut net.cut);
-        for (from, to) in cut.into_keys() {
+        net.bandwidths.clear();
+        let (cut, size_limits) = (std::mem::take(&mut net.cut), std::mem::take(&mut net.size_limits));
+        for (from, to) in cut.into_keys().chain(size_limits.into_keys()) {
             net.release(from, to);
         }
         net.quality.loss = 0;
@@ -217,6 +228,25 @@ impl SimNetwork {
             Some(quality) => net.slow.insert((from, to), quality),
             None => net.slow.remove(&(from, to)),
         };
+    }
+
+    /// Limits each connection on `from -> to` to that many bytes per second, until [`Self::mend_all`].
+    pub(super) fn limit_bandwidth(&self, from: u64, to: u64, bytes_per_second: u64) {
+        self.net.lock().bandwidths.insert((from, to), bytes_per_second);
+    }
+
+    /// Makes `from -> to` lose each segment above `bytes`, as a wrong MTU does, until [`Self::mend_all`]. Such a segment holds up
+    /// the rest of its connection.
+    pub(super) fn limit_size(&self, from: u64, to: u64, bytes: usize) {
+        self.net.lock().size_limits.insert((from, to), bytes);
+    }
+
+    /// Returns the most bytes that one segment carries on `from -> to`.
+    pub(super) fn segment_bytes(&self, from: u64, to: u64) -> usize {
+        match self.net.lock().bandwidths.contains_key(&(from, to)) {
+            true => NARROW_SEGMENT_BYTES,
+            false => usize::MAX,
+        }
     }
 
     /// Breaks every connection between the two, at both ends.
@@ -341,7 +371,19 @@ impl SimNetwork {
         }
         let mut net = self.net.lock();
         let (from, to) = (pipe.from.member, pipe.to.member);
+        let bytes = match &segment {
+            Segment::Data(data) => data.len(),
+            Segment::End => 0,
+        };
+        if let Some(bandwidth) = net.bandwidths.get(&(from, to)) {
+            let begins = pipe.last_arrival.unwrap_or(Instant::now()).max(Instant::now());
+            pipe.last_arrival = Some(begins + Duration::from_secs_f64(bytes as f64 / *bandwidth as f64));
+        }
         let held = net.cut.contains_key(&(from, to))
+            || net
+                .size_limits
+                .get(&(from, to))
+                .is_some_and(|limit| bytes > *limit)
             || pipe.segments.back().is_some_and(|(arrival, _)| arrival.is_none());
         let arrival = if held { None } else { Some(net.arrival(pipe)) };
         pipe.writes += u64::from(matches!(segment, Segment::Data(_)));

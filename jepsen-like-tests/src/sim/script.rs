@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kelson_raft::error::{ChangeError, TransferError};
+use kelson_raft::health::MemberHealth;
 use kelson_raft::membership::MemberChange;
 use kelson_raft::node::{Node, NodeStatus};
 use tokio::time::{sleep, timeout};
@@ -34,7 +35,12 @@ impl Script {
     /// # Panics
     /// If a step fails, or an invariant of the simulation is violated.
     pub fn run(steps: impl AsyncFnOnce(&Self)) {
-        let plan = Plan {
+        Self::run_with(|plan| plan, steps);
+    }
+
+    /// As [`Script::run`], on a cluster whose settings `adjust` changes.
+    pub fn run_with(adjust: impl FnOnce(Plan) -> Plan, steps: impl AsyncFnOnce(&Self)) {
+        let plan = adjust(Plan {
             members: 3,
             faults: BTreeSet::from([FaultKind::MemberChange]),
             links: LinkQuality {
@@ -49,7 +55,7 @@ impl Script {
             snapshot_count: 10_000,
             read_delay: Duration::ZERO,
             ..Plan::lasting(1, STEP_TIMEOUT)
-        };
+        });
         super::runtime(plan.seed).block_on(async {
             let trace = Trace::new(false);
             let network = SimNetwork::new(plan.seed, plan.links, trace.clone());
@@ -161,6 +167,48 @@ impl Script {
         self.cluster.set_stalls(member, stalls);
     }
 
+    /// Stops the process of `member` until [`Script::thaw`].
+    pub fn freeze(&self, member: u64) {
+        self.cluster.stop(member);
+    }
+
+    /// Lets the frozen process of `member` continue.
+    pub fn thaw(&self, member: u64) {
+        self.cluster.go_on(member);
+    }
+
+    /// Returns the network, for faults of single links.
+    pub fn network(&self) -> &SimNetwork {
+        &self.cluster.inner.network
+    }
+
+    /// Limits each connection from the other members to `member` to that many bytes per second.
+    pub fn narrow_links_to(&self, member: u64, bytes_per_second: u64) {
+        for other in self.cluster.members() {
+            self.network().limit_bandwidth(other, member, bytes_per_second);
+        }
+    }
+
+    /// Drops the segments above `bytes` that `member` sends.
+    pub fn drop_large_segments_of(&self, member: u64, bytes: usize) {
+        for other in self.cluster.members() {
+            self.network().limit_size(member, other, bytes);
+        }
+    }
+
+    /// Returns what `member`, which must be running, knows of its own health.
+    pub fn health(&self, member: u64) -> MemberHealth {
+        let node = self.cluster.node(member).expect("the member runs");
+        node.health(member).expect("a member knows its own health")
+    }
+
+    /// Returns the size of the WAL files on the disk of `member`.
+    pub fn log_bytes(&self, member: u64) -> u64 {
+        let files = self.cluster.disk(member).files().into_iter();
+        let segments = files.filter(|(path, _)| path.extension().is_some_and(|extension| extension == "wal"));
+        segments.map(|(_, bytes)| bytes).sum()
+    }
+
     /// Restores all links.
     pub fn heal(&self) {
         self.cluster.inner.network.mend_all();
@@ -168,13 +216,29 @@ impl Script {
 
     /// Writes the one key of the script through `member`. The write must succeed.
     pub async fn put(&self, member: u64, value: &str) {
+        self.try_put(member, value).await.expect("the write succeeds");
+    }
+
+    /// Writes the one key of the script through `member`. The error is the text that a client gets.
+    pub async fn try_put(&self, member: u64, value: &str) -> Result<(), String> {
         let put = Put {
             key: "key".into(),
             value: value.into(),
             ..Put::default()
         };
-        let outcome = self.call(member, Request::Put(put)).await;
-        assert!(outcome.is_ok(), "{outcome:?}");
+        self.call(member, Request::Put(put)).await.map(drop)
+    }
+
+    /// Sends a put through `member` that enters the log and then fails, because its lease does not exist.
+    pub async fn put_in_vain(&self, member: u64, value: &str) {
+        let put = Put {
+            key: "key".into(),
+            value: value.into(),
+            lease: 1,
+            ..Put::default()
+        };
+        let error = self.call(member, Request::Put(put)).await.err();
+        assert!(error.is_some_and(|text| text.contains("lease not found")));
     }
 
     /// Reads the key through `member`, linearizably. The error is the text that a client gets.

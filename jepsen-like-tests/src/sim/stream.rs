@@ -135,7 +135,8 @@ impl AsyncWrite for Half {
             pipe.writer = Some(context.waker().clone());
             return Poll::Pending;
         }
-        let length = room.min(data.len());
+        let segment_bytes = network.segment_bytes(pipe.from.member, pipe.to.member);
+        let length = room.min(data.len()).min(segment_bytes);
         network.send(&mut pipe, Segment::Data(Bytes::copy_from_slice(&data[..length])));
         Poll::Ready(Ok(length))
     }

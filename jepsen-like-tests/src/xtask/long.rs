@@ -40,7 +40,7 @@ enum Action {
     OldEtcd,
     /// The move from etcd 3.5 and 3.7 and back, under kube-apiserver.
     Kubernetes,
-    /// `jepsen-like-tests/outages/suite.py` on seeds 1 to 60.
+    /// `jepsen-like-tests/outages/suite.py` on seeds 1 to 62.
     Outages,
     /// `cargo xtask upgrade` from the newest release, and the tests that need the binary of release 0.2.0.
     Upgrade,
@@ -156,7 +156,7 @@ const STEPS: &[Step] = &[
     },
     Step {
         name: "outages",
-        help: "write gaps and leases in 60 situations, compared with etcd (needs root and Go)",
+        help: "write gaps and leases in 62 situations, compared with etcd (needs root and Go)",
         action: Action::Outages,
     },
     Step {
@@ -378,7 +378,7 @@ impl Runner {
         let mut fetch = Command::new("bash");
         fetch.args([".ci/fetch-etcd", "reference"]);
         let mut suite = Command::new("python3");
-        suite.args(["jepsen-like-tests/outages/suite.py", "--seeds", "1..60"]);
+        suite.args(["jepsen-like-tests/outages/suite.py", "--seeds", "1..62"]);
         suite.arg("--kelson").arg(self.xtask.with_file_name("kelson"));
         vec![fetch, build_server(), suite]
     }

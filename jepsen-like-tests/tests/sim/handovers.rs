@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kelson_jepsen::sim::script::Script;
 use kelson_raft::error::{ChangeError, TransferError};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Runs `action` while a client writes through `member`. Returns its result and the duration of the slowest put.
 async fn while_writing<T>(cluster: &Script, member: u64, action: impl Future<Output = T>) -> (T, Duration) {
@@ -42,6 +42,43 @@ fn the_first_write_after_a_kill_waits_for_four_fsyncs() {
             "{:?}",
             killed.elapsed()
         );
+    });
+}
+
+/// The successor has stepped down by a vote for the frozen leader, which learns of that vote from the response to an append.
+#[test]
+fn two_of_three_elect_a_leader_after_a_frozen_one_returns() {
+    Script::run(async |cluster| {
+        // Members campaign in the order of their ids, and a leader that nobody has answered steps down for the highest id.
+        let (winner, voter, frozen) = (1, 2, 3);
+        cluster.move_leader(cluster.leader().await, frozen).await.unwrap();
+        cluster.put(frozen, "before").await;
+        sleep(Duration::from_millis(20)).await;
+        cluster.isolate(frozen);
+        drop(timeout(Duration::from_millis(10), cluster.try_put(frozen, "in flight")).await);
+        cluster.freeze(frozen);
+        assert_eq!(cluster.leader_other_than(frozen).await, winner);
+        cluster.kill(voter);
+        sleep(Duration::from_millis(3500)).await;
+        cluster.network().mend(frozen, winner);
+        sleep(Duration::from_secs(1)).await;
+        cluster.network().release_responses(winner, frozen);
+        cluster.thaw(frozen);
+        sleep(Duration::from_millis(300)).await;
+        cluster.heal();
+        cluster.put(winner, "after").await;
+    });
+}
+
+/// The disks have only just become slow, so their median says nothing yet.
+#[test]
+fn the_leader_is_removed_although_all_disks_are_slow() {
+    Script::run(async |cluster| {
+        let leader = cluster.leader().await;
+        // Members must have been connected for a while.
+        sleep(Duration::from_secs(5)).await;
+        (1..=3).for_each(|member| cluster.slow_down(member, Duration::from_secs(2)));
+        assert_eq!(cluster.remove(leader % 3 + 1, leader).await, Ok(()));
     });
 }
 

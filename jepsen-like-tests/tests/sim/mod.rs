@@ -18,6 +18,7 @@ mod availability;
 mod flood;
 mod handovers;
 mod incidents;
+mod links;
 mod regressions;
 mod scenarios;
 mod walkthroughs;

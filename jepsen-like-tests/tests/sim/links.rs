@@ -1,0 +1,114 @@
+//! Links on which heartbeats pass and entries do not, or only slowly.
+
+use std::time::Duration;
+
+use kelson_jepsen::sim::plan::Plan;
+use kelson_jepsen::sim::script::Script;
+use kelson_storage::testing::Random;
+use tokio::time::{Instant, sleep};
+
+const KIB: u64 = 1024;
+
+/// Returns a value that compresses by a quarter at most.
+fn value(bytes: u64, seed: u64) -> String {
+    let mut random = Random::new(seed);
+    (0..bytes)
+        .map(|_| char::from(b'0' + random.below(64) as u8))
+        .collect()
+}
+
+#[test]
+fn a_leader_whose_large_segments_vanish_gives_way_and_says_so() {
+    Script::run(async |cluster| {
+        let old = cluster.leader().await;
+        let follower = old % 3 + 1;
+        cluster.drop_large_segments_of(old, 1400);
+        let began = Instant::now();
+        while cluster.try_put(follower, &value(4 * KIB, 1)).await.is_err() {
+            assert!(began.elapsed() < Duration::from_secs(12));
+        }
+        let new = cluster.leader().await;
+        assert_ne!(new, old);
+        assert!(cluster.health(old).cannot_send_entries);
+        assert!(!cluster.health(new).cannot_send_entries);
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!(cluster.leader().await, new);
+        assert!(!cluster.health(old).cannot_send_entries);
+    });
+}
+
+#[test]
+fn a_leader_stays_if_the_others_could_not_replace_it() {
+    Script::run(async |cluster| {
+        let leader = cluster.leader().await;
+        let term = cluster.status(leader).term;
+        cluster.put(leader, "small").await;
+        cluster.kill(leader % 3 + 1);
+        cluster.drop_large_segments_of(leader, 1400);
+        cluster.try_put(leader, &value(4 * KIB, 1)).await.unwrap_err();
+        sleep(Duration::from_secs(10)).await;
+        assert!(!cluster.health(leader).cannot_send_entries);
+        assert_eq!(cluster.status(leader).term, term);
+    });
+}
+
+/// One entry takes several times as long as a leader waits for progress.
+#[test]
+fn a_leader_stays_while_its_entries_pass_slowly_and_names_the_links() {
+    Script::run(async |cluster| {
+        let leader = cluster.leader().await;
+        let term = cluster.status(leader).term;
+        let followers: Vec<u64> = (1..=3).filter(|member| *member != leader).collect();
+        followers
+            .iter()
+            .for_each(|member| cluster.narrow_links_to(*member, 16 * KIB));
+        let value = value(512 * KIB, 1);
+        cluster.try_put(leader, &value).await.unwrap_err();
+        assert_eq!(cluster.health(leader).narrow_links, followers);
+        sleep(Duration::from_secs(40)).await;
+        assert_eq!(cluster.get(leader).await, Ok(value));
+        assert_eq!(cluster.status(leader).term, term);
+    });
+}
+
+#[test]
+fn a_leader_stays_while_the_disks_of_all_followers_hang_and_blames_no_link() {
+    Script::run(async |cluster| {
+        let leader = cluster.leader().await;
+        let term = cluster.status(leader).term;
+        for follower in (1..=3).filter(|member| *member != leader) {
+            cluster.slow_down(follower, Duration::from_secs(30));
+        }
+        cluster.try_put(leader, "value").await.unwrap_err();
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(cluster.status(leader).term, term);
+        assert!(cluster.health(leader).narrow_links.is_empty());
+    });
+}
+
+#[test]
+fn a_follower_behind_a_narrow_link_leaves_the_log_bounded_and_catches_up() {
+    const SEGMENT_BYTES: u64 = 256 * KIB;
+    let adjust = |plan| Plan {
+        wal_segment_bytes: SEGMENT_BYTES,
+        max_wals: 1,
+        ..plan
+    };
+    Script::run_with(adjust, async |cluster| {
+        let leader = cluster.leader().await;
+        let slow = leader % 3 + 1;
+        cluster.narrow_links_to(slow, 32 * KIB);
+        // 10 MiB at 160 KiB/s, while the database stays small.
+        let mut largest = 0;
+        for number in 0..640 {
+            cluster.put_in_vain(leader, &value(16 * KIB, number)).await;
+            largest = largest.max(cluster.log_bytes(leader));
+            sleep(Duration::from_millis(90)).await;
+        }
+        // The limit for a follower, 10 s of writes after its snapshot, a few until the next checkpoint, and spare segments.
+        assert!(largest < 20 * SEGMENT_BYTES, "{largest}");
+        let committed = cluster.status(leader).committed;
+        sleep(Duration::from_secs(120)).await;
+        assert!(cluster.status(slow).applied >= committed);
+    });
+}
