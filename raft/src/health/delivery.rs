@@ -25,7 +25,7 @@ impl DeliveryFaults {
         *self.failed.lock() = Some(Instant::now());
     }
 
-    /// Records that this member leads again, so that its entries are judged anew.
+    /// Records that this member leads again, which ends the report of its earlier failure.
     pub(crate) fn forget_failure(&self) {
         *self.failed.lock() = None;
     }

@@ -53,6 +53,7 @@ pub struct MemberHealth {
     /// When its first certificate expires, in seconds since the Unix epoch.
     pub certificate_expiry: Option<i64>,
     /// Whether it has stepped down in the last 30 s, because its heartbeats reached a quorum and its entries did not.
+    /// It is cleared early if the member leads again.
     pub cannot_send_entries: bool,
     /// The members whose links have delayed its entries by seconds, in the last 30 s.
     pub narrow_links: Vec<u64>,

@@ -178,7 +178,9 @@ pub(super) async fn purge_log(
         let is_due = at.index >= last.saturating_add(retention.snapshot_count);
         let database_bytes = store.size().in_use;
         // openraft postpones a purge for as long as an open stream needs its entries, so that stream has to end.
-        if let Some(upto) = purged.filter(|_| retention.exceeds_limit_for_followers(&log, database_bytes)) {
+        if let Some(upto) = purged
+            && retention.exceeds_limit_for_followers(&log, database_bytes)
+        {
             network.overdue_purge.store(upto, Ordering::Relaxed);
         }
         let idle_bytes = is_idle.then(|| store.tables().encoding_state().disk_bytes);

@@ -50,7 +50,9 @@ impl PeerClient {
         self.settle(&session, &first).await?;
         // The responses that an earlier stream has left may cover these entries, which openraft does not know.
         let matching = self.network.acknowledged.matching(self.target, &first.vote);
-        if let Some(last) = first.entries.last().filter(|_| first.prev_log_id < matching) {
+        if let Some(last) = first.entries.last()
+            && first.prev_log_id < matching
+        {
             // The response must lie within the request, as openraft asserts.
             let result = Ok(Some(last.log_id()).min(matching));
             return Ok(Box::pin(futures::stream::iter([Ok(result)])));

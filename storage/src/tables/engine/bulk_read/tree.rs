@@ -13,7 +13,7 @@ use crate::tables::engine::format::{
 /// No tree of a file that fits a disk is as high.
 const LEVELS_MAX: usize = 16;
 
-/// A table with keys of so many bytes as one durable commit left it. Whoever uses it keeps its pages from being reused,
+/// A table with keys of `KEY_BYTES` bytes, as one durable commit left it. Its user must keep its pages from being reused,
 /// except for those on its right edge.
 pub(super) struct Tree<const KEY_BYTES: usize> {
     pub(super) file: Arc<BlockFile>,
@@ -129,7 +129,7 @@ impl<const KEY_BYTES: usize> Tree<KEY_BYTES> {
 /// A page, and the places of the keys that are looked for in or below it.
 type WantedPage = (PageNumber, Range<usize>);
 
-/// A branch of a table with keys of so many bytes.
+/// A branch of a table with keys of `KEY_BYTES` bytes.
 pub(super) struct Branch<'a, const KEY_BYTES: usize> {
     children: &'a [u8],
     /// Each is at or above all keys of the child at its place, and below those of the next.
@@ -190,7 +190,7 @@ fn number<const KEY_BYTES: usize>(key: &[u8; KEY_BYTES]) -> u128 {
     word(key.first_chunk()) << 64 | word(key.last_chunk())
 }
 
-/// A leaf of a table with keys of so many bytes.
+/// A leaf of a table with keys of `KEY_BYTES` bytes.
 pub(super) struct Leaf<'a, const KEY_BYTES: usize> {
     page: &'a [u8],
     /// The keys, which ascend.
