@@ -198,10 +198,15 @@ impl DiskMonitor {
         *self.space.lock() = space;
     }
 
-    /// Returns the length of the newest fsync of the WAL. Unlike the median, it shows a disk that has only just become slow.
+    /// Returns the length of the newest fsync of the WAL, or zero if it is not recent.
+    /// Unlike the median, it shows a disk that has only just become slow.
     pub(super) fn newest_fsync(&self) -> Duration {
         let fsyncs = self.fsyncs.lock();
-        fsyncs.newest.back().map_or(Duration::ZERO, |(_, took)| *took)
+        let recent = fsyncs
+            .newest
+            .back()
+            .filter(|(at, _)| at.elapsed() <= FSYNC_MEMORY);
+        recent.map_or(Duration::ZERO, |(_, took)| *took)
     }
 
     /// Returns the state at `now`, with stalls judged by `election_timeout`.

@@ -31,6 +31,9 @@ const REFUSED_PAUSE: Duration = Duration::from_millis(10);
 /// first entry and the change itself.
 const APPENDS_PER_CHANGE_MAX: u32 = 6;
 
+/// Most time that a change gets beyond the request timeout. One very long fsync must not keep a request open for minutes.
+const EXTRA_TIME_MAX: Duration = Duration::from_secs(60);
+
 /// Makes membership changes while this member leads.
 pub(crate) struct MemberChanges {
     pub(crate) context: Arc<PeerContext>,
@@ -48,7 +51,8 @@ pub(crate) struct MemberChanges {
 impl MemberChanges {
     /// Returns the time for a change: the request timeout, plus what the disks and links need for the longest change.
     pub(super) fn time_limit(&self) -> Duration {
-        self.request_timeout + APPENDS_PER_CHANGE_MAX * self.context.health.append_time_now()
+        let extra = APPENDS_PER_CHANGE_MAX * self.context.health.append_time_now();
+        self.request_timeout + extra.min(EXTRA_TIME_MAX)
     }
 
     /// Resolves once [`Self::time_limit`] has passed. The limit is read again then, because a disk may have become slow.

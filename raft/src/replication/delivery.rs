@@ -39,8 +39,10 @@ impl Delivery {
     pub(super) fn tick(&mut self, peers: impl Iterator<Item = (u64, Progress)>) {
         let count = |(peer, now): (u64, Progress)| {
             let (before, ticks) = self.peers.get(&peer).copied().unwrap_or_default();
-            let is_stuck =
-                now.has_waiting_entries && !now.is_receiving && now.acknowledged <= before.acknowledged;
+            // After a snapshot the peer needs time to acknowledge it, or to be sent the next one.
+            let has_advanced =
+                now.acknowledged > before.acknowledged || (before.awaits_snapshot && !now.awaits_snapshot);
+            let is_stuck = now.has_waiting_entries && !now.is_receiving && !has_advanced;
             (peer, (now, if is_stuck { ticks + 1 } else { 0 }))
         };
         self.peers = peers.map(count).collect();
@@ -101,6 +103,20 @@ mod tests {
             };
             (0..20).for_each(|_| delivery.tick((2..=5).map(|peer| (peer, progress(peer)))));
             assert_eq!(delivery.reaches_quorum(1..=5), expected);
+        }
+    }
+
+    #[test]
+    fn the_end_of_a_long_snapshot_restarts_the_wait() {
+        let mut delivery = Delivery::new(8);
+        for tick in 0..30 {
+            let progress = |peer| Progress {
+                has_waiting_entries: peer != 2,
+                awaits_snapshot: peer == 3 && tick < 20,
+                ..Progress::default()
+            };
+            delivery.tick((2..=5).map(|peer| (peer, progress(peer))));
+            assert_eq!(delivery.reaches_quorum(1..=5), tick <= 28, "{tick}");
         }
     }
 }
