@@ -84,7 +84,7 @@ metadata:
     app.kubernetes.io/instance: "kelson"
 data:
   peerUrls: "https://kelson-0.kelson-members.kelson.svc.cluster.local:2380,https://kelson-1.kelson-members.kelson.svc.cluster.local:2380,https://kelson-2.kelson-members.kelson.svc.cluster.local:2380"
-  template: "10755e4f8dd54d23"
+  template: "8e3e72400e58cdac"
 ---
 # Source: kelson/templates/services.yaml
 apiVersion: v1
@@ -136,7 +136,7 @@ metadata:
   labels:
     app.kubernetes.io/name: kelson
     app.kubernetes.io/instance: "kelson"
-  annotations: {kelson/template: "10755e4f8dd54d23"}
+  annotations: {kelson/template: "8e3e72400e58cdac"}
 spec:
   serviceName: kelson-members
   replicas: 3
