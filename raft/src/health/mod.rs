@@ -3,7 +3,7 @@
 //! A leader uses it to give way to a member that can serve better (`leader/give_way.rs`), and the server shows it to
 //! operators. Safety never depends on it.
 //!
-//! * `delivery` keeps what a leader has observed about the links that carry its entries.
+//! * `delivery` keeps what a member has observed about the links that carry its entries and its commands.
 //! * `disk` tracks whether the log thread and the storage thread make progress.
 //! * `links` tracks which peers this member exchanges reports with, and finds the connected quorums.
 //! * `elections` keeps the recent leader changes with their reasons.
@@ -52,11 +52,13 @@ pub struct MemberHealth {
     pub one_way_links: Vec<OneWayLink>,
     /// When its first certificate expires, in seconds since the Unix epoch.
     pub certificate_expiry: Option<i64>,
-    /// Whether it has stepped down in the last 30 s, because its heartbeats reached a quorum and its entries did not.
+    /// Whether it has stepped down in the last 30 s, because its heartbeats reached a quorum and larger messages did not.
     /// It is cleared early if the member leads again.
     pub cannot_send_entries: bool,
     /// The members whose links have delayed its entries by seconds, in the last 30 s.
     pub narrow_links: Vec<u64>,
+    /// The members that it could dial in the last 30 s, but that its forwarded commands did not reach.
+    pub cannot_forward_to: Vec<u64>,
 }
 
 /// Whether a member takes part in Raft, and whether its state is beyond doubt.
@@ -169,6 +171,7 @@ impl Health {
         report.is_in_doubt = admission.is_in_doubt;
         report.cannot_send_entries = self.delivery.cannot_send_entries();
         report.narrow_links = self.delivery.narrow_links();
+        report.cannot_forward_to = self.delivery.cannot_forward_to();
 
         let links = self.links.lock();
         (report.dials_only, report.dialed_only_by) = links.one_way(now);
@@ -238,6 +241,17 @@ impl Health {
         stalled.first().filter(|_| !has_quorum).map(|(peer, _)| *peer)
     }
 
+    /// Whether a quorum of the voters reports that its commands do not reach this member. Fewer reports do not count against a
+    /// leader, because the fault may be that of the followers which send them.
+    pub(crate) fn misses_commands_of_quorum(&self) -> bool {
+        let (members, links, now) = ((self.members)(), self.links.lock(), Instant::now());
+        let is_cut_off = |voter: &u64| {
+            let report = links.report_of(*voter, now);
+            report.is_some_and(|(report, _)| report.cannot_forward_to.contains(&self.id))
+        };
+        2 * members.voter_ids().filter(is_cut_off).count() > members.voter_ids().count()
+    }
+
     /// Returns the longest round trip to a voter that responds.
     pub(crate) fn longest_round_trip(&self) -> Duration {
         let (members, links, now) = ((self.members)(), self.links.lock(), Instant::now());
@@ -254,9 +268,12 @@ impl Health {
         self.longest_round_trip() + 2 * fsync.unwrap_or_default()
     }
 
-    /// As [`Health::append_time`], or longer if the newest fsync was.
-    pub(crate) fn append_time_now(&self) -> Duration {
-        self.append_time().max(2 * self.disk.newest_fsync())
+    /// As [`Health::append_time`], or longer if this member's newest fsync was, or the usual one of another voter is.
+    pub(crate) fn longest_append_time(&self) -> Duration {
+        let reports = self.responsive_voters().into_iter();
+        let others = reports.filter_map(|(_, report)| report?.fsync).max();
+        let fsync = Duration::from_micros(others.unwrap_or(0)).max(self.disk.newest_fsync());
+        self.append_time().max(2 * fsync)
     }
 
     /// Whether this member's own WAL or database makes no progress.

@@ -73,6 +73,9 @@ pub(crate) struct Report {
     /// The peers whose links have just delayed its entries by seconds.
     #[prost(fixed64, repeated, tag = "20")]
     pub(crate) narrow_links: Vec<u64>,
+    /// The peers that it can dial, but that its forwarded commands do not reach.
+    #[prost(fixed64, repeated, tag = "21")]
+    pub(crate) cannot_forward_to: Vec<u64>,
 }
 
 impl Report {
@@ -100,6 +103,7 @@ impl Report {
             &mut self.dials_only,
             &mut self.dialed_only_by,
             &mut self.narrow_links,
+            &mut self.cannot_forward_to,
         ] {
             list.truncate(MEMBERS_MAX);
             list.shrink_to_fit();
@@ -131,6 +135,7 @@ impl Report {
             certificate_expiry: self.certificate_expiry,
             cannot_send_entries: self.cannot_send_entries,
             narrow_links: self.narrow_links.clone(),
+            cannot_forward_to: self.cannot_forward_to.clone(),
         }
     }
 }

@@ -34,6 +34,13 @@ const APPENDS_PER_CHANGE_MAX: u32 = 6;
 /// Most time that a change gets beyond the request timeout. One very long fsync must not keep a request open for minutes.
 const EXTRA_TIME_MAX: Duration = Duration::from_secs(60);
 
+/// Returns the time that a change gets beyond the request timeout, if one append takes `append_time`.
+fn extra_time(append_time: Duration) -> Duration {
+    append_time
+        .saturating_mul(APPENDS_PER_CHANGE_MAX)
+        .min(EXTRA_TIME_MAX)
+}
+
 /// Makes membership changes while this member leads.
 pub(crate) struct MemberChanges {
     pub(crate) context: Arc<PeerContext>,
@@ -51,8 +58,7 @@ pub(crate) struct MemberChanges {
 impl MemberChanges {
     /// Returns the time for a change: the request timeout, plus what the disks and links need for the longest change.
     pub(super) fn time_limit(&self) -> Duration {
-        let extra = APPENDS_PER_CHANGE_MAX * self.context.health.append_time_now();
-        self.request_timeout + extra.min(EXTRA_TIME_MAX)
+        self.request_timeout + extra_time(self.context.health.longest_append_time())
     }
 
     /// Resolves once [`Self::time_limit`] has passed. The limit is read again then, because a disk may have become slow.
@@ -321,5 +327,16 @@ fn reason(error: &ChangeError) -> &'static str {
         }
         ChangeError::FeatureLevel(_) => "etcdserver: not capable",
         _ => "etcdserver: request timed out",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_gets_more_time_on_slow_disks_up_to_a_limit() {
+        assert_eq!(extra_time(Duration::from_secs(3)), Duration::from_secs(18));
+        assert_eq!(extra_time(Duration::MAX), EXTRA_TIME_MAX);
     }
 }

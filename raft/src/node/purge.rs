@@ -177,9 +177,10 @@ pub(super) async fn purge_log(
         log.evict_up_to(slowest.unwrap_or(at.index).min(at.index));
         let is_due = at.index >= last.saturating_add(retention.snapshot_count);
         let database_bytes = store.size().in_use;
+        let is_oversized = retention.exceeds_limit_for_followers(&log, database_bytes);
         // openraft postpones a purge for as long as an open stream needs its entries, so that stream has to end.
         if let Some(upto) = purged
-            && retention.exceeds_limit_for_followers(&log, database_bytes)
+            && is_oversized
         {
             network.overdue_purge.store(upto, Ordering::Relaxed);
         }
@@ -198,7 +199,8 @@ pub(super) async fn purge_log(
             .filter(|_| !ignores_count);
         let mut by_bytes = beyond_bytes(slowest);
         let usual = by_count.max(beyond_bytes(None));
-        let spared = usual.map(|usual| receivers.limit(usual, |peer| matched.get(&peer).copied()));
+        let spared =
+            usual.map(|usual| receivers.limit(usual, is_oversized, |peer| matched.get(&peer).copied()));
         // The purge by count always yields to snapshot receivers, and the purge by size while the disk has room.
         if by_bytes > spared {
             if has_room().await {

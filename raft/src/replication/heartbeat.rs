@@ -150,15 +150,17 @@ impl Heartbeats {
                 return self.network.tenure.step_down(term, successor);
             }
             // A leader whose own disk has stalled gives way only if another voter's works.
-            if !delivery.reaches_quorum(members.voter_ids())
+            let loses_entries = !delivery.reaches_quorum(members.voter_ids());
+            if (loses_entries || (is_tick && context.health.misses_commands_of_quorum()))
                 && !context.health.has_stalled()
                 && let Some(successor) = support.successor_among_others(context.id, members.voter_ids())
             {
                 let term = vote.leader_id.term;
-                tracing::warn!(
-                    term,
-                    "stepped down since its entries reach no quorum, although its heartbeats do; check the MTU of the network"
-                );
+                let cause = match loses_entries {
+                    true => "its entries reach no quorum, although its heartbeats do",
+                    false => "the writes that its followers forward do not reach it",
+                };
+                tracing::warn!(term, "stepped down since {cause}; check the MTU of the network");
                 context.health.delivery.record_failure();
                 return self.network.tenure.step_down(term, successor);
             }

@@ -145,16 +145,16 @@ fn disk_progress(node: &Node) -> Result<(), String> {
     ))
 }
 
-/// Fails for a while after the member has stepped down because its entries reached no quorum. The large writes that it forwards
+/// Fails for a while after the member has stepped down because large messages between it and a quorum were lost. The large writes that it forwards
 /// are likely to vanish too, although a read succeeds.
 fn entry_delivery(node: &Node) -> Result<(), String> {
     match node
         .health(node.id())
         .is_some_and(|health| health.cannot_send_entries)
     {
-        true => {
-            Err("cannot send entries: its heartbeats reached a quorum, and its entries did not".to_owned())
-        }
+        true => Err(
+            "cannot send entries: heartbeats passed between it and a quorum, and writes did not".to_owned(),
+        ),
         false => Ok(()),
     }
 }

@@ -228,6 +228,11 @@ fn add_health(member: &mut report::Member, health: &MemberHealth) {
     member.round_trip_us = health.round_trip.map(micros);
     member.certificate_expiry_ms = health.certificate_expiry.map(unix_millis);
     member.cannot_send_entries = health.cannot_send_entries;
+    member.cannot_forward_to = health
+        .cannot_forward_to
+        .iter()
+        .map(|id| format!("{id:x}"))
+        .collect();
     member.narrow_links = health.narrow_links.iter().map(|id| format!("{id:x}")).collect();
 }
 

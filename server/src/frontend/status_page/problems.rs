@@ -151,7 +151,7 @@ fn disk_space(member: &Member, name: &str) -> Option<Problem> {
     Some(warning("full_disk", Some(&member.id), text).critical_if(is_full))
 }
 
-/// Returns what `member` has observed, as the leader, about the links that carry its entries.
+/// Returns what `member` has observed about the links that carry its entries and its forwarded writes.
 fn entry_delivery(report: &Report, member: &Member, name: &str) -> Vec<Problem> {
     let narrow = member.narrow_links.iter().map(|id| {
         let text = format!(
@@ -163,12 +163,20 @@ fn entry_delivery(report: &Report, member: &Member, name: &str) -> Vec<Problem> 
     });
     let lost = member.cannot_send_entries.then(|| {
         let text = format!(
-            "Member {name} has stepped down, because its heartbeats reached a quorum and its entries did not. Check the \
+            "Member {name} has stepped down, because heartbeats passed between it and a quorum, and writes did not. Check the \
              MTU between it and its followers, and any firewall or proxy that limits the size of packets."
         );
         warning("cannot_send_entries", Some(&member.id), text).critical_if(true)
     });
-    narrow.chain(lost).collect()
+    let unforwarded = member.cannot_forward_to.iter().map(|id| {
+        let text = format!(
+            "Member {name} can connect to member {}, but the writes that it forwards there do not arrive. Check the MTU \
+             between the two, and any firewall or proxy that limits the size of packets.",
+            report.name_of(id)
+        );
+        warning("cannot_forward", Some(&member.id), text).critical_if(true)
+    });
+    narrow.chain(lost).chain(unforwarded).collect()
 }
 
 fn one_way_links(report: &Report) -> impl Iterator<Item = Problem> {
@@ -380,6 +388,10 @@ mod tests {
         assert_eq!(
             kinds(|_, peer| peer.narrow_links.push("a1".to_owned())),
             "narrow_link"
+        );
+        assert_eq!(
+            kinds(|_, peer| peer.cannot_forward_to.push("a1".to_owned())),
+            "cannot_forward!"
         );
     }
 

@@ -136,12 +136,15 @@ pub(crate) struct Member {
     pub round_trip_us: Option<u64>,
     /// The earliest expiry among its certificates and CAs.
     pub certificate_expiry_ms: Option<u64>,
-    /// Whether it has just stepped down because its entries reached no quorum. Releases before 0.5.0 do not send it.
+    /// Whether it has just stepped down because large messages between it and a quorum were lost. Releases before 0.5.0 do not send it.
     #[serde(default)]
     pub cannot_send_entries: bool,
     /// The ids of the members whose links have just delayed its entries. Releases before 0.5.0 do not send it.
     #[serde(default)]
     pub narrow_links: Vec<String>,
+    /// The ids of the members that its forwarded writes have just failed to reach. Releases before 0.5.0 do not send it.
+    #[serde(default)]
+    pub cannot_forward_to: Vec<String>,
 }
 
 /// A WAL or database that makes no progress.
