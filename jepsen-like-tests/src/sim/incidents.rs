@@ -16,6 +16,7 @@ use tokio::time::{Instant, interval, sleep, timeout};
 use super::blocking::Stalls;
 use super::clients::ask;
 use super::cluster::{Cluster, Death};
+use super::elections;
 use super::lasting::{HOLD_MILLIS, pairs, record_condition, sleep_within};
 use super::nemesis::{millis, transfer};
 use super::network::{DialBlock, LinkQuality};
@@ -62,6 +63,7 @@ pub(super) async fn run(cluster: &Cluster, kind: FaultKind, random: &mut Random)
         FaultKind::ListenerStuck => block_listener(cluster, leader, random).await,
         FaultKind::LeaderKill => kill_leader(cluster, leader).await,
         FaultKind::PauseThenRestart => pause_then_restart(cluster, leader, random).await,
+        FaultKind::DuringElection => elections::disturb(cluster, leader, random).await,
         _ => unreachable!("{kind} is not an incident"),
     }
 }

@@ -21,12 +21,14 @@ mod blocking;
 mod clients;
 mod cluster;
 mod disk;
+mod elections;
 pub mod flood;
 mod held_responses;
 mod incidents;
 mod invariants;
 mod judge;
 mod lasting;
+mod log_bound;
 mod lost_disk;
 pub mod nemesis;
 pub mod network;
@@ -58,6 +60,7 @@ use accusations::Accusations;
 use clients::Client;
 use cluster::Cluster;
 use invariants::Invariants;
+use log_bound::LogBound;
 use network::SimNetwork;
 use operator::{Changes, Operator};
 use plan::{FaultKind, Plan, chance};
@@ -205,10 +208,11 @@ async fn simulate(plan: Plan, print: bool) -> Report {
         watching.spawn(async move { drop(report_changes.send(operator.run().await)) });
     }
     let mut changes = Changes::default();
-    let end = start + plan.duration;
+    let (end, mut log_bound) = (start + plan.duration, LogBound::default());
     while Instant::now() < end && invariants.violation().is_none() && panicked().is_none() {
         tokio::time::sleep(Duration::from_millis(200)).await;
         accusations.check(&cluster);
+        log_bound.check(&cluster);
     }
     load.abort_all();
     let run = Run {

@@ -85,6 +85,7 @@ async fn fault(cluster: &Cluster, kind: FaultKind, mut random: Random) {
             network.mend(member, to);
         }
         FaultKind::SlowLink | FaultKind::Loss => slow_link(cluster, kind, member, random).await,
+        FaultKind::NarrowLink | FaultKind::WrongMtu => limit_links(cluster, kind, member, random).await,
         FaultKind::Reset => {
             let other = cluster.any_member(random);
             cluster.inner.network.reset(member, other);
@@ -137,7 +138,8 @@ async fn fault(cluster: &Cluster, kind: FaultKind, mut random: Random) {
         | FaultKind::DialsFail
         | FaultKind::ListenerStuck
         | FaultKind::LeaderKill
-        | FaultKind::PauseThenRestart => unreachable!("a plan with lasting faults has its own nemesis"),
+        | FaultKind::PauseThenRestart
+        | FaultKind::DuringElection => unreachable!("a plan with lasting faults has its own nemesis"),
     }
 }
 
@@ -199,6 +201,32 @@ async fn slow_link(cluster: &Cluster, kind: FaultKind, from: u64, random: &mut R
     network.set_quality(from, to, Some(quality));
     tokio::time::sleep(millis(random, LINK_MILLIS)).await;
     network.set_quality(from, to, None);
+}
+
+/// Limits the bandwidth or the segment size of the links from or to `member`, for long enough that a leader may give way.
+async fn limit_links(cluster: &Cluster, kind: FaultKind, member: u64, random: &mut Random) {
+    let network = &cluster.inner.network;
+    let is_outbound = random.chance(1, 2);
+    let others = cluster.members().filter(|other| *other != member);
+    let links = others.map(|other| {
+        if is_outbound {
+            (member, other)
+        } else {
+            (other, member)
+        }
+    });
+    let links: Vec<(u64, u64)> = links.collect();
+    let (bytes_per_second, segment_bytes) = (4096 << random.below(6), 300 << random.below(4));
+    for (from, to) in &links {
+        match kind {
+            FaultKind::NarrowLink => network.limit_bandwidth(*from, *to, bytes_per_second),
+            _ => network.limit_size(*from, *to, segment_bytes),
+        }
+    }
+    tokio::time::sleep(millis(random, 2 * LINK_MILLIS)).await;
+    for (from, to) in links {
+        network.lift_limits(from, to);
+    }
 }
 
 pub(super) async fn transfer(cluster: &Cluster, target: u64) {

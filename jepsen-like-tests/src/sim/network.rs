@@ -241,6 +241,15 @@ impl SimNetwork {
         self.net.lock().size_limits.insert((from, to), bytes);
     }
 
+    /// Ends the limits on the bandwidth and the segment size of `from -> to`.
+    pub(super) fn lift_limits(&self, from: u64, to: u64) {
+        let mut net = self.net.lock();
+        net.bandwidths.remove(&(from, to));
+        if net.size_limits.remove(&(from, to)).is_some() && !net.cut.contains_key(&(from, to)) {
+            net.release(from, to);
+        }
+    }
+
     /// Returns the most bytes that one segment carries on `from -> to`.
     pub(super) fn segment_bytes(&self, from: u64, to: u64) -> usize {
         match self.net.lock().bandwidths.contains_key(&(from, to)) {

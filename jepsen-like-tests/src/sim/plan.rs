@@ -98,11 +98,17 @@ pub enum FaultKind {
     LeaderKill,
     /// Incident: a member is paused during a leader change, and restarted before the next.
     PauseThenRestart,
+    /// Incident: members freeze or die at the moments of an election, such as just after a vote. A bare quorum is left.
+    DuringElection,
+    /// The links to one member have little bandwidth.
+    NarrowLink,
+    /// Segments above a size vanish on the links from or to one member, as after a wrong MTU.
+    WrongMtu,
 }
 
 impl FaultKind {
     /// All of them.
-    pub const ALL: [Self; 34] = [
+    pub const ALL: [Self; 37] = [
         Self::PowerCut,
         Self::PowerCutInCall,
         Self::PowerCutAll,
@@ -137,6 +143,9 @@ impl FaultKind {
         Self::ListenerStuck,
         Self::LeaderKill,
         Self::PauseThenRestart,
+        Self::DuringElection,
+        Self::NarrowLink,
+        Self::WrongMtu,
     ];
 
     /// Whether this lasts so long that availability is checked during it.
@@ -164,6 +173,7 @@ impl FaultKind {
                 | Self::ListenerStuck
                 | Self::LeaderKill
                 | Self::PauseThenRestart
+                | Self::DuringElection
         )
     }
 
@@ -324,7 +334,13 @@ impl Plan {
         let kinds = FaultKind::ALL
             .into_iter()
             .filter(|kind| !kind.is_continuous() && !kind.is_lasting());
-        let mut faults: BTreeSet<_> = kinds.filter(|_| random.chance(share, 10)).collect();
+        // The faults that depend on sizes draw from a stream of their own, which leaves the plans of recorded seeds as they are.
+        let mut sizes = chance(seed, "size-faults");
+        let is_drawn = |kind: &FaultKind| match kind {
+            FaultKind::NarrowLink | FaultKind::WrongMtu => sizes.chance(1, 5),
+            _ => random.chance(share, 10),
+        };
+        let mut faults: BTreeSet<_> = kinds.filter(is_drawn).collect();
         if chance(seed, "member-change").chance(1, 2) {
             faults.insert(FaultKind::MemberChange);
             // These require that every member can detect the loss, and a new member may not.

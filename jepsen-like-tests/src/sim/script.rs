@@ -196,6 +196,11 @@ impl Script {
         }
     }
 
+    /// Drops the segments above `bytes` that `from` sends to `to`.
+    pub fn drop_large_segments(&self, from: u64, to: u64, bytes: usize) {
+        self.network().limit_size(from, to, bytes);
+    }
+
     /// Returns what `member`, which must be running, knows of its own health.
     pub fn health(&self, member: u64) -> MemberHealth {
         let node = self.cluster.node(member).expect("the member runs");
@@ -204,8 +209,7 @@ impl Script {
 
     /// Returns the size of the WAL files on the disk of `member`.
     pub fn log_bytes(&self, member: u64) -> u64 {
-        let files = self.cluster.disk(member).files().into_iter();
-        let segments = files.filter(|(path, _)| path.extension().is_some_and(|extension| extension == "wal"));
+        let segments = super::log_bound::segments(&self.cluster, member);
         segments.map(|(_, bytes)| bytes).sum()
     }
 

@@ -109,3 +109,8 @@ fn each_kill_of_the_leader_takes_one_term() {
 fn a_member_that_is_paused_and_then_restarted_is_not_accused() {
     assert_leaders_changed(&run(FaultKind::PauseThenRestart, 30, |plan| plan));
 }
+
+#[test]
+fn a_bare_quorum_elects_a_leader_after_faults_in_the_midst_of_an_election() {
+    assert_service_was_required(&run(FaultKind::DuringElection, 40, |plan| plan));
+}

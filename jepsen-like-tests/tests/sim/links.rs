@@ -5,7 +5,7 @@ use std::time::Duration;
 use kelson_jepsen::sim::plan::Plan;
 use kelson_jepsen::sim::script::Script;
 use kelson_storage::testing::Random;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 const KIB: u64 = 1024;
 
@@ -34,6 +34,55 @@ fn a_leader_whose_large_segments_vanish_gives_way_and_says_so() {
         sleep(Duration::from_secs(60)).await;
         assert_eq!(cluster.leader().await, new);
         assert!(!cluster.health(old).cannot_send_entries);
+    });
+}
+
+/// Retries a large put through `member` until it succeeds.
+async fn put_large(cluster: &Script, member: u64) {
+    while cluster.try_put(member, &value(4 * KIB, member)).await.is_err() {}
+}
+
+#[test]
+fn a_leader_that_large_segments_do_not_reach_gives_way() {
+    Script::run(async |cluster| {
+        let old = cluster.leader().await;
+        let (first, second) = (old % 3 + 1, (old + 1) % 3 + 1);
+        cluster.drop_large_segments(first, old, 1400);
+        cluster.drop_large_segments(second, old, 1400);
+        let puts = futures::future::join(put_large(cluster, first), put_large(cluster, second));
+        timeout(Duration::from_secs(12), puts).await.unwrap();
+        let new = cluster.leader().await;
+        assert_ne!(new, old);
+        assert!(cluster.health(old).cannot_send_entries);
+        sleep(Duration::from_secs(90)).await;
+        assert_eq!(cluster.leader().await, new);
+    });
+}
+
+#[test]
+fn a_leader_stays_if_one_follower_cannot_forward_and_that_follower_says_so() {
+    Script::run(async |cluster| {
+        let leader = cluster.leader().await;
+        let (term, follower) = (cluster.status(leader).term, leader % 3 + 1);
+        cluster.drop_large_segments_of(follower, 1400);
+        timeout(Duration::from_secs(40), put_large(cluster, follower))
+            .await
+            .unwrap_err();
+        assert_eq!(cluster.health(follower).cannot_forward_to, [leader]);
+        assert_eq!(cluster.status(leader).term, term);
+    });
+}
+
+/// A firewall that restarts forgets all connections at once.
+#[test]
+fn connections_that_fall_silent_once_are_no_fault_of_forwarding() {
+    Script::run(async |cluster| {
+        let leader = cluster.leader().await;
+        let follower = leader % 3 + 1;
+        cluster.network().silence(follower, leader);
+        put_large(cluster, follower).await;
+        sleep(Duration::from_secs(10)).await;
+        assert!(cluster.health(follower).cannot_forward_to.is_empty());
     });
 }
 
