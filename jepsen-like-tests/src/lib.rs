@@ -1,6 +1,6 @@
 //! Histories, models, checkers and nemeses: the machines that try to break Kelson's promises.
 //!
-//! Nothing here is linked into the server. `cargo xtask` (see `src/xtask`) is the command line of it.
+//! Nothing here is linked into the server. `cargo xtask` (in `xtask/` of the repository) is its command line.
 
 pub mod cargo;
 pub mod check;

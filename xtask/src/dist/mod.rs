@@ -203,7 +203,7 @@ mod tests {
                 "{file}: {image:?}"
             );
         }
-        let chart = include_str!("../../../../deploy/helm/Chart.yaml");
+        let chart = include_str!("../../../deploy/helm/Chart.yaml");
         assert!(
             chart.contains(&format!("\nversion: {KELSON_VERSION}\n")),
             "{chart}"
