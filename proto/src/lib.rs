@@ -1,6 +1,7 @@
 //! Protobuf messages and gRPC stubs for etcd's v3 client API, and the messages of Kelson's peer protocol.
 //!
-//! The crate contains only generated code. `build.rs` compiles two directories of `.proto` files:
+//! The crate contains only generated code. `tests/generated.rs` writes it to `src/generated/`, from two directories of
+//! `.proto` files:
 //!
 //! * `etcd/` is the client API, wire-compatible with the etcd version that each file names. [`etcdserverpb`]
 //!   holds the main services.
@@ -18,46 +19,46 @@
 
 /// Key-value pairs and watch events of the MVCC store.
 pub mod mvccpb {
-    tonic::include_proto!("mvccpb");
+    include!("generated/mvccpb.rs");
 }
 
 /// Users, roles and permissions.
 pub mod authpb {
-    tonic::include_proto!("authpb");
+    include!("generated/authpb.rs");
 }
 
 /// The KV, Watch, Lease, Cluster, Maintenance and Auth services.
 pub mod etcdserverpb {
-    tonic::include_proto!("etcdserverpb");
+    include!("generated/etcdserverpb.rs");
 }
 
 /// Locks held by a lease.
 pub mod v3lockpb {
-    tonic::include_proto!("v3lockpb");
+    include!("generated/v3lockpb.rs");
 }
 
 /// Leader election among clients.
 pub mod v3electionpb {
-    tonic::include_proto!("v3electionpb");
+    include!("generated/v3electionpb.rs");
 }
 
 /// The standard gRPC health service (package `grpc.health.v1`).
 pub mod health {
-    tonic::include_proto!("grpc.health.v1");
+    include!("generated/grpc.health.v1.rs");
 }
 
 /// The standard gRPC reflection service (package `grpc.reflection.v1`).
 pub mod reflection {
-    tonic::include_proto!("grpc.reflection.v1");
+    include!("generated/grpc.reflection.v1.rs");
 }
 
 /// The client API as an encoded `google.protobuf.FileDescriptorSet`. Key-value pairs and events have their
 /// message types here, as in etcd.
-pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+pub const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");
 
 /// Messages between members (package `kelson.peer`).
 pub mod peer {
-    tonic::include_proto!("kelson.peer");
+    include!("generated/kelson.peer.rs");
 }
 
 #[cfg(test)]

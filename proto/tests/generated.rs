@@ -1,5 +1,9 @@
-//! Compiles the .proto files. protox is a protobuf compiler in Rust, so the build does not need protoc.
+//! Checks that `src/generated/` is what the `.proto` files compile to. With `KELSON_UPDATE_PROTO=1` it rewrites that directory.
+//!
+//! The generated code is checked in, so that a build of the server does not have to wait for the protobuf compiler.
 
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::path::Path;
 use std::{env, fs, io};
 
@@ -27,24 +31,45 @@ const ENCODED_FIELDS: [(&str, &str, &str); 5] = [
     ("LeaderResponse", "kv", ".mvccpb.KeyValue"),
 ];
 
-fn main() -> io::Result<()> {
-    let client_api = compile("etcd", ETCD)?;
-    let output = env::var_os("OUT_DIR").ok_or_else(|| io::Error::other("OUT_DIR is not set"))?;
-    fs::write(
-        Path::new(&output).join("descriptors.bin"),
-        with_etcd_types(client_api).encode_to_vec(),
-    )?;
-    compile("peer", PEER).map(drop)
+#[test]
+fn the_generated_code_is_current() -> io::Result<()> {
+    let checked_in = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/generated");
+    if env::var_os("KELSON_UPDATE_PROTO").is_some() {
+        fs::remove_dir_all(&checked_in)?;
+        fs::create_dir(&checked_in)?;
+        generate(&checked_in)?;
+    }
+    let scratch = tempfile::tempdir()?;
+    generate(scratch.path())?;
+    assert!(
+        files_in(scratch.path())? == files_in(&checked_in)?,
+        "proto/src/generated is out of date; run KELSON_UPDATE_PROTO=1 cargo test -p kelson-proto --test generated"
+    );
+    Ok(())
+}
+
+/// Returns the contents of each file in `directory`, by name.
+fn files_in(directory: &Path) -> io::Result<BTreeMap<OsString, Vec<u8>>> {
+    let read = |entry: fs::DirEntry| Ok((entry.file_name(), fs::read(entry.path())?));
+    fs::read_dir(directory)?.map(|entry| read(entry?)).collect()
+}
+
+/// Writes the code of both APIs, and the descriptors of the client API, to `output`.
+fn generate(output: &Path) -> io::Result<()> {
+    let client_api = compile("etcd", ETCD, output)?;
+    fs::write(output.join("descriptors.bin"), with_etcd_types(client_api).encode_to_vec())?;
+    compile("peer", PEER, output).map(drop)
 }
 
 /// Generates messages, clients and servers for `files` of one directory, and returns their descriptors.
 ///
 /// Every `bytes` field becomes `bytes::Bytes`: keys and values are slices of the message they came in.
-fn compile(directory: &str, files: &[&str]) -> io::Result<FileDescriptorSet> {
-    println!("cargo:rerun-if-changed={directory}");
+fn compile(directory: &str, files: &[&str], output: &Path) -> io::Result<FileDescriptorSet> {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory);
     let descriptors = protox::compile(files, [directory]).map_err(io::Error::other)?;
     tonic_prost_build::configure()
         .bytes(".")
+        .out_dir(output)
         .emit_rerun_if_changed(false)
         .compile_fds(without_later_methods(descriptors.clone()))?;
     Ok(descriptors)
