@@ -1,7 +1,7 @@
 //! Random histories that are right by construction, and random ones that need not be.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::check::testing::*;
 use crate::history::{Outcome, Range, Request, Response, StreamEvent, Txn, WatchResponse};

@@ -15,7 +15,7 @@ use kelson_proto::etcdserverpb::kv_client::KvClient;
 use kelson_proto::mvccpb::KeyValue;
 use prost::Message;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::load::connect;
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use kelson_proto::etcdserverpb as pb;
 use pb::{kv_client::KvClient, lease_client::LeaseClient};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response as Reply, Status};
 

@@ -7,7 +7,7 @@ use std::fmt;
 use anyhow::{Result, bail};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::fault::{Change, Fault, Shape, Target};
 use super::resize;

@@ -10,7 +10,7 @@ use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 

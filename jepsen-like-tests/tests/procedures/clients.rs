@@ -10,7 +10,7 @@ use kelson_jepsen::history::Blob;
 use kelson_jepsen::process::client::Client;
 use kelson_jepsen::process::load::{self, Shared};
 use kelson_jepsen::process::recorder::Recorder;
-use rand::Rng;
+use rand::RngExt;
 use tokio::task::JoinSet;
 
 /// Client ids of the first generation start here. No counter in a value gets as long as their common prefix.

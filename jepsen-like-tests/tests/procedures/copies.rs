@@ -1,7 +1,7 @@
 //! `docs/recovery.md`, "Restore all members from copies". Deleting `member/incarnations`, as releases before 0.4.0 need,
 //! is tested beside `--restored`.
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::procedures::drill::{ALL, Drill, seeds};
 

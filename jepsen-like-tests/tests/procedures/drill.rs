@@ -12,7 +12,7 @@ use kelson_jepsen::process::recorder::Recorder;
 use kelson_jepsen::process::{load, summary, watchers};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 

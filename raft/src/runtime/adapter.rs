@@ -11,8 +11,8 @@ use futures::future::BoxFuture;
 use openraft::OptionalSend;
 use openraft_rt::AsyncRuntime;
 use openraft_rt_tokio::TokioRuntime;
-use rand_of_openraft::SeedableRng;
-use rand_of_openraft::rngs::SmallRng;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
 
 use super::sim_process::SimProcess;
 
@@ -73,7 +73,7 @@ impl AsyncRuntime for MemberRuntime {
 
     fn thread_rng() -> Self::ThreadLocalRng {
         match SimProcess::current() {
-            None => rand_of_openraft::make_rng(),
+            None => rand::make_rng(),
             Some(process) => SmallRng::seed_from_u64(process.random()),
         }
     }

@@ -297,7 +297,7 @@ mod tests {
 
     #[test]
     fn only_content_that_compresses_gets_the_slow_level_and_both_kinds_read_back() {
-        use rand::{RngCore, SeedableRng};
+        use rand::{Rng, SeedableRng};
         let mut random = rand::rngs::StdRng::seed_from_u64(1);
         for (random_bytes, level, percent_max) in [(4096, SKIPPING_LEVEL, 101), (1024, LEVEL, 30)] {
             let chunk = |_| {

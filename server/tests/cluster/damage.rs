@@ -8,7 +8,7 @@ use std::time::Duration;
 use kelson_launcher::client::put;
 use kelson_launcher::{PATIENCE, eventually};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use tokio::time::Instant;
 

@@ -13,7 +13,7 @@ use kelson_storage::store::outcome::{Applied, Outcome};
 use kelson_storage::store::{ReadError, ResponseReads, StoreReader};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;

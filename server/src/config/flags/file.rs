@@ -405,7 +405,7 @@ peer-transport-security:
     #[test]
     fn any_text_gives_settings_or_an_error_that_names_the_cause() {
         use rand::seq::IndexedRandom;
-        use rand::{Rng, SeedableRng};
+        use rand::{RngExt, SeedableRng};
         let tokens: Vec<_> = "name|<<|socket-options|: |: |- |\n|\n  |[|]|{|}|,|&a |*a|!|!!binary |'|\"|\\|>|%|#|?|\t|---|é|1e9"
             .split('|')
             .collect();

@@ -9,7 +9,7 @@ use kelson_launcher::client::put_leased;
 use kelson_launcher::{Member, Process, command_in, eventually, outcome};
 use kelson_proto::etcdserverpb::RangeRequest;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use tokio::time::Instant;
 
 use super::Archive;

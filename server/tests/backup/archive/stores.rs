@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kelson_launcher::http::get;
 use kelson_launcher::{eventually, outcome};
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use rustls::ServerConfig;
 
 use super::bucket::Bucket;

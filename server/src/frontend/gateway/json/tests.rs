@@ -3,7 +3,7 @@
 use kelson_proto::{etcdserverpb as pb, mvccpb};
 use prost::Message;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::schema::schema;
 use super::{scalar, to_wire};
