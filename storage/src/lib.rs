@@ -20,6 +20,7 @@
 //! | [`command`], [`disk`] | Replicated commands and their encoding; the file system interface |
 //! | [`encoding`], [`error`], [`feature_level`], [`history_id`], [`key_value`], [`limits`], [`member`], [`revision`] | Shared types and constants; the keys of encryption at rest |
 //! | [`instrument`], [`sys`] | Fail points, coverage points and mutants; CPU and scheduler facilities |
+//! | `platform` | The differences between operating systems |
 //!
 //! The `testing` feature adds the `testing` module, an in-memory disk with fault injection.
 //!
@@ -67,6 +68,7 @@ pub mod key_value;
 pub mod limits;
 pub mod member;
 pub mod mvcc;
+mod platform;
 pub mod revision;
 pub mod snapshot;
 pub mod store;

@@ -12,6 +12,8 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
+use crate::platform::platform;
+
 /// Place, length and memory of a direct write are multiples of this.
 const PAGE_BYTES: usize = 4096;
 
@@ -37,7 +39,7 @@ impl Direct {
     /// Opens the file behind `cached` for direct I/O. Returns `None` if descriptors or memory are short: the caller writes
     /// through the page cache, which is equally durable after a sync, and tries again with its next write.
     pub(super) fn beside(cached: &File) -> io::Result<Option<Self>> {
-        Self::from_opened(open_again(cached))
+        Self::from_opened(platform().open_direct(cached))
     }
 
     fn from_opened(opened: io::Result<File>) -> io::Result<Option<Self>> {
@@ -118,22 +120,6 @@ fn aligned(memory: &mut Vec<u8>, bytes: usize) -> &mut [u8] {
     memory.resize(memory.len().max(bytes + PAGE_BYTES), 0);
     let skipped = memory.as_ptr().addr().wrapping_neg() % PAGE_BYTES;
     &mut memory[skipped..skipped + bytes]
-}
-
-/// Not by its path: that may be another one by now.
-#[cfg(target_os = "linux")]
-fn open_again(file: &File) -> io::Result<File> {
-    use std::os::fd::AsRawFd;
-    use std::os::unix::fs::OpenOptionsExt;
-    File::options()
-        .write(true)
-        .custom_flags(libc::O_DIRECT)
-        .open(format!("/proc/self/fd/{}", file.as_raw_fd()))
-}
-
-#[cfg(not(target_os = "linux"))]
-fn open_again(_file: &File) -> io::Result<File> {
-    Err(io::ErrorKind::Unsupported.into())
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! The file system interface: [`Disk`] and [`DiskFile`] are small traits, so that tests can control every
 //! write and fsync.
 //!
-//! [`os`] is the implementation for production, with direct I/O in `direct_io` and page cache write-back in
-//! `write_back`. [`read_only`] keeps all writes in memory, for offline tools.
+//! [`os`] is the implementation for production, with direct I/O in `direct_io`.
+//! [`read_only`] keeps all writes in memory, for offline tools.
 //!
 //! The crate assumes this of a disk:
 //!
@@ -14,11 +14,9 @@
 mod direct_io;
 mod encoded;
 pub mod os;
-mod other_handles;
 pub mod read_only;
 mod small_file;
 mod space;
-mod write_back;
 
 use std::io;
 use std::ops::Range;

@@ -13,11 +13,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rustix::fs::{FallocateFlags, FlockOperation};
+use rustix::fs::FlockOperation;
 
 use super::direct_io::Direct;
-use super::write_back::{start_write_back, write_back};
 use crate::disk::{Disk, DiskFile, DiskSpace};
+use crate::platform::platform;
 
 /// Mode of a new directory: its owner only.
 const DIRECTORY_MODE: u32 = 0o700;
@@ -208,7 +208,7 @@ impl DiskFile for RealFile {
 
     fn is_open_elsewhere(&self) -> Option<bool> {
         // The descriptor for direct I/O would count as another handle.
-        super::other_handles::exist(self.changing())
+        platform().is_open_elsewhere(self.changing())
     }
 
     fn set_length(&self, length: u64) -> io::Result<()> {
@@ -216,7 +216,7 @@ impl DiskFile for RealFile {
     }
 
     fn allocate(&self, length: u64) -> io::Result<()> {
-        match fallocate(&self.file, FallocateFlags::empty(), 0..length) {
+        match platform().allocate(&self.file, length) {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => self.set_length(length),
             allocated => allocated,
         }
@@ -233,12 +233,12 @@ impl DiskFile for RealFile {
         if !self.syncs {
             return Ok(());
         }
-        write_back(&self.file, 0..0)
+        platform().write_back(&self.file, 0..0)
     }
 
     fn start_write_back(&self) {
         if self.syncs {
-            start_write_back(&self.file);
+            platform().start_write_back(&self.file);
         }
     }
 
@@ -253,7 +253,7 @@ impl DiskFile for RealFile {
         let mut rests_left = rests_max;
         for part in parts {
             let began = Instant::now();
-            write_back(&self.file, part.clone())?;
+            platform().write_back(&self.file, part.clone())?;
             let rest = began.elapsed().min(rests_left);
             rests_left -= rest;
             std::thread::sleep(rest);
@@ -265,85 +265,16 @@ impl DiskFile for RealFile {
         if !self.punches_holes {
             return Err(io::ErrorKind::Unsupported.into());
         }
-        make_hole(self.changing(), offset, bytes)
+        platform().make_hole(self.changing(), offset, bytes)
     }
 
     fn next_data(&self, from: u64) -> io::Result<Option<Range<u64>>> {
-        next_data(&self.file, from)
+        platform().next_data(&self.file, from)
     }
 
     fn try_lock(&self) -> io::Result<()> {
         lock_exclusively(&self.file)
     }
-}
-
-#[cfg(target_os = "linux")]
-fn make_hole(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
-    let end = offset.checked_add(bytes).ok_or(io::ErrorKind::InvalidInput)?;
-    fallocate(
-        file,
-        FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
-        offset..end,
-    )
-}
-
-#[cfg(not(target_os = "linux"))]
-fn make_hole(_file: &File, _offset: u64, _bytes: u64) -> io::Result<()> {
-    Err(io::ErrorKind::Unsupported.into())
-}
-
-/// Rejects an offset or length above `i64::MAX`. rustix would pass it on as a negative number, and the kernel's
-/// error would be mistaken for a lack of support or for the end of the file.
-#[cfg(target_os = "linux")]
-fn checked_offset(offset: u64) -> io::Result<u64> {
-    i64::try_from(offset).map_err(|_| io::ErrorKind::InvalidInput)?;
-    Ok(offset)
-}
-
-/// Allocates the blocks of `bytes` if `mode` is empty, and otherwise changes them as `mode` specifies.
-#[cfg(target_os = "linux")]
-fn fallocate(file: &File, mode: FallocateFlags, bytes: Range<u64>) -> io::Result<()> {
-    use rustix::io::{Errno, retry_on_intr};
-    let (start, length) = (
-        checked_offset(bytes.start)?,
-        checked_offset(bytes.end - bytes.start)?,
-    );
-    retry_on_intr(|| rustix::fs::fallocate(file, mode, start, length)).map_err(|errno| match errno {
-        // Kernels and file systems report a lack of support in several ways.
-        Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::PERM => io::ErrorKind::Unsupported.into(),
-        errno => errno.into(),
-    })
-}
-
-#[cfg(not(target_os = "linux"))]
-fn fallocate(_file: &File, _mode: FallocateFlags, _bytes: Range<u64>) -> io::Result<()> {
-    Err(io::ErrorKind::Unsupported.into())
-}
-
-/// Implements [`DiskFile::next_data`]. It moves the file offset, which positioned reads and writes do not use.
-#[cfg(target_os = "linux")]
-fn next_data(file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
-    use rustix::fs::{SeekFrom, seek};
-    use rustix::io::Errno;
-    let start = seek(file, SeekFrom::Data(checked_offset(from)?));
-    match start.and_then(|start| Ok(start..seek(file, SeekFrom::Hole(start))?)) {
-        Ok(data) => Ok(Some(data)),
-        Err(Errno::NXIO) => Ok(None),
-        // The file system does not report holes.
-        Err(Errno::INVAL | Errno::OPNOTSUPP | Errno::NOSYS) => all_from(file, from),
-        Err(errno) => Err(errno.into()),
-    }
-}
-
-#[cfg(not(target_os = "linux"))]
-fn next_data(file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
-    all_from(file, from)
-}
-
-/// All bytes from `from` on, if there are any.
-fn all_from(file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
-    let length = file.metadata()?.len();
-    Ok((from < length).then_some(from..length))
 }
 
 /// Locks an open file without waiting. The kernel releases the lock however the process ends.
@@ -354,19 +285,6 @@ pub(crate) fn lock_exclusively(file: &File) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[cfg(target_os = "linux")]
-    #[test]
-    fn an_offset_above_the_kernels_range_is_invalid_input() {
-        let file = tempfile::tempfile().unwrap();
-        let results = [
-            make_hole(&file, 1 << 63, 4096),
-            make_hole(&file, 0, 1 << 63),
-            next_data(&file, 1 << 63).map(drop),
-        ];
-        let kinds = results.map(|result| result.map_err(|error| error.kind()));
-        assert_eq!(kinds, [Err(io::ErrorKind::InvalidInput); 3]);
-    }
 
     #[test]
     fn what_went_to_the_device_in_parts_is_still_read() {
@@ -401,9 +319,8 @@ mod tests {
         file.read_exact_at(&mut bytes, 0).unwrap();
         assert!(bytes[..10].iter().all(|&byte| byte == 7));
         assert!(bytes[10..].iter().all(|&byte| byte == 0));
-        #[cfg(target_os = "linux")]
         assert!(
-            std::fs::metadata(&path).unwrap().blocks() * 512 >= 1 << 20,
+            std::fs::metadata(&path).unwrap().blocks() * 512 >= 1 << 20 || !cfg!(target_os = "linux"),
             "the space is taken"
         );
     }

@@ -8,6 +8,8 @@ use std::cell::Cell;
 use std::io;
 use std::time::{Duration, Instant};
 
+use crate::platform::platform;
+
 /// How long a throttled thread runs between pauses. A higher value delays other threads for longer; a lower
 /// one costs more wakeups.
 const SLICE: Duration = Duration::from_micros(100);
@@ -75,10 +77,6 @@ fn slice_after(pause_began: Instant, now: Instant) -> Option<Instant> {
     (now - pause_began <= PAUSE_MAX).then_some(now)
 }
 
-/// What [`lower_priority`] adds to a thread's nice value. The thread then gets a tenth of the CPU time of each other busy
-/// one, so it still advances on a saturated machine.
-const BULK_NICENESS: i32 = 10;
-
 /// Bytes of data from which a pass over all of it is bulk work. A shorter one ends before requests can pile up.
 const BULK_BYTES_MIN: u64 = 256 * 1024 * 1024;
 
@@ -86,8 +84,7 @@ const BULK_BYTES_MIN: u64 = 256 * 1024 * 1024;
 /// such threads take so much of two cores that requests queue for seconds. The storage thread must not hand its work to one.
 pub fn lower_priority(bytes: u64) {
     if bytes >= BULK_BYTES_MIN {
-        // On Linux the nice value belongs to the thread. If it cannot be changed, the work is only less polite.
-        let _ = rustix::process::nice(BULK_NICENESS);
+        platform().lower_thread_priority();
     }
 }
 
@@ -115,10 +112,6 @@ pub fn run_bulk<T: Send>(bytes: u64, work: impl FnOnce() -> T + Send) -> T {
         .expect("the work runs on one of the two threads")
 }
 
-/// The longest scheduler slice that Linux grants, in nanoseconds.
-#[cfg(target_os = "linux")]
-const LONGEST_SLICE: u64 = 100_000_000;
-
 /// Requests the longest scheduler slice for the calling thread, so that threads that wake up preempt it
 /// immediately. Its share of the CPU is unchanged. Kernels before Linux 6.12 accept the call and ignore it.
 ///
@@ -126,34 +119,9 @@ const LONGEST_SLICE: u64 = 100_000_000;
 /// unprivileged process cannot raise the priority again.
 ///
 /// # Errors
-/// If the kernel rejects the call. Nothing has changed in that case.
-#[cfg(target_os = "linux")]
+/// If the kernel rejects the call, or is not Linux. Nothing has changed in that case.
 pub fn set_long_slice() -> io::Result<()> {
-    let mut attributes = get_attributes()?;
-    attributes.sched_runtime = LONGEST_SLICE;
-    // SAFETY: the structure has the size in its first field, and outlives the call. 0 is the calling thread.
-    // rustix has no `sched_setattr`.
-    let result = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
-    (result == 0).then_some(()).ok_or_else(io::Error::last_os_error)
-}
-
-#[cfg(not(target_os = "linux"))]
-pub fn set_long_slice() -> io::Result<()> {
-    Err(io::ErrorKind::Unsupported.into())
-}
-
-/// Returns the scheduling attributes of the calling thread.
-#[cfg(target_os = "linux")]
-fn get_attributes() -> io::Result<libc::sched_attr> {
-    // SAFETY: the structure holds only integers, for which zero is valid.
-    let mut attributes: libc::sched_attr = unsafe { std::mem::zeroed() };
-    let size = u32::try_from(size_of::<libc::sched_attr>()).expect("a structure of some dozens of bytes");
-    // SAFETY: the kernel writes at most `size` bytes, the structure's size. 0 is the calling thread.
-    // rustix has no `sched_getattr`.
-    let result = unsafe { libc::syscall(libc::SYS_sched_getattr, 0, &raw mut attributes, size, 0) };
-    (result == 0)
-        .then_some(attributes)
-        .ok_or_else(io::Error::last_os_error)
+    platform().set_long_slice()
 }
 
 #[cfg(test)]
@@ -187,25 +155,10 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn only_bulk_work_has_a_lower_priority_and_its_caller_keeps_its_own() {
-        let nice = || get_attributes().unwrap().sched_nice;
+        let nice = || rustix::process::nice(0).unwrap();
         let before = nice();
-        assert_eq!(run_bulk(BULK_BYTES_MIN, nice), (before + BULK_NICENESS).min(19));
+        assert_eq!(run_bulk(BULK_BYTES_MIN, nice), (before + 10).min(19));
         assert_eq!(run_bulk(BULK_BYTES_MIN - 1, nice), before);
         assert_eq!(nice(), before);
-    }
-
-    /// A call that the system ignores would look like one that works.
-    #[cfg(target_os = "linux")]
-    #[test]
-    fn a_thread_that_gives_way_has_long_turns_and_the_priority_it_had() {
-        let before = get_attributes().unwrap();
-        set_long_slice().unwrap();
-        let after = get_attributes().unwrap();
-        assert_eq!(
-            (after.sched_policy, after.sched_nice),
-            (before.sched_policy, before.sched_nice)
-        );
-        // Linux before 6.12 says zero.
-        assert!([0, LONGEST_SLICE].contains(&after.sched_runtime));
     }
 }

@@ -10,7 +10,6 @@ use std::ops::Range;
 
 /// Writes the dirty pages within `bytes` to the device and waits for them, without flushing the device's cache. `0..0` is the
 /// whole file. Where the system call is unavailable, this does nothing and leaves the work to the next sync.
-#[cfg(target_os = "linux")]
 pub(super) fn write_back(file: &File, bytes: Range<u64>) -> io::Result<()> {
     use std::os::fd::AsRawFd;
     let offset = |at: u64| libc::off64_t::try_from(at).map_err(|_| io::ErrorKind::InvalidInput);
@@ -23,25 +22,15 @@ pub(super) fn write_back(file: &File, bytes: Range<u64>) -> io::Result<()> {
     })
 }
 
-#[cfg(not(target_os = "linux"))]
-pub(super) fn write_back(_file: &File, _bytes: Range<u64>) -> io::Result<()> {
-    Ok(())
-}
-
 /// Hands the file's dirty pages to the device. Only a call that waits consumes the error of a write, so the next sync still
 /// reports it.
-#[cfg(target_os = "linux")]
 pub(super) fn start_write_back(file: &File) {
     use std::os::fd::AsRawFd;
     // SAFETY: the descriptor is open while `file` is borrowed, and the call takes no pointers.
     unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
 }
 
-#[cfg(not(target_os = "linux"))]
-pub(super) fn start_write_back(_file: &File) {}
-
 /// Calls `sync_file_range` with the flags that write and wait, and drops its error only if the call is unsupported.
-#[cfg(target_os = "linux")]
 fn write_and_wait(sync_file_range: impl Fn(libc::c_uint) -> io::Result<()>) -> io::Result<()> {
     let flags =
         libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
@@ -60,7 +49,7 @@ fn write_and_wait(sync_file_range: impl Fn(libc::c_uint) -> io::Result<()>) -> i
     if is_unsupported { Ok(()) } else { Err(error) }
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

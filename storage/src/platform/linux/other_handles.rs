@@ -7,7 +7,6 @@ use std::fs::File;
 ///
 /// Linux grants a write lease only on a file that has no other open file description (fcntl(2), "Leases"). The lease is
 /// returned immediately.
-#[cfg(target_os = "linux")]
 pub(super) fn exist(file: &File) -> Option<bool> {
     use std::os::fd::AsRawFd;
 
@@ -31,12 +30,7 @@ pub(super) fn exist(file: &File) -> Option<bool> {
     }
 }
 
-#[cfg(not(target_os = "linux"))]
-pub(super) fn exist(_file: &File) -> Option<bool> {
-    None
-}
-
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -1,0 +1,60 @@
+//! [`Linux`]: the system calls that make Kelson fast and thrifty in production.
+
+mod extents;
+mod other_handles;
+mod scheduler;
+mod write_back;
+
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::OpenOptionsExt;
+
+use super::Platform;
+
+/// The platform of production.
+pub(super) struct Linux;
+
+impl Platform for Linux {
+    fn allocate(&self, file: &File, length: u64) -> io::Result<()> {
+        extents::allocate(file, length)
+    }
+
+    fn make_hole(&self, file: &File, offset: u64, bytes: u64) -> io::Result<()> {
+        extents::make_hole(file, offset, bytes)
+    }
+
+    fn next_data(&self, file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
+        extents::next_data(file, from)
+    }
+
+    fn write_back(&self, file: &File, bytes: Range<u64>) -> io::Result<()> {
+        write_back::write_back(file, bytes)
+    }
+
+    fn start_write_back(&self, file: &File) {
+        write_back::start_write_back(file);
+    }
+
+    fn open_direct(&self, file: &File) -> io::Result<File> {
+        // The file's path may name another file by now.
+        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+        File::options()
+            .write(true)
+            .custom_flags(libc::O_DIRECT)
+            .open(path)
+    }
+
+    fn is_open_elsewhere(&self, file: &File) -> Option<bool> {
+        other_handles::exist(file)
+    }
+
+    fn lower_thread_priority(&self) {
+        scheduler::lower_priority();
+    }
+
+    fn set_long_slice(&self) -> io::Result<()> {
+        scheduler::set_long_slice()
+    }
+}

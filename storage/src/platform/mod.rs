@@ -1,0 +1,83 @@
+//! [`Platform`]: everything in this crate that differs between operating systems.
+//!
+//! The trait's default methods are the portable behavior, which needs only POSIX. It is correct, but slower, and it returns free
+//! space only by rewriting a file. Each system overrides what it can do better.
+
+#[cfg(target_os = "linux")]
+mod linux;
+#[cfg(target_os = "macos")]
+mod macos;
+
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::sync::LazyLock;
+
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
+use self::Portable as Native;
+#[cfg(target_os = "linux")]
+use self::linux::Linux as Native;
+#[cfg(target_os = "macos")]
+use self::macos::MacOs as Native;
+
+/// Returns the platform that this process runs on.
+///
+/// A build with debug assertions returns the portable one if `KELSON_PORTABLE` is set, so that tests on Linux can run it.
+pub(crate) fn platform() -> &'static dyn Platform {
+    static IS_PORTABLE: LazyLock<bool> = LazyLock::new(|| std::env::var_os("KELSON_PORTABLE").is_some());
+    if cfg!(debug_assertions) && *IS_PORTABLE {
+        &Portable
+    } else {
+        &Native
+    }
+}
+
+/// The calls on files and threads that POSIX does not offer.
+pub(crate) trait Platform {
+    /// Allocates the blocks of the first `length` bytes, or fails with [`io::ErrorKind::Unsupported`].
+    fn allocate(&self, _file: &File, _length: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Frees the blocks of `bytes` from `offset` on, or fails with [`io::ErrorKind::Unsupported`].
+    fn make_hole(&self, _file: &File, _offset: u64, _bytes: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Returns the first range at or after `from` that may hold data, or `None` if only holes follow.
+    fn next_data(&self, file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
+        let length = file.metadata()?.len();
+        Ok((from < length).then_some(from..length))
+    }
+
+    /// Writes the dirty pages within `bytes` to the device, or leaves them to the next sync. `0..0` is the whole file.
+    fn write_back(&self, _file: &File, _bytes: Range<u64>) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Starts to write the file's dirty pages, or leaves them to the next sync.
+    fn start_write_back(&self, _file: &File) {}
+
+    /// Opens `file` again for writes that bypass the page cache.
+    fn open_direct(&self, _file: &File) -> io::Result<File> {
+        Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP))
+    }
+
+    /// Returns whether `file` is also open through another handle, or `None` if the system does not tell.
+    fn is_open_elsewhere(&self, _file: &File) -> Option<bool> {
+        None
+    }
+
+    /// Lowers the priority of the calling thread, and of no other, for good.
+    fn lower_thread_priority(&self) {}
+
+    /// Lets threads that wake up preempt the calling thread immediately.
+    fn set_long_slice(&self) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}
+
+/// The platform that overrides nothing.
+struct Portable;
+
+impl Platform for Portable {}
