@@ -8,6 +8,8 @@ pub mod fuzz;
 pub mod history;
 pub mod model;
 pub mod mutants;
+#[cfg(target_os = "linux")]
 pub mod power_cut;
+#[cfg(target_os = "linux")]
 pub mod process;
 pub mod sim;

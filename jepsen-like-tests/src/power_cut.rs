@@ -112,10 +112,10 @@ impl Rig {
             .map(|index| Image::create(&at(index, ".img"), &at(index, "")))
             .collect::<Result<_, _>>()?;
         let data: Vec<&Path> = images.iter().map(Image::mount_point).collect();
-        let servers = server::cluster(&plan.binary, &data, &plan.directory)?;
+        let servers = server::cluster(&plan.binary, &data, &plan.directory);
         let mut rig = Self { servers, images };
         for server in &mut rig.servers {
-            server.start()?;
+            server.start();
         }
         rig.wait_until_all_serve().await?;
         Ok(rig)
@@ -163,13 +163,13 @@ impl Rig {
     /// ran on for a moment would answer for syncs of a file system that is gone, which no member without power does.
     fn cut(&mut self, members: &[usize]) -> anyhow::Result<()> {
         for &member in members {
-            self.servers[member].freeze()?;
+            self.servers[member].freeze();
         }
         for &member in members {
             self.images[member].cut()?;
         }
         for &member in members {
-            self.servers[member].kill()?;
+            self.servers[member].kill();
         }
         Ok(())
     }
@@ -177,7 +177,7 @@ impl Rig {
     fn power_on(&mut self, members: &[usize]) -> anyhow::Result<()> {
         for &member in members {
             self.images[member].mount_again()?;
-            self.servers[member].start()?;
+            self.servers[member].start();
         }
         Ok(())
     }

@@ -2,25 +2,30 @@
 //!
 //! A [`Member`] is one server with its ports, data and log, a [`Cluster`] is several, and a [`Client`] calls one.
 //! [`command`] and [`Process`] run any other command line. Every function panics where it fails, because only tests
-//! call it.
+//! call it. The exception is the network namespace, which a machine may not allow.
 
 pub mod client;
 mod cluster;
 pub mod http;
 mod member;
 pub mod membership;
+#[cfg(target_os = "linux")]
+mod namespace;
 mod process;
 pub mod replies;
 mod wait;
 pub mod watching;
 
 use std::ffi::OsStr;
+use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 pub use client::Client;
 pub use cluster::{Cluster, Health};
 pub use member::Member;
+#[cfg(target_os = "linux")]
+pub use namespace::Namespace;
 pub use process::Process;
 pub use wait::{Condition, PATIENCE, PROMPTLY, eventually, in_time, soon, within};
 
@@ -75,5 +80,10 @@ pub fn member_flags(name: &str, data_dir: &Path, client_url: &str, peer_url: &st
 pub fn skip(what: &str) {
     let is_required = std::env::var_os("KELSON_REQUIRE_ALL").is_some();
     assert!(!is_required, "this test needs {what}");
-    eprintln!("skipped: this test needs {what}");
+    // libtest hides what a passing test prints with `eprintln!`.
+    let thread = std::thread::current();
+    let line = format!("skipped: {} needs {what}\n", thread.name().unwrap_or("a test"));
+    std::io::stderr()
+        .write_all(line.as_bytes())
+        .expect("standard error is open");
 }

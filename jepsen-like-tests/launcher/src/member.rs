@@ -35,7 +35,8 @@ pub struct Member {
     /// The variables that [`Member::command`] sets.
     pub environment: BTreeMap<&'static str, String>,
     /// The network namespace in which [`Member::command`] runs, if not the test's own.
-    pub namespace: Option<String>,
+    #[cfg(target_os = "linux")]
+    pub namespace: Option<std::sync::Arc<crate::Namespace>>,
     process: Option<Process>,
 }
 
@@ -52,6 +53,7 @@ impl Member {
             initial_cluster: String::new(),
             flags: flags.iter().map(|&flag| flag.to_owned()).collect(),
             environment: BTreeMap::new(),
+            #[cfg(target_os = "linux")]
             namespace: None,
             process: None,
         }
@@ -85,10 +87,9 @@ impl Member {
     /// Returns a command for `program` with the member's environment and namespace, and without flags.
     pub fn command(&self, program: &Path) -> Command {
         let mut launch = command(program);
+        #[cfg(target_os = "linux")]
         if let Some(namespace) = &self.namespace {
-            // `ip netns exec` becomes the member, so the process id is the member's.
-            launch = command("ip");
-            launch.args(["netns", "exec", namespace]).arg(program);
+            launch = namespace.command(program);
         }
         launch.envs(&self.environment);
         launch

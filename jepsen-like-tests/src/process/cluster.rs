@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::admin::Admin;
 use super::damage;
-use super::network::Network;
+use super::network::{Network, address_of};
 use super::proxy::Delay;
 use super::shaping;
 
@@ -495,8 +495,8 @@ impl Drop for Cluster {
 /// Addresses of a member: its own in a namespace, free ports of loopback elsewhere.
 fn place(network: Option<&Network>, member: usize) -> Result<Place> {
     let (client, peer) = match network {
-        Some(network) => {
-            let address = network.of(member).address();
+        Some(_) => {
+            let address = address_of(member);
             (
                 SocketAddr::from((address, CLIENT_PORT)),
                 SocketAddr::from((address, PEER_PORT)),

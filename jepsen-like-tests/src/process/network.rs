@@ -9,13 +9,11 @@
 //!   10.77.0.1 on the bridge ---+--- 10.77.0.11 eth0 --- 10.77.0.12 eth0 ...
 //! ```
 
-use std::fs::File;
 use std::net::Ipv4Addr;
-use std::os::fd::AsRawFd;
-use std::os::unix::process::CommandExt;
 use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, Result, bail};
+use kelson_launcher::Namespace;
 
 /// The driver's address on the bridge: where all clients come from.
 pub const CLIENTS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
@@ -30,13 +28,6 @@ const FIRST_MEMBER: u8 = 11;
 #[derive(Debug)]
 pub struct Network {
     namespaces: Vec<Namespace>,
-}
-
-/// One member's namespace. It lives as long as this handle, or a process in it.
-#[derive(Debug)]
-pub struct Namespace {
-    handle: File,
-    address: Ipv4Addr,
 }
 
 /// Moves this process to a network namespace and a mount namespace of its own.
@@ -90,7 +81,7 @@ impl Network {
         ip(&format!("link add {BRIDGE} type bridge forward_delay 0"))?;
         ip(&format!("address add {CLIENTS}/24 dev {BRIDGE}"))?;
         ip(&format!("link set {BRIDGE} up"))?;
-        let namespaces = (0..members).map(Namespace::join).collect::<Result<_>>()?;
+        let namespaces = (0..members).map(join_bridge).collect::<Result<_>>()?;
         Ok(Network { namespaces })
     }
 
@@ -111,87 +102,27 @@ impl Drop for Network {
     }
 }
 
-impl Namespace {
-    /// Makes the namespace of `member` and joins it to the bridge.
-    fn join(member: usize) -> Result<Namespace> {
-        let handle = new_namespace()?;
-        let last = FIRST_MEMBER + u8::try_from(member).context("too many members")?;
-        let namespace = Namespace {
-            handle,
-            address: Ipv4Addr::new(10, 77, 0, last),
-        };
-        let path = format!("/proc/{}/fd/{}", std::process::id(), namespace.handle.as_raw_fd());
-        ip(&format!(
-            "link add kjveth{member} type veth peer name eth0 netns {path}"
-        ))?;
-        ip(&format!("link set kjveth{member} master {BRIDGE} up"))?;
-        namespace.ip("link set lo up")?;
-        namespace.ip(&format!("address add {}/24 dev eth0", namespace.address))?;
-        namespace.ip("link set eth0 up")?;
-        Ok(namespace)
-    }
-
-    /// The member's address.
-    #[must_use]
-    pub fn address(&self) -> Ipv4Addr {
-        self.address
-    }
-
-    /// A command that will run in this namespace.
-    #[must_use]
-    pub fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
-        let mut command = Command::new(program);
-        let handle = self.handle.as_raw_fd();
-        // SAFETY: setns is async-signal-safe, and `handle` stays open in the child until exec.
-        unsafe {
-            command.pre_exec(move || match libc::setns(handle, libc::CLONE_NEWNET) {
-                0 => Ok(()),
-                _ => Err(std::io::Error::last_os_error()),
-            });
-        }
-        command
-    }
-
-    /// Runs `work` on a thread inside this namespace: sockets made there belong to it for good.
-    ///
-    /// # Errors
-    ///
-    /// If the thread cannot enter the namespace, or those of `work`.
-    pub fn within<T: Send + 'static>(&self, work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-        let handle = self.handle.try_clone()?;
-        on_own_thread(move || {
-            // SAFETY: a plain system call that moves this thread alone.
-            if unsafe { libc::setns(handle.as_raw_fd(), libc::CLONE_NEWNET) } != 0 {
-                return Err(std::io::Error::last_os_error()).context("cannot enter a namespace");
-            }
-            work()
-        })
-    }
-
-    fn ip(&self, arguments: &str) -> Result<()> {
-        run(self.command("ip").args(arguments.split_whitespace()))
-    }
+/// Returns the address of `member` on the bridge.
+///
+/// # Panics
+/// If the subnet has no room for that many members.
+#[must_use]
+pub fn address_of(member: usize) -> Ipv4Addr {
+    let last = u8::try_from(usize::from(FIRST_MEMBER) + member).expect("a cluster has few members");
+    Ipv4Addr::new(10, 77, 0, last)
 }
 
-/// A fresh namespace, with nothing in it but a loopback device that is down.
-fn new_namespace() -> Result<File> {
-    on_own_thread(|| {
-        // SAFETY: a plain system call that moves this thread alone.
-        if unsafe { libc::unshare(libc::CLONE_NEWNET) } != 0 {
-            return Err(std::io::Error::last_os_error()).context("cannot make a namespace");
-        }
-        File::open("/proc/thread-self/ns/net").context("cannot open a namespace")
-    })
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a namespace belongs to a thread; this one ends before we return"
-)]
-fn on_own_thread<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    std::thread::spawn(work)
-        .join()
-        .unwrap_or_else(|_| bail!("the thread panicked"))
+/// Makes the namespace of `member`, and joins it to the bridge.
+fn join_bridge(member: usize) -> Result<Namespace> {
+    let namespace = Namespace::new().context("cannot make a namespace")?;
+    ip(&format!(
+        "link add kjveth{member} type veth peer name eth0 netns {}",
+        namespace.path()
+    ))?;
+    ip(&format!("link set kjveth{member} master {BRIDGE} up"))?;
+    namespace.ip(&format!("address add {}/24 dev eth0", address_of(member)))?;
+    namespace.ip("link set eth0 up")?;
+    Ok(namespace)
 }
 
 fn ip(arguments: &str) -> Result<()> {

@@ -47,8 +47,8 @@ pub fn peer_proxies(
         let listener = network.of(member).within(|| {
             let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
             listener.set_nonblocking(true)?;
-            Ok(listener)
-        })?;
+            anyhow::Ok(listener)
+        })??;
         let port = listener.local_addr()?.port();
         rules += &format!(
             "ip daddr {} tcp dport {} meta mark != {PROXIED} redirect to :{port}\n",
@@ -76,8 +76,8 @@ fn dial_within(network: Arc<Network>, member: usize, target: SocketAddr) -> Dial
             let socket = network.of(member).within(|| {
                 let socket = tokio::net::TcpSocket::new_v4()?;
                 mark(&socket)?;
-                Ok(socket)
-            })?;
+                anyhow::Ok(socket)
+            })??;
             Ok(socket.connect(target).await?)
         })
     })

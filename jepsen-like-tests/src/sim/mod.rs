@@ -14,6 +14,11 @@
 //! Outside of it: HTTP/2 and TLS, the server's side of joining, corruption of what a disk holds. Other suites have those. A clock of
 //! another rate is one of election and heartbeat timers only.
 
+#[cfg(not(tokio_unstable))]
+compile_error!(
+    "the simulation needs `--cfg tokio_unstable`; add it to RUSTFLAGS, which overrides .cargo/config.toml"
+);
+
 mod accusations;
 mod api;
 pub mod archive;

@@ -1,15 +1,7 @@
-//! Short episodes of real members under faults, evaluated by all checkers.
-//!
-//! `KELSON_EPISODES` sets the number of episodes (default 1), which cycle through the plans of `GATE`.
-//! One episode of the plan `membership` follows them.
-//! `KELSON_SEED` sets the first seed; by default it derives from the commit, so that each commit meets
-//! different faults. Faults that need root or a missing tool are reported and skipped, or fail the test if
-//! `KELSON_REQUIRE_ALL` is set.
-//!
-//! This is no libtest harness: namespaces are entered by a process of one thread, and members end with that thread.
+//! Runs the episodes, and judges their coverage.
 
 use std::path::Path;
-use std::process::{Command, ExitCode};
+use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 use kelson_jepsen::check::coverage::Demand;
@@ -19,32 +11,8 @@ use kelson_jepsen::process::plan::{GATE, Plan, SHORT};
 use kelson_jepsen::process::resize;
 use kelson_jepsen::process::server::Server;
 
-/// The name by which `cargo test NAME` finds this.
-const NAME: &str = "process::members_under_faults_keep_their_promises";
-
-fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    if arguments.iter().any(|argument| argument == "--list") {
-        println!("{NAME}: test");
-        return ExitCode::SUCCESS;
-    }
-    let mut filters = arguments
-        .iter()
-        .filter(|argument| !argument.starts_with('-'))
-        .peekable();
-    if filters.peek().is_some() && !filters.any(|filter| NAME.contains(filter.as_str())) {
-        return ExitCode::SUCCESS;
-    }
-    match run() {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("{NAME}: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
-}
-
-fn run() -> Result<()> {
+/// Runs as many episodes as `KELSON_EPISODES` asks for.
+pub fn run() -> Result<()> {
     let episodes = number("KELSON_EPISODES")?.unwrap_or(1);
     let seed = match number("KELSON_SEED")? {
         Some(seed) => seed,

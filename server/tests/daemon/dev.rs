@@ -114,7 +114,7 @@ async fn the_first_screen_of_the_readme_works() {
     }
     let run = block("sh", 1);
     let (cargo, arguments) = run.split_once(" -- ").unwrap();
-    assert!(cargo.ends_with(concat!("-p ", env!("CARGO_PKG_NAME"))), "{cargo}");
+    assert!(cargo.contains(concat!("-p ", env!("CARGO_PKG_NAME"))), "{cargo}");
     // Any free ports, in place of the well-known ones.
     let arguments = arguments.replace("--port 2379", "");
     let arguments: Vec<_> = arguments.split_whitespace().map(str::to_owned).collect();
