@@ -2,7 +2,7 @@
 
 /// What a put leaves is allocated by the thread that applies it and freed by the one that writes the database: the C
 /// library's allocator has them wait for each other.
-#[cfg(feature = "jemalloc")]
+#[cfg(all(feature = "jemalloc", target_os = "linux"))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

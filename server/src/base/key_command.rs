@@ -9,21 +9,20 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::platform::{Platform, platform};
+
 /// Time that a command gets, unless a person may be typing a passphrase.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A script that reads a process id, and ends that process and its descendants if its input ends without a second line.
 /// The kernel's parent-death signal would reach the shell alone, and a signal to the group would reach this process. The
-/// pauses let a command clean up, as after Ctrl-C, and turn the terminal's echo back on.
+/// pauses let a command clean up, as after Ctrl-C, and turn the terminal's echo back on. The platform supplies the function
+/// `children`.
 const WATCHDOG: &str = r#"
 freeze() {
   kill -STOP "$1" || return
   tree="$tree $1"
-  for list in /proc/"$1"/task/*/children; do
-    children=
-    read -r children < "$list"
-    for child in $children; do freeze "$child"; done
-  done
+  for child in $(children "$1"); do freeze "$child"; done
 }
 read -r pid && ! read -r _ || exit
 sleep 0.5
@@ -42,6 +41,7 @@ kill -KILL $tree
 pub(super) fn run(command: &str, bytes_max: u64) -> Result<Vec<u8>, String> {
     let has_terminal = std::fs::File::open("/dev/tty").is_ok_and(is_in_foreground);
     run_within(
+        platform(),
         command,
         bytes_max,
         if has_terminal { Duration::MAX } else { TIMEOUT },
@@ -53,15 +53,23 @@ fn is_in_foreground(file: impl AsFd) -> bool {
     rustix::termios::tcgetpgrp(file) == Ok(rustix::process::getpgrp())
 }
 
-fn run_within(command: &str, bytes_max: u64, limit: Duration) -> Result<Vec<u8>, String> {
-    let shell = |script| {
+fn run_within(
+    platform: &dyn Platform,
+    command: &str,
+    bytes_max: u64,
+    limit: Duration,
+) -> Result<Vec<u8>, String> {
+    let shell = |script: &str| {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", script]);
         shell
     };
     let supervise = || {
         // In a group of its own, it outlives Ctrl-C.
-        let mut watchdog = shell(WATCHDOG);
+        let mut watchdog = shell(&format!(
+            "children() {{ {}; }}{WATCHDOG}",
+            platform.list_children_command()
+        ));
         watchdog
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
@@ -119,6 +127,7 @@ fn collect(child: &mut Child, bytes_max: u64, limit: Duration) -> io::Result<Vec
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::platform::Portable;
 
     #[test]
     fn a_command_must_succeed_in_time_with_bounded_output() {
@@ -129,12 +138,29 @@ mod tests {
             run("echo key; exit 3", 9).unwrap_err(),
             "the command failed (exit status: 3)"
         );
+    }
+
+    #[test]
+    fn a_late_command_is_ended_with_its_descendants() {
+        assert_ends_descendants(platform());
+    }
+
+    #[test]
+    fn descendants_are_found_without_proc() {
+        if Command::new("pgrep").output().is_err() {
+            return kelson_launcher::skip("pgrep");
+        }
+        assert_ends_descendants(&Portable);
+    }
+
+    /// The shell runs its trap only after the pipeline has ended, so the trap shows that `sleep` was found.
+    fn assert_ends_descendants(platform: &dyn Platform) {
         let cleaned = tempfile::NamedTempFile::new().unwrap();
         let command = format!(
             "trap 'echo yes > {}' TERM; sleep 600 | cat",
             cleaned.path().display()
         );
-        let late = run_within(&command, 9, Duration::from_millis(100));
+        let late = run_within(platform, &command, 9, Duration::from_millis(100));
         assert_eq!(std::fs::read(&cleaned).unwrap(), b"yes\n");
         assert_eq!(late.unwrap_err(), "the command did not finish in 100ms");
     }

@@ -1,4 +1,5 @@
-//! What depends on no other part of the server: sockets, threads and descriptors, keys and secrets, and the versions.
+//! What depends on no other part of the server: sockets, threads and descriptors, keys and secrets, the versions, and
+//! the differences between operating systems.
 
 pub(crate) mod blocking;
 pub mod descriptors;
@@ -6,6 +7,7 @@ pub(crate) mod encryption;
 pub(crate) mod envelope;
 mod key_command;
 pub(crate) mod key_text;
+pub(crate) mod platform;
 pub(crate) mod runtime;
 pub(crate) mod secret;
 pub(crate) mod socket;

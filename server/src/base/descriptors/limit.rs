@@ -2,13 +2,16 @@
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 
+use crate::base::platform::platform;
+
 /// Limits above this count as this. Source: the highest value of Linux's `fs.nr_open`, rounded down.
 const LIMIT_MAX: usize = 1 << 30;
 
-/// Raises the soft limit to the hard limit. If that fails, the soft limit stays and the budget is derived from it.
+/// Sets the soft limit to the most that the hard limit and the system allow. If that fails, the soft limit stays and the budget is derived from it.
 pub(super) fn raise() {
     let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
+    // `None` means unlimited.
+    limit.current = limit.maximum.into_iter().chain(platform().open_files_max()).min();
     let _ = setrlimit(Resource::Nofile, limit);
 }
 
@@ -23,8 +26,9 @@ pub(super) fn current() -> usize {
     limit.map_or(LIMIT_MAX, |limit| limit.min(LIMIT_MAX))
 }
 
-/// The number of open descriptors, inherited ones included; 0 without `/proc`.
+/// The number of open descriptors, inherited ones included; 0 if the system does not list them.
 pub(super) fn in_use() -> usize {
     // The listing includes the descriptor that reads it.
-    std::fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count().saturating_sub(1))
+    std::fs::read_dir(platform().descriptor_directory())
+        .map_or(0, |entries| entries.count().saturating_sub(1))
 }

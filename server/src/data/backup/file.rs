@@ -10,6 +10,8 @@ use kelson_storage::error::Fault;
 use kelson_storage::etcd::Database;
 use kelson_storage::sys::crc32c::Crc32c;
 
+use crate::base::platform::platform;
+
 /// What is appended to the name of an incomplete snapshot. Source: `etcdctl snapshot save`.
 pub(crate) const PART_SUFFIX: &str = ".part";
 
@@ -101,9 +103,7 @@ impl SnapshotFile {
 
     /// Drops the file from the page cache, so that it is verified as stored and does not displace the database.
     fn evict(&self) {
-        // It is advice, so its result is ignored.
-        #[cfg(target_os = "linux")]
-        let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
+        platform().evict_from_page_cache(&self.file);
     }
 }
 

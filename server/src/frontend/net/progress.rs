@@ -5,10 +5,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::stream::{Socket, Stream};
+use crate::base::platform::platform;
 use crate::rpc::fairness::Connection;
 
 /// The size of an HTTP/2 PING frame. A client's library exchanges those although its application reads nothing.
@@ -28,8 +28,7 @@ impl ProgressWriter {
     /// Wraps `stream`, whose state is `connection`.
     pub(super) fn new(stream: Stream, connection: Arc<Connection>) -> Self {
         if let Socket::Tcp(socket) = stream.socket() {
-            // Without it, progress is only noticed later.
-            let _ = SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+            platform().limit_unsent_bytes(socket, UNSENT_BYTES_MAX);
         }
         Self { stream, connection }
     }

@@ -134,9 +134,13 @@ impl Builder {
         let directory = directory.map_err(Error::io("create a temporary directory"))?;
         // Client ports first, so that no free port is taken from a fixed range.
         let clients = (0..self.members).map(|index| Port::reserve(self.listen, self.client_port(index)?));
-        let clients = clients.collect::<Result<Vec<_>, _>>()?;
+        let mut clients = clients.collect::<Result<Vec<_>, _>>()?;
         let peers = (0..self.members).map(|_| Port::reserve(Ipv4Addr::LOCALHOST.into(), 0));
-        let peers = peers.collect::<Result<Vec<_>, _>>()?;
+        let mut peers = peers.collect::<Result<Vec<_>, _>>()?;
+        clients
+            .iter_mut()
+            .chain(&mut peers)
+            .for_each(Port::open_to_member);
         let members = (0..self.members).map(|index| {
             let config = self.config(index, directory.path(), &clients[index], &peers)?;
             Ok(Member::new(config))

@@ -2,23 +2,24 @@
 
 use std::ffi::OsStr;
 use std::io;
-use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+use crate::base::platform::platform;
 
 /// Says `READY=1` to the service manager that `socket` (the value of `NOTIFY_SOCKET`) leads to.
 pub fn ready(socket: &OsStr) -> io::Result<()> {
     let bytes = socket.as_bytes();
     let address = match bytes.split_first() {
         // An abstract name: the system knows it by a leading zero byte, the variable by `@`.
-        Some((b'@', name)) => SocketAddr::from_abstract_name(name)?,
+        Some((b'@', name)) => platform().abstract_socket(name)?,
         _ => SocketAddr::from_pathname(socket)?,
     };
     UnixDatagram::unbound()?.send_to_addr(b"READY=1", &address)?;
     Ok(())
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
 
@@ -30,7 +31,7 @@ mod tests {
         ready(path.as_os_str()).unwrap();
 
         let name = format!("kelson-notify-{}", std::process::id());
-        let by_name = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
+        let by_name = UnixDatagram::bind_addr(&platform().abstract_socket(name.as_bytes()).unwrap()).unwrap();
         ready(OsStr::new(&format!("@{name}"))).unwrap();
 
         for socket in [by_path, by_name] {
