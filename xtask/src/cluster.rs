@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use kelson_jepsen::check::coverage::Demand;
 use kelson_jepsen::process::campaign::Campaign;
 use kelson_jepsen::process::episode;
@@ -13,24 +13,8 @@ use kelson_jepsen::process::server::Server;
 
 use super::ledger;
 
-const USAGE: &str = "usage: cargo xtask cluster [flags]
-  --plan NAME        what happens, see below                                          [mixed]
-  --seed N           seed of the first episode; the next one takes N + 1              [1]
-  --repeat K         number of episodes                                               [1]
-  --same             every episode takes the same seed
-  --short            10-14 s of faults per episode, as in cargo test, instead of 15-30 s
-  --binary PATH      server to run, Kelson or etcd; of several each takes every plan  [target/release/kelson]
-  --control PATH     etcd 3.5.1, which must fail a checker within 4 episodes, or the run is invalid
-  --members 3|5      members of the cluster                                           [3]
-  --directory PATH   where episodes keep their files                                  [target/cluster]
-  --keep             keep the files of episodes that pass, too
-  --plans            only print the plans, run nothing
-  --demand full      fail unless the episodes together cover each kind of fault 3 times, 20 elections,
-                     5 snapshot installs, 50 compactions, 100 resumed watches, 10 watches canceled by
-                     compaction and 100 lease expiries
-  --ledger           add a line to target/ledger.csv
-
-plans:
+/// The help for the plans that are made of others.
+const PLANS: &str = "Plans:
   mixed           2-4 of those marked * at once
   membership      grows from 1 member to 5 and shrinks again, with faults in each step
   every           each of these in turn, mixed too
@@ -40,66 +24,53 @@ plans:
 /// Episodes within which the control must be caught.
 const CONTROL_EPISODES: usize = 4;
 
-#[derive(Debug)]
-struct Options {
+/// The flags of the subcommand.
+#[derive(Debug, clap::Args)]
+#[command(after_help = plans_help())]
+pub struct Options {
+    /// What happens; see below
+    #[arg(long, default_value = "mixed")]
     plan: String,
+    /// The seed of the first episode; the next one takes the next seed
+    #[arg(long, default_value_t = 1)]
     seed: u64,
+    /// The number of episodes
+    #[arg(long, default_value_t = 1)]
     repeat: usize,
+    /// Give every episode the same seed
+    #[arg(long)]
     same: bool,
+    /// Run 10-14 s of faults per episode, as cargo test does, instead of 15-30 s
+    #[arg(long)]
     short: bool,
+    /// The server to run, Kelson or etcd; if there are several, each takes every plan
+    #[arg(long = "binary", value_name = "PATH", default_value = "target/release/kelson")]
     binaries: Vec<PathBuf>,
+    /// etcd 3.5.1, which must fail a checker within 4 episodes, or the run is invalid
+    #[arg(long, value_name = "PATH")]
     control: Option<PathBuf>,
+    /// The number of members, 3 or 5
+    #[arg(long, default_value_t = 3)]
     members: usize,
+    /// Where episodes keep their files
+    #[arg(long, default_value = "target/cluster")]
     directory: PathBuf,
+    /// Keep the files of episodes that pass, too
+    #[arg(long)]
     keep: bool,
+    /// Only print the plans
+    #[arg(long = "plans")]
     only_plans: bool,
+    /// Fail unless the episodes together cover each kind of fault 3 times, 20 elections, 5 snapshot installs, 50 compactions,
+    /// 100 resumed watches, 10 watches canceled by compaction and 100 lease expiries
+    #[arg(long, value_parser = ["full"])]
     demand: Option<String>,
+    /// Add a line to target/ledger.csv
+    #[arg(long)]
     ledger: bool,
 }
 
 impl Options {
-    fn parse(arguments: Vec<String>) -> Result<Options> {
-        let mut options = Options {
-            plan: "mixed".to_owned(),
-            seed: 1,
-            repeat: 1,
-            same: false,
-            short: false,
-            binaries: Vec::new(),
-            control: None,
-            members: 3,
-            directory: PathBuf::from("target/cluster"),
-            keep: false,
-            only_plans: false,
-            demand: None,
-            ledger: false,
-        };
-        let mut arguments = arguments.into_iter();
-        while let Some(flag) = arguments.next() {
-            let mut value = || arguments.next().with_context(|| format!("{flag} needs a value"));
-            match flag.as_str() {
-                "--plan" => options.plan = value()?,
-                "--seed" => options.seed = value()?.parse()?,
-                "--repeat" => options.repeat = value()?.parse()?,
-                "--same" => options.same = true,
-                "--short" => options.short = true,
-                "--binary" => options.binaries.push(value()?.into()),
-                "--control" => options.control = Some(value()?.into()),
-                "--members" => options.members = value()?.parse()?,
-                "--directory" => options.directory = value()?.into(),
-                "--keep" => options.keep = true,
-                "--plans" => options.only_plans = true,
-                "--demand" => options.demand = Some(value()?),
-                "--ledger" => options.ledger = true,
-                _ => bail!("{}", usage()),
-            }
-        }
-        if options.binaries.is_empty() {
-            options.binaries.push(PathBuf::from("target/release/kelson"));
-        }
-        Ok(options)
-    }
-
     fn plans(&self) -> Result<Vec<Plan>> {
         let lengths = if self.short { &SHORT } else { &USUAL };
         if !self.same {
@@ -107,14 +78,6 @@ impl Options {
         }
         let plan = Plan::with_lengths(&self.plan, self.seed, self.members, lengths)?;
         Ok(vec![plan; self.repeat])
-    }
-
-    fn demand(&self) -> Result<Option<Demand>> {
-        match self.demand.as_deref() {
-            None => Ok(None),
-            Some("full") => Ok(Some(demand())),
-            Some(other) => bail!("no demand {other:?}; there is: full"),
-        }
     }
 }
 
@@ -126,22 +89,21 @@ fn demand() -> Demand {
     demand
 }
 
-fn usage() -> String {
+fn plans_help() -> String {
     let plans = NAMES.iter().map(|(name, what)| {
         let mark = if MIXABLE.contains(name) { '*' } else { ' ' };
         format!("\n{mark} {name:<15} {what}")
     });
-    format!("{USAGE}{}", plans.collect::<String>())
+    format!("{PLANS}{}", plans.collect::<String>())
 }
 
-/// See [`USAGE`].
+/// Runs the subcommand.
 ///
 /// # Errors
 ///
 /// If an episode fails, or the driver does.
-pub fn run(arguments: Vec<String>) -> Result<()> {
-    let options = Options::parse(arguments)?;
-    let (plans, demand) = (options.plans()?, options.demand()?);
+pub fn run(options: &Options) -> Result<()> {
+    let (plans, demand) = (options.plans()?, options.demand.is_some().then(demand));
     if options.only_plans {
         plans.iter().for_each(|plan| print!("{plan}"));
         return Ok(());
@@ -152,7 +114,7 @@ pub fn run(arguments: Vec<String>) -> Result<()> {
     // Before any other thread: namespaces are entered one thread at a time.
     let with_network = network::enter_or_say();
     if let Some(control) = &options.control {
-        check_control(control, &options, with_network)?;
+        check_control(control, options, with_network)?;
     }
     let mut campaigns = Vec::new();
     for server in servers {

@@ -3,14 +3,23 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::Result;
 
 use crate::commands::{build, succeed};
 
-const USAGE: &str = "usage: cargo xtask etcd-tests [flags]
-  --binary PATH   the server to test                     [a debug build of the working tree]
-  --run PATTERN   only the tests that match, as `go test -run`
-It needs Go and ports 2000 to 3050 and 20000 to 20050, and builds etcd's tools and tests once, in target/peers.";
+/// The flags of the subcommand.
+#[derive(clap::Args)]
+#[command(
+    after_help = "It needs Go and ports 2000 to 3050 and 20000 to 20050, and builds etcd's tools and tests once, in target/peers."
+)]
+pub struct Flags {
+    /// The server to test, instead of a debug build of the working tree
+    #[arg(long, value_name = "PATH")]
+    binary: Option<PathBuf>,
+    /// Run only the tests that match, as `go test -run` does
+    #[arg(long = "run", default_value = "")]
+    pattern: String,
+}
 
 /// The module of the suite. `.ci/fetch-etcd` chooses its version.
 const MODULE: &str = "go.etcd.io/etcd/tests/v3";
@@ -18,22 +27,12 @@ const MODULE: &str = "go.etcd.io/etcd/tests/v3";
 /// This test reads the debug log of Go's HTTP/2 server.
 const SKIPPED: &str = "^TestAuthority$";
 
-/// Runs the subcommand; see [`USAGE`].
+/// Runs the subcommand.
 ///
 /// # Errors
 ///
-/// If a flag is wrong, a build fails, or a test does.
-pub fn run(arguments: Vec<String>) -> Result<()> {
-    let (mut binary, mut pattern) = (None, String::new());
-    let mut arguments = arguments.into_iter();
-    while let Some(flag) = arguments.next() {
-        let mut value = || arguments.next().with_context(|| format!("{flag} needs a value"));
-        match flag.as_str() {
-            "--binary" => binary = Some(PathBuf::from(value()?)),
-            "--run" => pattern = value()?,
-            _ => bail!("{USAGE}"),
-        }
-    }
+/// If a build fails, or a test does.
+pub fn run(Flags { binary, pattern }: Flags) -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize()?;
     let binary = binary.map_or_else(|| build(&root), Ok)?.canonicalize()?;
     succeed(Command::new(root.join(".ci/fetch-etcd")).arg("tests"))?;

@@ -3,21 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use kelson_jepsen::fuzz::{self, TARGETS, Target};
 
 use super::ledger;
-
-const USAGE: &str =
-    "usage: cargo xtask fuzz <target>|all [FILE] [--seconds S] [--jobs N] [--no-sanitizer] [--ledger]
-
-  FILE            run this one input and say whether it breaks the promise
-  --seconds       how long each target is fuzzed [60]
-  --jobs          processes at the same time [1]
-  --no-sanitizer  without AddressSanitizer, twice as fast
-  --ledger        add a line per target to target/ledger.csv
-
-targets:";
 
 /// Limits of a fuzzing process: memory in MiB, and time per input in seconds. Exceeding one is a finding,
 /// because no input may cause unbounded memory use or a hang.
@@ -29,21 +18,34 @@ const COVERAGE: &str = "--cfg tokio_unstable --cfg fuzzing -Cpasses=sancov-modul
                         -Cllvm-args=-sanitizer-coverage-trace-compares";
 const SANITIZER: &str = "-Zsanitizer=address";
 
-struct Flags {
-    targets: Vec<&'static Target>,
+/// The flags of the subcommand.
+#[derive(clap::Args)]
+#[command(after_help = targets_help())]
+pub struct Flags {
+    /// The name of a target, or `all`
+    target: String,
+    /// Run this one input, and say whether it breaks the promise
     file: Option<PathBuf>,
+    /// How long each target is fuzzed
+    #[arg(long, default_value_t = 60)]
     seconds: u64,
+    /// The number of processes at the same time
+    #[arg(long, default_value_t = 1)]
     jobs: u32,
+    /// Leave out AddressSanitizer, which is twice as fast
+    #[arg(long = "no-sanitizer", action = clap::ArgAction::SetFalse)]
     sanitizer: bool,
+    /// Add a line per target to target/ledger.csv
+    #[arg(long)]
     ledger: bool,
 }
 
 /// Runs the command.
-pub fn run(arguments: Vec<String>) -> anyhow::Result<()> {
-    let flags = Flags::parse(arguments)?;
+pub fn run(flags: &Flags) -> anyhow::Result<()> {
+    let targets = flags.targets()?;
     if let Some(file) = &flags.file {
         let bytes = std::fs::read(file).with_context(|| file.display().to_string())?;
-        for target in &flags.targets {
+        for target in targets {
             println!("{}: {}", target.name, target.promise);
             (target.run)(&bytes);
         }
@@ -53,7 +55,7 @@ pub fn run(arguments: Vec<String>) -> anyhow::Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz");
     let fuzzer = flags.build(&root)?;
     let mut broken = Vec::new();
-    for target in &flags.targets {
+    for target in targets {
         let verdict = flags.fuzz(&root, &fuzzer, target)?;
         if !verdict {
             broken.push(target.name);
@@ -68,34 +70,14 @@ pub fn run(arguments: Vec<String>) -> anyhow::Result<()> {
 }
 
 impl Flags {
-    fn parse(arguments: Vec<String>) -> anyhow::Result<Self> {
-        let mut flags = Self {
-            targets: Vec::new(),
-            file: None,
-            seconds: 60,
-            jobs: 1,
-            sanitizer: true,
-            ledger: false,
-        };
-        let mut rest = arguments.into_iter();
-        while let Some(word) = rest.next() {
-            let mut value = || rest.next().with_context(|| format!("{word} needs a value"));
-            match word.as_str() {
-                "--seconds" => flags.seconds = value()?.parse()?,
-                "--jobs" => flags.jobs = value()?.parse()?,
-                "--no-sanitizer" => flags.sanitizer = false,
-                "--ledger" => flags.ledger = true,
-                "all" if flags.targets.is_empty() => flags.targets.extend(TARGETS),
-                name if flags.targets.is_empty() => match fuzz::target(name) {
-                    Some(target) => flags.targets.push(target),
-                    None => bail!("{}", usage()),
-                },
-                file if flags.file.is_none() && !file.starts_with('-') => flags.file = Some(file.into()),
-                _ => bail!("{}", usage()),
-            }
+    fn targets(&self) -> anyhow::Result<Vec<&'static Target>> {
+        if self.target == "all" {
+            return Ok(TARGETS.iter().collect());
         }
-        ensure!(!flags.targets.is_empty(), "{}", usage());
-        Ok(flags)
+        let target = fuzz::target(&self.target);
+        Ok(vec![target.with_context(|| {
+            format!("there is no target {}\n{}", self.target, targets_help())
+        })?])
     }
 
     /// Builds the fuzzer; returns its path.
@@ -181,9 +163,9 @@ fn runs_of(log: &str) -> u64 {
     runs.unwrap_or(0)
 }
 
-fn usage() -> String {
+fn targets_help() -> String {
     let targets = TARGETS
         .iter()
         .map(|target| format!("\n  {:<16} {}", target.name, target.promise));
-    format!("{USAGE}{}", targets.collect::<String>())
+    format!("Targets:{}", targets.collect::<String>())
 }

@@ -1,6 +1,7 @@
 //! `cargo xtask`: the command line of the long suites and of packaging. One module per subcommand; each suite prints
 //! what it will do, its seed, its progress, and how to run the same again.
 
+#[cfg(target_os = "linux")]
 mod cluster;
 mod commands;
 mod dist;
@@ -9,95 +10,83 @@ mod fuzz;
 mod ledger;
 mod long;
 mod mutants;
+#[cfg(target_os = "linux")]
 mod power_cut;
+#[cfg(target_os = "linux")]
 mod recheck;
 mod release;
 mod sim;
+#[cfg(target_os = "linux")]
 mod upgrade;
 
 use std::process::ExitCode;
 
-const USAGE: &str = "usage: cargo xtask <command> [flags]
+use clap::Parser;
 
-commands:";
-
-/// A subcommand: its name, one line of help, and what runs it.
-struct Subcommand {
-    name: &'static str,
-    help: &'static str,
-    run: fn(Vec<String>) -> anyhow::Result<()>,
+/// Runs Kelson's long test suites, and builds its packages.
+#[derive(Parser)]
+#[command(bin_name = "cargo xtask")]
+enum Subcommand {
+    /// Run all suites that are too slow for CI, as after a change to consensus or storage
+    Long(long::Flags),
+    /// Run real members under kills, partitions and other faults
+    #[cfg(target_os = "linux")]
+    Cluster(cluster::Options),
+    /// Build a tarball, a Debian package and an OCI image archive
+    Dist(dist::Options),
+    /// Enable one mutant at a time, and check that the tests fail
+    Mutants(mutants::Flags),
+    /// Run etcd's own tests/common suite against Kelson
+    EtcdTests(etcd_tests::Flags),
+    /// Fuzz the WAL, snapshots, peer messages, requests and certificates
+    Fuzz(fuzz::Flags),
+    /// Cut the power of members on loop-mounted file systems
+    #[cfg(target_os = "linux")]
+    PowerCut(power_cut::Flags),
+    /// Run the checkers again on the files of kept episodes
+    #[cfg(target_os = "linux")]
+    Recheck(recheck::Flags),
+    /// Run seeds of the deterministic simulation
+    Sim(sim::Flags),
+    /// Upgrade three members from a release under load, and roll them back
+    #[cfg(target_os = "linux")]
+    Upgrade(upgrade::Flags),
 }
 
-/// Every subcommand, in the order of the help text.
-const SUBCOMMANDS: &[Subcommand] = &[
-    Subcommand {
-        name: "long",
-        help: "all suites that are too slow for CI; run it after a change to consensus or storage [--only STEP]",
-        run: long::run,
-    },
-    Subcommand {
-        name: "cluster",
-        help: "run real members under kills, partitions and other faults",
-        run: cluster::run,
-    },
-    Subcommand {
-        name: "dist",
-        help: "build a tarball, a Debian package and an OCI image archive",
-        run: dist::run,
-    },
-    Subcommand {
-        name: "mutants",
-        help: "mutation testing: enable one mutant at a time and check that the tests fail [--gate | --only M07,M12]",
-        run: mutants::run,
-    },
-    Subcommand {
-        name: "etcd-tests",
-        help: "run etcd's own tests/common suite against Kelson [--run PATTERN]",
-        run: etcd_tests::run,
-    },
-    Subcommand {
-        name: "fuzz",
-        help: "fuzz the WAL, snapshots, peer messages, requests and certificates",
-        run: fuzz::run,
-    },
-    Subcommand {
-        name: "power-cut",
-        help: "cut the power of members on loop-mounted file systems",
-        run: power_cut::run,
-    },
-    Subcommand {
-        name: "recheck",
-        help: "run the checkers again on the files of a kept episode",
-        run: recheck::run,
-    },
-    Subcommand {
-        name: "sim",
-        help: sim::HELP,
-        run: sim::run,
-    },
-    Subcommand {
-        name: "upgrade",
-        help: "upgrade three members from a release under load, and roll them back: --from VERSION | --from-binary PATH",
-        run: upgrade::run,
-    },
-];
-
 fn main() -> ExitCode {
-    let mut arguments = std::env::args().skip(1);
-    let name = arguments.next().unwrap_or_default();
-    let Some(subcommand) = SUBCOMMANDS.iter().find(|subcommand| subcommand.name == name) else {
-        eprintln!("{USAGE}");
-        for subcommand in SUBCOMMANDS {
-            eprintln!("  {:<14} {}", subcommand.name, subcommand.help);
-        }
-        return ExitCode::FAILURE;
-    };
+    let subcommand = Subcommand::parse();
     ledger::remember_tree();
-    match (subcommand.run)(arguments.collect()) {
+    let result = match subcommand {
+        Subcommand::Long(flags) => long::run(&flags),
+        #[cfg(target_os = "linux")]
+        Subcommand::Cluster(options) => cluster::run(&options),
+        Subcommand::Dist(options) => dist::run(&options),
+        Subcommand::Mutants(flags) => mutants::run(&flags),
+        Subcommand::EtcdTests(flags) => etcd_tests::run(flags),
+        Subcommand::Fuzz(flags) => fuzz::run(&flags),
+        #[cfg(target_os = "linux")]
+        Subcommand::PowerCut(flags) => power_cut::run(&flags),
+        #[cfg(target_os = "linux")]
+        Subcommand::Recheck(flags) => recheck::run(flags),
+        Subcommand::Sim(flags) => sim::run(&flags),
+        #[cfg(target_os = "linux")]
+        Subcommand::Upgrade(flags) => upgrade::run(flags),
+    };
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("cargo xtask {name}: {error:#}");
+            eprintln!("cargo xtask: {error:#}");
             ExitCode::FAILURE
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    #[test]
+    fn the_flags_of_every_subcommand_are_consistent() {
+        super::Subcommand::command().debug_assert();
     }
 }

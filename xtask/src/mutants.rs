@@ -12,11 +12,22 @@ mod hunt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use kelson_jepsen::mutants::{Checker, Hunt, MUTANTS, Mutant};
 
 use builds::Scope;
 use hunt::Hunter;
+
+/// The flags of the subcommand.
+#[derive(clap::Args)]
+pub struct Flags {
+    /// Run one mutant for each checker that starts no server
+    #[arg(long, conflicts_with = "only")]
+    gate: bool,
+    /// Run only these mutants, such as M07,M12
+    #[arg(long, value_delimiter = ',', value_parser = named)]
+    only: Vec<&'static Mutant>,
+}
 
 /// What the command line asks for.
 struct Asked {
@@ -29,8 +40,8 @@ struct Asked {
 /// # Errors
 ///
 /// When a bug survives, when a checker is red without one, or when the tests cannot be built.
-pub fn run(arguments: Vec<String>) -> anyhow::Result<()> {
-    let asked = Asked::parse(&arguments)?;
+pub fn run(flags: &Flags) -> anyhow::Result<()> {
+    let asked = Asked::of(flags)?;
     let numbers: Vec<_> = asked.mutants.iter().map(|mutant| mutant.number).collect();
     println!("mutants {}", numbers.join(","));
     println!("again: cargo xtask mutants --only {}", numbers.join(","));
@@ -104,13 +115,11 @@ fn name(checker: &Checker) -> String {
 }
 
 impl Asked {
-    fn parse(arguments: &[String]) -> anyhow::Result<Self> {
-        let flags: Vec<&str> = arguments.iter().map(String::as_str).collect();
-        let mutants: Vec<_> = match flags[..] {
+    fn of(flags: &Flags) -> anyhow::Result<Self> {
+        let mutants = match flags.only.as_slice() {
+            [] if flags.gate => one_per_checker(commits()?),
             [] => MUTANTS.iter().collect(),
-            ["--only", numbers] => numbers.split(',').map(named).collect::<anyhow::Result<_>>()?,
-            ["--gate"] => one_per_checker(commits()?),
-            _ => bail!("usage: cargo xtask mutants [--gate | --only M07,M12]"),
+            only => only.to_vec(),
         };
         let takes_members = mutants
             .iter()

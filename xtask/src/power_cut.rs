@@ -8,28 +8,33 @@ use kelson_jepsen::power_cut::{self, Cycle, Plan};
 
 use super::ledger;
 
-const USAGE: &str = "usage: cargo xtask power-cut [--seed N] [--lone N] [--three N] [--binary PATH]... [--control PATH]
-                                 [--dir PATH] [--ledger]
-
-  --lone     cuts of a member that is alone [25]
-  --three    cuts of three members [10]
-  --binary   a server with etcd's flags that must pass; may be given several times [target/release/kelson]
-  --control  a server that is known to lose writes when it is alone (etcd 3.5.1): it must, within 40 cuts, or nothing
-             that the others passed means anything
-  --dir      where images and logs are made, on a real disk [the system's scratch directory]
-  --ledger   add a line to target/ledger.csv";
-
 /// Cuts within which the control must have lost a write. Measured: etcd 3.5.1 alone loses some in about one of four, once
 /// nobody can act between the cut and the end, so that forty without a loss are about one case in 30,000.
 const CONTROL_CUTS: u32 = 40;
 
-struct Flags {
+/// The flags of the subcommand.
+#[derive(clap::Args)]
+pub struct Flags {
+    /// Decides the load and the moments of the cuts
+    #[arg(long, default_value_t = 1)]
     seed: u64,
+    /// The number of cuts of a member that is alone
+    #[arg(long, default_value_t = 25)]
     lone: u32,
+    /// The number of cuts of three members
+    #[arg(long, default_value_t = 10)]
     three: u32,
+    /// A server with etcd's flags that must pass; may be given several times
+    #[arg(long = "binary", value_name = "PATH", default_value = "target/release/kelson")]
     binaries: Vec<PathBuf>,
+    /// A server that is known to lose writes when it is alone (etcd 3.5.1). It must do so within 40 cuts, or the run is invalid
+    #[arg(long, value_name = "PATH")]
     control: Option<PathBuf>,
+    /// Where images and logs are made, on a real disk
+    #[arg(long = "dir", value_name = "PATH", default_value_os_t = std::env::temp_dir())]
     directory: PathBuf,
+    /// Add a line to target/ledger.csv
+    #[arg(long)]
     ledger: bool,
 }
 
@@ -45,8 +50,7 @@ struct Sum {
 }
 
 /// Runs the command.
-pub fn run(arguments: Vec<String>) -> anyhow::Result<()> {
-    let flags = Flags::parse(arguments)?;
+pub fn run(flags: &Flags) -> anyhow::Result<()> {
     // Before the runtime: a namespace belongs to a thread and to those it starts.
     power_cut::own_mounts()?;
     let scratch = flags.directory.join(format!("power-cut-{}", std::process::id()));
@@ -72,39 +76,6 @@ pub fn run(arguments: Vec<String>) -> anyhow::Result<()> {
 }
 
 impl Flags {
-    fn parse(arguments: Vec<String>) -> anyhow::Result<Self> {
-        let mut flags = Self {
-            seed: 1,
-            lone: 25,
-            three: 10,
-            binaries: Vec::new(),
-            control: None,
-            directory: std::env::temp_dir(),
-            ledger: false,
-        };
-        let mut rest = arguments.into_iter();
-        while let Some(flag) = rest.next() {
-            let mut value = || {
-                rest.next()
-                    .with_context(|| format!("{flag} needs a value\n{USAGE}"))
-            };
-            match flag.as_str() {
-                "--seed" => flags.seed = value()?.parse()?,
-                "--lone" => flags.lone = value()?.parse()?,
-                "--three" => flags.three = value()?.parse()?,
-                "--binary" => flags.binaries.push(value()?.into()),
-                "--control" => flags.control = Some(value()?.into()),
-                "--dir" => flags.directory = value()?.into(),
-                "--ledger" => flags.ledger = true,
-                _ => bail!("{flag} is unknown\n{USAGE}"),
-            }
-        }
-        if flags.binaries.is_empty() {
-            flags.binaries.push("target/release/kelson".into());
-        }
-        Ok(flags)
-    }
-
     /// The control first: without it the rest is not worth its time.
     async fn campaign(&self, scratch: &Path) -> anyhow::Result<()> {
         if let Some(control) = &self.control {

@@ -9,21 +9,22 @@ use kelson_jepsen::history::{HISTORY_FILE, History, MEMBERS_FILE, read_members};
 use kelson_jepsen::process::figures::Figures;
 use kelson_jepsen::process::logs::Counts;
 
-const USAGE: &str = "usage: cargo xtask recheck DIRECTORY...
+/// The flags of the subcommand.
+#[derive(clap::Args)]
+pub struct Flags {
+    /// The episodes. Each holds history.jsonl, and members.json if the members could be asked
+    #[arg(required = true)]
+    directories: Vec<String>,
+}
 
-Each directory is an episode: it holds history.jsonl, and members.json if members could be asked.";
-
-/// See [`USAGE`].
+/// Runs the subcommand.
 ///
 /// # Errors
 ///
 /// If an episode does not pass, or cannot be read.
-pub fn run(arguments: Vec<String>) -> Result<()> {
-    if arguments.is_empty() || arguments.iter().any(|argument| argument.starts_with('-')) {
-        bail!("{USAGE}");
-    }
+pub fn run(flags: Flags) -> Result<()> {
     let mut failed = Vec::new();
-    for directory in arguments {
+    for directory in flags.directories {
         if !recheck(Path::new(&directory)).with_context(|| directory.clone())? {
             failed.push(directory);
         }

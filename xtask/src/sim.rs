@@ -19,10 +19,6 @@ use tokio::time::Instant;
 
 use crate::ledger::{self, Line};
 
-/// One line of help.
-pub const HELP: &str = "run seeds of the simulation: --seed N [--count K] [--seconds S] [--without A,B] [--lasting] [--only KIND] \
-                        [--shrink] [--twice] [--jobs N] [--trace] [--history FILE] [--demand] [--ledger]";
-
 /// Marks on paths that the simulation has not: it damages no data, forces no new cluster, has no quota, and its values
 /// and streams are small.
 const OUT_OF_REACH: [&str; 6] = [
@@ -38,76 +34,59 @@ const HANGS_AFTER: Duration = Duration::from_secs(300);
 /// Time between two looks at what is being played.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Debug)]
-struct Flags {
+/// The flags of the subcommand.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Flags {
+    /// The first seed
+    #[arg(long, default_value_t = 1)]
     seed: u64,
+    /// The number of seeds
+    #[arg(long, default_value_t = 1)]
     count: u64,
+    /// The virtual time of each seed
+    #[arg(long = "seconds", value_name = "SECONDS", default_value = "60", value_parser = |text: &str| text.parse().map(Duration::from_secs))]
     duration: Duration,
-    without: BTreeSet<FaultKind>,
-    /// Whether every seed gets lasting faults.
+    /// Leave out these kinds of faults
+    #[arg(long, value_name = "KIND,...", value_delimiter = ',')]
+    without: Vec<FaultKind>,
+    /// Give every seed lasting faults
+    #[arg(long)]
     lasting: bool,
-    /// The one lasting fault that every seed gets.
+    /// Give every seed this one lasting fault
+    #[arg(long, value_name = "KIND", value_parser = lasting_fault)]
     only: Option<FaultKind>,
+    /// Find the fewest kinds of faults with which a failed seed still fails
+    #[arg(long)]
     shrink: bool,
+    /// Run each seed twice, and require the same trace
+    #[arg(long)]
     twice: bool,
+    /// Print every event
+    #[arg(long)]
     trace: bool,
+    /// Write the clients' history to this file
+    #[arg(long, value_name = "FILE")]
     history: Option<String>,
+    /// Add a line to target/ledger.csv
+    #[arg(long)]
     ledger: bool,
-    /// Whether coverage below [`demand`] fails the campaign.
+    /// Fail if the seeds together cover too few faults and code paths
+    #[arg(long)]
     demand: bool,
-    /// Threads that play seeds.
+    /// The number of threads that run seeds
+    #[arg(long, default_value_t = std::thread::available_parallelism().map_or(1, usize::from))]
     jobs: usize,
 }
 
+fn lasting_fault(name: &str) -> anyhow::Result<FaultKind> {
+    let kind: FaultKind = name.parse().map_err(anyhow::Error::msg)?;
+    ensure!(kind.is_lasting(), "{kind} is not a lasting fault");
+    Ok(kind)
+}
+
 impl Flags {
-    fn parse(arguments: Vec<String>) -> anyhow::Result<Self> {
-        let mut flags = Self {
-            seed: 1,
-            count: 1,
-            duration: Duration::from_secs(60),
-            without: BTreeSet::new(),
-            lasting: false,
-            only: None,
-            shrink: false,
-            twice: false,
-            trace: false,
-            history: None,
-            ledger: false,
-            demand: false,
-            jobs: std::thread::available_parallelism().map_or(1, usize::from),
-        };
-        let mut arguments = arguments.into_iter();
-        while let Some(flag) = arguments.next() {
-            let mut value = || arguments.next().with_context(|| format!("{flag} needs a value"));
-            match flag.as_str() {
-                "--seed" => flags.seed = value()?.parse()?,
-                "--count" => flags.count = value()?.parse()?,
-                "--seconds" => flags.duration = Duration::from_secs(value()?.parse()?),
-                "--without" => {
-                    for kind in value()?.split(',') {
-                        flags.without.insert(kind.parse().map_err(anyhow::Error::msg)?);
-                    }
-                }
-                "--jobs" => flags.jobs = value()?.parse()?,
-                "--history" => flags.history = Some(value()?),
-                "--lasting" => flags.lasting = true,
-                "--only" => {
-                    let kind: FaultKind = value()?.parse().map_err(anyhow::Error::msg)?;
-                    ensure!(
-                        kind.is_lasting(),
-                        "--only takes a lasting fault, and {kind} is not one"
-                    );
-                    flags.only = Some(kind);
-                }
-                "--shrink" => flags.shrink = true,
-                "--twice" => flags.twice = true,
-                "--trace" => flags.trace = true,
-                "--ledger" => flags.ledger = true,
-                "--demand" => flags.demand = true,
-                _ => bail!("unknown flag {flag}"),
-            }
-        }
-        Ok(flags)
+    fn without(&self) -> BTreeSet<FaultKind> {
+        self.without.iter().copied().collect()
     }
 
     fn plan(&self, seed: u64) -> Plan {
@@ -117,7 +96,7 @@ impl Flags {
             None if chance(seed, "lasting-or-incidents").chance(1, 2) => Plan::lasting(seed, self.duration),
             None => Plan::with_incidents(seed, self.duration),
         };
-        plan.without(&self.without)
+        plan.without(&self.without())
     }
 
     fn play(&self, seed: u64) -> Report {
@@ -172,9 +151,8 @@ struct Sum {
 /// Runs the subcommand.
 ///
 /// # Errors
-/// A wrong flag, or a seed that failed.
-pub fn run(arguments: Vec<String>) -> anyhow::Result<()> {
-    let flags = Flags::parse(arguments)?;
+/// If a seed fails.
+pub fn run(flags: &Flags) -> anyhow::Result<()> {
     println!(
         "seeds {}..{}, {} virtual seconds each",
         flags.seed,
@@ -184,7 +162,7 @@ pub fn run(arguments: Vec<String>) -> anyhow::Result<()> {
     if flags.count == 1 {
         println!("{:#?}", flags.plan(flags.seed));
     }
-    let mut sum = play_all(&flags);
+    let mut sum = play_all(flags);
     count_marks(&mut sum.coverage);
     println!(
         "{} seeds, {} virtual s, {} operations ({} unknown), {} faults, {} elections, {} deaths, {} failed",
@@ -219,12 +197,12 @@ pub fn run(arguments: Vec<String>) -> anyhow::Result<()> {
         reasons.extend((!verdict.is_pass()).then(|| format!("coverage: {verdict}")));
     }
     if flags.ledger {
-        append_to_ledger(&flags, &sum, &reasons)?;
+        append_to_ledger(flags, &sum, &reasons)?;
     }
     if flags.shrink
         && let Some((seed, _)) = sum.failed.first()
     {
-        shrink(&flags, *seed);
+        shrink(flags, *seed);
     }
     if !reasons.is_empty() {
         bail!("{}", reasons.join("\n"));
@@ -290,7 +268,7 @@ fn end_with_what_hangs(flags: &Flags, sum: &Mutex<Sum>, playing: &Mutex<BTreeMap
         if let Some(seed) = hanging {
             println!(
                 "seed {seed} hangs: {HANGS_AFTER:?} and no end\n    {}",
-                flags.command(seed, &flags.without)
+                flags.command(seed, &flags.without())
             );
             std::process::exit(1);
         }
@@ -329,7 +307,7 @@ fn add(sum: &mut Sum, flags: &Flags, seed: u64, report: Report) {
     if let Some(violation) = report.violation {
         println!(
             "seed {seed}: {violation}\n    {}",
-            flags.command(seed, &flags.without)
+            flags.command(seed, &flags.without())
         );
         sum.failed.push((seed, violation));
     }
@@ -345,7 +323,7 @@ fn write_history(path: &str, history: &history::History) -> std::io::Result<()> 
 
 /// Leaves out what the failure does not need.
 fn shrink(flags: &Flags, seed: u64) {
-    let mut without = flags.without.clone();
+    let mut without = flags.without();
     for kind in flags.plan(seed).faults {
         let mut fewer = without.clone();
         fewer.insert(kind);

@@ -10,39 +10,47 @@ use kelson_jepsen::process::{network, upgrade};
 
 use crate::commands::{build, succeed};
 
-const USAGE: &str = "usage: cargo xtask upgrade (--from VERSION | --from-binary PATH) [flags]
-  --from VERSION      the release, or commit, to start on and to return to; built once, and kept in target/upgrade
-  --from-binary PATH  the server of a release, in place of building it
-  --binary PATH       the server to upgrade to                          [a debug build of the working tree]
-  --seed N            order of the members, and the clients' requests   [1]
-  --keep              keep data and logs if the run passes, too
-  --copy-to PATH      only copy the server to start on to PATH, for tests that need it
-Partitions need root, and are left out without it.";
+/// The flags of the subcommand.
+#[derive(clap::Args)]
+#[command(after_help = "Partitions need root, and are left out without it.")]
+pub struct Flags {
+    /// The release, or commit, to start on and to return to; it is built once, and kept in target/upgrade
+    #[arg(long, value_name = "VERSION", required_unless_present = "from_binary")]
+    from: Option<String>,
+    /// The server of a release, in place of building it
+    #[arg(long, value_name = "PATH", conflicts_with = "from")]
+    from_binary: Option<String>,
+    /// The server to upgrade to, instead of a debug build of the working tree
+    #[arg(long, value_name = "PATH")]
+    binary: Option<PathBuf>,
+    /// Decides the order of the members, and the clients' requests
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Keep the data and logs if the run passes, too
+    #[arg(long)]
+    keep: bool,
+    /// Only copy the server to start on to this path, for tests that need it
+    #[arg(long, value_name = "PATH")]
+    copy_to: Option<String>,
+}
 
 /// The first release of each feature level, from level 1 on.
 const FIRST_RELEASES: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
 
-/// Runs the subcommand; see [`USAGE`].
+/// Runs the subcommand.
 ///
 /// # Errors
 ///
-/// If a flag is wrong, a build fails, or a checker does.
-pub fn run(arguments: Vec<String>) -> Result<()> {
-    let (mut from, mut from_binary, mut binary, mut seed, mut keep) = (None, None, None, 1, false);
-    let mut copy_to = None;
-    let mut arguments = arguments.into_iter();
-    while let Some(flag) = arguments.next() {
-        let mut value = || arguments.next().with_context(|| format!("{flag} needs a value"));
-        match flag.as_str() {
-            "--from" => from = Some(value()?),
-            "--from-binary" => from_binary = Some(value()?),
-            "--binary" => binary = Some(PathBuf::from(value()?)),
-            "--seed" => seed = value()?.parse()?,
-            "--keep" => keep = true,
-            "--copy-to" => copy_to = Some(value()?),
-            _ => bail!("{USAGE}"),
-        }
-    }
+/// If a build fails, or a checker does.
+pub fn run(flags: Flags) -> Result<()> {
+    let Flags {
+        from,
+        from_binary,
+        binary,
+        seed,
+        keep,
+        copy_to,
+    } = flags;
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize()?;
     let directory = root.join("target/upgrade");
     let (old, old_level, source) = match (from, from_binary) {
@@ -57,7 +65,7 @@ pub fn run(arguments: Vec<String>) -> Result<()> {
                 level_of_release(&old.version).with_context(|| format!("{path} is no release of Kelson"))?;
             (old, level, format!("--from-binary {path}"))
         }
-        _ => bail!("{USAGE}"),
+        _ => unreachable!("clap requires exactly one of the two"),
     };
     if let Some(path) = copy_to {
         std::fs::copy(&old.binary, &path).with_context(|| format!("cannot write {path}"))?;

@@ -14,66 +14,52 @@ use std::fmt::Write;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
 use self::architecture::Architecture;
 use self::binary::{Binary, notices};
 use self::tree::{Tree, gzip, read, sha256};
 
-const USAGE: &str = "usage: cargo xtask dist [flags]
-  --arch NAME        build for amd64 or arm64; repeatable                   [those that this machine has the tools for]
-  --binary PATH      package this server instead of a build; repeatable
-  --no-pgo           build without profile-guided optimization, which compiles once
-  --out DIRECTORY    where to write the packages                            [target/dist]
-  --etcd-tools WHEN  add etcdctl and etcdutl to the image: auto, required or never    [auto: if Go is installed]
-  --with PATH        add a program to the image of its architecture; repeatable";
-
-/// The command line.
-#[derive(Default)]
-struct Options {
-    architectures: BTreeSet<Architecture>,
+/// The flags of the subcommand.
+#[derive(clap::Args)]
+pub struct Options {
+    /// Build for amd64 or arm64; repeatable. The default is each that this machine has the tools for
+    #[arg(long = "arch", value_name = "NAME", value_parser = Architecture::named)]
+    architectures: Vec<Architecture>,
+    /// Package this server instead of a build; repeatable
+    #[arg(long = "binary", value_name = "PATH")]
     binaries: Vec<PathBuf>,
+    /// Build without profile-guided optimization, which compiles once
+    #[arg(long = "no-pgo")]
     skips_pgo: bool,
+    /// Where to write the packages, instead of target/dist
+    #[arg(long, value_name = "DIRECTORY")]
     out: Option<PathBuf>,
-    /// `None` for `auto`.
-    etcd_tools: Option<bool>,
+    /// Whether the image gets etcdctl and etcdutl; auto means if Go is installed
+    #[arg(long, value_name = "WHEN", default_value = "auto")]
+    etcd_tools: When,
+    /// Add a program to the image of its architecture; repeatable
+    #[arg(long = "with", value_name = "PATH")]
     programs: Vec<PathBuf>,
 }
 
-impl Options {
-    /// Returns `None` for `--help`.
-    fn parse(arguments: Vec<String>) -> Result<Option<Self>> {
-        let (mut options, mut arguments) = (Self::default(), arguments.into_iter());
-        while let Some(flag) = arguments.next() {
-            let mut value = || arguments.next().with_context(|| format!("{flag} needs a value"));
-            match flag.as_str() {
-                "--arch" => _ = options.architectures.insert(Architecture::named(&value()?)?),
-                "--binary" => options.binaries.push(value()?.into()),
-                "--no-pgo" => options.skips_pgo = true,
-                "--out" => options.out = Some(value()?.into()),
-                "--etcd-tools" => {
-                    options.etcd_tools = match value()?.as_str() {
-                        "auto" => None,
-                        "required" => Some(true),
-                        "never" => Some(false),
-                        _ => bail!("{USAGE}"),
-                    };
-                }
-                "--with" => options.programs.push(value()?.into()),
-                "-h" | "--help" => return Ok(None),
-                _ => bail!("{USAGE}"),
-            }
-        }
-        Ok(Some(options))
-    }
+/// The values of `--etcd-tools`.
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum When {
+    Auto,
+    Required,
+    Never,
+}
 
+impl Options {
     /// Returns the architectures to build for. Their tools are checked first, because a build takes many minutes.
     fn to_build(&self) -> Result<Vec<Architecture>> {
         if !self.architectures.is_empty() || !self.binaries.is_empty() {
             self.architectures
                 .iter()
                 .try_for_each(|architecture| architecture.check_tools())?;
-            return Ok(self.architectures.iter().copied().collect());
+            let distinct: BTreeSet<Architecture> = self.architectures.iter().copied().collect();
+            return Ok(distinct.into_iter().collect());
         }
         let has_tools = |architecture: &Architecture| {
             let warn = |error: &_| eprintln!("warning: no packages for {}: {error}", architecture.name);
@@ -83,11 +69,11 @@ impl Options {
     }
 
     fn adds_etcd_tools(&self) -> Result<bool> {
-        if self.etcd_tools == Some(false) || architecture::exists("go") {
-            return Ok(self.etcd_tools != Some(false));
+        if self.etcd_tools == When::Never || architecture::exists("go") {
+            return Ok(self.etcd_tools != When::Never);
         }
         ensure!(
-            self.etcd_tools.is_none(),
+            self.etcd_tools == When::Auto,
             "etcdctl and etcdutl need Go, which is not installed"
         );
         eprintln!("warning: the image gets no etcdctl and etcdutl, because Go is not installed");
@@ -95,16 +81,12 @@ impl Options {
     }
 }
 
-/// Runs the subcommand; see [`USAGE`].
+/// Runs the subcommand.
 ///
 /// # Errors
 ///
-/// If a flag is wrong, a build fails, a binary is not Kelson's, or a file cannot be read or written.
-pub fn run(arguments: Vec<String>) -> Result<()> {
-    let Some(options) = Options::parse(arguments)? else {
-        println!("{USAGE}");
-        return Ok(());
-    };
+/// If a build fails, a binary is not Kelson's, or a file cannot be read or written.
+pub fn run(options: &Options) -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize()?;
     let (adds_etcd_tools, mut paths) = (options.adds_etcd_tools()?, options.binaries.clone());
     for architecture in options.to_build()? {

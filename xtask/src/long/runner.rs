@@ -1,0 +1,247 @@
+//! [`Runner`]: turns a step into the commands that prepare and run it.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use kelson_jepsen::cargo;
+
+use super::steps::Action;
+use super::suite::Tool;
+
+/// Builds the commands of the steps. They all run in the root of the workspace.
+pub(super) struct Runner {
+    root: PathBuf,
+    /// This program's path, read before any step runs: `cargo test` may replace the file.
+    xtask: PathBuf,
+    /// The commit of the newest release.
+    release: String,
+}
+
+impl Runner {
+    /// Finds the workspace and the newest release.
+    pub(super) fn new() -> Result<Self> {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize()?;
+        let newest = crate::release::all(&root)?.into_iter().next();
+        Ok(Self {
+            release: newest.context("the changelog names no release")?.1,
+            root,
+            xtask: std::env::current_exe()?,
+        })
+    }
+
+    /// Returns the commands of `action`, in their order.
+    pub(super) fn commands(&self, action: &Action) -> Vec<Command> {
+        let mut commands = match action {
+            Action::Test { targets, settings } => vec![cargo_test(targets, settings)],
+            Action::Simulation => vec![self.simulation()],
+            Action::Upgrade => self.upgrade(),
+            Action::OldEtcd => self.old_etcd(),
+            Action::Kubernetes => self.kubernetes(),
+            Action::Outages => self.outages(),
+            Action::Mutants => vec![self.xtask(&["mutants"])],
+            Action::PowerCut => self.power_cut(),
+            Action::Semver => vec![self.semver()],
+            Action::Bench(arguments) => self.bench(arguments),
+            Action::Waits => self.waits(),
+            Action::Suite(suite) => {
+                let build = suite.tools.contains(&Tool::Kelson).then(build_server);
+                build
+                    .into_iter()
+                    .chain(suite.commands(&self.root, &self.xtask.with_file_name("kelson")))
+                    .collect()
+            }
+            Action::EtcdTests => vec![self.xtask(&["etcd-tests"])],
+            Action::Fuzz => {
+                let seconds = std::env::var("KELSON_FUZZ_SECONDS");
+                vec![self.xtask(&["fuzz", "all", "--seconds", seconds.as_deref().unwrap_or("120")])]
+            }
+        };
+        for command in &mut commands {
+            command.current_dir(&self.root);
+        }
+        commands
+    }
+
+    /// Returns the commands that upgrade from the newest release, then build release 0.2.0 and run the tests that need it.
+    fn upgrade(&self) -> Vec<Command> {
+        let mut rolling = self.xtask(&["upgrade", "--from", &self.release, "--binary"]);
+        rolling.arg(self.xtask.with_file_name("kelson"));
+        let old = self.root.join("target/upgrade/kelson-0.2.0");
+        let mut build_old = self.xtask(&["upgrade", "--from", "0.2.0", "--copy-to"]);
+        build_old.arg(&old);
+        let mut tests = cargo_test(
+            &["--test", "integration", "release_0_2_0", "--", "--ignored"],
+            &[],
+        );
+        tests.env("KELSON_0_2_0", old);
+        vec![build_server(), rolling, build_old, tests]
+    }
+
+    fn old_etcd(&self) -> Vec<Command> {
+        let mut fetch = Command::new("bash");
+        fetch.args([".ci/fetch-etcd", "old"]);
+        let tests = ["3.4", "3.5", "3.6"].map(|version| {
+            let mut test = cargo_test(&["--test", "integration", "any_version", "--", "--ignored"], &[]);
+            test.env("KELSON_ETCD_DIR", self.root.join("target/peers").join(version));
+            test
+        });
+        std::iter::once(fetch).chain(tests).collect()
+    }
+
+    /// Returns the commands that fetch etcd and kube-apiserver, run the round trip with each release of etcd, and run
+    /// the slow link.
+    fn kubernetes(&self) -> Vec<Command> {
+        let mut fetch = Command::new("bash");
+        fetch.args([".ci/fetch-etcd", "old"]);
+        let apiserver = self.root.join("target/tools/k8s/bin/kube-apiserver");
+        let tests = ["target/peers/3.5", "target/peers"].map(|directory| {
+            let mut test = cargo_test(
+                &[
+                    "--test",
+                    "integration",
+                    "kubernetes::round_trip",
+                    "--",
+                    "--ignored",
+                ],
+                &[],
+            );
+            test.env("KELSON_ETCD_DIR", self.root.join(directory));
+            test.env("KUBE_APISERVER", &apiserver);
+            test
+        });
+        let mut slow_link = cargo_test(
+            &[
+                "--test",
+                "integration",
+                "kubernetes::slow_link",
+                "--",
+                "--ignored",
+            ],
+            &[],
+        );
+        slow_link.env("KUBE_APISERVER", &apiserver);
+        let install = Tool::Kubernetes.install(&self.root);
+        std::iter::once(fetch)
+            .chain(install)
+            .chain(tests)
+            .chain([slow_link])
+            .collect()
+    }
+
+    /// Returns the commands that fetch the reference, build the server and run the outage suite.
+    fn outages(&self) -> Vec<Command> {
+        let mut fetch = Command::new("bash");
+        fetch.args([".ci/fetch-etcd", "reference"]);
+        let mut suite = Command::new("python3");
+        suite.args(["jepsen-like-tests/outages/suite.py", "--seeds", "1..62"]);
+        suite.arg("--kelson").arg(self.xtask.with_file_name("kelson"));
+        vec![fetch, build_server(), suite]
+    }
+
+    /// Returns the commands that build the server as `cargo install` does, and run `kelson-bench` on it.
+    fn bench(&self, arguments: &str) -> Vec<Command> {
+        let (mut server, mut bench) = (cargo::command(), cargo::command());
+        server.args(["build", "--locked", "--release", "--package", "kelson-server"]);
+        bench.args(["build", "--locked", "--workspace", "--bin", "kelson-bench"]);
+        let mut run = Command::new(self.xtask.with_file_name("kelson-bench"));
+        run.args(arguments.split_whitespace()).arg("--server");
+        run.arg(self.xtask.with_file_name("../release/kelson"));
+        vec![server, bench, run]
+    }
+
+    /// Returns the commands that fetch the reference, build the server, and run `kelson-bench waits` on both.
+    ///
+    /// `kelson-bench` is a release build too, because a slow client adds the same time to both servers and hides a loss.
+    fn waits(&self) -> Vec<Command> {
+        let mut fetch = Command::new("bash");
+        fetch.args([".ci/fetch-etcd", "reference"]);
+        let [server, bench] = ["kelson-server", "kelson-bench"].map(|package| {
+            let mut build = cargo::command();
+            build.args(["build", "--locked", "--release", "--package", package]);
+            build
+        });
+        let mut run = Command::new(self.xtask.with_file_name("../release/kelson-bench"));
+        run.args(["waits", "--b", "target/peers/etcd"]);
+        vec![fetch, server, bench, run]
+    }
+
+    fn semver(&self) -> Command {
+        let mut command = cargo::command();
+        // Without the release type, a new 0.x version would excuse every break.
+        command.args(["semver-checks", "--release-type", "minor", "--all-features"]);
+        // Each of the eight builds would otherwise compile the dependencies again.
+        command.env(
+            "CARGO_BUILD_BUILD_DIR",
+            self.root.join("target/semver-checks/build"),
+        );
+        command.args(["--baseline-rev", &self.release]);
+        for package in ["kelson-proto", "kelson-storage", "kelson-raft", "kelson-server"] {
+            command.args(["--package", package]);
+        }
+        command
+    }
+
+    fn simulation(&self) -> Command {
+        let first = self.commit_number().unwrap_or(1).to_string();
+        let settings = [
+            ("KELSON_SIM_FIRST", first.as_str()),
+            ("KELSON_SIM_SEEDS", "150"),
+            ("KELSON_SIM_SECONDS", "60"),
+            ("KELSON_SIM_MICRO_SEEDS", "2000"),
+            ("KELSON_SIM_READ_SEEDS", "16"),
+            ("KELSON_SIM_LASTING_SEEDS", "24"),
+            ("KELSON_SIM_ARCHIVE_SEEDS", "64"),
+            ("KELSON_SIM_TWICE", "20"),
+        ];
+        cargo_test(&["--test", "jepsen", "sim::"], &settings)
+    }
+
+    /// Returns the first 6 hex digits of the commit's hash as a number, or `None` outside a git repository.
+    fn commit_number(&self) -> Option<u32> {
+        let mut git = Command::new("git");
+        let output = git
+            .args(["rev-parse", "HEAD"])
+            .current_dir(&self.root)
+            .output()
+            .ok()?;
+        u32::from_str_radix(str::from_utf8(output.stdout.get(..6)?).ok()?, 16).ok()
+    }
+
+    /// Returns the commands that fetch the control, build the server and run the power cuts. They include
+    /// etcd if `.ci/fetch-etcd reference` has built it.
+    fn power_cut(&self) -> Vec<Command> {
+        const REFERENCE: &str = "target/peers/etcd";
+        let mut fetch = Command::new("bash");
+        fetch.args([".ci/fetch-etcd", "control"]);
+        let mut cut = self.xtask(&["power-cut", "--dir", "target"]);
+        cut.args(["--control", "target/peers/etcd-3.5.1", "--binary"]);
+        cut.arg(self.xtask.with_file_name("kelson"));
+        if self.root.join(REFERENCE).exists() {
+            cut.args(["--binary", REFERENCE]);
+        }
+        vec![fetch, build_server(), cut]
+    }
+
+    fn xtask(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(&self.xtask);
+        command.args(arguments);
+        command
+    }
+}
+
+/// Returns `cargo test` for the whole workspace, which reuses the build of `cargo test --workspace`.
+/// Selecting a package would change the features of the dependencies and compile them again.
+fn cargo_test(arguments: &[&str], settings: &[(&str, &str)]) -> Command {
+    let mut command = cargo::command();
+    command.args(["test", "--locked", "--workspace"]).args(arguments);
+    for (name, value) in settings {
+        command.env(name, std::env::var_os(name).unwrap_or_else(|| value.into()));
+    }
+    command
+}
+
+/// Returns the command that builds the server next to this program, as a part of its integration tests.
+fn build_server() -> Command {
+    cargo_test(&["--test", "integration", "--no-run"], &[])
+}

@@ -1,0 +1,234 @@
+//! [`STEPS`]: the table of the suites that `cargo xtask long` runs.
+
+use super::suite::{Suite, Tool};
+
+/// One suite of the long run.
+#[derive(Debug)]
+pub(super) struct Step {
+    pub(super) name: &'static str,
+    pub(super) help: &'static str,
+    pub(super) action: Action,
+}
+
+/// What a step runs.
+#[derive(Debug)]
+pub(super) enum Action {
+    /// `cargo test` on these targets, with these environment variables.
+    Test {
+        targets: &'static [&'static str],
+        settings: &'static [(&'static str, &'static str)],
+    },
+    /// The `sim` suite, on seeds that depend on the commit.
+    Simulation,
+    /// The tests of adoptions and shadows, with each older release of etcd.
+    OldEtcd,
+    /// The move from etcd 3.5 and 3.7 and back, under kube-apiserver.
+    Kubernetes,
+    /// `jepsen-like-tests/outages/suite.py` on seeds 1 to 62.
+    Outages,
+    /// `cargo xtask upgrade` from the newest release, and the tests that need the binary of release 0.2.0.
+    Upgrade,
+    /// `cargo xtask mutants`.
+    Mutants,
+    /// `cargo xtask power-cut` at its default size, with the control.
+    PowerCut,
+    /// `cargo semver-checks` against the newest release.
+    Semver,
+    /// `kelson-bench` with these arguments, on a release build.
+    Bench(&'static str),
+    /// `kelson-bench waits` on a release build and the reference etcd.
+    Waits,
+    /// A suite that is a program of its own.
+    Suite(Suite),
+    /// `cargo xtask etcd-tests`.
+    EtcdTests,
+    /// `cargo xtask fuzz all`.
+    Fuzz,
+}
+
+/// Every step, in the order of execution.
+pub(super) const STEPS: &[Step] = &[
+    Step {
+        name: "semver",
+        help: "the public Rust API against the newest release (needs cargo-semver-checks)",
+        action: Action::Semver,
+    },
+    Step {
+        name: "macos",
+        help: "everything compiles for macOS on arm64, with the oldest supported Rust (needs micromamba)",
+        action: Action::Suite(Suite {
+            commands: &[".ci/check-macos"],
+            tools: &[],
+        }),
+    },
+    Step {
+        name: "embed",
+        help: "the example that embeds a cluster in a Rust test (needs micromamba)",
+        action: Action::Suite(Suite {
+            commands: &["cargo test --manifest-path examples/embed/Cargo.toml"],
+            tools: &[Tool::Protoc],
+        }),
+    },
+    Step {
+        name: "counts",
+        help: "instructions, allocations and system calls per request, against bench/counts.json (needs valgrind)",
+        action: Action::Bench("count"),
+    },
+    Step {
+        name: "waits",
+        help: "the time of every RPC and operator's command, compared with etcd (needs Go and haproxy)",
+        action: Action::Waits,
+    },
+    Step {
+        name: "production",
+        help: "a small secured cluster under Kubernetes' load and maintenance, compared with its archive",
+        action: Action::Bench(
+            "k8s --minutes 1 --nodes 500 --pods 5000 --pods-per-second 10 --compaction-seconds 20 --values compressible \
+             --mutual-tls true --with auth,encryption,archive --backup true --maintenance true",
+        ),
+    },
+    Step {
+        name: "storage",
+        help: "crash images, flipped bits, and the store against its model",
+        action: Action::Test {
+            targets: &["--test", "storage"],
+            settings: &[
+                ("KELSON_CRASH_IMAGES", "20000"),
+                ("KELSON_FLIPS", "5000"),
+                ("KELSON_MODEL_RUNS", "20000"),
+            ],
+        },
+    },
+    Step {
+        name: "properties",
+        help: "the unit tests, with more cases for each property",
+        action: Action::Test {
+            targets: &["--lib"],
+            settings: &[("PROPTEST_CASES", "1500")],
+        },
+    },
+    Step {
+        name: "sim",
+        help: "seeds of the deterministic simulation",
+        action: Action::Simulation,
+    },
+    Step {
+        name: "cluster",
+        help: "three real members under kills, leader transfers and corruption",
+        action: Action::Test {
+            targets: &["--test", "integration", "cluster::"],
+            settings: &[
+                ("KELSON_KILL_ROUNDS", "10"),
+                ("KELSON_LEADER_KILLS", "10"),
+                ("KELSON_MOVE_SECONDS", "30"),
+                ("KELSON_MEMBER_FLIPS", "24"),
+                ("KELSON_FAIL_POINT_STRIDE", "1"),
+            ],
+        },
+    },
+    Step {
+        name: "procedures",
+        help: "the manual's recovery procedures, with more start orders and kills",
+        action: Action::Test {
+            targets: &["--test", "jepsen", "procedures::"],
+            settings: &[("KELSON_PROCEDURE_SEEDS", "5")],
+        },
+    },
+    Step {
+        name: "upgrade",
+        help: "a rolling upgrade from the newest release and back, and the tests with release 0.2.0",
+        action: Action::Upgrade,
+    },
+    Step {
+        name: "old-etcd",
+        help: "adoptions, shadows and leaves with etcd 3.4 to 3.6 (needs Go and micromamba)",
+        action: Action::OldEtcd,
+    },
+    Step {
+        name: "kubernetes",
+        help: "under kube-apiserver: moves from etcd 3.5 and 3.7 and back, and a slow link (needs Go and micromamba)",
+        action: Action::Kubernetes,
+    },
+    Step {
+        name: "first-light",
+        help: "a real kube-apiserver over mutual TLS, while members are killed (needs micromamba)",
+        action: Action::Suite(Suite {
+            commands: &["server/tests/kubernetes/first-light.sh"],
+            tools: &[Tool::Kelson, Tool::Kubernetes],
+        }),
+    },
+    Step {
+        name: "informers",
+        help: "two kube-apiservers and their informers under faults (needs Go and micromamba)",
+        action: Action::Suite(Suite {
+            commands: &["server/tests/kubernetes/informers.sh"],
+            tools: &[Tool::Kelson, Tool::Kubernetes],
+        }),
+    },
+    Step {
+        name: "kubeadm",
+        help: "the etcd phases of kubeadm's init, join and reset (needs root, Go and micromamba)",
+        action: Action::Suite(Suite {
+            commands: &["server/tests/kubernetes/kubeadm.sh"],
+            tools: &[Tool::Kelson, Tool::Kubernetes, Tool::Etcdctl],
+        }),
+    },
+    Step {
+        name: "helm",
+        help: "the procedures of the Helm chart under real controllers (needs root, Go and micromamba)",
+        action: Action::Suite(Suite {
+            commands: &["server/tests/helm/procedures.py"],
+            tools: &[Tool::Kelson, Tool::Kubernetes, Tool::Etcdctl, Tool::Helm],
+        }),
+    },
+    Step {
+        name: "mixin",
+        help: "etcd's alert rules and Kelson's dashboard on real metrics (needs Go)",
+        action: Action::Suite(Suite {
+            commands: &["server/tests/mixin/mixin.sh", "server/tests/mixin/dashboard.py"],
+            tools: &[Tool::Kelson, Tool::Prometheus],
+        }),
+    },
+    Step {
+        name: "clients",
+        help: "Python's clients, over gRPC, HTTP and WebSocket (needs pip)",
+        action: Action::Suite(Suite {
+            commands: &["python3 server/tests/clients/python_clients.py $KELSON"],
+            tools: &[Tool::Kelson, Tool::PythonClients],
+        }),
+    },
+    Step {
+        name: "etcd-tests",
+        help: "etcd's own tests/common suite and its tests of discovery (needs Go)",
+        action: Action::EtcdTests,
+    },
+    Step {
+        name: "process",
+        help: "episodes of faults in network namespaces, with all checkers (needs root)",
+        action: Action::Test {
+            targets: &["--test", "process"],
+            // Each plan twice, so that the test's minimum coverage does not depend on one episode's luck.
+            settings: &[("KELSON_EPISODES", "18"), ("KELSON_REQUIRE_ALL", "1")],
+        },
+    },
+    Step {
+        name: "outages",
+        help: "write gaps and leases in 62 situations, compared with etcd (needs root and Go)",
+        action: Action::Outages,
+    },
+    Step {
+        name: "power-cut",
+        help: "power cuts on loop-mounted ext4, with etcd 3.5.1 as the control (needs root)",
+        action: Action::PowerCut,
+    },
+    Step {
+        name: "mutants",
+        help: "mutation testing: every mutant must fail its checker",
+        action: Action::Mutants,
+    },
+    Step {
+        name: "fuzz",
+        help: "every fuzz target for KELSON_FUZZ_SECONDS (120), with AddressSanitizer",
+        action: Action::Fuzz,
+    },
+];
