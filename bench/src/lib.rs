@@ -19,6 +19,9 @@
 //! | [`suite`] | the subcommands that combine workloads into reports |
 //! | [`cli`] | subcommands, flags and defaults |
 
+// It reads `/proc`, paces its loads with a timerfd, and pins threads to cores.
+#![cfg(target_os = "linux")]
+
 mod calibration;
 mod cli;
 mod client;
@@ -36,11 +39,9 @@ use stats::latency;
 use suite::{compare, count, everything, growth, history, kubernetes, pgo, soak, sweep, waits};
 use workload::kv::{self, Load};
 
-/// The generator shares the cores with the servers that it measures; the C library's allocator takes a fifth of its time.
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
-
-fn main() -> ExitCode {
+/// Runs the command line.
+#[must_use]
+pub fn main() -> ExitCode {
     let result = cli::parse(std::env::args_os()).and_then(|subcommand| {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
