@@ -5,9 +5,9 @@ use std::sync::LazyLock;
 
 use rustls::RootCertStore;
 use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
 
 use super::normalize::{Normalized, Position};
+use crate::base::pem::{self, Block, Kind};
 
 /// Where Linux distributions keep their root CAs. The first file that exists is used.
 const SYSTEM_FILES: [&str; 5] = [
@@ -24,11 +24,7 @@ pub(super) static SYSTEM: LazyLock<Bundle> = LazyLock::new(|| {
     let usual = || SYSTEM_FILES.iter().map(PathBuf::from).find(|file| file.exists());
     let file = named.map(PathBuf::from).or_else(usual).unwrap_or_default();
     let mut bundle = Bundle::empty();
-    let certificates = CertificateDer::pem_file_iter(&file).into_iter().flatten();
-    for certificate in certificates.map_while(Result::ok) {
-        // As in Go, one unusable root does not disable the others.
-        let _ = bundle.add(certificate);
-    }
+    bundle.add_usable(&file.display(), &std::fs::read(&file).unwrap_or_default());
     tracing::warn!(
         file = %file.display(),
         certificates = bundle.certificates.len(),
@@ -50,8 +46,8 @@ impl Bundle {
     pub(super) fn read(file: &Path) -> Result<Self, String> {
         let read = || -> Result<Self, Box<dyn std::error::Error>> {
             let mut bundle = Self::empty();
-            for certificate in CertificateDer::pem_file_iter(file)? {
-                bundle.add(certificate?)?;
+            for block in pem::read(&std::fs::read(file)?)? {
+                bundle.add_block(&block)?;
             }
             if bundle.certificates.is_empty() {
                 return Err("the CA bundle has no certificate".into());
@@ -59,6 +55,24 @@ impl Bundle {
             Ok(bundle)
         };
         read().map_err(|cause| format!("{}: {cause}", file.display()))
+    }
+
+    /// Adds the certificates of the PEM `file` called `name`, and logs those that cannot be used. As in Go, one unusable root does
+    /// not disable the others.
+    pub(super) fn add_usable(&mut self, name: &dyn std::fmt::Display, file: &[u8]) {
+        for block in pem::blocks(file) {
+            if let Err(error) = block.and_then(|block| self.add_block(&block)) {
+                tracing::warn!(file = %name, %error, "ignoring a root CA");
+            }
+        }
+    }
+
+    /// Adds `block` unless its label names something else. etcd takes a CA under any label.
+    fn add_block(&mut self, block: &Block) -> Result<(), pem::Error> {
+        if !matches!(block.kind(), Kind::Certificate | Kind::Unknown) {
+            return Ok(());
+        }
+        self.add(block.der.clone().into()).map_err(|cause| block.error(cause))
     }
 
     pub(super) fn empty() -> Self {

@@ -9,13 +9,13 @@ use rustls::client::ResolvesClientCert;
 use rustls::crypto::CryptoProvider;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls_pki_types::pem::{Error as PemError, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::certificate::{check_key, parse};
 use super::expiry::Validity;
 use super::reload::Reloaded;
 use crate::config::tls::KeyPairFiles;
+use crate::base::pem::{self, Block, Kind};
 
 /// A certificate and its key that are reloaded when their files change. A failed reload keeps the previous
 /// pair.
@@ -39,9 +39,8 @@ impl ReloadedPair {
 fn read(files: &KeyPairFiles, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
     let (certificate_file, key_file) = (files.certificate.display(), files.key.display());
     let in_certificate = |cause: &dyn std::fmt::Display| format!("{certificate_file}: {cause}");
-    let chain = CertificateDer::pem_file_iter(&files.certificate)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-        .map_err(|error| in_certificate(&error))?;
+    let blocks = blocks_of(&files.certificate, Kind::Certificate).map_err(|cause| in_certificate(&cause))?;
+    let chain: Vec<CertificateDer<'static>> = blocks.into_iter().map(|block| block.der.into()).collect();
     let leaf = chain
         .first()
         .ok_or_else(|| in_certificate(&"no certificate in the file"))?;
@@ -63,16 +62,23 @@ fn read(files: &KeyPairFiles, provider: &CryptoProvider) -> Result<CertifiedKey,
 /// Reads the first private key of a PEM file. As in Go, its contents decide between PKCS #1, PKCS #8 and SEC 1,
 /// whatever its label says.
 fn read_key(file: &Path) -> Result<PrivateKeyDer<'static>, String> {
-    let pem = fs::read(file).map_err(|error| error.to_string())?;
-    let text = String::from_utf8_lossy(&pem);
-    match PrivateKeyDer::from_pem_slice(&pem) {
-        Ok(key) => Ok(PrivateKeyDer::try_from(key.secret_der())?.clone_key()),
-        Err(_) if text.contains("BEGIN ENCRYPTED") || text.contains("Proc-Type: 4,ENCRYPTED") => {
-            Err("the key is encrypted; remove its passphrase with `openssl pkey`".to_owned())
-        }
-        Err(PemError::NoItemsFound) => Err("no private key in the file".to_owned()),
-        Err(error) => Err(error.to_string()),
+    let blocks = blocks_of(file, Kind::PrivateKey)?;
+    let key = blocks.first().ok_or("no private key in the file")?;
+    if key.is_encrypted {
+        return Err("the key is encrypted; remove its passphrase with `openssl pkey`".to_owned());
     }
+    Ok(PrivateKeyDer::try_from(key.der.as_slice())?.clone_key())
+}
+
+/// Returns the blocks of `file` that are of `kind`. As in Go, the file may have others, so that one can serve as certificate and key.
+fn blocks_of(file: &Path, kind: Kind) -> Result<Vec<Block>, String> {
+    let content = fs::read(file).map_err(|error| error.to_string())?;
+    let mut blocks = pem::read(&content).map_err(|error| error.to_string())?;
+    for unknown in blocks.iter().filter(|block| block.kind() == Kind::Unknown) {
+        tracing::warn!(file = %file.display(), error = %unknown.error("its label is unknown"), "ignoring a PEM block");
+    }
+    blocks.retain(|block| block.kind() == kind);
+    Ok(blocks)
 }
 
 impl ResolvesServerCert for ReloadedPair {

@@ -4,8 +4,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::ClientConfig;
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
 
 use super::bundle::Bundle;
 use super::verifiers::ServerVerifier;
@@ -24,12 +22,11 @@ pub(crate) struct Roots<'a> {
 /// Returns the settings of a client without a certificate. The error names a file that cannot be used.
 pub(crate) fn client_config(roots: &Roots<'_>) -> Result<ClientConfig, String> {
     let mut bundle = roots.file.map_or_else(|| Ok(Bundle::empty()), Bundle::read)?;
-    let given =
-        CertificateDer::pem_slice_iter(roots.pem.unwrap_or_default().as_bytes()).map_while(Result::ok);
+    bundle.add_usable(&"AWS_PROXY_CA_CERTIFICATE", roots.pem.unwrap_or_default().as_bytes());
     let system = roots
         .has_system
         .then(|| rustls_native_certs::load_native_certs().certs);
-    for certificate in given.chain(system.into_iter().flatten()) {
+    for certificate in system.into_iter().flatten() {
         // As in Go, one unusable root does not disable the others.
         let _ = bundle.add(certificate);
     }

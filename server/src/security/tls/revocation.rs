@@ -6,15 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rustls_pki_types::CertificateRevocationListDer;
-use rustls_pki_types::pem::PemObject;
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
 use super::name::Name;
 use super::refusal::Refusal;
 use super::reload::FileSign;
+use crate::base::pem::{self, Kind};
 
-/// A file of one list in DER or of any number in PEM, read again when it has changed. As in etcd, signatures and dates are
+/// A file of any number of lists in DER or PEM, read again when it has changed. As in etcd, signatures and dates are
 /// not checked, and every handshake fails while any part of it cannot be read.
 #[derive(Debug)]
 pub(super) struct CrlFile {
@@ -58,8 +57,25 @@ struct Crl {
 }
 
 impl Crl {
+    /// Parses the lists that `file` begins with in DER, adds them to `lists`, and returns the rest.
+    fn take_der<'f>(mut file: &'f [u8], lists: &mut Vec<Self>) -> Result<&'f [u8], String> {
+        // A SEQUENCE of 128 bytes or more, as any signed list is. No text begins like that.
+        while matches!(file, [0x30, 0x81..=0x84, ..]) {
+            let (rest, list) = CertificateRevocationList::from_der(file).map_err(|error| error.to_string())?;
+            lists.push(Self::of(&list)?);
+            file = rest;
+        }
+        Ok(file)
+    }
+
     fn parse(der: &[u8]) -> Result<Self, String> {
-        let (_, list) = CertificateRevocationList::from_der(der).map_err(|error| error.to_string())?;
+        match CertificateRevocationList::from_der(der).map_err(|error| error.to_string())? {
+            ([], list) => Self::of(&list),
+            _ => Err("it has more than one list".to_owned()),
+        }
+    }
+
+    fn of(list: &CertificateRevocationList<'_>) -> Result<Self, String> {
         let revoked = list.iter_revoked_certificates();
         Ok(Self {
             issuer: Name::of(list.issuer()).map_err(|_| "the name of its issuer is malformed")?,
@@ -71,11 +87,15 @@ impl Crl {
 impl Lists {
     fn read(path: &Path) -> Result<Self, String> {
         let bytes = fs::read(path).map_err(|error| error.to_string())?;
-        let blocks = CertificateRevocationListDer::pem_slice_iter(&bytes);
-        let lists = blocks.map(|der| Crl::parse(&der.map_err(|error| error.to_string())?));
-        let mut lists = lists.collect::<Result<Vec<_>, _>>()?;
+        let mut lists = Vec::new();
+        let rest = Crl::take_der(&bytes, &mut lists)?;
+        for block in pem::read(rest).map_err(|error| error.to_string())? {
+            if matches!(block.kind(), Kind::RevocationList | Kind::Unknown) {
+                lists.push(Crl::parse(&block.der).map_err(|cause| block.error(cause).to_string())?);
+            }
+        }
         if lists.is_empty() {
-            lists.push(Crl::parse(&bytes)?);
+            return Err("the file has no revocation list".to_owned());
         }
         Ok(Self(lists))
     }
@@ -116,4 +136,39 @@ fn check<'a>(
     }
     let hexadecimal = serial.iter().map(|byte| format!("{byte:02x}")).collect();
     Err(Refusal::Revoked(hexadecimal))
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, CertificateRevocationListParams, Issuer, KeyIdMethod, KeyPair, date_time_ymd};
+
+    use super::*;
+
+    #[test]
+    fn every_list_of_a_joined_file_counts_or_the_file_is_refused() {
+        let issuer = Issuer::new(CertificateParams::default(), KeyPair::generate().unwrap());
+        let list = CertificateRevocationListParams {
+            this_update: date_time_ymd(2026, 1, 1),
+            next_update: date_time_ymd(2027, 1, 1),
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: Vec::new(),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        let list = list.signed_by(&issuer).unwrap();
+        let (der, pem) = (&list.der()[..], list.pem().unwrap());
+        let (relabeled, pem) = (pem.replace("X509 CRL", "LIST"), pem.trim_end().as_bytes());
+        let count = |parts: &[&[u8]]| {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            fs::write(&file, parts.concat()).unwrap();
+            Lists::read(file.path()).map(|lists| lists.0.len())
+        };
+        let mark = "\u{feff}".as_bytes();
+        for parts in [&[pem, pem][..], &[mark, pem, mark, pem], &[der, der], &[der, pem], &[pem, relabeled.as_bytes()]] {
+            assert_eq!(count(parts), Ok(2));
+        }
+        for parts in [&[pem, der][..], &[pem, &pem[..90]], &[der, &der[..90]], &[b"text"]] {
+            count(parts).unwrap_err();
+        }
+    }
 }

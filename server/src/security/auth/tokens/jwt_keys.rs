@@ -9,9 +9,10 @@ use aws_lc_rs::signature::{
 };
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey};
 use x509_parser::der_parser::parse_der;
-use x509_parser::pem::Pem;
-use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
+use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo, X509Certificate};
 use x509_parser::public_key::RSAPublicKey;
+
+use crate::base::pem::{self, Block, Kind};
 
 /// Returns the key that signs, if there is one, and the key that verifies.
 pub(super) fn load(
@@ -22,20 +23,18 @@ pub(super) fn load(
     let family = algorithm.family();
     if family == AlgorithmFamily::Hmac {
         let keys = |secret: &[u8]| {
-            Some((
-                EncodingKey::from_secret(secret).ok(),
-                DecodingKey::from_secret(secret).ok()?,
-            ))
+            let verifying = DecodingKey::from_secret(secret).ok();
+            Ok(verifying.map(|verifying| (EncodingKey::from_secret(secret).ok(), verifying)))
         };
         return read(private_key, "a secret", keys)?
             .ok_or_else(|| "missing key data: priv-key is not set".into());
     }
     let what = format!("a PEM key for {algorithm:?} (RSA keys need at least 2048 bits)");
     let pair = read(private_key, &what, |file| {
-        blocks(file).find_map(|block| key_pair(algorithm, &block.contents))
+        Ok(pem::read(file)?.iter().find_map(|block| key_pair(algorithm, &block.der)))
     })?;
     let public = read(public_key, &what, |file| {
-        blocks(file).find_map(|block| public_bits(&block).filter(|bits| fits(algorithm, bits)))
+        Ok(pem::read(file)?.iter().filter_map(public_bits).find(|bits| fits(algorithm, bits)))
     })?;
     let (signing, derived) = pair.unzip();
     let bits = public
@@ -49,15 +48,12 @@ pub(super) fn load(
     Ok((signing, verifying))
 }
 
-fn read<T>(path: Option<&Path>, what: &str, parse: impl Fn(&[u8]) -> Option<T>) -> Result<Option<T>, String> {
+fn read<T>(path: Option<&Path>, what: &str, parse: impl Fn(&[u8]) -> Result<Option<T>, pem::Error>) -> Result<Option<T>, String> {
     let Some(path) = path else { return Ok(None) };
     let file = std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-    let parsed = parse(&file).ok_or_else(|| format!("{} does not hold {what}", path.display()))?;
+    let parsed = parse(&file).map_err(|error| format!("{} does not hold {what}: {error}", path.display()))?;
+    let parsed = parsed.ok_or_else(|| format!("{} does not hold {what}", path.display()))?;
     Ok(Some(parsed))
-}
-
-fn blocks(file: &[u8]) -> impl Iterator<Item = Pem> {
-    Pem::iter_from_buffer(file).map_while(Result::ok)
 }
 
 /// Returns a private key in the form that `jsonwebtoken` needs, and the bits of its public key.
@@ -94,12 +90,12 @@ fn unwrap_pkcs8(der: &[u8]) -> Option<&[u8]> {
     fields.get(2)?.as_slice().ok()
 }
 
-fn public_bits(block: &Pem) -> Option<Vec<u8>> {
+fn public_bits(block: &Block) -> Option<Vec<u8>> {
     let bits = |info: &SubjectPublicKeyInfo<'_>| info.subject_public_key.data.to_vec();
     match block.label.as_str() {
-        "CERTIFICATE" => Some(bits(block.parse_x509().ok()?.public_key())),
-        "RSA PUBLIC KEY" => Some(block.contents.clone()),
-        _ => Some(bits(&SubjectPublicKeyInfo::from_der(&block.contents).ok()?.1)),
+        _ if block.kind() == Kind::Certificate => Some(bits(X509Certificate::from_der(&block.der).ok()?.1.public_key())),
+        "RSA PUBLIC KEY" => Some(block.der.clone()),
+        _ => Some(bits(&SubjectPublicKeyInfo::from_der(&block.der).ok()?.1)),
     }
 }
 
