@@ -8,9 +8,33 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> std::process::ExitCode {
     turn_size_limits_into_errors();
+    unset_empty_variables();
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     resolve_names_without_modules();
     kelson_server::main()
+}
+
+/// Templates and unit files set a variable to nothing where they mean to leave it out. Libraries read some of these themselves, and
+/// would take an empty endpoint, token or file name at its word.
+fn unset_empty_variables() {
+    const PREFIXES: [&str; 7] = [
+        "AWS_",
+        "ETCD",
+        "GOFAIL_",
+        "KELSON_",
+        "OTEL_",
+        "SSL_CERT_",
+        "TMPDIR",
+    ];
+    for (name, value) in std::env::vars_os() {
+        let is_setting = PREFIXES
+            .iter()
+            .any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()));
+        if is_setting && value.is_empty() {
+            // SAFETY: no other thread runs yet.
+            unsafe { std::env::remove_var(name) };
+        }
+    }
 }
 
 /// A write beyond a limit on file sizes becomes a failed write, which has a path and a log line, instead of a signal.

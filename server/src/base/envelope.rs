@@ -49,12 +49,17 @@ pub(crate) const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 pub(crate) struct Recipients(Vec<String>);
 
 impl Recipients {
-    /// Parses keys that are separated by commas. The error never quotes one, because it may be a private key.
+    /// Parses keys that are separated by commas or line breaks. The error never quotes one, because it may be a private key.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         if text.is_empty() {
             return Ok(Self::default());
         }
-        let recipients = Self(text.split(',').map(|key| key.trim().to_owned()).collect());
+        let recipients = Self(
+            super::list::with_commas(text)
+                .split(',')
+                .map(|key| key.trim().to_owned())
+                .collect(),
+        );
         if recipients.0.len() > RECIPIENTS_MAX {
             return Err(format!("there can be at most {RECIPIENTS_MAX} keys"));
         }

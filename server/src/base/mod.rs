@@ -7,6 +7,8 @@ pub(crate) mod encryption;
 pub(crate) mod envelope;
 mod key_command;
 pub(crate) mod key_text;
+pub(crate) mod list;
+pub(crate) mod pem;
 pub(crate) mod platform;
 pub(crate) mod runtime;
 pub(crate) mod secret;

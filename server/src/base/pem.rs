@@ -155,9 +155,20 @@ impl<'a> Reader<'a> {
         while let Some(header) = lines.next_if(|line| line.contains(&b':')) {
             is_encrypted |= find(header, b"ENCRYPTED").is_some();
         }
-        let content: Vec<u8> = lines.flatten().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
-        let der = STANDARD.decode(content).map_err(|_| "the block is not valid base64")?;
-        Ok(Block { label, der, is_encrypted, line })
+        let content: Vec<u8> = lines
+            .flatten()
+            .copied()
+            .filter(|byte| !byte.is_ascii_whitespace())
+            .collect();
+        let der = STANDARD
+            .decode(content)
+            .map_err(|_| "the block is not valid base64")?;
+        Ok(Block {
+            label,
+            der,
+            is_encrypted,
+            line,
+        })
     }
 
     /// Reads the rest of a marker: a space, the label and five dashes.
@@ -174,7 +185,9 @@ impl<'a> Reader<'a> {
 
 /// Returns why a `line` outside the blocks may hide one. Explanatory text and comments are harmless.
 fn fault_of_text(line: &[u8]) -> Option<&'static str> {
-    let has_marker = [&b"--BEGIN"[..], b"--END"].iter().any(|marker| find(line, marker).is_some());
+    let has_marker = [&b"--BEGIN"[..], b"--END"]
+        .iter()
+        .any(|marker| find(line, marker).is_some());
     if line.starts_with(b"#") {
         None
     } else if has_marker {
@@ -243,9 +256,18 @@ mod tests {
     #[test]
     fn labels_are_those_that_go_takes() {
         let kind = |label| read(ONE.replace("X509 CRL", label).as_bytes()).unwrap()[0].kind();
-        assert_eq!(["PRIVATE KEY", "ECDSA PRIVATE KEY"].map(kind), [Kind::PrivateKey; 2]);
-        assert_eq!(["CERTIFICATE", "X509 CERTIFICATE"].map(kind), [Kind::Certificate; 2]);
-        assert_eq!(["EC PARAMETERS", "CERTIFICATE REQUEST"].map(kind), [Kind::Other; 2]);
+        assert_eq!(
+            ["PRIVATE KEY", "ECDSA PRIVATE KEY"].map(kind),
+            [Kind::PrivateKey; 2]
+        );
+        assert_eq!(
+            ["CERTIFICATE", "X509 CERTIFICATE"].map(kind),
+            [Kind::Certificate; 2]
+        );
+        assert_eq!(
+            ["EC PARAMETERS", "CERTIFICATE REQUEST"].map(kind),
+            [Kind::Other; 2]
+        );
         assert_eq!(kind("CA"), Kind::Unknown);
     }
 }

@@ -187,7 +187,8 @@ impl Arguments {
         if values.is_empty() {
             values.extend(self.text(name).filter(|text| !text.is_empty()));
         }
-        let items = values.into_iter().flat_map(|value| value.split(','));
+        let values: Vec<_> = values.into_iter().map(crate::base::list::with_commas).collect();
+        let items = values.iter().flat_map(|value| value.split(','));
         items
             .map(|item| parse(item).map_err(|cause| invalid(name, item, &cause)))
             .collect()

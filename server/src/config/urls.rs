@@ -3,6 +3,7 @@
 use std::fmt;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
+use crate::base::list;
 use crate::base::socket::Address;
 
 /// How a listener speaks.
@@ -77,9 +78,12 @@ impl Url {
         ))
     }
 
-    /// Reads a comma-separated list: sorted, each URL once, never empty.
+    /// Reads a list that commas or line breaks separate: sorted, each URL once, never empty.
     pub fn parse_list(text: &str) -> Result<Vec<Self>, String> {
-        let mut urls = text.split(',').map(Self::parse).collect::<Result<Vec<_>, _>>()?;
+        let mut urls = list::with_commas(text)
+            .split(',')
+            .map(Self::parse)
+            .collect::<Result<Vec<_>, _>>()?;
         urls.sort();
         urls.dedup();
         Ok(urls)

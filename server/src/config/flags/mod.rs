@@ -20,8 +20,22 @@ use self::go_value::GoDuration;
 use self::parse::Arity;
 use super::feature_gates::FeatureGates;
 use super::urls::Url;
-use crate::base::secret;
+use crate::base::{list, secret};
 pub use table::TABLE;
+
+/// The flags of [`Kind::Text`] whose values are lists, and that are not split by the parser of URLs or of recipients.
+const TEXT_LISTS: [&str; 10] = [
+    "auth-token",
+    "cipher-suites",
+    "client-cert-allowed-hostname",
+    "cors",
+    "discovery-endpoints",
+    "host-whitelist",
+    "initial-cluster",
+    "log-outputs",
+    "peer-cert-allowed-cn",
+    "peer-cert-allowed-hostname",
+];
 
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,6 +109,12 @@ impl Flag {
 
     /// Reads a value; the error is the cause that Go's or etcd's flag type names.
     pub fn read(&self, text: &str) -> Result<Value, String> {
+        let is_list = self.kind == Kind::Gates || TEXT_LISTS.contains(&self.name);
+        let text = &*if is_list {
+            list::with_commas(text)
+        } else {
+            text.into()
+        };
         Ok(match self.kind {
             Kind::Bool => Value::Bool(go_value::parse_bool(text)?),
             Kind::Int => Value::Int(go_value::parse_int(text)?),
@@ -102,6 +122,8 @@ impl Flag {
             Kind::Uint32 => Value::Uint(go_value::parse_uint32(text)?.into()),
             Kind::Duration => Value::Duration(go_value::parse_duration(text)?),
             Kind::UrlsOrNone if text.is_empty() => Value::Urls(Vec::new()),
+            // As in etcd, an empty value stands for the default.
+            Kind::Urls if text.is_empty() => Value::Urls(Url::parse_list(self.default)?),
             Kind::Urls | Kind::UrlsOrNone => Value::Urls(Url::parse_list(text)?),
             Kind::OneOf(words) if !words.contains(&text) => return Err("invalid value".to_owned()),
             Kind::Gates => Value::Gates(FeatureGates::parse(text)?),
@@ -247,6 +269,26 @@ mod tests {
     fn served_flags_explain_themselves() {
         for flag in all().filter(|flag| flag.standing == Support::Served) {
             assert!(!flag.usage.is_empty(), "{}", flag.name);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_takes_line_breaks_and_an_empty_url_flag_is_its_default() {
+        let read = |name: &str, text: &str| find(name).unwrap().read(text).unwrap();
+        for name in TEXT_LISTS {
+            assert_eq!(read(name, "a\nb,\n"), Value::Text("a,b".to_owned()), "{name}");
+        }
+        for flag in all().filter(|flag| flag.kind == Kind::Urls) {
+            assert_eq!(read(flag.name, ""), flag.default_value());
+            assert_eq!(
+                read(flag.name, "http://a:1\nhttp://b:1\n"),
+                read(flag.name, "http://a:1,http://b:1")
+            );
         }
     }
 }

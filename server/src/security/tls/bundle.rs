@@ -72,7 +72,8 @@ impl Bundle {
         if !matches!(block.kind(), Kind::Certificate | Kind::Unknown) {
             return Ok(());
         }
-        self.add(block.der.clone().into()).map_err(|cause| block.error(cause))
+        self.add(block.der.clone().into())
+            .map_err(|cause| block.error(cause))
     }
 
     pub(super) fn empty() -> Self {

@@ -14,8 +14,8 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use super::certificate::{check_key, parse};
 use super::expiry::Validity;
 use super::reload::Reloaded;
-use crate::config::tls::KeyPairFiles;
 use crate::base::pem::{self, Block, Kind};
+use crate::config::tls::KeyPairFiles;
 
 /// A certificate and its key that are reloaded when their files change. A failed reload keeps the previous
 /// pair.

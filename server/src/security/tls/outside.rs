@@ -22,7 +22,10 @@ pub(crate) struct Roots<'a> {
 /// Returns the settings of a client without a certificate. The error names a file that cannot be used.
 pub(crate) fn client_config(roots: &Roots<'_>) -> Result<ClientConfig, String> {
     let mut bundle = roots.file.map_or_else(|| Ok(Bundle::empty()), Bundle::read)?;
-    bundle.add_usable(&"AWS_PROXY_CA_CERTIFICATE", roots.pem.unwrap_or_default().as_bytes());
+    bundle.add_usable(
+        &"AWS_PROXY_CA_CERTIFICATE",
+        roots.pem.unwrap_or_default().as_bytes(),
+    );
     let system = roots
         .has_system
         .then(|| rustls_native_certs::load_native_certs().certs);

@@ -61,7 +61,8 @@ impl Crl {
     fn take_der<'f>(mut file: &'f [u8], lists: &mut Vec<Self>) -> Result<&'f [u8], String> {
         // A SEQUENCE of 128 bytes or more, as any signed list is. No text begins like that.
         while matches!(file, [0x30, 0x81..=0x84, ..]) {
-            let (rest, list) = CertificateRevocationList::from_der(file).map_err(|error| error.to_string())?;
+            let (rest, list) =
+                CertificateRevocationList::from_der(file).map_err(|error| error.to_string())?;
             lists.push(Self::of(&list)?);
             file = rest;
         }
@@ -140,7 +141,9 @@ fn check<'a>(
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{CertificateParams, CertificateRevocationListParams, Issuer, KeyIdMethod, KeyPair, date_time_ymd};
+    use rcgen::{
+        CertificateParams, CertificateRevocationListParams, Issuer, KeyIdMethod, KeyPair, date_time_ymd,
+    };
 
     use super::*;
 
@@ -164,10 +167,21 @@ mod tests {
             Lists::read(file.path()).map(|lists| lists.0.len())
         };
         let mark = "\u{feff}".as_bytes();
-        for parts in [&[pem, pem][..], &[mark, pem, mark, pem], &[der, der], &[der, pem], &[pem, relabeled.as_bytes()]] {
+        for parts in [
+            &[pem, pem][..],
+            &[mark, pem, mark, pem],
+            &[der, der],
+            &[der, pem],
+            &[pem, relabeled.as_bytes()],
+        ] {
             assert_eq!(count(parts), Ok(2));
         }
-        for parts in [&[pem, der][..], &[pem, &pem[..90]], &[der, &der[..90]], &[b"text"]] {
+        for parts in [
+            &[pem, der][..],
+            &[pem, &pem[..90]],
+            &[der, &der[..90]],
+            &[b"text"],
+        ] {
             count(parts).unwrap_err();
         }
     }

@@ -109,7 +109,10 @@ fn build(
     connect: Box<Connect>,
 ) -> Result<AmazonS3, String> {
     let mut builder = AmazonS3Builder::new().with_disable_bulk_delete(true);
-    for (name, value) in variables.iter().filter(|(name, _)| name.starts_with("AWS_")) {
+    for (name, value) in variables
+        .iter()
+        .filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty())
+    {
         if let Ok(key) = name.to_ascii_lowercase().parse() {
             builder = builder.with_config(key, value);
         }

@@ -31,10 +31,15 @@ pub(super) fn load(
     }
     let what = format!("a PEM key for {algorithm:?} (RSA keys need at least 2048 bits)");
     let pair = read(private_key, &what, |file| {
-        Ok(pem::read(file)?.iter().find_map(|block| key_pair(algorithm, &block.der)))
+        Ok(pem::read(file)?
+            .iter()
+            .find_map(|block| key_pair(algorithm, &block.der)))
     })?;
     let public = read(public_key, &what, |file| {
-        Ok(pem::read(file)?.iter().filter_map(public_bits).find(|bits| fits(algorithm, bits)))
+        Ok(pem::read(file)?
+            .iter()
+            .filter_map(public_bits)
+            .find(|bits| fits(algorithm, bits)))
     })?;
     let (signing, derived) = pair.unzip();
     let bits = public
@@ -48,7 +53,11 @@ pub(super) fn load(
     Ok((signing, verifying))
 }
 
-fn read<T>(path: Option<&Path>, what: &str, parse: impl Fn(&[u8]) -> Result<Option<T>, pem::Error>) -> Result<Option<T>, String> {
+fn read<T>(
+    path: Option<&Path>,
+    what: &str,
+    parse: impl Fn(&[u8]) -> Result<Option<T>, pem::Error>,
+) -> Result<Option<T>, String> {
     let Some(path) = path else { return Ok(None) };
     let file = std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     let parsed = parse(&file).map_err(|error| format!("{} does not hold {what}: {error}", path.display()))?;
@@ -93,7 +102,9 @@ fn unwrap_pkcs8(der: &[u8]) -> Option<&[u8]> {
 fn public_bits(block: &Block) -> Option<Vec<u8>> {
     let bits = |info: &SubjectPublicKeyInfo<'_>| info.subject_public_key.data.to_vec();
     match block.label.as_str() {
-        _ if block.kind() == Kind::Certificate => Some(bits(X509Certificate::from_der(&block.der).ok()?.1.public_key())),
+        _ if block.kind() == Kind::Certificate => {
+            Some(bits(X509Certificate::from_der(&block.der).ok()?.1.public_key()))
+        }
         "RSA PUBLIC KEY" => Some(block.der.clone()),
         _ => Some(bits(&SubjectPublicKeyInfo::from_der(&block.der).ok()?.1)),
     }
