@@ -131,12 +131,7 @@ impl Bucket for ObjectBucket {
     }
 
     fn exists<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<bool>> {
-        Box::pin(async move {
-            match self.store.head(&self.path(name)).await {
-                Err(object_store::Error::NotFound { .. }) => Ok(false),
-                found => found.map(|_| true).map_err(failure),
-            }
-        })
+        Box::pin(async move { exists(&*self.store, &self.path(name)).await.map_err(failure) })
     }
 
     fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> BoxFuture<'a, io::Result<Bytes>> {
@@ -238,6 +233,27 @@ impl Bucket for ObjectBucket {
             Ok(())
         };
         Box::pin(async move { spawn_blocking(tidy).await? })
+    }
+}
+
+/// Returns whether `store` has a file at `path`.
+pub(super) async fn exists(store: &dyn ObjectStore, path: &Path) -> object_store::Result<bool> {
+    match store.head(path).await {
+        Err(object_store::Error::NotFound { .. }) => Ok(false),
+        // Some stores deny the lookup of a missing name if the right to list is limited to a prefix. A listing still tells.
+        Err(object_store::Error::PermissionDenied { .. }) => {
+            let name = path.as_ref();
+            let directory = Path::from(name.rsplit_once('/').map_or("", |(directory, _)| directory));
+            let just_before = Path::from(name.strip_suffix(|_| true).unwrap_or_default());
+            let mut files = store.list_with_offset(Some(&directory), &just_before);
+            while let Some(file) = files.try_next().await? {
+                if file.location >= *path {
+                    return Ok(file.location == *path);
+                }
+            }
+            Ok(false)
+        }
+        found => found.map(|_| true),
     }
 }
 

@@ -3,10 +3,13 @@
 //! * Each upload gets `Content-MD5`. Object Lock requires a checksum, and it is the only one that every store takes.
 //! * A store that refuses a bucket's name in the path gets it in the host name.
 //! * Names that the library cannot represent are replaced in a listing, which would otherwise fail as a whole.
+//! * A listing that is truncated without a token is continued by its last name (`paging.rs`).
+//! * A part of an upload is repeated for longer than other requests, because its failure discards all parts before it.
 //! * A response that the library would take for a metadata service's, and panic over, is an error.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -17,6 +20,11 @@ use md5::{Digest, Md5};
 use object_store::CredentialProvider;
 use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::{HttpClient, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService};
+
+use super::paging;
+
+/// The pauses before the repetitions of a part, in milliseconds. The library repeats the whole series twice more.
+const PART_PAUSES_MILLIS: [u64; 7] = [200, 400, 800, 1600, 3200, 6400, 6400];
 
 /// The longest page of a listing, in bytes: 1,000 names of 1,024 bytes, each of them escaped.
 const PAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -46,22 +54,30 @@ pub(super) struct Dialect {
 
 #[async_trait::async_trait]
 impl HttpService for Dialect {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let is_listing = request
-            .uri()
-            .query()
-            .is_some_and(|query| query.split('&').any(|pair| pair == "list-type=2"));
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let query = request.uri().query().unwrap_or_default().to_owned();
+        let is_listing = query.split('&').any(|pair| pair == "list-type=2");
         let path = request.uri().path();
         if METADATA_WORDS.iter().any(|end| path.ends_with(end)) {
             return as_word(self.inner.execute(request).await?).await;
         }
+        if query.split('&').any(|pair| pair.starts_with("uploadId=")) && request.method() != Method::DELETE {
+            return self.send_part(request).await;
+        }
         if !is_listing {
-            return self.send(request).await;
+            return self.send(request, false).await;
+        }
+        let by_marker = paging::request_by_marker(request.uri());
+        if let Some(uri) = &by_marker {
+            *request.uri_mut() = uri.clone();
         }
         // Members and tools begin with a listing, so only that finds out how the bucket is addressed.
         loop {
             let was_virtual = self.addressing.is_virtual.load(Ordering::Relaxed);
-            let (parts, body) = self.send(request.clone()).await?.into_parts();
+            let (parts, body) = self
+                .send(request.clone(), by_marker.is_some())
+                .await?
+                .into_parts();
             let body = Limited::new(body, PAGE_BYTES_MAX).collect().await;
             let body = body
                 .map_err(|error| HttpError::new_boxed(HttpErrorKind::Request, error))?
@@ -80,7 +96,12 @@ impl HttpService for Dialect {
                     .any(|words| text.to_lowercase().contains(words))
             };
             if was_virtual || !parts.status.is_client_error() || !refuses_path() {
-                return Ok(HttpResponse::from_parts(parts, with_usable_keys(&text).into()));
+                let page = match parts.status.is_success() {
+                    true => paging::with_token(&text, &query)
+                        .map_err(|why| HttpError::new_boxed(HttpErrorKind::Request, why.into()))?,
+                    false => text.into_owned(),
+                };
+                return Ok(HttpResponse::from_parts(parts, with_usable_keys(&page).into()));
             }
             self.addressing.is_virtual.store(true, Ordering::Relaxed);
         }
@@ -88,8 +109,26 @@ impl HttpService for Dialect {
 }
 
 impl Dialect {
-    async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let mut has_changed = false;
+    /// Sends a part of an upload, or the request that completes it, and repeats it while the store is busy or unreachable.
+    async fn send_part(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        for pause in PART_PAUSES_MILLIS {
+            let result = self.send(request.clone(), false).await;
+            let is_transient = match &result {
+                Ok(response) => {
+                    response.status().is_server_error() || [408, 429].contains(&response.status().as_u16())
+                }
+                Err(error) => error.kind() == HttpErrorKind::Request,
+            };
+            if !is_transient {
+                return result;
+            }
+            tokio::time::sleep(Duration::from_millis(pause)).await;
+        }
+        self.send(request, false).await
+    }
+
+    /// Sends `request`. `has_changed` says that the library's signature does not fit it.
+    async fn send(&self, mut request: HttpRequest, mut has_changed: bool) -> Result<HttpResponse, HttpError> {
         if self.addressing.is_virtual.load(Ordering::Relaxed)
             && let Some(uri) = virtual_hosted(request.uri(), &self.addressing.bucket)
         {

@@ -9,6 +9,7 @@
 //! | retries | few for a member, many for a tool | A member must report an outage, and has its own loop. A tool would have to start over. |
 
 mod dialect;
+mod paging;
 #[cfg(test)]
 mod tests;
 mod transport;

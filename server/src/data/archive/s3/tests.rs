@@ -311,3 +311,75 @@ fn only_urls_are_endpoints() {
         assert_eq!(scheme_of(text), None, "{text}");
     }
 }
+
+fn truncated(keys: &[&str], more: &str) -> String {
+    page(keys).replace(
+        "</ListBucketResult>",
+        &format!("<IsTruncated>true</IsTruncated>{more}</ListBucketResult>"),
+    )
+}
+
+#[tokio::test]
+async fn a_listing_without_tokens_continues_after_its_last_name() {
+    for more in ["", "<NextContinuationToken/>", "<NextMarker>b</NextMarker>"] {
+        let respond = move |request: &Request| match request.uri().query().unwrap().contains("&marker=b") {
+            true => (200, page(&["c"])),
+            false => (200, truncated(&["a", "b"], more)),
+        };
+        let (store, _) = open(&[STATIC[0], STATIC[1], ENDPOINT], respond);
+        assert_eq!(names(&store.unwrap()).await.unwrap(), ["a", "b", "c"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_listing_that_cannot_be_completed_fails() {
+    let whole = page(&["a", "b"]);
+    for body in [
+        truncated(&["a"], ""),
+        truncated(&[], ""),
+        truncated(&["a"], "<NextContinuationToken>same</NextContinuationToken>"),
+        whole[..whole.rfind("<Contents>").unwrap()].to_owned(),
+    ] {
+        let (store, _) = open(&[STATIC[0], STATIC[1], ENDPOINT], move |_| (200, body.clone()));
+        names(&store.unwrap()).await.unwrap_err();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_part_outlasts_half_a_minute_of_slowdown_and_no_denial() {
+    for (status, succeeds) in [(503, true), (403, false)] {
+        let began = tokio::time::Instant::now();
+        let respond = move |request: &Request| match request.method() == Method::PUT
+            && began.elapsed().as_secs() < 30
+        {
+            true => (status, String::new()),
+            false => (200, "<R><UploadId>u</UploadId></R>".to_owned()),
+        };
+        let (store, _) = open(&[STATIC[0], STATIC[1], ENDPOINT], respond);
+        let mut upload = store.unwrap().put_multipart(&Path::from("file")).await.unwrap();
+        assert_eq!(upload.put_part("abc".into()).await.is_ok(), succeeds);
+    }
+}
+
+#[tokio::test]
+async fn an_empty_variable_counts_as_unset() {
+    let empty = ["AWS_SESSION_TOKEN", "AWS_REGION", "AWS_ENDPOINT"].map(|name| (name, ""));
+    let (store, requests) = open(&[&STATIC[..], &[ENDPOINT], &empty].concat(), |_| (200, page(&[])));
+    names(&store.unwrap()).await.unwrap();
+    let request = &requests.lock()[0];
+    assert!(header(request, "authorization").contains("/us-east-1/"));
+    assert!(!request.headers().contains_key("x-amz-security-token"));
+}
+
+#[tokio::test]
+async fn a_name_whose_lookup_is_denied_is_looked_for_in_the_listing() {
+    let respond = |request: &Request| match *request.method() {
+        Method::HEAD => (403, String::new()),
+        _ => (200, page(&["log/1", "log/3"])),
+    };
+    let store = open(&[STATIC[0], STATIC[1], ENDPOINT], respond).0.unwrap();
+    for (name, expected) in [("log/2", false), ("log/3", true), ("log/4", false)] {
+        let found = crate::data::archive::object_bucket::exists(&store, &Path::from(name)).await;
+        assert_eq!(found.unwrap(), expected, "{name}");
+    }
+}

@@ -1,0 +1,73 @@
+//! Makes sure that a listing ends only when the store says so.
+//!
+//! `object_store` ends a listing at the first page without a continuation token, and ignores `IsTruncated`. A store that knows only
+//! the first version of ListObjects sends no token, and continues after a name instead, which it calls the marker. Such a page
+//! gets a token with its last name here, and the request with that token gets the marker.
+
+use http::Uri;
+use url::form_urlencoded;
+
+/// What the tokens begin with that hold a marker.
+const MARKER_TOKEN: &str = "kelson-marker:";
+
+/// Returns the `page` of a listing with a token if more names follow. `query` is that of the library's request.
+///
+/// # Errors
+/// If the page is incomplete, or the listing cannot be continued.
+pub(super) fn with_token(page: &str, query: &str) -> Result<String, &'static str> {
+    let page = page.trim_end();
+    if !page.ends_with("ListBucketResult>") && (page.contains("<Key>") || !page.ends_with("/>")) {
+        return Err("the listing is cut off");
+    }
+    let sent = token_of(query);
+    if let Some(token) = elements(page, "NextContinuationToken").find(|token| !token.is_empty()) {
+        return match sent.as_deref() == Some(token) {
+            true => Err("the store repeats a page of the listing"),
+            false => Ok(page.to_owned()),
+        };
+    }
+    let page = page
+        .replace("<NextContinuationToken></NextContinuationToken>", "")
+        .replace("<NextContinuationToken/>", "");
+    if !elements(&page, "IsTruncated").any(|flag| flag.trim().eq_ignore_ascii_case("true")) {
+        return Ok(page);
+    }
+    let marker = elements(&page, "Key")
+        .last()
+        .ok_or("the listing is truncated, and has no name to continue from")?;
+    let previous = sent.as_deref().and_then(|token| token.strip_prefix(MARKER_TOKEN));
+    if previous.is_some_and(|previous| marker <= previous) {
+        return Err("the listing is truncated, and the store does not continue it");
+    }
+    let (content, closing) = page.split_at(page.rfind('<').unwrap_or_default());
+    Ok(format!(
+        "{content}<NextContinuationToken>{MARKER_TOKEN}{marker}</NextContinuationToken>{closing}"
+    ))
+}
+
+/// Returns `uri` with a marker in place of a token from [`with_token`]; `None` if it has no such token.
+pub(super) fn request_by_marker(uri: &Uri) -> Option<Uri> {
+    let token = token_of(uri.query()?)?;
+    let marker = token.strip_prefix(MARKER_TOKEN)?;
+    let mut url = url::Url::parse(&uri.to_string()).ok()?;
+    let kept = form_urlencoded::parse(uri.query()?.as_bytes())
+        .filter(|(name, _)| name != "continuation-token" && name != "start-after");
+    // Each version of ListObjects ignores the other's parameter.
+    url.query_pairs_mut()
+        .clear()
+        .extend_pairs(kept)
+        .append_pair("marker", marker)
+        .append_pair("start-after", marker);
+    url.as_str().parse().ok()
+}
+
+fn token_of(query: &str) -> Option<String> {
+    let token = form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == "continuation-token");
+    token.map(|(_, token)| token.into_owned())
+}
+
+/// Returns the text of each element called `name`, as it is escaped in `xml`.
+fn elements<'x>(xml: &'x str, name: &str) -> impl Iterator<Item = &'x str> {
+    let pieces: Vec<&str> = xml.split(&format!("<{name}>")).skip(1).collect();
+    pieces.into_iter().filter_map(|piece| piece.split('<').next())
+}
