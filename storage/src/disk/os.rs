@@ -277,14 +277,52 @@ impl DiskFile for RealFile {
     }
 }
 
-/// Locks an open file without waiting. The kernel releases the lock however the process ends.
-pub(crate) fn lock_exclusively(file: &File) -> io::Result<()> {
+/// Locks a file that is open only for reading, without waiting, so that no server can start on it.
+///
+/// NFS grants an exclusive lock only on a file that is open for writing (flock(2), "NFS details"). A shared lock keeps a server out
+/// just as well, because that asks for an exclusive one.
+///
+/// # Errors
+/// [`io::ErrorKind::WouldBlock`] if another process holds the lock.
+pub fn lock_for_reading(file: &File) -> io::Result<()> {
+    lock_with(|operation| rustix::fs::flock(file, operation))
+}
+
+fn lock_with(flock: impl Fn(FlockOperation) -> rustix::io::Result<()>) -> io::Result<()> {
+    match flock(FlockOperation::NonBlockingLockExclusive) {
+        Err(rustix::io::Errno::BADF) => Ok(flock(FlockOperation::NonBlockingLockShared)?),
+        locked => Ok(locked?),
+    }
+}
+
+/// Locks a file that is open for writing, without waiting. The kernel releases the lock however the process ends.
+fn lock_exclusively(file: &File) -> io::Result<()> {
     Ok(rustix::fs::flock(file, FlockOperation::NonBlockingLockExclusive)?)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_reader_on_nfs_takes_a_lock_that_keeps_a_server_out() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let as_on_nfs = |reader: &File| {
+            lock_with(|operation| match operation {
+                FlockOperation::NonBlockingLockExclusive => Err(rustix::io::Errno::BADF),
+                shared => rustix::fs::flock(reader, shared),
+            })
+        };
+        let reader = File::open(&file).unwrap();
+        as_on_nfs(&reader).unwrap();
+        assert_eq!(
+            lock_exclusively(file.as_file()).unwrap_err().kind(),
+            io::ErrorKind::WouldBlock
+        );
+        reader.unlock().unwrap();
+        lock_exclusively(file.as_file()).unwrap();
+        assert_eq!(as_on_nfs(&reader).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    }
 
     #[test]
     fn what_went_to_the_device_in_parts_is_still_read() {

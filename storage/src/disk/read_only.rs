@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::disk::os::{RealDisk, lock_exclusively};
+use crate::disk::os::{RealDisk, lock_for_reading};
 use crate::disk::{Disk, DiskFile};
 
 /// Bytes that are kept or not kept together.
@@ -243,7 +243,7 @@ impl DiskFile for KeptFile {
 
     /// The real file's lock: a member that runs has it, and none can start while it is held here.
     fn try_lock(&self) -> io::Result<()> {
-        self.real.as_ref().map_or(Ok(()), lock_exclusively)
+        self.real.as_ref().map_or(Ok(()), lock_for_reading)
     }
 }
 

@@ -1,10 +1,11 @@
 //! Checks that a member of Kelson or of etcd is stopped, and that its files can be moved. All calls block.
 
-use std::fs::{File, TryLockError};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use kelson_storage::disk::os::lock_for_reading;
 use kelson_storage::error::Fault;
 use kelson_storage::etcd::wal::is_segment;
 use rustix::fs::{FlockOperation, fcntl_lock};
@@ -61,10 +62,10 @@ fn try_lock(path: &Path) -> Result<Option<File>, Fault> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened.map_err(|error| Fault::io("open", path, error))?,
     };
-    match file.try_lock() {
+    match lock_for_reading(&file) {
         Ok(()) => Ok(Some(file)),
-        Err(TryLockError::WouldBlock) => Err(in_use(path)),
-        Err(TryLockError::Error(error)) => Err(Fault::io("lock", path, error)),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(in_use(path)),
+        Err(error) => Err(Fault::io("lock", path, error)),
     }
 }
 
