@@ -92,7 +92,15 @@ impl DataDir {
         };
         let member = config.data_dir.join("member");
         let wal = config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
+        let created = disk.create_own_directory(&config.data_dir);
+        created.map_err(|error| {
+            format!(
+                "cannot access data directory: {}: {error}",
+                config.data_dir.display()
+            )
+        })?;
         prepare(&disk, &config.data_dir, "cannot access data directory")?;
+        warn_of_etcds_package(&config.data_dir);
         warn_of_entries(&config.data_dir);
         // Before anything is made inside, so that a refused directory stays as it was.
         refuse_etcd(&member.join("snap").join("db"), &wal)?;
@@ -335,6 +343,19 @@ fn prepare(disk: &RealDisk, directory: &Path, failure: &str) -> Result<(), Strin
         fs::remove_file(&probe)
     };
     attempt().map_err(|error| format!("{failure}: {}: {error}", directory.display()))
+}
+
+/// Warns if the data is where a purge of Debian's etcd would delete it.
+fn warn_of_etcds_package(data_dir: &Path) {
+    let is_etcds = data_dir
+        .canonicalize()
+        .is_ok_and(|path| path.starts_with("/var/lib/etcd"));
+    if is_etcds && Path::new("/var/lib/dpkg/info/etcd-server.postrm").exists() {
+        tracing::warn!(
+            "data-dir" = %data_dir.display(),
+            "purging the package etcd-server would delete this data directory; move it as docs/migration.md describes"
+        );
+    }
 }
 
 fn warn_of_entries(data_dir: &Path) {

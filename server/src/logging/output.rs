@@ -46,6 +46,7 @@ impl Output {
                 RotatingFile::open(path, *rotation).map(Sink::Rotating),
             ),
             (LogOutput::File(path), None) => {
+                kelson_storage::disk::owner::prepare_file(path);
                 let file = OpenOptions::new()
                     .append(true)
                     .create(true)

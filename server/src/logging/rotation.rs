@@ -106,6 +106,7 @@ impl Files {
 
     fn open_current(&self, mode: u32) -> io::Result<File> {
         fs::create_dir_all(self.directory())?;
+        kelson_storage::disk::owner::prepare_file(&self.path);
         OpenOptions::new()
             .append(true)
             .create(true)

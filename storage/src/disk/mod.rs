@@ -14,6 +14,7 @@
 mod direct_io;
 mod encoded;
 pub mod os;
+pub mod owner;
 pub mod read_only;
 mod small_file;
 mod space;

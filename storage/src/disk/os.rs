@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use rustix::fs::FlockOperation;
 
 use super::direct_io::Direct;
+use super::owner;
 use crate::disk::{Disk, DiskFile, DiskSpace};
 use crate::platform::platform;
 
@@ -58,6 +59,40 @@ impl RealDisk {
     }
 }
 
+impl RealDisk {
+    /// As [`Disk::create_directory`], for a directory that the user has named. It belongs to this process's user wherever it is, and
+    /// never to [the owner of its parent](super::owner).
+    ///
+    /// # Errors
+    /// If it cannot be created, or made durable.
+    pub fn create_own_directory(&self, path: &Path) -> io::Result<()> {
+        self.create_directory_with(path, |_| ())
+    }
+
+    fn create_directory_with(&self, path: &Path, prepare: fn(&Path)) -> io::Result<()> {
+        let missing: Vec<&Path> = path
+            .ancestors()
+            .take_while(|ancestor| !names_something(ancestor))
+            .collect();
+        prepare(path);
+        DirBuilder::new()
+            .recursive(true)
+            .mode(DIRECTORY_MODE)
+            .create(path)?;
+        // Each new name is an entry in its parent, which is durable only after the parent's sync.
+        for made in missing {
+            if let Some(parent) = made.parent() {
+                self.sync_directory(if parent.as_os_str().is_empty() {
+                    Path::new(".")
+                } else {
+                    parent
+                })?;
+            }
+        }
+        Ok(())
+    }
+}
+
 impl Default for RealDisk {
     fn default() -> Self {
         Self::new()
@@ -66,6 +101,9 @@ impl Default for RealDisk {
 
 impl Disk for RealDisk {
     fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn DiskFile>> {
+        if create {
+            owner::prepare_file(path);
+        }
         let file = OpenOptions::new()
             .read(true)
             .write(true)
@@ -108,25 +146,7 @@ impl Disk for RealDisk {
     }
 
     fn create_directory(&self, path: &Path) -> io::Result<()> {
-        let missing: Vec<&Path> = path
-            .ancestors()
-            .take_while(|ancestor| !names_something(ancestor))
-            .collect();
-        DirBuilder::new()
-            .recursive(true)
-            .mode(DIRECTORY_MODE)
-            .create(path)?;
-        // Each new name is an entry in its parent, which is durable only after the parent's sync.
-        for made in missing {
-            if let Some(parent) = made.parent() {
-                self.sync_directory(if parent.as_os_str().is_empty() {
-                    Path::new(".")
-                } else {
-                    parent
-                })?;
-            }
-        }
-        Ok(())
+        self.create_directory_with(path, owner::prepare_directory)
     }
 
     fn sync_directory(&self, directory: &Path) -> io::Result<()> {

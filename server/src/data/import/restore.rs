@@ -11,7 +11,7 @@ use kelson_storage::member::MemberRecord;
 use kelson_storage::revision::LogPosition;
 
 use super::exchange::{self, Exchange, Moves};
-use super::staging::{RESTORING, Staging, create_directory, entries};
+use super::staging::{RESTORING, Staging, create_own_directory, entries};
 use super::{exists, leave, unusable};
 use crate::config::bootstrap::Bootstrap;
 use crate::data::data_dir::{Identity, is_wal_file};
@@ -51,7 +51,7 @@ impl Restore {
             lock: None,
             exchange: None,
         };
-        create_directory(&restore.staging.data_dir)?;
+        create_own_directory(&restore.staging.data_dir)?;
         if replaces {
             let exchange = restore.exchange.insert(Exchange::claim(restore.staging.clone())?);
             restore.staging.begin()?;

@@ -175,7 +175,7 @@ impl ShadowDir {
                 "a shadow needs a directory of its own, and did not write this",
             ));
         }
-        create_directory(&own)
+        super::staging::create_own_directory(&own)
     }
 
     /// The directory of the store's files.

@@ -208,6 +208,13 @@ pub(super) fn create_directory(path: &Path) -> Result<(), Fault> {
         .map_err(|error| Fault::io("create directory", path, error))
 }
 
+/// As [`create_directory`], for a directory that the user has named.
+pub(super) fn create_own_directory(path: &Path) -> Result<(), Fault> {
+    RealDisk::new()
+        .create_own_directory(path)
+        .map_err(|error| Fault::io("create directory", path, error))
+}
+
 pub(super) fn rename(from: &Path, to: &Path) -> Result<(), Fault> {
     fs::rename(from, to).map_err(|error| Fault::io("rename", from, error))
 }

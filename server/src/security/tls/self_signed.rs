@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
+use kelson_storage::disk::owner;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
 };
@@ -32,6 +33,10 @@ pub fn self_signed(directory: &Path, hosts: &[String], years: u64) -> Result<Key
         return Ok(files);
     }
     let (certificate, key) = generate(hosts, years).map_err(|error| failed(&error))?;
+    // The data directory, two levels up, is not this function's to give away.
+    if directory.ancestors().nth(2).is_some_and(Path::exists) {
+        owner::prepare_directory(directory);
+    }
     fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -71,6 +76,7 @@ fn generate(hosts: &[String], years: u64) -> Result<(String, String), rcgen::Err
 }
 
 fn write(file: &Path, text: &str) -> io::Result<()> {
+    owner::prepare_file(file);
     let mut file = fs::OpenOptions::new()
         .write(true)
         .create(true)
