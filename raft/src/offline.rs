@@ -29,7 +29,7 @@ pub use crate::amnesia::stopped::{
     Records, declare_restored, has_records, records, refusal, was_refused_empty,
 };
 pub use crate::node::recovery::forced_mark;
-pub use crate::quarantine::{refuse_diverged, refuse_outvoted};
+pub use crate::quarantine::{refuse_diverged, refuse_diverged_member, refuse_outvoted};
 
 /// The decoded content of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]

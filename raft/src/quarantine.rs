@@ -83,7 +83,15 @@ impl Quarantine {
 /// # Errors
 /// [`Fault::Unusable`] in that case, and [`Fault::Io`].
 pub fn refuse_diverged(disk: Arc<dyn Disk>, data_dir: &Path) -> Result<(), Fault> {
-    let file = file_in(disk, data_dir);
+    refuse_diverged_member(disk, &data_dir.join("member"))
+}
+
+/// As [`refuse_diverged`], for the directory `member` or a copy of it under another name.
+///
+/// # Errors
+/// As there.
+pub fn refuse_diverged_member(disk: Arc<dyn Disk>, member: &Path) -> Result<(), Fault> {
+    let file = SmallFile::new(disk, member.join(FILE));
     read(&file)?.map_or(Ok(()), |_| {
         Err(Fault::Unusable {
             path: file.path().to_owned(),
@@ -114,8 +122,11 @@ fn undecided_finding(file: &SmallFile) -> Result<Option<String>, Fault> {
     finding.transpose()
 }
 
+/// The name of the record in `member`.
+const FILE: &str = "diverged";
+
 fn file_in(disk: Arc<dyn Disk>, data_dir: &Path) -> SmallFile {
-    SmallFile::new(disk, data_dir.join("member").join("diverged"))
+    SmallFile::new(disk, data_dir.join("member").join(FILE))
 }
 
 fn read(file: &SmallFile) -> Result<Option<String>, Fault> {

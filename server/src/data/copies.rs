@@ -1,4 +1,4 @@
-//! The copies of a member's data that are set aside, and that no member reads, converts or deletes. Every call blocks.
+//! The copies of a member's data that are set aside, and that no member reads, converts or deletes. The offline tools can read them. Every call blocks.
 //!
 //! They are named `member.<reason>[.N]` in the data directory, `wal.<reason>[.N]` in a separate WAL directory, and
 //! `member/before-restore-*.db`. A move leaves `shadow`, and `shadow.~N~` if it was repeated.
@@ -13,6 +13,41 @@ const SHADOW: &str = "shadow";
 pub(crate) fn is_copy(name: &OsStr) -> bool {
     let text = name.to_string_lossy();
     name == SHADOW || text.starts_with("member.") || text.starts_with("shadow.")
+}
+
+/// The directories of one member's files.
+pub(crate) struct MemberFiles {
+    /// `member` in a data directory, or a copy of it.
+    pub(crate) member: PathBuf,
+    pub(crate) wal: PathBuf,
+}
+
+impl MemberFiles {
+    /// Finds the files that an offline tool's `--data-dir` and `--wal-dir` name.
+    ///
+    /// `path` is a data directory, or a copy such as `member.replaced`. For a copy, `wal_dir` may be the member's own WAL directory,
+    /// in which the copy's log is kept under the same suffix.
+    pub(crate) fn find(path: &Path, wal_dir: Option<&Path>) -> Self {
+        let is_kept = !path.join("member").exists() && path.join("snap").join("db").exists();
+        let member = if is_kept {
+            path.to_owned()
+        } else {
+            path.join("member")
+        };
+        let name = member.file_name().unwrap_or_default().to_string_lossy();
+        let wal = match (wal_dir, name.strip_prefix("member.")) {
+            (None, _) => member.join("wal"),
+            (Some(wal_dir), Some(suffix)) if wal_dir.join(format!("wal.{suffix}")).is_dir() => {
+                wal_dir.join(format!("wal.{suffix}"))
+            }
+            (Some(wal_dir), _) => wal_dir.to_owned(),
+        };
+        Self { member, wal }
+    }
+
+    pub(crate) fn database(&self) -> PathBuf {
+        self.member.join("snap").join("db")
+    }
 }
 
 /// Returns the copies in `data_dir` and `wal_dir`, sorted.

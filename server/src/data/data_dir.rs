@@ -452,7 +452,12 @@ fn names(directory: &Path) -> Result<Vec<String>, String> {
 
 /// Who the member is whose data directory this is; none if there is no identity in it. The error says what is wrong.
 pub fn identity_in(data_dir: &Path) -> Result<Option<Identity>, String> {
-    let recorded = read_identity(&data_dir.join("member").join("identity"))?;
+    identity_of(&data_dir.join("member"))
+}
+
+/// As [`identity_in`], for the directory `member` or a copy of it.
+pub(crate) fn identity_of(member: &Path) -> Result<Option<Identity>, String> {
+    let recorded = read_identity(&member.join("identity"))?;
     Ok(recorded.map(|(recorded, _)| recorded.identity))
 }
 

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `known` | A peer has reported this member's cluster. Members that have lost their volumes look like founders to each other, and the survivor that knows better must be stopped before it is forced. |
 //! | `instance` | The `--self-add-instance` with which this directory was last a member. A removed pod restarts until it is deleted and must stay out, while a later pod on its volume must come back. |
-//! | `removed` | That instance has learned of its removal. Only its peers could tell it again, and its volume can outlive them. |
+//! | `removed` | The member has learned of its removal, which its log need not show. Only its peers could tell it again, and its directory can outlive them. |
 //! | `restored` | The last `--restored` token, and whether the member resumed with it. |
 //!
 //! `kelson_raft::offline` reads the marks that a running node writes.

@@ -57,7 +57,13 @@ async fn restart(member: &mut Member, program: &Path) {
 }
 
 /// Runs the command that Kelson names when it refuses the directory of `member`.
-async fn finish_as_told(member: &mut Member) {
+///
+/// Without a plan nothing has changed and Kelson would start, so the operator repeats `line` unprompted.
+async fn finish_as_told(member: &mut Member, line: &str) {
+    if !member.data_dir.join("member.leaving/exchange.json").exists() {
+        leave(member, line).unwrap();
+        return;
+    }
     let log = member.refusal(&kelson()).await;
     let command = log
         .split_once("run `kelson ")
@@ -78,7 +84,7 @@ async fn a_leave_that_crashes_at_any_step_is_finished_by_the_command_that_kelson
         let mut results = Vec::new();
         let check = async |member: &mut Member, is_committed: bool| {
             if !is_committed {
-                finish_as_told(member).await;
+                finish_as_told(member, "").await;
             }
             assert!(leave(member, "").unwrap().contains("member.kelson\n"));
             assert_eq!(tree(&member.data_dir.join("member.kelson")), original);
@@ -109,7 +115,7 @@ async fn an_undo_that_crashes_at_any_step_puts_back_the_same_files() {
         }
         let check = async |member: &mut Member, is_committed: bool| {
             if !is_committed {
-                finish_as_told(member).await;
+                finish_as_told(member, "--undo").await;
             }
             assert!(leave(member, "--undo").unwrap().contains("nothing was changed"));
             let mut found = files(member);
@@ -268,7 +274,7 @@ async fn a_second_conversion_that_crashes_at_any_step_ends_with_the_newer_data()
                 assert_refused(member, "newer.db", "the same --wal-dir");
             }
             member.wal_dir = wal_dir;
-            finish_as_told(member).await;
+            finish_as_told(member, "newer.db").await;
         }
         restart(member, &kelson()).await;
         assert_eq!(state(member).await, expected);

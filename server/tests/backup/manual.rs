@@ -214,6 +214,8 @@ async fn back_up_and_restore() {
     stop_all(&mut members).await;
     let exported = page.run("snapshot export", &members);
     assert!(exported.contains(&format!("revision {seen}")) && !exported.contains("warning"));
+    let kept = page.run("member.replaced", &members);
+    assert!(kept.matches("exported revision").count() == 3 && !kept.contains("warning"));
     assert!(page.blocks.is_empty());
 }
 

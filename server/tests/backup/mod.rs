@@ -29,6 +29,7 @@ mod schedule;
 mod shadow;
 mod shadow_process;
 mod short_move;
+mod slips;
 mod storage;
 mod tools;
 mod traffic;

@@ -154,7 +154,10 @@ async fn a_replacement_that_crashes_at_any_step_can_be_repeated() {
         let original = tree(&member.data_dir.join("member"));
         let check = async |member: &mut Member, is_committed: bool| {
             if !is_committed {
-                assert!(member.refusal(&kelson()).await.contains("was interrupted"));
+                // `slips.rs` starts a member whose restore has ended before its plan.
+                if member.data_dir.join("member.restoring/exchange.json").exists() {
+                    assert!(member.refusal(&kelson()).await.contains("was interrupted"));
+                }
                 member.restore(&kelson(), LINE).unwrap();
             }
             assert_eq!(tree(&member.data_dir.join("member.replaced")), original);

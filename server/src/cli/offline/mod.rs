@@ -20,6 +20,7 @@ use super::arguments::{Arguments, plain};
 use super::flag::Flag;
 use super::output::{CommandError, say};
 use crate::base::encryption;
+use crate::data::copies::MemberFiles;
 use crate::data::data_dir::{self, Identity};
 
 /// The flags that name the member.
@@ -44,12 +45,11 @@ struct Member {
 impl Member {
     fn open(arguments: &Arguments) -> Result<Self, CommandError> {
         let data_dir: PathBuf = arguments.required("data-dir", plain)?;
-        let member = data_dir.join("member");
-        let identity = data_dir::identity_in(&data_dir)?;
+        let MemberFiles { member, wal } = MemberFiles::find(&data_dir, arguments.path("wal-dir").as_deref());
+        let identity = data_dir::identity_of(&member)?;
         let identity =
             identity.ok_or_else(|| format!("{} is not a member's data directory", data_dir.display()))?;
         let disk = encryption::read_only(ReadOnlyDisk::new(), arguments.keys_for_reading()?);
-        let wal = arguments.path("wal-dir").unwrap_or_else(|| member.join("wal"));
         data_dir::check_wal_id(&member, &wal)?;
         let log = Log::open(disk.clone(), &wal, identity.cluster_id, identity.member_id)?;
         if let Some((path, offset, bytes)) = log.torn_tail() {

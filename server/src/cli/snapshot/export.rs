@@ -25,7 +25,8 @@ pub(super) const COMMAND: Command = Command {
             Among the members of one cluster, choose the export with the highest term, and then the highest index.",
     takes: Takes::Operands(&["file"]),
     flags: &[&[
-        Flag::value("data-dir", "", "Data directory of the member, or a copy of its member/snap/db."),
+        Flag::value("data-dir", "", "Data directory of the member, a kept one such as member.replaced, or a copy of its \
+            member/snap/db."),
         Flag::value("wal-dir", "", "WAL directory, if it is outside the data directory."),
         IDENTITY.help(""),
     ], KEYS],

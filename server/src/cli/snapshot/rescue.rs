@@ -7,7 +7,7 @@ use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-use kelson_raft::offline::{Rescued, refuse_diverged};
+use kelson_raft::offline::{Rescued, refuse_diverged_member};
 use kelson_storage::disk::Disk;
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::encoding::Keyring;
@@ -17,6 +17,7 @@ use kelson_storage::revision::LogPosition;
 use crate::base::encryption;
 use crate::cli::output::{CommandError, say};
 use crate::cli::progress;
+use crate::data::copies::MemberFiles;
 use crate::data::data_dir;
 use crate::data::import::leave;
 
@@ -31,7 +32,7 @@ pub(super) struct Rescue {
 }
 
 impl Rescue {
-    /// Opens a data directory with its log, or a copy of `member/snap/db`. Nothing is modified. Of a member that has left
+    /// Opens a data directory or a directory that a command has set aside, with its log, or a copy of `member/snap/db`. Nothing is modified. Of a member that has left
     /// and that etcd has not used yet, it opens the files that were kept.
     pub(crate) fn open(path: &Path, wal_dir: Option<&Path>, keys: &Keyring) -> Result<Self, CommandError> {
         if path.is_file() {
@@ -41,17 +42,16 @@ impl Rescue {
             let disk = encryption::read_only(ReadOnlyDisk::new(), keys);
             return Self::new(disk, &member.join("snap").join("db"), Some(&wal), None);
         }
-        let member = path.join("member");
-        let database = member.join("snap").join("db");
+        let files = MemberFiles::find(path, wal_dir);
+        let (database, MemberFiles { member, wal }) = (files.database(), files);
         if !database.exists() {
             let path = path.display();
             let what = format!("{path} is not a member's data directory: it has no member/snap/db");
             return Err(CommandError::Failed(what));
         }
-        refuse_diverged(Arc::new(ReadOnlyDisk::new()), path)?;
-        let wal = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
+        refuse_diverged_member(Arc::new(ReadOnlyDisk::new()), &member)?;
         // Without the identity, the log's headers supply the ids.
-        let identity = data_dir::identity_in(path).unwrap_or_else(|why| {
+        let identity = data_dir::identity_of(&member).unwrap_or_else(|why| {
             say(&format!("ignoring the member's identity: {why}\n"));
             None
         });

@@ -104,7 +104,8 @@ impl Exchange {
         Ok(exchange)
     }
 
-    /// Creates the staging directories. From now on Kelson refuses to start, and names `command` as the remedy.
+    /// Creates the staging directories. If the command is interrupted after it has changed the member, Kelson refuses to
+    /// start, and names `command` as the remedy.
     pub(super) fn begin(&self, command: &str) -> Result<(), Fault> {
         self.staging.begin()?;
         write(&self.staging.member, COMMAND, command)?;
@@ -158,7 +159,8 @@ impl Exchange {
         }
     }
 
-    fn give_staged(&self) -> Result<(), Fault> {
+    /// Gives the staging directories and their files to the member's owner.
+    pub(super) fn give_staged(&self) -> Result<(), Fault> {
         let mut pending = vec![self.staging.member.clone(), self.staging.wal.clone()];
         while let Some(path) = pending.pop() {
             self.give(&path)?;
@@ -308,10 +310,23 @@ impl Drop for Exchange {
 }
 
 /// Whether the staging directory `staged` is that of a command that is running, or was interrupted before its commit
-/// point.
+/// point. One that ended before it had changed the member does not count.
 pub(super) fn is_unfinished(staged: &Path) -> bool {
     let is_done = |plan: Plan| is_committed(&plan, staged).unwrap_or(false);
-    staged.is_dir() && !read_plan(staged).ok().flatten().is_some_and(is_done)
+    staged.is_dir() && !read_plan(staged).ok().flatten().is_some_and(is_done) && !is_abandoned(staged)
+}
+
+/// Whether the command that has created `staged` has ended without a plan, beside a member that has its database. A command changes
+/// the member only after it has saved a plan.
+fn is_abandoned(staged: &Path) -> bool {
+    let database = staged.with_file_name("member").join("snap").join("db");
+    let is_intact = database.exists() && matches!(is_placeholder(&database), Ok(false));
+    // A running command holds the lock of the data directory.
+    let has_ended = || {
+        let data_dir = staged.parent().and_then(|data_dir| File::open(data_dir).ok());
+        data_dir.is_some_and(|data_dir| data_dir.try_lock_shared().is_ok())
+    };
+    is_intact && matches!(read_plan(staged), Ok(None)) && has_ended()
 }
 
 /// Returns the command line that [`Exchange::begin`] has saved in the staging directory `staged`.

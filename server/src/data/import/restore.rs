@@ -55,6 +55,8 @@ impl Restore {
         if replaces {
             let exchange = restore.exchange.insert(Exchange::claim(restore.staging.clone())?);
             restore.staging.begin()?;
+            // The member looks into them at its next start, should this command be cancelled.
+            exchange.give_staged()?;
             restore.created.iter().try_for_each(|path| exchange.give(path))?;
             return Ok(restore);
         }
@@ -213,7 +215,8 @@ pub(crate) fn refuse_unfinished(data_dir: &Path) -> Result<(), Fault> {
     if exchange::is_unfinished(&staged) {
         return Err(unusable(
             &staged,
-            "a restore is running or was interrupted; run `kelson snapshot restore` again",
+            "a restore is running or was interrupted; run `kelson snapshot restore` again. If the data directory was empty before, you can \
+             delete this directory instead",
         ));
     }
     leave::refuse_unfinished(data_dir)

@@ -246,7 +246,10 @@ impl Server {
             .self_add
             .as_ref()
             .map(|self_add| marks.set_instance(&self_add.instance));
-        let recorded = marks.set_cluster_known(false).and(instance.transpose());
+        let recorded = marks
+            .set_cluster_known(false)
+            .and(marks.set_removed(false))
+            .and(instance.transpose());
         recorded.map_err(|fault| ServerError::Start(fault.to_string()))?;
         server.start_member_tasks(settings, &context);
         info!("ready to serve client requests");
@@ -388,7 +391,7 @@ impl Server {
             _ => return Ending::Exit(failed(&cause)),
         }
         // The peers still know of the removal if this fails.
-        if let Err(error) = Marks::of(&self.config).set_removed(gather::disk::records_removal(settings)) {
+        if let Err(error) = Marks::of(&self.config).set_removed(true) {
             warn!(%error, "cannot record this member's removal");
         }
         log_removal();

@@ -170,7 +170,10 @@ impl<'p> Preparation<'p> {
         );
         match outcome {
             Outcome::Run | Outcome::Force => {
-                marks.set_removed(false).map_err(failure)?;
+                // Any other start keeps the record of a removal until its cluster has accepted the member.
+                if matches!(outcome, Outcome::Force) {
+                    marks.set_removed(false).map_err(failure)?;
+                }
                 return Ok(self
                     .claim()?
                     .recorded()
@@ -221,7 +224,15 @@ impl<'p> Preparation<'p> {
             }
             Outcome::SetAside { is_outdated } => self.set_aside(is_outdated)?,
             Outcome::Wait(reason, problem) => self.wait(reason, problem.text, disk).await,
-            Outcome::Exit(problem) => return Err(failure(problem.text)),
+            Outcome::Exit(problem) => {
+                // With several directories on a machine, the operator must see which one is meant.
+                let directory = config.data_dir.display().to_string();
+                let text = match problem.text.contains(&directory) {
+                    true => problem.text,
+                    false => format!("{} (the data directory is {directory})", problem.text),
+                };
+                return Err(failure(text));
+            }
             Outcome::Retire if self.rejoins_at.is_some() => {
                 let text = "this member was removed, and adds itself again after --self-add-rejoin-delay";
                 self.wait(Reason::Removed, text.to_owned(), disk).await;

@@ -7,6 +7,7 @@
 //! Kelson's files are kept. Until etcd has logged an entry, the member can be converted again from a newer snapshot
 //! (`left.rs`).
 
+mod file;
 mod left;
 mod seed;
 
@@ -19,7 +20,7 @@ use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::encoding::Keyring;
 use kelson_storage::error::Fault;
 use kelson_storage::etcd::wal::is_segment;
-use kelson_storage::etcd::{Database, Export, Origin};
+use kelson_storage::etcd::{Database, Export};
 
 pub(crate) use self::left::{Left, kept_copy};
 use self::seed::Data;
@@ -147,11 +148,8 @@ impl Leave {
         let (origin, data) = match file {
             None => (export.origin(), Data::Own(Box::new(export))),
             Some(file) => {
-                let origin = check_file(file, &export.origin());
-                (
-                    origin.map_err(|what| unusable(&own.data_dir, what))?,
-                    Data::File(file),
-                )
+                let origin = file::check(file, &export.origin(), rescued.store.reader(), &own.data_dir)?;
+                (origin, Data::File(file))
             }
         };
         if origin.members.iter().all(|member| member.id != member_id) {
@@ -277,7 +275,8 @@ impl Leave {
         let disk = std::sync::Arc::new(RealDisk::new());
         offline::refuse_diverged(disk.clone(), data_dir)?;
         if exists(&member.join(marks::REMOVED))? {
-            return Err(refuse("the member was removed from its cluster".to_owned()));
+            let what = "the member was removed from its cluster, so it may lack acknowledged writes; leave without it";
+            return Err(unusable(&member.join(marks::REMOVED), what));
         }
         if offline::was_refused_empty(disk.clone(), data_dir)? {
             return Err(refuse(format!("the member has lost its data; {LEAVE_IT_OUT}")));
@@ -341,27 +340,4 @@ fn open(files: &Staging, identity: Option<Identity>, keys: &Keyring) -> Result<R
     let disk = encryption::read_only(ReadOnlyDisk::new(), keys);
     let owner = identity.map(|identity| (identity.cluster_id, identity.member_id));
     Rescued::open(disk, &files.database(), Some(&files.wal), owner)
-}
-
-/// Returns the origin of `file`, unless it may lack an entry that a member at `own` has acknowledged.
-fn check_file(file: &Database, own: &Origin) -> Result<Origin, String> {
-    let origin = file.header().origin.clone();
-    let origin = origin.filter(|origin| !origin.members.is_empty()).ok_or(
-        "the snapshot does not name its members; write it with `kelson snapshot export` of this release",
-    )?;
-    // A member that lags can lack the id that its cluster has committed since.
-    if own.history_id.is_some() && own.history_id != origin.history_id {
-        return Err(
-            "the snapshot is of another history than this member; export one of its own cluster".to_owned(),
-        );
-    }
-    if origin.position < own.position {
-        let [file, own] =
-            [&origin, own].map(|it| format!("term {}, index {}", it.position.term, it.position.index));
-        return Err(format!(
-            "the snapshot ({file}) is older than this member's log ({own}); export the member with the highest term, and \
-             then the highest index"
-        ));
-    }
-    Ok(origin)
 }

@@ -71,8 +71,8 @@ pub(in crate::member::server) fn claimed(settings: &Settings, data_dir: &DataDir
     })
 }
 
-/// Whether this run writes and obeys the record of its removal. Any other may make the directory a member again.
-pub(in crate::member::server) fn records_removal(settings: &Settings) -> bool {
+/// Whether this run obeys the record of its removal. Any other asks its peers, and may make the directory a member again.
+fn obeys_removal(settings: &Settings) -> bool {
     let flags = super::flags(settings);
     flags.has_instance && !flags.forces
 }
@@ -85,7 +85,7 @@ pub(in crate::member::server) fn records(config: &Config) -> Records {
 fn mark(settings: &Settings) -> Result<Option<Mark>, Fault> {
     let config = &settings.config;
     let (disk, member) = (Arc::new(config.disk()), config.data_dir.join("member"));
-    if records_removal(settings) && Marks::of(config).is_removed()? {
+    if obeys_removal(settings) && Marks::of(config).is_removed()? {
         return Ok(Some(Mark::Removed));
     }
     match offline::refuse_outvoted(disk.clone(), &config.data_dir) {

@@ -1,0 +1,181 @@
+//! An operator's slips: a command on the wrong member, a cancelled one, one as root, and a file of an earlier attempt.
+
+use std::os::unix::fs::{MetadataExt, chown};
+use std::path::Path;
+use std::process::Stdio;
+
+use kelson_launcher::{Member, command, eventually, outcome, skip};
+
+use crate::backup::data::Client;
+use crate::backup::member::{cluster, start_all};
+use crate::backup::tools::{kelson, run, shell};
+
+/// Runs a command of `kelson` on the directories of `member`, or on the kept directory `kept` among them.
+fn tool(member: &Member, kept: &str, line: &str) -> Result<String, String> {
+    let wal_dir = member
+        .wal_dir
+        .as_ref()
+        .map_or(String::new(), |path| path.display().to_string());
+    let data_dir = member.data_dir.join(kept);
+    let line = format!("{line} --data-dir={} --wal-dir={wal_dir}", data_dir.display());
+    run(&kelson(), &member.scratch, &line)
+}
+
+/// Returns a stopped member, and the revision of its last put. `old.db` is a snapshot from before that put.
+async fn killed(scratch: &Path, has_wal_dir: bool) -> (Member, i64) {
+    let mut members = cluster::<1>(scratch, "m");
+    members[0].wal_dir = has_wal_dir.then(|| scratch.join("wal"));
+    start_all(&mut members, &kelson(), &[]).await;
+    let [mut member] = members;
+    let save = format!("snapshot save old.db --endpoints={}", member.client_url);
+    run(&kelson(), scratch, &save).unwrap();
+    let revision = Client::of(&member).await.put("newer", b"v", 0).await;
+    member.kill();
+    (member, revision)
+}
+
+#[tokio::test]
+async fn the_files_that_a_restore_has_replaced_are_read_with_their_log() {
+    for has_wal_dir in [false, true] {
+        let scratch = tempfile::tempdir().unwrap();
+        let (member, revision) = killed(scratch.path(), has_wal_dir).await;
+        member
+            .restore(&kelson(), "old.db --replace --new-revision=1000")
+            .unwrap();
+        let exported = tool(&member, "member.replaced", "snapshot export kept.db").unwrap();
+        assert!(
+            exported.contains(&format!("exported revision {revision} ")),
+            "{exported}"
+        );
+        assert!(!exported.contains("warning"), "{exported}");
+        assert!(
+            tool(&member, "member.replaced", "wal-dump")
+                .unwrap()
+                .contains("newer")
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_restore_that_is_cancelled_before_any_change_leaves_a_member_that_starts() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (mut member, revision) = killed(scratch.path(), true).await;
+    let mut restoring = member.restoring(&kelson(), "- --replace --new-revision=1000");
+    let mut restore = restoring.stdin(Stdio::piped()).spawn().unwrap();
+    eventually("the staging", async || {
+        scratch.path().join("wal/wal.restoring").exists()
+    })
+    .await;
+    assert!(member.refusal(&kelson()).await.contains("a restore is running"));
+    restore.kill().and_then(|()| restore.wait()).unwrap();
+    start_all(std::slice::from_mut(&mut member), &kelson(), &[]).await;
+    assert_eq!(Client::of(&member).await.put("next", b"v", 0).await, revision + 1);
+}
+
+#[tokio::test]
+async fn a_start_as_root_leaves_all_files_to_the_owner_of_the_directory() {
+    const USER: u32 = 12_345;
+    if !rustix::process::geteuid().is_root() {
+        return skip("root");
+    }
+    let scratch = tempfile::tempdir().unwrap();
+    let mut members = cluster::<1>(scratch.path(), "m");
+    let data_dir = members[0].data_dir.clone();
+    shell(
+        scratch.path(),
+        &format!("mkdir -m 700 {} home", data_dir.display()),
+    );
+    for directory in [&data_dir, &scratch.path().join("home")] {
+        chown(directory, Some(USER), Some(USER)).unwrap();
+    }
+    for flags in [&[][..], &["--force-new-cluster"]] {
+        start_all(&mut members, &kelson(), flags).await;
+        members[0].stop().await;
+    }
+    let others = outcome(
+        command("find")
+            .arg(&data_dir)
+            .args(["!", "-user", &USER.to_string()]),
+    );
+    assert_eq!(others.unwrap(), "");
+
+    // A data directory that root creates is root's, wherever it is.
+    members[0].data_dir = scratch.path().join("home/data");
+    start_all(&mut members, &kelson(), &[]).await;
+    assert_eq!(members[0].data_dir.metadata().unwrap().uid(), 0);
+}
+
+#[tokio::test]
+async fn a_member_that_was_forced_out_cannot_leave() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut members = cluster::<3>(scratch.path(), "m");
+    start_all(&mut members, &kelson(), &[]).await;
+    members.iter_mut().for_each(Member::kill);
+    let [survivor, removed, _] = &mut members;
+    start_all(
+        std::slice::from_mut(survivor),
+        &kelson(),
+        &["--force-new-cluster"],
+    )
+    .await;
+    removed.start(&kelson(), &[]);
+    removed.ended().await;
+    survivor.stop().await;
+    // A start that meets no peer must not forget the removal.
+    removed.start(&kelson(), &[]);
+    removed.logs("cannot reach remote peer").await;
+    removed.kill();
+    let refusal = tool(removed, "", "leave").unwrap_err();
+    assert!(
+        refusal.contains("member/removed") && refusal.contains("was removed"),
+        "{refusal}"
+    );
+    tool(survivor, "", "leave").unwrap();
+}
+
+#[tokio::test]
+async fn without_a_history_id_a_snapshot_must_continue_the_members_keys() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut members = cluster::<1>(scratch.path(), "m");
+    start_all(&mut members, &kelson(), &[]).await;
+    let [mut member] = members;
+    let downgrade = async || {
+        let request = kelson_proto::etcdserverpb::DowngradeRequest {
+            action: 1,
+            version: "0.3".to_owned(),
+        };
+        let mut client =
+            kelson_proto::etcdserverpb::maintenance_client::MaintenanceClient::new(member.channel().await);
+        client.downgrade(request).await.is_ok()
+    };
+    eventually("the downgrade", downgrade).await;
+    eventually("level 3", async || {
+        member.metric("kelson_feature_level").await == 3
+    })
+    .await;
+    member.stop().await;
+    let name = member.name.clone();
+    shell(scratch.path(), &format!("cp -a {name} fork"));
+    // Each file is from a run on a copy of the fork. A restart adds to the term, and no key.
+    for (file, value, puts, starts) in [
+        ("other", "b", 4, 3),
+        ("shorter", "a", 1, 3),
+        ("newer", "a", 3, 3),
+        ("own", "a", 2, 1),
+    ] {
+        shell(scratch.path(), &format!("rm -r {name}; cp -a fork {name}"));
+        for start in 0..starts {
+            start_all(std::slice::from_mut(&mut member), &kelson(), &[]).await;
+            for _ in 0..if start == 0 { puts } else { 0 } {
+                Client::of(&member).await.put("k", value.as_bytes(), 0).await;
+            }
+            member.stop().await;
+        }
+        tool(&member, "", &format!("snapshot export {file}.db")).unwrap();
+    }
+    for file in ["other", "shorter"] {
+        let refusal = tool(&member, "", &format!("leave {file}.db")).unwrap_err();
+        assert!(refusal.contains("another history"), "{refusal}");
+    }
+    tool(&member, "", "leave newer.db").unwrap();
+}
