@@ -75,6 +75,8 @@ pub(super) struct StreamState {
     pub(super) send_queue: Arc<SendQueue>,
     /// Whose permissions the watchers have; `None`: anonymous.
     pub(super) actor: Option<Actor>,
+    /// The auth revision at which the actor was last identified. A user of that name who was added later is another one.
+    pub(super) identified_at: u64,
     pub(super) client: Client,
     pub(super) watchers: BTreeMap<i64, Slot>,
     /// The first candidate for an automatically assigned watch id. It never decreases.
@@ -129,6 +131,7 @@ impl Hub {
         let state = StreamState {
             send_queue,
             actor: None,
+            identified_at: u64::MAX,
             client: Client::default(),
             watchers: BTreeMap::new(),
             next_id: 0,
@@ -170,6 +173,10 @@ impl Hub {
             Request::CreateAs(user, create) => {
                 if let Some(state) = self.streams.get_mut(&stream) {
                     state.actor = user.map(Actor::named);
+                    // While auth is disabled, the stream keeps the user that it had.
+                    if self.auth.is_enabled() {
+                        state.identified_at = self.auth.revision();
+                    }
                 }
                 self.create(stream, create, None, permit, present);
             }

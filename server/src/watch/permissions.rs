@@ -53,8 +53,13 @@ impl Hub {
         self.auth = auth;
         let mut denied = Vec::new();
         for (stream, state) in self.streams.iter().filter(|_| self.auth.is_enabled()) {
-            let is_denied =
-                |slot| check(&self.auth, state.actor.as_ref(), &self.watchers.at(slot).range).is_err();
+            // The hub may see neither the deletion of a user nor the time without permissions, if the name is taken again at once.
+            let user = state.actor.as_ref().and_then(|actor| self.auth.user(&actor.name));
+            let is_another_user = user.is_some_and(|user| user.exists_since() > state.identified_at);
+            let is_denied = |slot| {
+                is_another_user
+                    || check(&self.auth, state.actor.as_ref(), &self.watchers.at(slot).range).is_err()
+            };
             let ids = state.watchers.iter().filter(|(_, slot)| is_denied(**slot));
             denied.extend(ids.map(|(id, _)| (*stream, *id)));
         }

@@ -22,8 +22,26 @@ impl Auth {
     /// Returns this state without the key of simple tokens.
     pub(crate) fn without_token_key(&self) -> Self {
         let mut next = self.editable();
-        next.token_key = None;
+        next.set_token_key(None);
         next
+    }
+
+    /// Returns this state with the key of simple tokens among the [retired ones](Self::retired_token_keys).
+    pub(crate) fn with_token_key_retired(&self) -> Self {
+        /// One for each member that a large cluster can lose at once.
+        const RETIRED_KEYS_MAX: usize = 8;
+        let mut next = self.editable();
+        next.retired_token_keys.extend(next.token_key.take());
+        if next.retired_token_keys.len() > RETIRED_KEYS_MAX {
+            next.retired_token_keys.remove(0);
+        }
+        next
+    }
+
+    /// Replaces the key of simple tokens, and ends the retired ones.
+    fn set_token_key(&mut self, token_key: Option<Secret>) {
+        self.token_key = token_key;
+        self.retired_token_keys.clear();
     }
 
     /// Returns a copy without the stored form, which a change outdates.
@@ -43,13 +61,17 @@ impl Auth {
                 if !self.user(ROOT).ok_or(Denied::RootUserMissing)?.has_role(ROOT) {
                     return Err(Denied::RootRoleMissing);
                 }
-                (self.enabled, self.token_key) = (true, token_key);
+                self.enabled = true;
+                self.set_token_key(token_key);
                 let valid_from = self.revision;
                 self.edit_users(|_| true, |user| user.valid_from = valid_from);
                 return Ok(false);
             }
             AuthChange::Disable if !self.enabled => return Ok(false),
-            AuthChange::Disable => (self.enabled, self.token_key) = (false, None),
+            AuthChange::Disable => {
+                self.enabled = false;
+                self.set_token_key(None);
+            }
             AuthChange::SetTokenKey { token_key } => {
                 if self.enabled {
                     self.token_key.get_or_insert(token_key);
@@ -57,7 +79,7 @@ impl Auth {
                 return Ok(false);
             }
             AuthChange::DiscardTokenKey => {
-                self.token_key = None;
+                self.set_token_key(None);
                 return Ok(false);
             }
             AuthChange::UserAdd { user, hash } => {
@@ -66,6 +88,7 @@ impl Auth {
                     hash,
                     roles: Vec::new(),
                     valid_from,
+                    exists_since: valid_from,
                 };
                 if self.user(&user).is_some() {
                     return Err(Denied::UserExists);

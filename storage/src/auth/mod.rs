@@ -37,7 +37,7 @@ pub const STATE_BYTES_MAX: usize = 8 * 1024 * 1024;
 const FIRST_REVISION: u64 = 1;
 
 /// A user.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Eq)]
 #[non_exhaustive]
 pub struct User {
     /// The bcrypt hash; `None` for a user without a password, who is identified by a client certificate.
@@ -47,9 +47,23 @@ pub struct User {
     /// Credentials of an earlier auth revision are void. It is the revision at which the user was added, its password
     /// was changed or auth was enabled, whichever came last.
     pub valid_from: u64,
+    /// See [`Self::exists_since`]. It is not stored, and may differ between members.
+    exists_since: u64,
+}
+
+impl PartialEq for User {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.hash, &self.roles, self.valid_from) == (&other.hash, &other.roles, other.valid_from)
+    }
 }
 
 impl User {
+    /// Returns an auth revision since which this very user is known to exist, as opposed to an earlier one of the same name. It is
+    /// the revision at which the user was added, or `valid_from` if the user was read from a database or a snapshot.
+    pub fn exists_since(&self) -> u64 {
+        self.exists_since
+    }
+
     /// Whether the user has been granted `role`.
     pub fn has_role(&self, role: &str) -> bool {
         self.roles
@@ -88,6 +102,8 @@ pub struct Auth {
     enabled: bool,
     revision: u64,
     token_key: Option<Secret>,
+    /// See [`Self::retired_token_keys`]. They are not stored, and may differ between members.
+    retired_token_keys: Vec<Secret>,
     users: Table<User>,
     roles: Table<Role>,
     /// The stored form of the other fields, once it has been asked for.
@@ -109,6 +125,7 @@ impl Default for Auth {
             enabled: false,
             revision: FIRST_REVISION,
             token_key: None,
+            retired_token_keys: Vec::new(),
             users: Table::default(),
             roles: Table::default(),
             encoded: OnceLock::new(),
@@ -141,6 +158,12 @@ impl Auth {
     /// discarded, until the next login draws one.
     pub fn token_key(&self) -> Option<&Secret> {
         self.token_key.as_ref()
+    }
+
+    /// The newest keys of simple tokens that this process has seen discarded by the removal of a member, oldest first. A key that
+    /// ends in any other way takes these with it.
+    pub fn retired_token_keys(&self) -> &[Secret] {
+        &self.retired_token_keys
     }
 
     /// Looks up a user.

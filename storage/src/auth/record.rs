@@ -214,10 +214,12 @@ impl Auth {
             stored.roles.sort_unstable();
             stored.roles.dedup();
             let has_password = stored.options.is_none_or(|options| !options.no_password);
+            let valid_from = valid_from.next().unwrap_or(auth.revision);
             let user = User {
                 hash: has_password.then(|| Secret::new(&stored.hash)),
                 roles: stored.roles,
-                valid_from: valid_from.next().unwrap_or(auth.revision),
+                valid_from,
+                exists_since: valid_from,
             };
             auth.users.set(stored.name, user);
         }

@@ -145,7 +145,7 @@ impl State {
             self.members.insert(member.id, member);
         }
         if !before.is_empty() && self.feature_level >= FeatureLevel::Three {
-            self.discard_token_key();
+            self.retire_token_key();
         }
         for (id, gone) in before {
             self.hash.replace_member(Some(&gone), None);

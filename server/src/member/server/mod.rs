@@ -334,9 +334,10 @@ impl Server {
             .spawn(async move { drop(drain.run_until_cancelled(task).await) }.boxed());
     }
 
-    /// Starts the tasks that look after this member's quota, backups and archive.
+    /// Starts the tasks that look after this member's quota, token keys, backups and archive.
     fn start_member_tasks(&mut self, settings: &Settings, context: &Arc<ServiceContext>) {
         self.spawn_until_drained(quota::watch(context.clone()));
+        self.spawn_until_drained(crate::api::services::auth::watch_token_keys(context.clone()));
         let (metrics, faults) = (context.shared.backups.clone(), context.faults.clone());
         if let Some(backups) = Schedule::new(settings, self.node.clone(), metrics, faults) {
             self.spawn_until_drained(backups.run());

@@ -69,12 +69,12 @@ async fn propose(node: &Node, command: Command) -> Result<(), Failure> {
     applied.map_err(|rejected| Failure::Final(rejected.to_string()))
 }
 
-/// Discards the key that this cluster shares with the one that it was forced from. Apply does so when a member is
-/// removed, but forcing a cluster of one member removes none.
+/// Discards the key that this cluster shares with the one that it was forced from. Apply only retires it when a
+/// member is removed, and forcing a cluster of one member removes none.
 async fn discard_token_key(node: &Node) -> Result<(), Failure> {
     node.read_index().await.map_err(Failure::transient)?;
     let (auth, level) = node.reader().auth_and_level();
-    if auth.token_key().is_none() {
+    if auth.token_key().is_none() && auth.retired_token_keys().is_empty() {
         return Ok(());
     }
     if level >= FeatureLevel::Three {

@@ -6,7 +6,6 @@ use kelson_launcher::{Client, in_time, soon};
 use kelson_proto::authpb::permission::Type;
 use kelson_proto::etcdserverpb::WatchCreateRequest;
 use kelson_proto::etcdserverpb::watch_request::RequestUnion;
-use kelson_proto::etcdserverpb::{MemberAddRequest, MemberAddResponse, MemberRemoveResponse};
 use kelson_proto::v3electionpb::LeaderResponse;
 use kelson_proto::v3lockpb::LockResponse;
 
@@ -86,7 +85,7 @@ async fn enabling_auth_makes_etcds_client_open_a_new_stream() {
 }
 
 #[tokio::test]
-async fn the_proxys_stream_ends_when_a_removal_has_ended_its_token() {
+async fn the_proxys_stream_ends_when_a_password_change_has_ended_its_token() {
     if !Difference::WatchersFollowPermissions.applies() {
         return;
     }
@@ -98,15 +97,7 @@ async fn the_proxys_stream_ends_when_a_removal_has_ended_its_token() {
     };
     let mut proxy = user.on(Client::with_user_agent(cluster.endpoint(0), GO)).watch();
     proxy.created(as_proxy.clone()).await;
-    let learner = MemberAddRequest {
-        peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()],
-        is_learner: true,
-    };
-    let added = root.call::<MemberAddResponse>("Cluster/MemberAdd", learner).await;
-    let id = added.unwrap().member.unwrap().id;
-    root.call::<MemberRemoveResponse>("Cluster/MemberRemove", id)
-        .await
-        .unwrap();
+    root.change_password("user", "new").await.unwrap();
     proxy.send(RequestUnion::CreateRequest(as_proxy)).await;
     let status = proxy.next_or_end().await.unwrap().unwrap_err();
     assert_eq!(status.code(), tonic::Code::Unavailable);

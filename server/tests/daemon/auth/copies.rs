@@ -51,6 +51,26 @@ async fn a_forced_clone_of_a_single_member_has_a_key_of_its_own() {
 }
 
 #[tokio::test]
+async fn a_removal_ends_the_key_one_ttl_later_also_for_a_token_that_is_in_use() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut members = cluster::<3>(scratch.path(), "m");
+    for member in &mut members {
+        member.flags.push("--auth-token-ttl=6".to_owned());
+    }
+    start_all(&mut members, KELSON, NEWEST_LEVEL).await;
+    members[0].client().enable_auth(FIRST).await;
+    let token = members[2].log_in(FIRST).await.unwrap();
+    let removed = members[2].status(&token).await.header.unwrap().member_id;
+    members[0].must(&token, "Cluster/MemberRemove", removed).await;
+    members[0].log_in(FIRST).await.unwrap();
+    // This member has never seen the token.
+    members[1].put(&token).await.unwrap();
+    let ended =
+        kelson_launcher::eventually("the end of the key", async || members[1].put(&token).await.err()).await;
+    assert_invalid(Err::<(), _>(ended));
+}
+
+#[tokio::test]
 async fn a_removal_ends_the_key_for_good_also_if_all_members_crash_right_after_it() {
     let scratch = tempfile::tempdir().unwrap();
     let mut members = cluster::<3>(scratch.path(), "m");
@@ -62,7 +82,6 @@ async fn a_removal_ends_the_key_for_good_also_if_all_members_crash_right_after_i
         member.put(&token).await.unwrap();
     }
     members[0].must(&token, "Cluster/MemberRemove", removed).await;
-    assert_invalid(members[0].put(&token).await);
     let members = &mut members[..2];
     for member in &mut *members {
         member.kill();
@@ -90,6 +109,7 @@ async fn a_member_that_heals_itself_ends_the_key() {
     let new = members[2].log_in(FIRST).await.unwrap();
     for member in &members {
         member.put(&new).await.unwrap();
-        assert_invalid(member.put(&token).await);
     }
+    // The others accept the old key for one more TTL.
+    assert_invalid(members[2].put(&token).await);
 }

@@ -111,8 +111,15 @@ impl State {
     /// Voids all simple tokens, and what any copy of the state knows of their key. Apply cannot draw a new key, so the
     /// next login does.
     pub(in crate::store) fn discard_token_key(&mut self) {
-        if self.auth.token_key().is_some() {
+        if self.auth.token_key().is_some() || !self.auth.retired_token_keys().is_empty() {
             self.set_auth(self.auth.without_token_key());
+        }
+    }
+
+    /// As [`Self::discard_token_key`], but the server may accept the key's tokens for a while.
+    pub(in crate::store) fn retire_token_key(&mut self) {
+        if self.auth.token_key().is_some() {
+            self.set_auth(self.auth.with_token_key_retired());
         }
     }
 

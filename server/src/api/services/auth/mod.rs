@@ -5,10 +5,25 @@ mod changes;
 mod login;
 mod queries;
 
+use std::sync::Arc;
+use std::time::Duration;
+
 pub use self::changes::*;
 pub use self::login::authenticate;
 pub use self::queries::*;
+use super::ServiceContext;
 use crate::rpc::errors::ClientError;
+use crate::security::auth::wall_time;
+
+/// Notes when the removal of a member has retired a key of simple tokens, which starts that key's grace period. It runs for as long
+/// as the member serves.
+pub(crate) async fn watch_token_keys(context: Arc<ServiceContext>) {
+    let tokens = &context.shared.authenticator.tokens;
+    loop {
+        tokens.observe_retired_keys(&context.reader().auth(), wall_time());
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
 
 /// Whether `path` is a method of this service that is not served. There is none; release 0.1.0 had some.
 #[doc(hidden)]

@@ -105,6 +105,7 @@ impl Jwt {
             },
             expires: time("exp", Duration::MAX)?,
             hash,
+            key: None,
         };
         (time("nbf", Duration::ZERO)? <= now).then_some(verified)
     }

@@ -4,6 +4,7 @@
 
 mod jwt;
 mod jwt_keys;
+mod retired;
 mod simple;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,7 @@ use kelson_storage::feature_level::FeatureLevel;
 use parking_lot::Mutex;
 
 use self::jwt::Jwt;
+use self::retired::RetiredKeys;
 pub(crate) use self::simple::new_token_key;
 use super::Identity;
 use crate::config::auth::{AuthSettings, TokenKind};
@@ -38,6 +40,7 @@ pub(crate) struct Tokens {
     ttl: Duration,
     remembered: Mutex<Remembered>,
     local: Mutex<Option<LocalKey>>,
+    retired: Mutex<RetiredKeys>,
 }
 
 /// A key of simple tokens that only this process has, for logins while no quorum can replicate one. It ends with any
@@ -63,6 +66,8 @@ struct Verified {
     expires: Duration,
     /// The password hash that it was issued for; `None` for a JWT that is bound to none.
     hash: Option<Secret>,
+    /// The replicated key that it is signed with; `None` for a JWT.
+    key: Option<Secret>,
 }
 
 /// The token of one stream, once it has been found authentic.
@@ -71,8 +76,6 @@ pub(super) struct Established(Mutex<Option<Verified>>);
 
 #[derive(Default)]
 struct Remembered {
-    /// The replicated key under which `tokens` were verified, if they are simple ones.
-    key: Option<Secret>,
     tokens: HashMap<Box<[u8]>, Verified>,
     bytes: usize,
     swept: Duration,
@@ -98,6 +101,7 @@ impl Tokens {
             ttl: settings.token_ttl,
             remembered: Mutex::default(),
             local: Mutex::default(),
+            retired: Mutex::default(),
         })
     }
 
@@ -196,21 +200,35 @@ impl Tokens {
     fn check(&self, auth: &Auth, level: FeatureLevel, token: &[u8], now: Duration) -> Option<Verified> {
         let local = self.lacks_key(auth).then(|| self.local_key_of(auth)).flatten();
         let auth = local.as_deref().unwrap_or(auth);
-        let key = auth.token_key().filter(|_| matches!(self.kind, Kind::Simple));
-        if let Some(verified) = self.remembered.lock().under(key).tokens.get_mut(token) {
+        if let Some(verified) = self.remembered.lock().tokens.get_mut(token) {
+            let has_valid_key =
+                |key: &Secret| auth.token_key() == Some(key) || self.retired_keys(auth, now).contains(&key);
+            verified.key.as_ref().is_none_or(has_valid_key).then_some(())?;
             return self.accept(auth, verified, now).map(|()| verified.clone());
         }
         let mut verified = match &self.kind {
             Kind::None => None,
-            Kind::Simple => simple::verify(auth, level, token),
+            Kind::Simple => {
+                let mut keys = auth.token_key().into_iter().chain(self.retired_keys(auth, now));
+                keys.find_map(|key| simple::verify(auth, key, level, token))
+            }
             Kind::Jwt(jwt) => jwt.verify(auth, token, now),
         }?;
         self.accept(auth, &mut verified, now)?;
-        self.remembered
-            .lock()
-            .under(key)
-            .insert(token, verified.clone(), now);
+        self.remembered.lock().insert(token, verified.clone(), now);
         Some(verified)
+    }
+
+    /// Returns the keys that a member's removal has replaced, and whose tokens are still accepted.
+    fn retired_keys<'a>(&self, auth: &'a Auth, now: Duration) -> Vec<&'a Secret> {
+        self.retired.lock().accepted(auth.retired_token_keys(), now)
+    }
+
+    /// Starts the grace period of each key that `auth` has retired since the last call. It must be called every second or so.
+    pub(crate) fn observe_retired_keys(&self, auth: &Auth, now: Duration) {
+        self.retired
+            .lock()
+            .observe(auth.retired_token_keys(), now + self.ttl);
     }
 
     /// Uses an authentic token; `None` if it has expired or is void.
@@ -246,17 +264,6 @@ fn password_hash<'a>(auth: &'a Auth, name: &str) -> Option<&'a Secret> {
 }
 
 impl Remembered {
-    /// Discards the tokens unless they were verified under `key`. The key also changes with the kind of simple token.
-    fn under(&mut self, key: Option<&Secret>) -> &mut Self {
-        if self.key.as_ref() != key {
-            *self = Self {
-                key: key.cloned(),
-                ..Self::default()
-            };
-        }
-        self
-    }
-
     fn insert(&mut self, token: &[u8], verified: Verified, now: Duration) {
         if now.abs_diff(self.swept) >= SWEEP_EVERY {
             self.swept = now;

@@ -28,19 +28,19 @@ pub(crate) fn new_token_key() -> Result<Secret, ClientError> {
     Ok(Secret::new(&key))
 }
 
-/// Returns the key of the MAC for a user with the password hash `hash`; `None` while `auth` has no key.
-fn key_for(auth: &Auth, level: FeatureLevel, hash: &Secret) -> Option<hmac::Key> {
-    let key = hmac::Key::new(HMAC_SHA256, auth.token_key()?.expose());
+/// Returns the key of the MAC for a user with the password hash `hash`, under the cluster's key `replicated`.
+fn key_for(replicated: &Secret, level: FeatureLevel, hash: &Secret) -> hmac::Key {
+    let key = hmac::Key::new(HMAC_SHA256, replicated.expose());
     if level < FeatureLevel::Three {
-        return Some(key);
+        return key;
     }
     let bound = hmac::sign(&key, hash.expose());
-    Some(hmac::Key::new(HMAC_SHA256, bound.as_ref()))
+    hmac::Key::new(HMAC_SHA256, bound.as_ref())
 }
 
 /// Signs a token; `None` if `auth` has no key, or no password for `name`.
 pub(super) fn issue(auth: &Auth, level: FeatureLevel, name: &str, expires: Duration) -> Option<String> {
-    let key = key_for(auth, level, password_hash(auth, name)?)?;
+    let key = key_for(auth.token_key()?, level, password_hash(auth, name)?);
     let revision = auth.user(name)?.valid_from;
     let expires = u64::try_from(expires.as_millis()).unwrap_or(u64::MAX);
     let mut token = [&revision.to_be_bytes(), &expires.to_be_bytes(), name.as_bytes()].concat();
@@ -49,15 +49,15 @@ pub(super) fn issue(auth: &Auth, level: FeatureLevel, name: &str, expires: Durat
     Some(URL_SAFE_NO_PAD.encode(token))
 }
 
-/// Returns the content of an authentic token of the kind that `level` calls for.
-pub(super) fn verify(auth: &Auth, level: FeatureLevel, token: &[u8]) -> Option<Verified> {
+/// Returns the content of a token that is signed with `key`, and is of the kind that `level` calls for.
+pub(super) fn verify(auth: &Auth, key: &Secret, level: FeatureLevel, token: &[u8]) -> Option<Verified> {
     let token = URL_SAFE_NO_PAD.decode(token).ok()?;
     let (content, mac) = token.split_last_chunk::<MAC_BYTES>()?;
     let mut fields = content;
     let (revision, expires) = (fields.try_get_u64().ok()?, fields.try_get_u64().ok()?);
     let name = str::from_utf8(fields).ok()?;
     let hash = password_hash(auth, name)?;
-    hmac::verify(&key_for(auth, level, hash)?, content, mac).ok()?;
+    hmac::verify(&key_for(key, level, hash), content, mac).ok()?;
     Some(Verified {
         actor: Actor {
             name: name.into(),
@@ -65,6 +65,7 @@ pub(super) fn verify(auth: &Auth, level: FeatureLevel, token: &[u8]) -> Option<V
         },
         expires: Duration::from_millis(expires),
         hash: Some(hash.clone()),
+        key: Some(key.clone()),
     })
 }
 
