@@ -17,6 +17,7 @@ use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 use crate::procedures::clients::Clients;
+use crate::procedures::doctor;
 use crate::procedures::verdict::{Fork, Loss, assert_passes, without_loss};
 
 /// The members of every drill.
@@ -196,13 +197,14 @@ impl Drill {
         String::from_utf8_lossy(&log[self.logged[member]..]).into_owned()
     }
 
-    /// Waits until `member` has logged `text` since its latest start.
+    /// Waits until `member` has logged `text` since its latest start, and then checks the doctor's advice.
     pub async fn wait_for_log(&self, member: usize, text: &str) {
         let deadline = Instant::now() + TIMEOUT;
         while !self.log(member).contains(text) {
             assert!(Instant::now() < deadline, "no {text:?} in {}", self.log(member));
             sleep(POLL_EVERY).await;
         }
+        self.assert_doctor_spares_the_quorum().await;
     }
 
     /// Stops `member` if it runs, and starts it with `flags`.
@@ -263,7 +265,22 @@ impl Drill {
         }
         let log = self.log(member);
         assert!(log.contains(reason) && !log.contains("ready to serve"), "{log}");
+        let last = log
+            .lines()
+            .rfind(|line| line.contains(reason))
+            .unwrap_or_default();
+        let directory = self.cluster.data(member).display().to_string();
+        assert!(
+            last.contains(&directory),
+            "the refusal does not name {directory}: {last}"
+        );
+        self.assert_doctor_spares_the_quorum().await;
         false
+    }
+
+    /// Requires that no remedy of the doctor would harm the members that serve, if a quorum of them runs.
+    pub async fn assert_doctor_spares_the_quorum(&self) {
+        doctor::assert_spares_the_quorum(&self.cluster).await;
     }
 
     /// Removes the member with the peer URL of `member`, through `via`.

@@ -14,6 +14,7 @@
 mod adopt;
 mod clients;
 mod copies;
+mod doctor;
 mod drill;
 mod force;
 mod leave;

@@ -115,6 +115,7 @@ async fn restore_with_one_member_left_running_and_then_on_an_unmounted_volume() 
         drill.stop_and_lose(&[], floor).await;
         drill.spawn_in_any_order(&[first, second]).await;
         drill.write_through_all(&[first, second]).await;
+        drill.assert_doctor_spares_the_quorum().await;
 
         drill.stop(forgotten).await;
         drill.wipe(forgotten);

@@ -67,9 +67,13 @@ pub(super) fn silence(survey: &Survey) -> Vec<Finding> {
     endpoints.chain(members).collect()
 }
 
-/// Returns the finding that a member does not serve yet.
-pub(super) fn waiting(Waiting { url, member_id, wait }: &Waiting) -> Finding {
-    let (cause, remedy) = wait.explain();
+/// Returns the finding that a member does not serve yet. `has_quorum` says that other members do.
+pub(super) fn waiting(Waiting { url, member_id, wait }: &Waiting, has_quorum: bool) -> Finding {
+    let (cause, mut remedy) = wait.explain();
+    if has_quorum && wait.assumes_lost_quorum() {
+        remedy = "A quorum serves without this member, so leave the others as they are. Check its --initial-cluster, its data \
+                  directory and its links. If it is of an earlier cluster, see docs/recovery.md#replace-a-member.";
+    }
     let peers = wait
         .peers
         .iter()

@@ -11,12 +11,14 @@ use super::{checks, problems};
 
 /// Returns all findings. Each fault is reported once, for the member that has it.
 pub(super) fn diagnose(survey: &Survey) -> Vec<Finding> {
-    let (mut findings, compared) = (checks::silence(survey), compare(survey));
+    let sides = sides::divide(&survey.reports);
+    let (mut findings, compared) = (checks::silence(survey), compare(&sides, survey));
+    let has_quorum = sides.first().is_some_and(Side::serves);
     for waiting in &survey.waiting {
         // The remedy of a member that misses its peers is for a lost quorum, and would harm a cluster that has one.
         let is_of_it = |found: &Finding| found.member_id.is_some() && found.member_id == waiting.member_id;
         let is_cut_off = waiting.wait.is_for_peers() && compared.iter().any(is_of_it);
-        findings.extend((!is_cut_off).then(|| checks::waiting(waiting)));
+        findings.extend((!is_cut_off).then(|| checks::waiting(waiting, has_quorum)));
     }
     findings.extend(compared);
     // The remedies for single members need a quorum.
@@ -24,8 +26,8 @@ pub(super) fn diagnose(survey: &Survey) -> Vec<Finding> {
     findings
 }
 
-fn compare(survey: &Survey) -> Vec<Finding> {
-    let (mut findings, sides) = (Vec::new(), sides::divide(&survey.reports));
+fn compare<'r>(sides: &[Side<'r>], survey: &'r Survey) -> Vec<Finding> {
+    let mut findings = Vec::new();
     let Some(first) = sides.first() else {
         return findings;
     };
@@ -35,7 +37,9 @@ fn compare(survey: &Survey) -> Vec<Finding> {
     // What a member that is left over says of the others is no news.
     let is_left_over = |side: &Side<'_>| {
         let (head, own) = (first.head(), side.head());
-        head.cluster_id == own.cluster_id && head.leader_id().is_some() && own.leader_id().is_none()
+        let has_lost_leader =
+            head.cluster_id == own.cluster_id && head.leader_id().is_some() && own.leader_id().is_none();
+        has_lost_leader || (first.serves() && !side.serves())
     };
     for side in sides.iter().filter(|side| !is_left_over(side)) {
         findings.extend(within(side, survey));
@@ -55,7 +59,12 @@ fn within<'r>(side: &Side<'r>, survey: &'r Survey) -> Vec<Finding> {
     let is_explained = |id: &str| {
         let mut reports = survey.reports.iter();
         let has_report = reports.any(|report| report.cluster_id == head.cluster_id && report.member_id == id);
-        side.report_of(id).is_none() && (has_report || waiting(false).contains(&id))
+        let mut displaced = survey
+            .reports
+            .iter()
+            .filter_map(|report| side.displaced_by(report));
+        let is_displaced = side.serves() && displaced.any(|member| member.id == id);
+        side.report_of(id).is_none() && (has_report || is_displaced || waiting(false).contains(&id))
     };
     let network = Network::of(side, &waiting(true), is_explained);
     let mut findings = network.findings();
@@ -66,7 +75,8 @@ fn within<'r>(side: &Side<'r>, survey: &'r Survey) -> Vec<Finding> {
     let mut leaderless = side.reports.iter().filter(|report| report.leader_id().is_none());
     // A survivor names its old leader until an election timeout has passed.
     let has_leader = head.leader_id().is_some() && !network.is_quorum_down();
-    if !has_leader || (!network.has_quorum() && leaderless.clone().next().is_some()) {
+    let is_falling_apart = !network.has_quorum() && leaderless.clone().next().is_some();
+    if !has_leader || is_falling_apart {
         let text = "The cluster has no leader, and serves no writes or linearizable reads.".to_owned();
         let remedy = "Start the members that are down, and check the peer ports between them. No member can be replaced \
                       meanwhile: if half or more are lost for good, see docs/recovery.md#the-quorum-is-lost.";

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::finding::Finding;
 use super::finding::Severity::{Advice, Fault};
-use crate::frontend::status_page::report::Report;
+use crate::frontend::status_page::report::{Member, Report};
 use crate::frontend::status_page::units::bytes;
 
 /// The reports of members that belong together. A healthy cluster is one side.
@@ -21,6 +21,29 @@ impl<'r> Side<'r> {
 
     pub(super) fn report_of(&self, id: &str) -> Option<&'r Report> {
         self.reports.iter().copied().find(|report| report.member_id == id)
+    }
+
+    /// Whether this side has a leader, and its head is connected to a quorum. A survivor names its old leader for a while.
+    pub(super) fn serves(&self) -> bool {
+        let head = self.head();
+        let is_voter = |member: &&Member| !["learner", "joining"].contains(&member.role.as_str());
+        let voters = || head.members.iter().filter(is_voter);
+        head.leader_id().is_some()
+            && 2 * voters().filter(|voter| voter.is_connected).count() > voters().count()
+    }
+
+    /// Returns the member of this side whose peer URL the member of `report`, which is of another cluster, occupies.
+    pub(super) fn displaced_by(&self, report: &Report) -> Option<&'r Member> {
+        if report.cluster_id == self.head().cluster_id {
+            return None;
+        }
+        let own = report
+            .members
+            .iter()
+            .find(|member| member.id == report.member_id)?;
+        let shares_url = |member: &&Member| member.peer_urls.iter().any(|url| own.peer_urls.contains(url));
+        let is_missing = |member: &&Member| self.report_of(&member.id).is_none();
+        self.head().members.iter().filter(shares_url).find(is_missing)
     }
 
     fn takes(&self, report: &Report) -> bool {
@@ -45,7 +68,7 @@ fn names<'r>(reports: impl Iterator<Item = &'r Report>) -> String {
     names.join(", ")
 }
 
-/// Divides `reports` into sides. Those that have a leader come first.
+/// Divides `reports` into sides. Those that serve come first, and then those that name a leader.
 pub(super) fn divide(reports: &[Report]) -> Vec<Side<'_>> {
     let mut reports: Vec<_> = reports.iter().collect();
     reports.sort_by_key(|report| {
@@ -65,12 +88,21 @@ pub(super) fn divide(reports: &[Report]) -> Vec<Side<'_>> {
             }),
         }
     }
+    sides.sort_by_key(|side| !side.serves());
     sides
 }
 
 /// Returns what separates `side` from the `first`.
 pub(super) fn separation(first: &Side<'_>, side: &Side<'_>) -> Vec<Finding> {
     let (head, other) = (first.head(), side.head());
+    let displaces = |report: &&Report| first.displaced_by(report).is_some();
+    if first.serves() && !side.serves() && side.reports.iter().all(displaces) {
+        return side
+            .reports
+            .iter()
+            .map(|report| forgotten(first, report))
+            .collect();
+    }
     if head.cluster_id != other.cluster_id {
         let text = format!(
             "The endpoints belong to different clusters: {} to {}, and {} to {}.",
@@ -82,7 +114,7 @@ pub(super) fn separation(first: &Side<'_>, side: &Side<'_>) -> Vec<Finding> {
         let remedy = "Correct --endpoints. If clients use the same list, stop the members of the cluster that is not wanted.";
         return vec![Finding::new(Fault, "cluster_id", None, text, remedy)];
     }
-    if other.leader_id().is_some() {
+    if other.leader_id().is_some() && (side.serves() || !first.serves()) {
         let text = format!(
             "The cluster is split, and both parts take writes: {} at revision {}, and {} at revision {}. One was forced or \
              restored while the other ran.",
@@ -103,11 +135,38 @@ pub(super) fn separation(first: &Side<'_>, side: &Side<'_>) -> Vec<Finding> {
             report.name_of(&report.member_id),
             first.names()
         );
-        let remedy = "Stop the side that is not wanted, and add its members to the other as new ones.";
+        let remedy = match first.serves() {
+            true => REPLACE_ODD_MEMBER,
+            false => "Stop the side that is not wanted, and add its members to the other as new ones.",
+        };
         let member_id = has_leader.then_some(report.member_id.as_str());
         Finding::new(Fault, "other_history", member_id, text, remedy)
     });
     left_over.collect()
+}
+
+/// The remedy for a member that does not belong to the quorum that serves.
+const REPLACE_ODD_MEMBER: &str = "Leave the members that serve as they are. Stop this one, set its data aside, and replace it: see \
+                                  docs/recovery.md#replace-a-member.";
+
+/// Returns the finding that the member of `report` runs on the data of another cluster than the `serving` one, which expects a
+/// member at its peer URL.
+fn forgotten(serving: &Side<'_>, report: &Report) -> Finding {
+    let text = format!(
+        "Member {} runs on the data of cluster {}, while {} serve cluster {} and expect a member at its peer URL. They were \
+         probably restored without it.",
+        report.name_of(&report.member_id),
+        report.cluster_id,
+        serving.names(),
+        serving.head().cluster_id
+    );
+    Finding::new(
+        Fault,
+        "cluster_id",
+        Some(&report.member_id),
+        text,
+        REPLACE_ODD_MEMBER,
+    )
 }
 
 /// Returns the settings in which the members of `side` differ.

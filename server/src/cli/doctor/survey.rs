@@ -65,6 +65,7 @@ pub(super) async fn survey(reports: &Reports, endpoints: &[Url]) -> Survey {
     .await;
     for (member, report) in others.into_iter().zip(found) {
         match report {
+            Ok(report) if survey.reports.iter().any(|seen| ids(seen) == ids(&report)) => {}
             Ok(report) => survey.reports.push(report),
             Err(Missing::Waits(waiting)) => {
                 survey.waiting.retain(|given| given.url != waiting.url);
@@ -78,16 +79,25 @@ pub(super) async fn survey(reports: &Reports, endpoints: &[Url]) -> Survey {
 }
 
 impl Survey {
-    /// Returns the report of the member that is furthest ahead.
+    /// Returns the report of the member that is furthest ahead, among those with a leader if there are any.
     fn newest(&self) -> Option<&Report> {
         self.reports
             .iter()
-            .max_by_key(|report| (report.term, report.revision))
+            .max_by_key(|report| (report.leader_id().is_some(), report.term, report.revision))
     }
 }
 
 fn ids(report: &Report) -> (&str, &str) {
     (&report.cluster_id, &report.member_id)
+}
+
+/// Whether the member that has written `report` has the peer URLs of `member`.
+fn has_peer_urls_of(report: &Report, member: &Member) -> bool {
+    let mut own = report
+        .members
+        .iter()
+        .filter(|listed| listed.id == report.member_id);
+    own.any(|own| !own.peer_urls.is_empty() && own.peer_urls == member.peer_urls)
 }
 
 async fn fetch(reports: &Reports, url: &Url) -> Result<Report, NoReport> {
@@ -119,6 +129,10 @@ async fn ask(
         }
         cause = match fetch(reports, &url).await {
             Ok(report) if ids(&report) == (cluster_id, &member.id) => return Ok(report),
+            // A restore has given that member's place to one of another cluster, or has forgotten that member.
+            Ok(report) if report.cluster_id != cluster_id && has_peer_urls_of(&report, member) => {
+                return Ok(report);
+            }
             Ok(report) => format!(
                 "{url} leads to member {} of cluster {}",
                 report.member_id, report.cluster_id

@@ -369,3 +369,24 @@ fn the_remedy_for_an_endpoint_names_the_certificate_that_failed() {
         assert!(found[0].remedy.contains(advice), "{cause}: {found:?}");
     }
 }
+
+#[test]
+fn a_member_that_a_restore_has_forgotten_is_the_only_fault() {
+    for still_names_a_leader in [false, true] {
+        let (mut restored, mut old) = (cluster("abc"), cluster("xyz"));
+        for report in restored.iter_mut().chain(&mut old) {
+            for (place, member) in report.members.iter_mut().enumerate() {
+                member.peer_urls = vec![format!("http://m{place}:2380")];
+            }
+        }
+        fail(&mut restored, "*c", "cluster ID mismatch");
+        fail(&mut old, "z*", "cluster ID mismatch");
+        let mut forgotten = old.remove(2);
+        (forgotten.cluster_id, forgotten.term) = ("old".to_owned(), 9);
+        if !still_names_a_leader {
+            forget_leader(&mut forgotten);
+        }
+        restored[2] = forgotten;
+        assert_eq!(labels(restored), "cluster_id!z");
+    }
+}

@@ -116,6 +116,13 @@ impl Wait {
             .any(|reason| reason.texts()[0] == self.reason)
     }
 
+    /// Whether the remedy of this wait is for a cluster that has lost its quorum.
+    pub(crate) fn assumes_lost_quorum(&self) -> bool {
+        [Reason::NoPeer, Reason::NoQuorum, Reason::OldCopy]
+            .iter()
+            .any(|reason| reason.texts()[0] == self.reason)
+    }
+
     /// Returns the response to a probe.
     pub(crate) fn reply(&self) -> Reply {
         let body = serde_json::to_string(self).expect("texts are JSON") + "\n";
