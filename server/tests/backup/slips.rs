@@ -150,7 +150,7 @@ async fn without_a_history_id_a_snapshot_must_continue_the_members_keys() {
     };
     eventually("the downgrade", downgrade).await;
     eventually("level 3", async || {
-        member.metric("kelson_feature_level").await == 3
+        member.metric("kelson_cluster_feature_level").await == 3
     })
     .await;
     member.stop().await;

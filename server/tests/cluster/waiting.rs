@@ -202,3 +202,23 @@ async fn a_founder_that_has_never_had_a_leader_is_not_forced() {
             .contains("has never had a leader")
     );
 }
+
+#[tokio::test]
+async fn a_waiting_member_answers_a_probe_over_http2() {
+    let mut cluster = Members::prepared(&kelson(), &[]);
+    cluster.spawn(0);
+    waits_with(&cluster, 0, "no_quorum").await;
+    let address = cluster.endpoint(0).trim_start_matches("http://");
+    for (path, status) in [("/livez", 200), ("/readyz?verbose", 503), ("/metrics", 200)] {
+        let stream = TcpStream::connect(address).await.unwrap();
+        let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
+        let request = http::Request::get(format!("http://{address}{path}"))
+            .body(())
+            .unwrap();
+        let (response, _) = client.send_request(request, true).unwrap();
+        let mut connections = JoinSet::new();
+        connections.spawn(connection);
+        let response = tokio::time::timeout(kelson_launcher::PATIENCE, response).await;
+        assert_eq!(response.unwrap().unwrap().status(), status, "{path}");
+    }
+}

@@ -5,6 +5,7 @@
 //! families in [`crate::frontend::metrics`]. `access.rs` and `path.rs` hold the rules that precede every endpoint.
 
 pub(crate) mod access;
+mod compression;
 mod counters;
 pub mod health;
 pub mod member;
@@ -160,7 +161,7 @@ impl Endpoints {
             return not_found();
         }
         if path == "/metrics" {
-            return self.metrics();
+            return self.metrics(request.headers());
         }
         let route = match path {
             "/health" => Route::Health,
@@ -205,7 +206,7 @@ impl Endpoints {
         reply(StatusCode::OK, HeaderValue::from_static("application/json"), body)
     }
 
-    fn metrics(&self) -> Reply {
+    fn metrics(&self, request: &http::HeaderMap) -> Reply {
         let mut text = crate::frontend::metrics::Text::default();
         self.member().metrics(&mut text);
         self.shared.counters.write(&mut text);
@@ -222,7 +223,7 @@ impl Endpoints {
             crate::logging::dropped_lines(),
         );
         let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-        reply(StatusCode::OK, kind, text.finish())
+        compression::negotiated(request, kind, text.finish())
     }
 }
 

@@ -270,3 +270,35 @@ async fn metrics_are_families_with_types_and_count_the_checks() {
             .any(|line| line.starts_with("process_resident_memory_bytes "))
     );
 }
+
+#[tokio::test]
+async fn metrics_are_compressed_for_a_scraper_that_asks() {
+    use std::io::Read;
+    for (accepted, is_compressed) in [
+        ("gzip", true),
+        ("zstd, GZIP;q=0.5", true),
+        ("gzip; q=0", false),
+        ("identity", false),
+    ] {
+        let request = Request::get("/metrics")
+            .header(header::ACCEPT_ENCODING, accepted)
+            .body(())
+            .unwrap();
+        let reply = Endpoints::new().answer(Surface::Metrics, &request).await;
+        assert_eq!(
+            reply.headers().contains_key(header::CONTENT_ENCODING),
+            is_compressed,
+            "{accepted}"
+        );
+        let (body, mut text) = (
+            reply.into_body().collect().await.unwrap().to_bytes(),
+            String::new(),
+        );
+        match is_compressed {
+            true => flate2::read::GzDecoder::new(&body[..]).read_to_string(&mut text),
+            false => (&body[..]).read_to_string(&mut text),
+        }
+        .unwrap();
+        assert!(text.contains("kelson_log_dropped_lines_total"));
+    }
+}

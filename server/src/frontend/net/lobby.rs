@@ -1,30 +1,37 @@
 //! [`Lobby`]: serves a client listener until the member does. It responds to probes, and holds every other connection.
 //!
 //! A gRPC client keeps using its other endpoints while a connection sends nothing. It would send calls to one that
-//! responds with `Unavailable`, and does not retry writes.
+//! responds with `Unavailable`, and does not retry writes. Other HTTP/2 clients send their request without waiting, which shows
+//! whether it is a probe.
 
 use std::convert::Infallible;
 use std::io::Cursor;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::BytesMut;
-use http::Request;
+use http::{Method, Request};
 use hyper::body::Incoming;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use super::connection::{Grpc, Site};
+use super::first_request::{self, HTTP2_PREFACE};
 use super::listener::{Accepted, Listener};
 use super::stream::Stream;
 use super::web::Web;
 use crate::base::workers::Pool;
 use crate::config::http::HttpSettings;
-use crate::frontend::http::{Endpoints, Surface, access};
+use crate::frontend::http::{Endpoints, Reply, Surface, access};
 use crate::frontend::status_page::{LOGIN_PATH, REPORT_PATH};
 
 /// Most bytes that are read from a held connection, in order to notice its end.
 const HELD_BYTES_MAX: usize = 16 * 1024;
+
+/// Time for which an HTTP/2 connection may stay open after its probe. The client must acknowledge its end.
+const GOAWAY_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The paths that are served to `GET` requests, besides the status page's data.
 const PROBES: [&str; 4] = ["/health", "/livez", "/readyz", "/metrics"];
@@ -77,7 +84,7 @@ impl<G: Grpc> Lobby<G> {
     }
 
     /// Returns the connection and what was read from it once the member serves; `None` if it has ended before.
-    async fn hold(&self, accepted: Accepted) -> Option<(Stream, BytesMut, (Site<G>, Arc<Web>))> {
+    async fn hold(self: &Arc<Self>, accepted: Accepted) -> Option<(Stream, BytesMut, (Site<G>, Arc<Web>))> {
         let (mut stream, mut read) = (accepted.handshake().await?, BytesMut::new());
         while !self.is_probe(&read) {
             let has_room = read.len() < HELD_BYTES_MAX;
@@ -91,36 +98,61 @@ impl<G: Grpc> Lobby<G> {
         None
     }
 
-    /// Whether `read` begins with an HTTP/1 request that the lobby responds to.
+    /// Whether `read` begins with a request that the lobby responds to.
     fn is_probe(&self, read: &[u8]) -> bool {
-        let mut words = read.splitn(3, |byte| b" ?".contains(byte));
-        let (Some(method), Some(path), Some(_)) = (words.next(), words.next(), words.next()) else {
+        let Some((method, path)) = first_request::method_and_path(read) else {
             return false;
         };
-        let is_any = |paths: &[&str]| paths.iter().any(|known| known.as_bytes() == path);
-        method == b"GET" && is_any(&PROBES) || self.settings.status_page && is_any(&[REPORT_PATH, LOGIN_PATH])
+        let is_any = |paths: &[&str]| paths.contains(&path.as_str());
+        method == Method::GET && is_any(&PROBES)
+            || self.settings.status_page && is_any(&[REPORT_PATH, LOGIN_PATH])
     }
 
-    /// Responds to the one request that begins with `read`.
-    async fn respond(&self, stream: Stream, read: BytesMut) {
-        let is_secure = matches!(stream, Stream::Tls(_));
-        let service = hyper::service::service_fn(|request: Request<Incoming>| async move {
-            let refusal = access::refuse_host(&self.settings.hosts, &request).filter(|_| !is_secure);
-            Ok::<_, Infallible>(match refusal {
-                Some(refusal) => refusal,
-                None if PROBES.contains(&request.uri().path()) => {
-                    self.endpoints.answer(Surface::Client, &request).await
-                }
-                None => self.endpoints.wait_or_starting().reply(),
-            })
+    /// Responds to the request that begins with `read`, and ends the connection. The client's next one may then reach the member.
+    async fn respond(self: &Arc<Self>, stream: Stream, read: BytesMut) {
+        let (is_secure, is_http2) = (matches!(stream, Stream::Tls(_)), read.starts_with(HTTP2_PREFACE));
+        let has_request = CancellationToken::new();
+        let (lobby, arrived) = (self.clone(), has_request.clone());
+        let service = hyper::service::service_fn(move |request| {
+            arrived.cancel();
+            lobby.clone().answer(request, is_secure)
         });
         let (reader, writer) = tokio::io::split(stream);
         let stream = TokioIo::new(tokio::io::join(Cursor::new(read).chain(reader), writer));
-        let mut builder = hyper::server::conn::http1::Builder::new();
-        // With a timer, hyper gives the headers 30 s.
-        builder.timer(TokioTimer::new()).keep_alive(false);
-        if let Err(error) = builder.serve_connection(stream, service).await {
+        let served = if is_http2 {
+            let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+            let mut connection = std::pin::pin!(builder.serve_connection(stream, service));
+            match has_request.run_until_cancelled(connection.as_mut()).await {
+                Some(served) => served,
+                None => {
+                    connection.as_mut().graceful_shutdown();
+                    tokio::time::timeout(GOAWAY_WAIT_MAX, connection)
+                        .await
+                        .unwrap_or(Ok(()))
+                }
+            }
+        } else {
+            let mut builder = hyper::server::conn::http1::Builder::new();
+            // With a timer, hyper gives the headers 30 s.
+            builder.timer(TokioTimer::new()).keep_alive(false);
+            builder.serve_connection(stream, service).await
+        };
+        if let Err(error) = served {
             tracing::debug!(%error, "connection closed with an error");
         }
+    }
+
+    async fn answer(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        is_secure: bool,
+    ) -> Result<Reply, Infallible> {
+        Ok(match access::refuse_host(&self.settings.hosts, &request) {
+            Some(refusal) if !is_secure => refusal,
+            _ if PROBES.contains(&request.uri().path()) => {
+                self.endpoints.answer(Surface::Client, &request).await
+            }
+            _ => self.endpoints.wait_or_starting().reply(),
+        })
     }
 }

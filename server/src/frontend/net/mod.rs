@@ -8,6 +8,7 @@
 
 mod coalesce;
 pub mod connection;
+mod first_request;
 mod hangup;
 mod inbound;
 pub mod listener;
