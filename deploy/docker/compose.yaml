@@ -11,6 +11,12 @@ x-member: &member
   user: "65532:65532"
   restart: unless-stopped
   stop_grace_period: 60s
+  # A member is healthy while it reaches a quorum. The image has etcdctl unless it was built without Go.
+  healthcheck:
+    test: [CMD, etcdctl, endpoint, health]
+    interval: 10s
+    timeout: 10s
+    start_period: 5m
   environment:
     ETCD_DATA_DIR: /var/lib/etcd/data
     ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379

@@ -15,6 +15,20 @@ use crate::backup::shadow_process::{EQUAL, Shadow};
 use crate::backup::short_move::TAKEN;
 use crate::backup::tools::{etcd, kelson, number_after, shell};
 
+/// The directories of the machine that the blocks for systemd change.
+const SYSTEM_PATHS: [&str; 3] = ["/var/lib/kelson", "/etc/kelson", "/etc/systemd/system"];
+
+/// Stands in for systemd: it names and signals etcd's process, and prints the other commands.
+const SYSTEMCTL: &str = r#"case $* in
+  *MainPID*) if [ -e "$NAME.stopped" ]; then echo 0; else echo "$PID"; fi; exit ;;
+  *User*) exit ;;
+  "stop --no-block etcd") [ -e "$NAME.stopped" ] || kill -TERM "$PID" ;;
+  kill*) [ -e "$NAME.stopped" ] || kill -KILL "$PID" ;;
+  "stop etcd") touch "$NAME.stopped"; sleep 0.2 ;;
+esac
+echo "$1"
+"#;
+
 /// The shell blocks of a page that have yet to run.
 struct Page {
     blocks: VecDeque<&'static str>,
@@ -79,14 +93,17 @@ impl Page {
         );
         let own = |extension| member.scratch.join(&member.name).with_extension(extension);
         let mut shell = command_in(Path::new("sh"), &member.scratch);
+        // Each member has a root directory of its own for the paths that the blocks for systemd name.
+        let moved =
+            |block: String, path: &str| block.replace(path, &format!("{}{path}", own("root").display()));
+        let block = SYSTEM_PATHS.into_iter().fold(block.to_owned(), moved);
         shell
-            .args(["-euc", block])
+            .args(["-euc", &block])
             .envs([
                 ("DATA_DIR", member.data_dir.clone()),
                 ("WAL_DIR", member.wal_dir.clone().unwrap_or_default()),
                 ("SHADOW_DIR", own("shadow")),
                 ("UNIT", own("service")),
-                ("ETCD_BINARY", own("binary")),
                 ("MANIFEST", own("yaml")),
             ])
             .envs([
@@ -110,26 +127,41 @@ impl Page {
     }
 }
 
-/// Runs the block for systemd, with a `systemctl` that only signals, and starts `member` as its unit then says.
+/// Runs the block for systemd with stand-ins, and starts `member` as Kelson's unit then says.
 async fn move_under_systemd(page: &Page, block: &str, member: &mut Member) {
-    let own = member.scratch.join(&member.name);
-    let systemctl = r#"case $1 in stop) kill -TERM "$PID" ;; kill) kill -KILL "$PID" ;; esac; echo "$1""#;
-    let script = format!("mkdir -p bin; echo '{systemctl}' > bin/systemctl; chmod +x bin/systemctl");
-    shell(&member.scratch, &script);
-    fs::write(own.with_extension("binary"), "etcd").expect("writable");
-    // The killed process is not reaped before `ended`, so it can be signaled twice.
+    let root = member.scratch.join(&member.name).with_extension("root");
+    let directories = SYSTEM_PATHS.map(|path| format!("{}{path}", root.display()));
+    shell(
+        &member.scratch,
+        &format!("mkdir -p bin {}", directories.join(" ")),
+    );
+    for (name, script) in [("systemctl", SYSTEMCTL), ("chown", ""), ("runuser", "")] {
+        fs::write(
+            member.scratch.join("bin").join(name),
+            format!("#!/bin/sh\n{script}"),
+        )
+        .expect("writable");
+    }
+    shell(&member.scratch, "chmod +x bin/*");
     for _ in 0..2 {
-        assert_eq!(
-            page.run_block(block, std::slice::from_ref(member)),
-            "daemon-reload\nstop\nkill\nstart\n"
-        );
+        let commands = page.run_block(block, std::slice::from_ref(member));
+        assert_eq!(commands, "daemon-reload\nenable\nstop\nkill\nstop\nstart\n");
     }
     member.ended().await;
-    let drop_in = fs::read_to_string(own.with_extension("service.d").join("kelson.conf")).expect("a drop-in");
-    let variables = drop_in
+    assert!(!member.data_dir.join("member").exists());
+    let drop_in = fs::read_to_string(root.join("etc/systemd/system/kelson.service.d/from-etcd.conf"))
+        .expect("a drop-in");
+    let line = drop_in
         .lines()
-        .filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
-    member.start_with(command_in(&own.with_extension("binary"), &member.scratch).envs(variables));
+        .find_map(|line| line.strip_prefix("ExecStart=kelson"))
+        .expect("a command line");
+    // The launcher appends its own flags, which this script ignores.
+    let script = format!(
+        "set -a; . {}/kelson.env; exec {}{line}",
+        directories[1],
+        kelson().display()
+    );
+    member.start_with(command_in(Path::new("sh"), &member.scratch).args(["-ec", &script]));
 }
 
 /// Runs the block for kubeadm on its manifest, and starts `member` with the flag that it has gained.
@@ -268,6 +300,7 @@ async fn move_from_etcd_and_back() {
     Client::of(&members[1]).await.put("missed", b"by one", 0).await;
     let latest = state(&members[1]).await;
     stop_all(&mut members[1..]).await;
+    page.run_twice("disable --now kelson", &members[..2]);
     shell(scratch.path(), "mkdir copy; cp -a m0 m1 m2 wal copy");
     let ids = |output: &str| -> Vec<_> {
         output
@@ -287,7 +320,7 @@ async fn move_from_etcd_and_back() {
     page.run_twice("systemctl", &members[..2]);
     page.run_twice("$MANIFEST", &members[2..]);
     let read = |name: &str| fs::read_to_string(scratch.path().join(name)).unwrap();
-    assert_eq!([read("m0.binary"), read("m1.binary")], ["etcd", "etcd"]);
+    assert!(!scratch.path().join("m0.service.d/kelson.conf").exists());
     assert!(!read("m2.yaml").contains("kelson:new") && !read("m2.yaml").contains("shadow"));
     start_all(&mut members, &etcd("etcd"), &[]).await;
     assert_eq!(state(&members[0]).await, latest);
