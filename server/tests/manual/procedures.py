@@ -148,16 +148,16 @@ def add_again(site: Site, machine: Machine, *, is_second: bool = False) -> None:
     site.workstation.run(f"NAME={machine.name} ADDRESS={machine.address}")
 
     def is_added() -> bool:
-        status, output = site.workstation.attempt(blocks()["Replace a member 3"])
+        status, output = site.workstation.attempt(blocks()["Replace a member 4"])
         if status:
             expect_quoted("unhealthy cluster", output)
         return not status
 
     eventually("the addition", is_added)
-    site.unused.discard("Replace a member 3")
+    site.unused.discard("Replace a member 4")
     if is_second:
-        expect_quoted("not enough started members", site.fails(blocks()["Replace a member 3"]))
-    site.follow("Replace a member 4", machine)
+        expect_quoted("not enough started members", site.fails(blocks()["Replace a member 4"]))
+    site.follow("Replace a member 5", machine)
 
 
 def lose_a_member(site: Site) -> None:
@@ -168,10 +168,14 @@ def lose_a_member(site: Site) -> None:
     assert lost.attempt("systemctl start kelson")[0], "a member without its data has started"
     expect_quoted("has already been bootstrapped", site.follow("A member is down 1", lost))
     site.follow("Replace a member 1", lost)
-    expect("ADDRESS", site.fails(f"NAME=m3; unset ADDRESS\n{blocks()['Replace a member 3']}"))
+    lost.run("mkdir /var/lib/wal; touch /var/lib/wal/log; echo ETCD_WAL_DIR=/var/lib/wal >> /etc/kelson/kelson.env")
+    for _ in range(2):
+        site.follow("Replace a member 2", lost)
+    assert lost.run("sed -i /WAL_DIR/d /etc/kelson/kelson.env; find /var/lib/wal -type f") == "/var/lib/wal/wal.old/log\n"
+    expect("ADDRESS", site.fails(f"NAME=m3; unset ADDRESS\n{blocks()['Replace a member 4']}"))
     site.workstation.run(f"ADDRESS={lost.address}")
-    site.follow("Replace a member 2")
-    expect_quoted("bad member ID", site.fails(blocks()["Replace a member 2"]))
+    site.follow("Replace a member 3")
+    expect_quoted("bad member ID", site.fails(blocks()["Replace a member 3"]))
     add_again(site, lost)
 
 
@@ -191,6 +195,7 @@ def lose_the_quorum(site: Site) -> None:
     site.put("alone")
     for machine in lost:
         site.follow("Replace a member 1", machine)
+        site.follow("Replace a member 2", machine)
         add_again(site, machine, is_second=machine is lost[0])
 
 
@@ -214,8 +219,9 @@ def restore_from_copies(site: Site) -> None:
     site.workstation.run("etcdctl put /app/after-the-copies 1")
     for machine in site.machines:
         machine.run("systemctl stop kelson; rm -r /var/lib/kelson; mv /var/lib/copy /var/lib/kelson; TOKEN=today")
-    site.follow("Restore all members from copies 1")
+    assert len(re.findall(r"last T\d+-\d+", site.follow("Restore all members from copies 1"))) == len(site.machines)
     site.follow("Restore all members from copies 2")
+    site.follow("Restore all members from copies 3")
 
 
 def use_up_the_quota(site: Site) -> None:
