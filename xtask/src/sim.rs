@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use kelson_jepsen::check::coverage::{self, Demand, Tally};
 use kelson_jepsen::history;
 use kelson_jepsen::sim::plan::{FaultKind, Plan, chance};

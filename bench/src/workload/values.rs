@@ -3,11 +3,11 @@
 use std::cell::RefCell;
 use std::str::FromStr;
 
+use rand::Rng;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
 
 thread_local! {
-    static RANDOM: RefCell<SmallRng> = RefCell::new(SmallRng::from_os_rng());
+    static RANDOM: RefCell<SmallRng> = RefCell::new(rand::make_rng());
 }
 
 /// The fixed text of compressible values: names such as Kubernetes objects repeat.

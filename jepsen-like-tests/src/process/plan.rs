@@ -295,7 +295,7 @@ impl fmt::Display for Plan {
 fn families(name: &str, rng: &mut StdRng) -> Result<Vec<&'static str>> {
     if name == "mixed" {
         let count = rng.random_range(2..=4);
-        return Ok(MIXABLE.choose_multiple(rng, count).copied().collect());
+        return Ok(MIXABLE.sample(rng, count).copied().collect());
     }
     match NAMES.iter().find(|(known, _)| *known == name) {
         Some(("calm", _)) => Ok(Vec::new()),

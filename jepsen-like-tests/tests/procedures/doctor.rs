@@ -52,9 +52,7 @@ async fn serving_ids(cluster: &Cluster) -> Vec<String> {
     let mut ids = Vec::new();
     for member in ALL {
         let read = async {
-            let channel = kelson_jepsen::process::client::connect(cluster.endpoint(member))
-                .await
-                .ok()?;
+            let channel = kelson_jepsen::process::client::connect(cluster.endpoint(member)).await?;
             let request = kelson_proto::etcdserverpb::RangeRequest {
                 key: "k".into(),
                 ..Default::default()

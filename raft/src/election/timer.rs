@@ -68,7 +68,7 @@ pub(super) struct Timer<R> {
     jitter: f64,
 }
 
-impl<R: Rng> Timer<R> {
+impl<R: RngExt> Timer<R> {
     /// Creates a timer whose first wait begins at `now`. With `is_first`, there is no such wait.
     pub(super) fn new(election_timeout: Duration, mut rng: R, is_first: bool, now: Instant) -> Self {
         Self {

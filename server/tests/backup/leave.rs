@@ -61,7 +61,7 @@ async fn restart(member: &mut Member, program: &Path) {
 /// Without a plan nothing has changed and Kelson would start, so the operator repeats `line` unprompted.
 async fn finish_as_told(member: &mut Member, line: &str) {
     if !member.data_dir.join("member.leaving/exchange.json").exists() {
-        leave(member, line).unwrap();
+        leave(member, line).expect("the repeated command succeeds");
         return;
     }
     let log = member.refusal(&kelson()).await;

@@ -28,7 +28,7 @@ async fn killed(scratch: &Path, has_wal_dir: bool) -> (Member, i64) {
     start_all(&mut members, &kelson(), &[]).await;
     let [mut member] = members;
     let save = format!("snapshot save old.db --endpoints={}", member.client_url);
-    run(&kelson(), scratch, &save).unwrap();
+    run(&kelson(), scratch, &save).expect("a snapshot");
     let revision = Client::of(&member).await.put("newer", b"v", 0).await;
     member.kill();
     (member, revision)

@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-use super::{Auth, AuthChange, NAME_BYTES_MAX, Permission, ROOT, Role, STATE_BYTES_MAX, User};
+use super::{Auth, AuthChange, NAME_BYTES_MAX, Permission, ROOT, Role, STATE_BYTES_MAX, Secret, User};
 use crate::error::{Denied, Rejected};
 
 impl Auth {

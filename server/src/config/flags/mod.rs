@@ -271,11 +271,6 @@ mod tests {
             assert!(!flag.usage.is_empty(), "{}", flag.name);
         }
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
 
     #[test]
     fn a_list_takes_line_breaks_and_an_empty_url_flag_is_its_default() {

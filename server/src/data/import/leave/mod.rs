@@ -148,7 +148,7 @@ impl Leave {
         let (origin, data) = match file {
             None => (export.origin(), Data::Own(Box::new(export))),
             Some(file) => {
-                let origin = file::check(file, &export.origin(), rescued.store.reader(), &own.data_dir)?;
+                let origin = file::check(file, &export.origin(), &rescued.store.reader(), &own.data_dir)?;
                 (origin, Data::File(file))
             }
         };

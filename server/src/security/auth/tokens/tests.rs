@@ -226,6 +226,7 @@ fn remembered_tokens_are_bounded_and_expired_ones_make_room() {
             actor: Actor::named("u"),
             expires: at(1),
             hash: None,
+            key: None,
         },
     );
     for number in 0..200_u8 {
