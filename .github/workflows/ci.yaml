@@ -31,6 +31,18 @@ jobs:
       # The tests need root for network namespaces and loop devices.
       - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run
 
+  # macOS is for development, so this job runs the README's two commands and none of the suites that need Linux.
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: rustup update stable && rustup default stable
+      - run: cargo build --profile quick --locked -p kelson-server --no-default-features
+      - run: cargo test --locked --workspace --no-fail-fast
+
   # The build runs the code of every dependency, so it has no token that can write.
   build:
     if: startsWith(github.ref, 'refs/tags/v')

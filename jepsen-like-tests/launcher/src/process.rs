@@ -78,6 +78,16 @@ impl Process {
     /// Returns the resident memory in bytes (`VmRSS` of proc(5)), or `None` once the process has ended.
     /// Under qemu-user it leaves out the emulator's translated code, which grows with each path that the server takes.
     pub fn resident_bytes(&self) -> Option<u64> {
+        if !cfg!(target_os = "linux") {
+            let printed =
+                crate::outcome(crate::command("ps").args(["-o", "rss=", "-p", &self.pid().to_string()]));
+            return printed
+                .ok()?
+                .trim()
+                .parse::<u64>()
+                .ok()
+                .map(|kibibytes| kibibytes * 1024);
+        }
         Some(
             self.status_bytes("VmRSS:")?
                 .saturating_sub(self.translated_bytes()?),
@@ -95,7 +105,11 @@ impl Process {
     }
 
     /// Returns the peak of the resident memory in bytes (`VmHWM` of proc(5)), or `None` once the process has ended.
+    /// Only Linux records a peak. Elsewhere this is the current size.
     pub fn peak_resident_bytes(&self) -> Option<u64> {
+        if !cfg!(target_os = "linux") {
+            return self.resident_bytes();
+        }
         self.status_bytes("VmHWM:")
     }
 

@@ -12,6 +12,7 @@ use kelson_storage::disk::os::RealDisk;
 use crate::cluster::fail_points::ask;
 use crate::cluster::left_behind::{INSTALLED, SHORT_LOG, write_past};
 use crate::cluster::members::Members;
+#[cfg(target_os = "linux")]
 use crate::cluster::netns;
 use crate::cluster::settings::{MEMBERS, kelson};
 
@@ -91,6 +92,7 @@ async fn a_slow_leader_gives_way_only_to_a_faster_quorum() {
     );
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn the_member_with_the_most_links_leads() {
     let Some((_only, networks)) = netns::exclusive().await else {
@@ -209,6 +211,7 @@ async fn the_log_outgrows_its_limit_for_a_snapshot_while_the_disk_has_room() {
     assert_eq!(snapshots, 1 + usize::from(has_purged), "{space:?}");
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_leader_whose_successor_hangs_leads_again() {
     let Some((_only, networks)) = netns::exclusive().await else {

@@ -7,6 +7,7 @@ use kelson_launcher::{Cluster, Member, eventually};
 use tempfile::TempDir;
 use tokio::sync::{Mutex, MutexGuard};
 
+#[cfg(target_os = "linux")]
 use crate::cluster::netns::Networks;
 use crate::cluster::settings::{MEMBERS, keeps_data, scratch};
 
@@ -17,6 +18,7 @@ static TURN: Mutex<()> = Mutex::const_new(());
 /// A cluster that belongs to one test. Its processes end with it.
 pub struct Members {
     cluster: Cluster,
+    #[cfg(target_os = "linux")]
     networks: Option<Networks>,
     /// `None` for a cluster with a light load.
     _turn: Option<MutexGuard<'static, ()>>,
@@ -52,6 +54,7 @@ impl Members {
     fn on_loopback(cluster: Cluster, _turn: Option<MutexGuard<'static, ()>>) -> Members {
         Members {
             cluster,
+            #[cfg(target_os = "linux")]
             networks: None,
             _turn,
         }
@@ -75,6 +78,7 @@ impl Members {
     }
 
     /// Starts a new cluster with each member in a network namespace of its own.
+    #[cfg(target_os = "linux")]
     pub async fn start_apart(binary: &Path, networks: Networks) -> Members {
         let turn = TURN.lock().await;
         let mut cluster = Members::on_loopback(prepare(binary, &[]), Some(turn));
@@ -108,6 +112,7 @@ impl Members {
     }
 
     /// Returns the namespaces of a cluster that was started apart.
+    #[cfg(target_os = "linux")]
     pub fn networks(&self) -> &Networks {
         self.networks.as_ref().expect("the members are apart")
     }

@@ -37,8 +37,10 @@ mod long_apply;
 mod lost_disk;
 mod members;
 mod membership;
+#[cfg(target_os = "linux")]
 mod netns;
 mod offline;
+#[cfg(target_os = "linux")]
 mod partition;
 mod pulse;
 mod quota_alarm;

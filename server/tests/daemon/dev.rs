@@ -6,7 +6,7 @@ use std::process::Stdio;
 use kelson_launcher::http::get;
 use kelson_launcher::{PATIENCE, skip};
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::Child;
+use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use crate::daemon::embedded::{read, write};
@@ -18,7 +18,10 @@ async fn start(members: usize, temporary: &Path) -> (Child, String, Vec<String>)
 }
 
 async fn start_with(arguments: &[String], temporary: &Path) -> (Child, String, Vec<String>) {
-    let mut command = command(arguments);
+    start_command(command(arguments), temporary).await
+}
+
+async fn start_command(mut command: Command, temporary: &Path) -> (Child, String, Vec<String>) {
     // A variable that is meant for a real member must not affect this cluster.
     command
         .env("TMPDIR", temporary)
@@ -65,6 +68,18 @@ async fn three_members_serve_until_ctrl_c() {
     for endpoint in &endpoints {
         assert_eq!(read(endpoint).await.as_deref(), Some("replicated"));
     }
+    assert_cleans_up(child, libc::SIGINT, temporary.path()).await;
+}
+
+/// macOS cannot listen on a port that is still reserved, so the portable path releases each port first.
+#[tokio::test]
+async fn three_members_serve_on_the_portable_path() {
+    let temporary = tempfile::tempdir().unwrap();
+    let mut portable = command(&["dev", "--members=3"].map(str::to_owned));
+    portable.env("KELSON_PORTABLE", "1");
+    let (child, _, endpoints) = start_command(portable, temporary.path()).await;
+    write(&endpoints[0], "replicated").await;
+    assert_eq!(read(&endpoints[2]).await.as_deref(), Some("replicated"));
     assert_cleans_up(child, libc::SIGINT, temporary.path()).await;
 }
 
@@ -123,7 +138,7 @@ async fn the_first_screen_of_the_readme_works() {
     let script = block("sh", 2)
         .replace("http://127.0.0.1:2379/", &format!("{}/", endpoints[0]))
         .replace("http://127.0.0.1:2380/", &format!("{}/", endpoints[1]));
-    let mut shell = tokio::process::Command::new("sh");
+    let mut shell = Command::new("sh");
     let output = shell
         .args(["-ec", &script])
         .env("no_proxy", "*")
@@ -143,6 +158,7 @@ async fn the_first_screen_of_the_readme_works() {
     assert_cleans_up(child, libc::SIGINT, temporary.path()).await;
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn only_a_cluster_that_listens_everywhere_is_reached_at_another_address() {
     for (listen, is_reached) in [("127.0.0.1", false), ("0.0.0.0", true)] {

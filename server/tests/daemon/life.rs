@@ -160,6 +160,7 @@ async fn a_stop_ends_watches_at_once_and_tells_them_why() {
     assert!(asked.elapsed() < Duration::from_secs(5), "{:?}", asked.elapsed());
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_failed_write_ends_the_process_at_once() {
     let scratch = tempfile::tempdir().unwrap();

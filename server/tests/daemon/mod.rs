@@ -5,6 +5,7 @@ mod chains;
 mod command_line;
 mod common_names;
 mod config_file;
+#[cfg(target_os = "linux")]
 mod descriptors;
 mod dev;
 mod discovery;
@@ -12,16 +13,19 @@ mod embedded;
 mod gateway;
 mod kubeadm;
 mod life;
+#[cfg(target_os = "linux")]
 mod names;
 mod open_peers;
 mod openssl;
 mod pki;
+mod portable;
 mod process;
 mod refusals;
 mod secrets;
 mod secure;
 mod self_add;
 mod sockets;
+#[cfg(target_os = "linux")]
 mod stalled_log;
 mod status;
 mod traces;

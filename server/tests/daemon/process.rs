@@ -153,21 +153,9 @@ impl Daemon {
     }
 
     /// From now on every write to a file fails.
+    #[cfg(target_os = "linux")]
     pub fn refuse_writes(&self) {
-        let none = libc::rlimit {
-            rlim_cur: 0,
-            rlim_max: libc::RLIM_INFINITY,
-        };
-        // SAFETY: the pointer is to a live value of the right type; the child has not been waited for.
-        let done = unsafe {
-            libc::prlimit(
-                self.pid(),
-                libc::RLIMIT_FSIZE,
-                &raw const none,
-                std::ptr::null_mut(),
-            )
-        };
-        assert_eq!(done, 0);
+        set_soft_limit(self.pid(), libc::RLIMIT_FSIZE, 0);
     }
 
     pub fn pid(&self) -> libc::pid_t {
@@ -208,6 +196,7 @@ pub async fn healthy(port: u16) {
 }
 
 /// Sets the soft limit on `resource` of a running child process.
+#[cfg(target_os = "linux")]
 pub fn set_soft_limit(pid: libc::pid_t, resource: libc::__rlimit_resource_t, soft: u64) {
     let mut limit = libc::rlimit {
         rlim_cur: 0,

@@ -164,6 +164,7 @@ async fn a_restore_encrypts_with_the_key_in_the_members_variable() {
     assert!(kelson("db-hash --data-dir d", "").unwrap_err().contains("key"));
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_key_command_ends_with_the_member() {
     let scratch = tempfile::tempdir().unwrap();

@@ -335,6 +335,7 @@ async fn shrink_fails_while_the_cluster_is_down_and_a_surplus_host_exists() {
     );
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn shrink_holds_back_only_a_rolling_update_that_would_lose_the_quorum() {
     let pods = Pods::new(1);

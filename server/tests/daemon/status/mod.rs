@@ -4,6 +4,7 @@ mod access;
 mod browser;
 mod data;
 mod doctor;
+#[cfg(target_os = "linux")]
 mod faults;
 mod page;
 mod serve;

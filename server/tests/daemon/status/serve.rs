@@ -56,6 +56,8 @@ async fn the_page_is_served_with_the_commands_credentials_only_to_its_own_url() 
         stream.read_to_string(&mut response).await.unwrap();
         assert!(response.starts_with("HTTP/1.1 421"), "{response}");
     }
+    // Only Linux has more than one loopback address.
+    #[cfg(target_os = "linux")]
     assert!(TcpStream::connect(("127.0.0.2", port)).await.is_err());
 }
 

@@ -268,6 +268,7 @@ fn a_rewrite_follows_writes_and_deletes_and_survives_a_crash_at_any_call() {
     assert!(!replaced.is_in_use());
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn a_replaced_file_shrinks_in_steps_unless_it_has_a_reader_or_another_name_or_is_being_copied() {
     for (is_linked, is_copied) in [(false, false), (true, false), (false, true)] {
