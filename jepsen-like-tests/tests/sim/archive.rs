@@ -4,16 +4,19 @@
 
 use kelson_jepsen::sim::archive::{self, Scenario, Second};
 
-use super::{play, setting};
+use super::{Count, play, setting};
 
-/// Default number of seeds, which has each kind of scenario.
-const SEEDS: u64 = 8;
+/// Eight seeds have each kind of scenario.
+const SEEDS: Count = Count {
+    quick: 2,
+    thorough: 8,
+};
 
 #[test]
 fn every_time_that_the_archive_offers_exports_the_models_state() {
     let (first, count) = (
         setting("KELSON_SIM_FIRST", 1),
-        setting("KELSON_SIM_ARCHIVE_SEEDS", SEEDS),
+        setting("KELSON_SIM_ARCHIVE_SEEDS", SEEDS.get()),
     );
     let reports = play(first..first + count, |seed| archive::run(Scenario::of(seed)));
     let failed = reports.iter().filter_map(|(seed, report)| {
@@ -34,7 +37,7 @@ fn every_time_that_the_archive_offers_exports_the_models_state() {
         "{count} seeds: {exports} exports compared, {timelines} timelines, {ranges} ranges, {pruned} files pruned"
     );
     assert!(failed.is_empty(), "{failed}");
-    assert!(exports > 10 * count && (count < SEEDS || (pruned > 0 && timelines > count)));
+    assert!(exports > 10 * count && (count < SEEDS.thorough || (pruned > 0 && timelines > count)));
 }
 
 #[test]

@@ -9,9 +9,12 @@ use std::time::Duration;
 use kelson_jepsen::sim;
 use kelson_jepsen::sim::plan::{FaultKind, Plan};
 
-use super::{play, setting};
+use super::{Count, play, setting};
 
-const SEEDS: u64 = 8;
+const SEEDS: Count = Count {
+    quick: 2,
+    thorough: 8,
+};
 const FIRST_SEED: u64 = 400_000;
 
 /// Returns a plan with `fault` alone and little load besides the probes.
@@ -28,7 +31,7 @@ fn plan(seed: u64, fault: FaultKind) -> Plan {
 
 /// Requires that every checker passes, and that service was required during the fault.
 fn run(fault: FaultKind, adjust: fn(Plan) -> Plan) {
-    let count = setting("KELSON_SIM_LASTING_SEEDS", SEEDS);
+    let count = setting("KELSON_SIM_LASTING_SEEDS", SEEDS.get());
     let reports = play(FIRST_SEED..FIRST_SEED + count, |seed| {
         sim::run(&adjust(plan(seed, fault)), setting("KELSON_SIM_TRACE", 0) == seed)
     });

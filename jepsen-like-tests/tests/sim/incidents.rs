@@ -9,14 +9,17 @@ use kelson_jepsen::sim::plan::{FaultKind, Plan, REGION_LINK_DELAY};
 use kelson_jepsen::sim::{self, Report};
 
 use super::regressions::delayed;
-use super::{play, setting};
+use super::{Count, play, setting};
 
-const SEEDS: u64 = 6;
+const SEEDS: Count = Count {
+    quick: 2,
+    thorough: 6,
+};
 const FIRST_SEED: u64 = 500_000;
 
 /// Runs `fault` alone for `seconds`, with little load besides the probes, and requires that every checker passes.
 fn run(fault: FaultKind, seconds: u64, adjust: fn(Plan) -> Plan) -> Vec<Report> {
-    let count = setting("KELSON_SIM_LASTING_SEEDS", SEEDS);
+    let count = setting("KELSON_SIM_LASTING_SEEDS", SEEDS.get());
     let reports = play(FIRST_SEED..FIRST_SEED + count, |seed| {
         let plan = Plan {
             clients: 2,

@@ -1,6 +1,7 @@
 //! Seeds of the deterministic simulation (`kelson_jepsen::sim`): a few at random, those of [`regressions`], and some
 //! twice, because a simulation that is not the same twice proves nothing.
 //!
+//! By default each test plays few seeds, and with `KELSON_THOROUGH=1` as many as CI does.
 //! `KELSON_SIM_FIRST` selects other seeds. `KELSON_SIM_SEEDS`, `KELSON_SIM_SECONDS`,
 //! `KELSON_SIM_MICRO_SEEDS`, `KELSON_SIM_READ_SEEDS`, `KELSON_SIM_LASTING_SEEDS`, `KELSON_SIM_ARCHIVE_SEEDS` and `KELSON_SIM_TWICE` set
 //! the sizes, which `cargo xtask long` raises. `cargo xtask sim` runs one seed, or a campaign.
@@ -23,18 +24,49 @@ mod regressions;
 mod scenarios;
 mod walkthroughs;
 
-/// Default number of seeds: few enough for `cargo test` on two cores.
-const SEEDS: u64 = 8;
+/// Seeds that are drawn at random.
+const SEEDS: Count = Count {
+    quick: 3,
+    thorough: 8,
+};
 /// Virtual time of each seed, by default.
 const DURATION: Duration = Duration::from_secs(30);
-/// Micro seeds played by default.
-const MICRO_SEEDS: u64 = 50;
+/// Very short seeds.
+const MICRO_SEEDS: Count = Count {
+    quick: 16,
+    thorough: 50,
+};
 /// Virtual time of each of them, before the faults end and the members have to agree.
 const MICRO_DURATION: Duration = Duration::from_secs(2);
-/// Default number of seeds that look for stale reads at new leaders. They are the most expensive ones.
-const READ_SEEDS: u64 = 6;
+/// Seeds that look for stale reads at new leaders. They are the most expensive ones.
+const READ_SEEDS: Count = Count {
+    quick: 1,
+    thorough: 6,
+};
 /// Seeds played twice.
-const SEEDS_TWICE: u64 = 5;
+const SEEDS_TWICE: Count = Count {
+    quick: 2,
+    thorough: 5,
+};
+
+/// The number of seeds that a test plays.
+#[derive(Clone, Copy)]
+struct Count {
+    /// In a plain `cargo test`, which should take minutes on two cores.
+    quick: u64,
+    /// With `KELSON_THOROUGH`, which CI and the mutants set.
+    thorough: u64,
+}
+
+impl Count {
+    fn get(self) -> u64 {
+        if setting("KELSON_THOROUGH", 0) == 0 {
+            self.quick
+        } else {
+            self.thorough
+        }
+    }
+}
 
 fn setting(name: &str, usual: u64) -> u64 {
     std::env::var(name).map_or(usual, |text| text.parse().expect("a number"))
@@ -66,7 +98,7 @@ fn play<R: Send>(seeds: std::ops::Range<u64>, with: impl Fn(u64) -> R + Sync) ->
 
 #[test]
 fn seeds_hold_every_promise() {
-    let count = setting("KELSON_SIM_SEEDS", SEEDS);
+    let count = setting("KELSON_SIM_SEEDS", SEEDS.get());
     let seconds = setting("KELSON_SIM_SECONDS", DURATION.as_secs());
     let operations = assert_no_violation(setting("KELSON_SIM_FIRST", 1), count, seconds);
     assert!(operations > 50 * count, "clients got hardly anything done");
@@ -80,7 +112,7 @@ fn a_read_in_the_instant_of_a_restart_can_be_of_either_process() {
 /// So short that many worlds can be drawn: what goes wrong at a start, or in a rare mix, does so at once.
 #[test]
 fn micro_seeds_hold_every_promise() {
-    let count = setting("KELSON_SIM_MICRO_SEEDS", MICRO_SEEDS);
+    let count = setting("KELSON_SIM_MICRO_SEEDS", MICRO_SEEDS.get());
     let operations = assert_no_violation(setting("KELSON_SIM_FIRST", 1), count, MICRO_DURATION.as_secs());
     assert!(operations > 5 * count, "clients got hardly anything done");
 }
@@ -111,7 +143,7 @@ fn assert_no_violation(first: u64, count: u64, seconds: u64) -> u64 {
 
 #[test]
 fn a_seed_is_the_same_run_twice() {
-    let count = setting("KELSON_SIM_TWICE", SEEDS_TWICE);
+    let count = setting("KELSON_SIM_TWICE", SEEDS_TWICE.get());
     let reports = play(100_000..100_000 + count, |seed| {
         let plan = Plan::of(seed, DURATION / 2);
         let first = sim::run(&plan, false);
@@ -128,7 +160,7 @@ fn a_seed_is_the_same_run_twice() {
 #[test]
 fn reads_at_new_leaders_see_what_the_old_one_acknowledged() {
     // One in three such seeds meets a read in time.
-    let count = setting("KELSON_SIM_READ_SEEDS", READ_SEEDS);
+    let count = setting("KELSON_SIM_READ_SEEDS", READ_SEEDS.get());
     let reports = play(200_000..200_000 + count, |seed| {
         let plan = Plan::of(seed, DURATION);
         let all = BTreeSet::from(FaultKind::ALL);

@@ -7,14 +7,17 @@ use kelson_jepsen::history::Request;
 use kelson_jepsen::sim::plan::{FaultKind, Plan};
 use kelson_jepsen::sim::{self, Report};
 
-use super::play;
 use super::regressions::{calm, delayed};
+use super::{Count, play};
 
-const SEEDS: u64 = 6;
+const SEEDS: Count = Count {
+    quick: 2,
+    thorough: 6,
+};
 
 /// Runs three and five members under `fault` alone, and requires that every checker passes.
 fn run(fault: FaultKind, every: Duration, adjust: fn(Plan) -> Plan) -> Vec<Report> {
-    let reports = play(300_000..300_000 + SEEDS, |seed| {
+    let reports = play(300_000..300_000 + SEEDS.get(), |seed| {
         let members = if seed % 3 == 0 { 5 } else { 3 };
         let plan = Plan {
             seed,
@@ -64,25 +67,34 @@ fn longest_write_gap(report: &Report) -> Duration {
 #[test]
 fn lost_disks_lose_no_write_when_wiped() {
     let reports = run(FaultKind::WipeDisk, Duration::from_secs(8), |plan| plan);
-    assert!(elections(&reports) > 2 * SEEDS, "the fault hardly took effect");
+    assert!(
+        elections(&reports) > 2 * SEEDS.get(),
+        "the fault hardly took effect"
+    );
 }
 
 #[test]
 fn lost_disks_lose_no_write_when_reverted() {
     let reports = run(FaultKind::RevertDisk, Duration::from_secs(8), |plan| plan);
-    assert!(elections(&reports) > 2 * SEEDS, "the fault hardly took effect");
+    assert!(
+        elections(&reports) > 2 * SEEDS.get(),
+        "the fault hardly took effect"
+    );
 }
 
 #[test]
 fn held_responses_confirm_no_read_on_a_deposed_leader() {
     let reports = run(FaultKind::HeldResponses, Duration::from_secs(4), |plan| plan);
-    assert!(elections(&reports) > 4 * SEEDS, "the fault hardly took effect");
+    assert!(
+        elections(&reports) > 4 * SEEDS.get(),
+        "the fault hardly took effect"
+    );
 }
 
 #[test]
 fn slow_disks_elect_a_leader_after_each_crash() {
     let reports = run(FaultKind::Kill, Duration::from_secs(8), Plan::with_slow_disks);
-    assert!(elections(&reports) > SEEDS, "no leader was killed");
+    assert!(elections(&reports) > SEEDS.get(), "no leader was killed");
     for report in &reports {
         let gap = longest_write_gap(report);
         assert!(gap < Duration::from_secs(15), "no write for {gap:?}");
@@ -97,7 +109,7 @@ fn slow_disks_break_split_votes_among_five() {
         clock_rates: vec![100; 5],
         ..plan.with_slow_disks()
     });
-    assert!(elections(&reports) > SEEDS, "no power cut took effect");
+    assert!(elections(&reports) > SEEDS.get(), "no power cut took effect");
 }
 
 #[test]
@@ -160,8 +172,11 @@ fn member_changes_grow_one_member_to_five_and_back() {
     let cycles = reports
         .iter()
         .filter(|report| report.changes.sizes.starts_with(&[1, 2, 3, 4, 5, 4, 3, 2, 1]));
-    assert!(cycles.count() as u64 > SEEDS / 2, "the operator got little done");
-    assert!(elections(&reports) > 4 * SEEDS, "the leader hardly changed");
+    assert!(
+        cycles.count() as u64 > SEEDS.get() / 2,
+        "the operator got little done"
+    );
+    assert!(elections(&reports) > 4 * SEEDS.get(), "the leader hardly changed");
     // Only builds with debug assertions count these.
     if cfg!(debug_assertions) {
         let reached = kelson_storage::instrument::coverage::counts();
@@ -191,6 +206,6 @@ fn permission_changes_take_effect_everywhere_under_power_cuts_and_partitions() {
     let changes = reports
         .iter()
         .filter_map(|report| report.faults.get(&FaultKind::PermissionChange));
-    assert!(changes.sum::<u64>() > 10 * SEEDS);
+    assert!(changes.sum::<u64>() > 10 * SEEDS.get());
     assert!(reports.iter().any(|report| report.coverage.snapshot_installs > 0));
 }

@@ -94,6 +94,7 @@ impl Hunter {
         let mut command = Command::new(binary);
         command
             .arg(checker.tests)
+            .env("KELSON_THOROUGH", "1")
             .envs(checker.settings.iter().filter_map(|setting| setting.split_once('=')))
             // A case is not made smaller, and no case is kept: it says nothing about a sound Kelson.
             .env("PROPTEST_MAX_SHRINK_ITERS", "0")

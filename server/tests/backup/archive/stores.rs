@@ -155,6 +155,7 @@ async fn a_start_that_is_denied_keeps_the_timeline() {
 }
 
 #[tokio::test]
+#[ignore = "waits for the listing of the archive, once a minute; .ci/run runs it"]
 async fn failing_upkeep_is_reported_and_latest_does_not_skip_a_timeline_without_a_base() {
     let (scratch, bucket) = (tempfile::tempdir().unwrap(), Bucket::start(None));
     let archive = bucket.archive(scratch.path());

@@ -430,6 +430,8 @@ fn key(number: u8) -> String {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(96))]
+
     /// At any moment, also of a power loss, a start that trusts the index file finds what one finds that reads all rows.
     #[test]
     fn a_start_finds_the_same_with_the_file_and_without(steps in prop::collection::vec(step(), 1..80)) {
