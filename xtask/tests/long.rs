@@ -15,6 +15,7 @@ fn the_list_names_every_suite_that_is_a_program_of_its_own() {
         "examples/embed/Cargo.toml",
         "jepsen-like-tests/outages/suite.py",
         "server/tests/clients/python_clients.py",
+        "server/tests/guest/procedures.py",
         "server/tests/helm/procedures.py",
         "server/tests/kubernetes/first-light.sh",
         "server/tests/kubernetes/informers.sh",

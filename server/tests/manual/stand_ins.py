@@ -19,7 +19,8 @@ UNIT = Path("/etc/systemd/system/kelson.service")
 # Each machine has its own /run. RUNNING holds the supervisor's pid, and RESULT `ready` or `failed`.
 RUNNING, RESULT, JOURNAL, NOTIFY = (Path("/run", name) for name in ("running", "result", "journal", "notify"))
 SEARCH_PATH = "/usr/local/bin:/usr/bin"
-SANDBOX = {"NoNewPrivileges", "ProtectSystem", "ProtectHome", "PrivateTmp", "PrivateDevices", "LimitNOFILE"}
+# The beginnings of the settings that make up the sandbox. server/tests/guest runs the unit under systemd, which applies them.
+SANDBOX = ("NoNewPrivileges", "Protect", "Private", "Restrict", "SystemCall", "Capability", "LockPersonality", "RemoveIPC", "LimitNOFILE")
 
 
 def service_section() -> dict[str, list[str]]:
@@ -46,7 +47,9 @@ def run_service_once() -> float:
     variables = dict(line.split("=", 1) for line in lines if line and not line.startswith("#"))
     command, directory = unit.pop("ExecStart")[0].split(), unit.pop("WorkingDirectory")[0]
     pause, stop_timeout = (float(unit.pop(name)[0].removesuffix("s")) for name in ("RestartSec", "TimeoutStopSec"))
-    assert unit.keys() <= SANDBOX, f"the stand-in does not know {unit.keys() - SANDBOX}"
+    umask = int(unit.pop("UMask")[0], 8)
+    unknown = [name for name in unit if not name.startswith(SANDBOX)]
+    assert not unknown, f"the stand-in does not know {unknown}"
 
     NOTIFY.unlink(missing_ok=True)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifications:
@@ -54,7 +57,7 @@ def run_service_once() -> float:
         NOTIFY.chmod(0o666)
         notifications.settimeout(0.05)
         variables |= {"PATH": SEARCH_PATH, "NOTIFY_SOCKET": str(NOTIFY)}
-        process = subprocess.Popen(command, cwd=directory, env=variables, user=user.pw_uid, group=group, extra_groups=[], umask=0o022)
+        process = subprocess.Popen(command, cwd=directory, env=variables, user=user.pw_uid, group=group, extra_groups=[], umask=umask)
         try:
             while process.poll() is None:
                 try:

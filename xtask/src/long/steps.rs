@@ -182,6 +182,19 @@ pub(super) const STEPS: &[Step] = &[
         }),
     },
     Step {
+        name: "guest",
+        help: "the package and the image under systemd and Docker, in an emulated Debian (needs root, Go and micromamba)",
+        action: Action::Suite(Suite {
+            commands: &[
+                ".ci/install debootstrap:debootstrap qemu-system-x86_64:qemu-system-x86 qemu-img:qemu-utils mke2fs:e2fsprogs",
+                ".ci/fetch-archive-tools",
+                "cargo xtask dist --arch amd64 --no-pgo --etcd-tools required",
+                "server/tests/guest/procedures.py",
+            ],
+            tools: &[Tool::Etcdctl],
+        }),
+    },
+    Step {
         name: "mixin",
         help: "etcd's alert rules and Kelson's dashboard on real metrics (needs Go)",
         action: Action::Suite(Suite {

@@ -1,0 +1,66 @@
+#!/usr/bin/env python3
+"""Runs the Debian package and the container image on a real Debian, under systemd and Docker, in a QEMU guest.
+
+    procedures.py [move] [production] [compose]
+
+Without a name it runs all three parts, each on a new guest. It needs root, debootstrap, mke2fs and QEMU. It takes the packages from
+KELSON_DIST (target/dist, where `cargo xtask dist` writes them), and etcdctl and minio from KELSON_ETCD_DIR (target/peers).
+The base disk is built once, in target/guest. After a failure, `target/guest/PART/jobs.log` has every command with its output.
+"""
+
+import os
+import shutil
+import sys
+import time
+from pathlib import Path
+
+import compose
+import disk
+import move
+import production
+from guest import Guest
+from manual import ROOT
+
+PARTS = {"move": move.run, "production": production.run, "compose": compose.run}
+DIRECTORY = ROOT / "target/guest"
+
+
+def input_files() -> dict[str, Path]:
+    packages = Path(os.environ.get("KELSON_DIST", ROOT / "target/dist"))
+    tools = Path(os.environ.get("KELSON_ETCD_DIR", ROOT / "target/peers"))
+
+    def newest(pattern: str) -> Path:
+        return max(packages.glob(pattern), key=lambda path: path.stat().st_mtime)
+
+    return {
+        "kelson.deb": newest("kelson_*_amd64.deb"),
+        "kelson.oci.tar": newest("kelson-*-linux-amd64.oci.tar"),
+        "compose.yaml": ROOT / "deploy/docker/compose.yaml",
+        "etcdctl": tools / "etcdctl",
+        "minio": tools / "minio",
+    }
+
+
+def main() -> None:
+    names = sys.argv[1:] or list(PARTS)
+    if not set(names) <= set(PARTS):
+        sys.exit(__doc__)
+    files = input_files()
+    disk.build(DIRECTORY)
+    for name in names:
+        start, guest = time.monotonic(), Guest(DIRECTORY, name, files)
+        try:
+            guest.boot()
+            PARTS[name](guest)
+        except AssertionError:
+            if guest.qemu.poll() is None:
+                print(guest.attempt("journalctl --merge --no-pager --lines 60")[1], file=sys.stderr)
+            raise
+        finally:
+            guest.cut_power()
+        shutil.rmtree(guest.directory)
+        print(f"{name}: ok, {time.monotonic() - start:.0f} s", flush=True)
+
+
+if __name__ == "__main__":
+    main()
