@@ -115,6 +115,11 @@ impl Leases {
         Some(keys)
     }
 
+    /// Number of leases.
+    pub(super) fn count(&self) -> usize {
+        self.by_id.len()
+    }
+
     /// All leases: id and TTL, by id.
     pub fn iter(&self) -> impl Iterator<Item = (i64, i64)> {
         self.by_id.iter().map(|(id, lease)| (*id, lease.ttl))

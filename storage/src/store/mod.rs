@@ -10,7 +10,7 @@
 //! | [`event_ring`], `history` | Recent and past events, for watchers |
 //! | `checkpoint`, `index_file` | Background writes, compaction, verification and rewrites |
 //! | `recovery`, `newest_records` | Rebuilding the state from a checkpoint |
-//! | `projected_size` | The size that the quota limits |
+//! | `projected_size`, `live_size` | The size that the quota limits, and the sizes of the live keys |
 //! | `builder`, `start` | Building a checkpoint from imported rows |
 //! | `hash` | HashKV, and the rolling hash that members compare |
 //!
@@ -38,6 +38,7 @@ mod history;
 mod index_file;
 mod lease_forecast;
 pub mod leases;
+mod live_size;
 mod newest_records;
 pub mod outcome;
 mod pins;

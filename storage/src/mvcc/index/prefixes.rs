@@ -63,6 +63,11 @@ impl IndexRoot {
         (total, children)
     }
 
+    /// Returns the record bytes of the live keys that begin with `prefix`. It costs two descents.
+    pub(crate) fn prefix_bytes(&self, prefix: &[u8]) -> u64 {
+        self.bytes(prefix, prefix_end(prefix).as_deref())
+    }
+
     /// Returns the usage of a prefix or key, and where its records lie if all live ones are laid out in key order.
     fn measure(&self, name: &[u8], is_prefix: bool) -> (Usage, std::ops::Range<u64>) {
         let end = if is_prefix {

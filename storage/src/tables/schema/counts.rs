@@ -10,6 +10,8 @@
 //! take at most twice their size. They usually take much less, because old rows are adjacent; the estimate is
 //! corrected once redb's allocator state has been read.
 
+use std::ops::RangeInclusive;
+
 use super::fields::{Fields, PutFields};
 use super::overflow::{self, PIECE_BYTES};
 use super::row;
@@ -25,6 +27,21 @@ const ETCD_ROW_BYTES: u64 = 16;
 
 /// Bytes of a lease in etcd's format: an element header of 16, a key of 8, and an id and two TTLs of at most 23.
 const ETCD_LEASE_BYTES: u64 = 47;
+
+/// Bytes of a row besides its record and its pointer to the previous row: the key, a CRC and the flags.
+const ROW_FRAME_BYTES: u64 = Revision::ENCODED_BYTES as u64 + 4 + 1;
+
+/// Returns bounds on the bytes in use of a database that has only `rows` rows with `record_bytes` in all, and `leases` leases.
+///
+/// The bounds differ by what the sums do not tell: which rows point to a previous one, and which have overflow chunks.
+pub(crate) fn in_use_bounds(rows: u64, record_bytes: u64, leases: u64) -> RangeInclusive<u64> {
+    let least =
+        PAGE_BYTES + record_bytes + rows * (ROW_FRAME_BYTES + ETCD_ROW_BYTES) + leases * ETCD_LEASE_BYTES;
+    let pointers = rows * Revision::ENCODED_BYTES as u64;
+    // A record has at most one chunk for each half page. Each chunk has a key, and its row a length.
+    let chunks = record_bytes / (PAGE_BYTES / 2) * (overflow::KEY_BYTES as u64 + 4);
+    least..=least + pointers + chunks
+}
 
 /// How much the tables beside `meta` hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
