@@ -384,6 +384,42 @@ pub const MUTANTS: &[Mutant] = &[
         tests("jepsen", "flood::"),
         120,
     ),
+    by(
+        "M63",
+        "a database of live keys is compacted near its quota",
+        tests("kelson_server", "near_quota::"),
+        20,
+    ),
+    by(
+        "M64",
+        "a compaction near the quota does not wait for the last one",
+        tests("kelson_server", "near_quota::"),
+        20,
+    ),
+    by(
+        "M65",
+        "a compaction near the quota discards the last seconds",
+        tests("kelson_server", "near_quota::"),
+        20,
+    ),
+    by(
+        "M66",
+        "a full prefix refuses updates",
+        tests("kelson_server", "prefix_quota::"),
+        20,
+    ),
+    by(
+        "M67",
+        "a lagging member refuses a write that fits its prefix",
+        tests("integration", "prefix_quota::a_lagging"),
+        60,
+    ),
+    by(
+        "M68",
+        "a caller without permission learns that a prefix is full",
+        tests("integration", "prefix_quota::a_caller"),
+        60,
+    ),
 ];
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ pub mod flags;
 pub mod http;
 pub mod ids;
 mod log;
+pub(crate) mod prefix_rules;
 pub(crate) mod self_add;
 mod settings;
 #[cfg(test)]

@@ -9,6 +9,7 @@ use super::diagnostics::Note;
 use super::discovery::Discovery;
 use super::flags::merge::Values;
 use super::flags::redacted;
+use super::prefix_rules::PrefixRules;
 use super::self_add::SelfAdd;
 use super::traces::TraceSettings;
 use super::{Config, Ending, validate};
@@ -33,6 +34,7 @@ pub struct Settings {
     pub(crate) shadow_dir: Option<PathBuf>,
     pub(crate) storage: StorageSettings,
     pub(crate) archive: ArchiveSettings,
+    pub(crate) quotas: QuotaSettings,
     /// `--fairness`.
     pub(crate) is_fair: bool,
     pub(crate) discovery: Option<Discovery>,
@@ -62,6 +64,15 @@ impl Default for StorageSettings {
             keys: KeySource::None,
         }
     }
+}
+
+/// What keeps the database from reaching its quota.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct QuotaSettings {
+    /// `--compact-near-quota`.
+    pub(crate) compacts_near_quota: bool,
+    /// `--quota-prefix-bytes`.
+    pub(crate) prefix_rules: PrefixRules,
 }
 
 /// The settings of leases.
@@ -119,9 +130,14 @@ impl Settings {
             compresses: values.bool("compression"),
             keys: KeySource::of(|name| values.text(name)).map_err(Ending::Invalid)?,
         };
+        let quotas = QuotaSettings {
+            compacts_near_quota: values.bool("compact-near-quota"),
+            prefix_rules: PrefixRules::parse(&values.text("quota-prefix-bytes")).map_err(Ending::Invalid)?,
+        };
         Ok((
             Self {
                 storage,
+                quotas,
                 archive: ArchiveSettings::of(&values).map_err(Ending::Invalid)?,
                 is_fair: values.bool("fairness"),
                 discovery: Discovery::of(&values, &mut config, &mut notes).map_err(Ending::Invalid)?,
@@ -146,6 +162,7 @@ impl Settings {
             shadow_dir,
             storage,
             archive,
+            quotas,
             is_fair,
             discovery,
             self_add,
@@ -158,6 +175,7 @@ impl Settings {
             || shadow_dir.is_some()
             || storage != StorageSettings::default()
             || archive != ArchiveSettings::default()
+            || quotas != QuotaSettings::default()
             || !is_fair
             || discovery.is_some()
             || self_add.is_some()
@@ -166,6 +184,7 @@ impl Settings {
             || root_password_file.is_some()
         {
             let why = "a Config cannot hold --lease-checkpoint-interval, --shadow-dir, --compression, --fairness, \
+                       --compact-near-quota, --quota-prefix-bytes, \
                        --self-add, --restored, --auth-root-password-file, or the --encryption, --archive, --discovery and tracing \
                        flags; use Settings::load";
             return Err(Ending::Invalid(why.to_owned()));
@@ -189,6 +208,7 @@ impl From<Config> for Settings {
             shadow_dir: None,
             storage: StorageSettings::default(),
             archive: ArchiveSettings::default(),
+            quotas: QuotaSettings::default(),
             is_fair: true,
             discovery: None,
             self_add: None,

@@ -826,3 +826,14 @@ fn tls13_suites_may_be_listed_and_leave_tls12_to_the_others() {
     assert_eq!(versions("TLS_AES_256_GCM_SHA384,TLS_CHACHA20_POLY1305_SHA256"), 1);
     assert_eq!(versions("TLS_RSA_WITH_AES_128_GCM_SHA256"), 1);
 }
+
+#[test]
+fn a_malformed_prefix_rule_stops_the_start() {
+    assert!(refused("--quota-prefix-bytes=/a/=1,/b/=1GiB").contains(r#"invalid rule "/b/=1GiB""#));
+    let variable = [(
+        "ETCD_QUOTA_PREFIX_BYTES".to_owned(),
+        "/a/*/=1\n/b/=-1\n".to_owned(),
+    )];
+    let (settings, _) = Settings::load(&[], &variable, || None).unwrap();
+    assert_eq!(settings.quotas.prefix_rules.to_string(), "/a/*/=1,/b/=-1");
+}

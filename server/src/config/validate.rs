@@ -347,11 +347,16 @@ fn cluster(values: &Values, name: &str, advertise_peer_urls: Vec<Url>) -> Result
         election_timeout: Duration::from_millis(election_ms),
         pre_vote: values.bool("pre-vote"),
         auto_compaction,
-        quota_backend_bytes: match values.int("quota-backend-bytes") {
-            0 => Some(QUOTA_BYTES_DEFAULT),
-            bytes => u64::try_from(bytes).ok(),
-        },
+        quota_backend_bytes: quota_bytes(values.int("quota-backend-bytes")),
     })
+}
+
+/// Returns the limit that a quota flag's value stands for: 0 is the default, and a negative value is no limit.
+pub(super) fn quota_bytes(value: i64) -> Option<u64> {
+    match value {
+        0 => Some(QUOTA_BYTES_DEFAULT),
+        bytes => u64::try_from(bytes).ok(),
+    }
 }
 
 /// A bare number counts hours or revisions; anything else is a duration, which for revisions counts nanoseconds, as

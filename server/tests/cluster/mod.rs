@@ -15,6 +15,7 @@
 //! | `KELSON_LEADER_KILLS` | leaders killed under pinned clients | 1 |
 //! | `KELSON_MEMBER_FLIPS` | bits flipped in each kind of file | 4 |
 //! | `KELSON_FAIL_POINT_STRIDE` | a member is killed at every n-th fail point; 1 tests all | 3 |
+//! | `KELSON_QUOTA_LONG` | set: a writer goes through ten times a quota of 256 MiB, in 17 minutes | unset |
 //! | `KELSON_SEED` | where the bits are flipped | 1 |
 //! | `ETCD` | an etcd binary, measured with the same driver | none |
 
@@ -37,11 +38,13 @@ mod long_apply;
 mod lost_disk;
 mod members;
 mod membership;
+mod near_quota;
 #[cfg(target_os = "linux")]
 mod netns;
 mod offline;
 #[cfg(target_os = "linux")]
 mod partition;
+mod prefix_quota;
 mod pulse;
 mod quota_alarm;
 mod self_heal;

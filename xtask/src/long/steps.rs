@@ -123,6 +123,7 @@ pub(super) const STEPS: &[Step] = &[
                 ("KELSON_MOVE_SECONDS", "30"),
                 ("KELSON_MEMBER_FLIPS", "24"),
                 ("KELSON_FAIL_POINT_STRIDE", "1"),
+                ("KELSON_QUOTA_LONG", "1"),
             ],
         },
     },

@@ -21,6 +21,8 @@ use tokio_util::task::TaskTracker;
 use super::GRPC_OVERHEAD_BYTES;
 use super::access::Caller;
 use super::metrics::RequestMeters;
+use super::near_quota::NearQuotaCompactions;
+use super::prefix_quota::PrefixQuotas;
 use super::snapshot::SNAPSHOTS_MAX;
 use crate::api::activity::Activity;
 use crate::api::traces::Tracer;
@@ -104,6 +106,10 @@ pub(crate) struct Shared {
     pub fairness: Arc<Fairness>,
     /// Set at startup if tracing is enabled.
     pub tracer: OnceLock<Tracer>,
+    /// Set at startup if `--quota-prefix-bytes` has a rule.
+    pub prefix_quotas: OnceLock<Arc<PrefixQuotas>>,
+    /// The compactions of `--compact-near-quota`.
+    pub near_quota: Arc<NearQuotaCompactions>,
     /// Whether this member's quota has refused a request since its NOSPACE alarm was last cleared.
     pub(super) quota_used_up: AtomicBool,
     /// Bounds the number of concurrent snapshots.
@@ -151,6 +157,8 @@ impl ServiceContext {
                 backups: Arc::default(),
                 archive: Arc::default(),
                 tracer: OnceLock::new(),
+                prefix_quotas: OnceLock::new(),
+                near_quota: Arc::default(),
                 quota_used_up: AtomicBool::new(false),
                 snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
                 ids: Mutex::new(StdRng::seed_from_u64(seed)),

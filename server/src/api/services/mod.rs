@@ -3,7 +3,8 @@
 //! Handlers take a [`ServiceContext`] and need no connection, so the simulation calls them directly.
 //! [`crate::api::router`] selects the handler for a path, and [`crate::rpc::grpc`] does the framing. `access.rs` identifies
 //! the caller, `write_queue.rs` admits writes fairly, [`quota`] enforces
-//! the backend quota, and [`metrics`] records request durations.
+//! the backend quota, `near_quota` compacts before that is reached, `prefix_quota` limits single prefixes, and [`metrics`]
+//! records request durations.
 
 pub(crate) mod access;
 pub mod auth;
@@ -16,6 +17,8 @@ pub mod kv;
 pub mod lease;
 pub mod maintenance;
 pub mod metrics;
+pub(crate) mod near_quota;
+pub(crate) mod prefix_quota;
 pub mod quota;
 pub(crate) mod reflection;
 pub(crate) mod snapshot;

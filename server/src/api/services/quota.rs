@@ -66,7 +66,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// Looks in a row at which there must be room before the alarm goes.
 const LOOKS: u32 = 2;
 /// Percent of the quota below which there is room: so much below it that the next put does not raise the alarm again.
-const ROOM_PERCENT: u64 = 90;
+pub(super) const ROOM_PERCENT: u64 = 90;
 
 /// When the alarm that a quota raised may go.
 #[derive(Debug, Default)]

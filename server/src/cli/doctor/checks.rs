@@ -34,6 +34,7 @@ pub(super) fn advice(side: &Side<'_>, survey: &Survey) -> Vec<Finding> {
     }
     findings.extend(side.reports.iter().find_map(|report| elections(report)));
     findings.extend(compaction(head));
+    findings.extend(kubernetes_compaction(&side.reports));
     findings.extend(versions(side, survey));
     findings.extend(backups(&side.reports));
     findings.extend(voters(head));
@@ -185,6 +186,24 @@ fn compaction(report: &Report) -> Option<Finding> {
             "Set or shorten --auto-compaction-retention, unless a client such as kube-apiserver compacts.";
         Finding::new(Advice, "compaction", None, text, remedy)
     })
+}
+
+/// kube-apiserver cannot compact under the NOSPACE alarm, so its cluster needs a leader that can.
+fn kubernetes_compaction(reports: &[&Report]) -> Option<Finding> {
+    let is_at_risk = |report: &&Report| {
+        let quotas = report.quotas.as_ref();
+        report.database.quota_bytes.is_some()
+            && quotas.is_some_and(|quotas| quotas.is_used_by_kubernetes && !quotas.compacts_near_quota)
+    };
+    let text = "Kubernetes uses this cluster. If history fills the quota, kube-apiserver can no longer compact, and stays read-only.";
+    let advice = Finding::new(
+        Advice,
+        "compact_near_quota",
+        None,
+        text.to_owned(),
+        "Start all members with --compact-near-quota.",
+    );
+    reports.iter().any(is_at_risk).then_some(advice)
 }
 
 fn versions(side: &Side<'_>, survey: &Survey) -> Option<Finding> {

@@ -17,14 +17,15 @@ pub(super) fn merge(reports: &[&Report], cut_off: &BTreeSet<String>) -> Vec<Find
         .filter(|(_, problem)| !COMPARED.contains(&problem.kind.as_str()))
         .collect();
     let is_own = |report: &Report, problem: &Problem| problem.member_id.as_ref() == Some(&report.member_id);
-    all.sort_by_key(|(report, problem)| !is_own(report, problem));
+    all.sort_by_key(|(report, problem)| (!is_own(report, problem), !problem.is_critical));
     let (mut seen, mut findings) = (BTreeSet::new(), Vec::new());
     for (report, problem) in all {
         // Release 0.2.0 names neither a kind nor a member.
         let member_id = (problem.member_id.as_ref()).or(problem.kind.is_empty().then_some(&report.member_id));
         let is_explained = problem.kind == "lag" && member_id.is_some_and(|id| cut_off.contains(id));
-        let is_new =
-            seen.insert((&problem.kind, member_id)) || is_own(report, problem) || problem.kind.is_empty();
+        let is_new = seen.insert((&problem.kind, member_id, &problem.subject))
+            || is_own(report, problem)
+            || problem.kind.is_empty();
         if is_new && !is_explained {
             findings.push(judge(report, problem, member_id.map(String::as_str)));
         }
@@ -34,6 +35,18 @@ pub(super) fn merge(reports: &[&Report], cut_off: &BTreeSet<String>) -> Vec<Find
 
 fn judge(report: &Report, problem: &Problem, member_id: Option<&str>) -> Finding {
     let (is_fault, remedy) = match problem.kind.as_str() {
+        "alarm" if problem.text.starts_with("NOSPACE") => (
+            true,
+            Some(
+                "Delete keys and compact; see docs/recovery.md#the-quota-is-used-up. With --compact-near-quota, the leader discards history by itself.",
+            ),
+        ),
+        "prefix_quota" => (
+            false,
+            Some(
+                "Stop the client that fills it and delete its keys, or raise the limit in --quota-prefix-bytes.",
+            ),
+        ),
         "alarm" => (
             true,
             Some(

@@ -176,7 +176,28 @@ pub(super) fn settings(side: &Side<'_>) -> impl Iterator<Item = Finding> {
         let key = report.database.encryption_key.as_ref();
         Some(key.map_or("no encryption".to_owned(), |key| format!("key {key}")))
     };
+    let near_quota = |report: &Report| Some(report.quotas.as_ref()?.compacts_near_quota.to_string());
+    let prefix_rules = |report: &Report| {
+        let rules = report.quotas.as_ref()?.prefix_rules.clone()?;
+        Some(if rules.is_empty() {
+            "none".to_owned()
+        } else {
+            rules
+        })
+    };
     let findings = [
+        difference(
+            &side.reports,
+            ("quotas", "--compact-near-quota"),
+            near_quota,
+            "Give all the same value. The leader's decides.",
+        ),
+        difference(
+            &side.reports,
+            ("quotas", "--quota-prefix-bytes"),
+            prefix_rules,
+            "Give all the same rules. Each member enforces its own, on the writes of its own clients.",
+        ),
         difference(
             &side.reports,
             ("quotas", "quotas"),

@@ -6,7 +6,9 @@ use super::finding::Severity::Fault;
 use super::survey::{Survey, Waiting};
 use crate::config::urls::Url;
 use crate::frontend::http::wait::{Reason, Wait};
-use crate::frontend::status_page::report::{Election, Link, Listener, Member, Problem, Report, Snapshot};
+use crate::frontend::status_page::report::{
+    Election, Link, Listener, Member, Problem, Quotas, Report, Snapshot,
+};
 
 const NOW_MS: u64 = 1_000_000_000;
 
@@ -389,4 +391,26 @@ fn a_member_that_a_restore_has_forgotten_is_the_only_fault() {
         restored[2] = forgotten;
         assert_eq!(labels(restored), "cluster_id!z");
     }
+}
+
+#[test]
+fn kubernetes_is_advised_to_compact_near_the_quota_and_members_to_agree() {
+    let with = |flags: [bool; 3], rules: [&str; 3], is_used_by_kubernetes| {
+        let mut reports = cluster("abc");
+        for (place, report) in reports.iter_mut().enumerate() {
+            report.database.quota_bytes = Some(1000);
+            report.quotas = Some(Quotas {
+                compacts_near_quota: flags[place],
+                prefix_rules: Some(rules[place].to_owned()),
+                is_used_by_kubernetes,
+                ..Quotas::default()
+            });
+        }
+        labels(reports)
+    };
+    assert_eq!(with([false; 3], [""; 3], false), "");
+    assert_eq!(with([true; 3], [""; 3], true), "");
+    assert_eq!(with([false; 3], [""; 3], true), "compact_near_quota");
+    assert_eq!(with([true, true, false], [""; 3], false), "quotas");
+    assert_eq!(with([true; 3], ["/a/=1", "/a/=1", ""], false), "quotas");
 }

@@ -24,7 +24,7 @@ use crate::base::{list, secret};
 pub use table::TABLE;
 
 /// The flags of [`Kind::Text`] whose values are lists, and that are not split by the parser of URLs or of recipients.
-const TEXT_LISTS: [&str; 10] = [
+const TEXT_LISTS: [&str; 11] = [
     "auth-token",
     "cipher-suites",
     "client-cert-allowed-hostname",
@@ -35,6 +35,7 @@ const TEXT_LISTS: [&str; 10] = [
     "log-outputs",
     "peer-cert-allowed-cn",
     "peer-cert-allowed-hostname",
+    "quota-prefix-bytes",
 ];
 
 /// The type of a flag's value.

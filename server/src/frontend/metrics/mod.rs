@@ -14,6 +14,7 @@ mod grpc;
 pub(crate) mod health;
 mod node;
 pub(crate) mod process;
+mod quotas;
 mod requests;
 mod storage;
 mod text;
@@ -27,6 +28,8 @@ use kelson_storage::store::StoreReader;
 
 pub use self::text::Text;
 use crate::api::services::metrics::RequestMeters;
+use crate::api::services::near_quota::NearQuotaCompactions;
+use crate::api::services::prefix_quota::PrefixQuotas;
 use crate::base::version::{KELSON_COMMIT, KELSON_VERSION, SERVER_VERSION};
 use crate::config::feature_gates::{FeatureGates, Stage};
 use crate::data::archive::member::ArchiveMetrics;
@@ -79,6 +82,9 @@ pub(crate) struct Services {
     pub fairness: Arc<Fairness>,
     pub backups: Arc<BackupMetrics>,
     pub archive: Arc<ArchiveMetrics>,
+    pub near_quota: Arc<NearQuotaCompactions>,
+    pub prefix_quotas: Option<Arc<PrefixQuotas>>,
+    pub reader: StoreReader,
 }
 
 impl Services {
@@ -88,6 +94,12 @@ impl Services {
         fairness::write(text, &self.fairness.usage());
         backup::write(text, &self.backups);
         archive::write(text, &self.archive);
+        quotas::write(
+            text,
+            &self.near_quota,
+            self.prefix_quotas.as_deref(),
+            &self.reader,
+        );
     }
 }
 

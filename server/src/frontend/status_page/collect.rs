@@ -17,8 +17,8 @@ use crate::api::activity::SlowRequest;
 use crate::api::services::ServiceContext;
 use crate::base::key_text::{self, bounded};
 use crate::base::version::{KELSON_VERSION, SERVER_VERSION};
-use crate::config::Config;
 use crate::config::urls::Url;
+use crate::config::{self, Config};
 use crate::data::archive::member::Task;
 use crate::rpc::fairness::ClientLoad;
 use crate::security::auth::wall_time;
@@ -31,6 +31,10 @@ const KEY_ROWS_MAX: usize = 30;
 const WRITE_ROWS_MAX: usize = 10;
 /// Most members, most alarms, and most one-way links in a report.
 const MEMBERS_MAX: usize = 64;
+/// Most prefixes with a limit in a report.
+const PREFIX_QUOTAS_MAX: usize = 20;
+/// Keys that show that kube-apiserver uses the store. It writes the first at its first compaction.
+const KUBERNETES_KEYS: [&[u8]; 2] = [b"compact_rev_key", b"/registry/namespaces/kube-system"];
 /// Most client URLs, and most peer URLs, of one member.
 const URLS_MAX: usize = 4;
 
@@ -38,24 +42,27 @@ const URLS_MAX: usize = 4;
 pub(super) struct Settings {
     listeners: Vec<report::Listener>,
     unsafe_no_fsync: bool,
+    compacts_near_quota: bool,
 }
 
 impl Settings {
-    pub(super) fn of(config: &Config) -> Self {
+    pub(super) fn of(settings: &config::Settings) -> Self {
         Self {
-            listeners: listeners(config),
-            unsafe_no_fsync: config.unsafe_no_fsync,
+            listeners: listeners(&settings.config),
+            unsafe_no_fsync: settings.config.unsafe_no_fsync,
+            compacts_near_quota: settings.quotas.compacts_near_quota,
         }
     }
 }
 
-/// Returns the report, with the keys and the writes below `prefix`.
+/// Returns the report, with the keys and the writes below `prefix`. Without `shows_keys`, it names no key.
 pub(super) async fn report(
     context: &ServiceContext,
     history: &History,
     certificates: &Certificates,
     settings: &Settings,
     prefix: &[u8],
+    shows_keys: bool,
 ) -> Report {
     let slowest = context.watch_hub.slowest().await;
     let watchers = context.watch_hub.counts();
@@ -98,6 +105,7 @@ pub(super) async fn report(
             encryption_key: storage.key.map(|key| key.to_string()),
             is_converting: storage.is_converting,
         },
+        quotas: Some(quotas(context, settings)),
         backup: backup(context),
         archive: archive(context),
         requests: history.points(),
@@ -123,6 +131,10 @@ pub(super) async fn report(
         },
         clients: clients(context),
     };
+    // First, so that no problem quotes a key either.
+    if !shows_keys {
+        report.hide_keys();
+    }
     report.problems = problems::find(&report, status.leader != 0);
     report
 }
@@ -284,6 +296,34 @@ fn alarm((member, kind): (u64, AlarmKind)) -> report::Alarm {
     report::Alarm {
         member_id: format!("{member:x}"),
         alarm: alarm.to_owned(),
+    }
+}
+
+fn quotas(context: &ServiceContext, settings: &Settings) -> report::Quotas {
+    let (reader, by_prefix) = (context.reader(), context.shared.prefix_quotas.get());
+    let usage = by_prefix.map(|quotas| quotas.usage(reader)).unwrap_or_default();
+    let prefixes = usage
+        .into_iter()
+        .take(PREFIX_QUOTAS_MAX)
+        .map(|usage| report::PrefixQuota {
+            rule: usage.rule + 1,
+            prefix: Some(key_text::escape(&usage.prefix)),
+            bytes: usage.bytes,
+            limit_bytes: usage.limit_bytes,
+            is_full: usage.is_full,
+        });
+    report::Quotas {
+        compacts_near_quota: settings.compacts_near_quota,
+        compaction_age_seconds: context.shared.near_quota.age().map(|age| age.as_secs()),
+        is_used_by_kubernetes: KUBERNETES_KEYS
+            .iter()
+            .any(|key| reader.value_bytes(key).is_some()),
+        prefix_rules: Some(
+            by_prefix
+                .map(|quotas| quotas.rules.to_string())
+                .unwrap_or_default(),
+        ),
+        prefixes: prefixes.collect(),
     }
 }
 

@@ -34,7 +34,7 @@ use self::history::History;
 use self::report::{Failure, Login, Session};
 use crate::api::router::Router;
 use crate::base::key_text;
-use crate::config::Config;
+use crate::config::Settings;
 use crate::frontend::http::query::Query;
 use crate::frontend::http::{Reply, not_found, reply};
 use crate::rpc::errors::{ClientError, Code};
@@ -128,7 +128,7 @@ impl StatusPage {
     pub(crate) fn start(
         router: Router,
         certificates: Certificates,
-        config: &Config,
+        settings: &Settings,
     ) -> (Self, impl Future<Output = ()> + use<>) {
         let history = Arc::new(History::new());
         let sampling = history.clone().sample(router.context().clone());
@@ -136,7 +136,7 @@ impl StatusPage {
             router,
             history,
             certificates,
-            settings: collect::Settings::of(config),
+            settings: collect::Settings::of(settings),
         };
         (page, sampling)
     }
@@ -183,17 +183,15 @@ impl StatusPage {
         match key_text::unescape(query.first("prefix")) {
             Some(prefix) if prefix.len() <= PREFIX_BYTES_MAX => {
                 let context = self.router.context();
-                let mut report = collect::report(
+                let report = collect::report(
                     context,
                     &self.history,
                     &self.certificates,
                     &self.settings,
                     &prefix,
+                    shows_keys,
                 )
                 .await;
-                if !shows_keys {
-                    report.hide_keys();
-                }
                 json(StatusCode::OK, &report)
             }
             Some(_) => failure(

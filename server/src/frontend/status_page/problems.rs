@@ -3,11 +3,13 @@
 
 use kelson_storage::limits::WAL_SEGMENT_BYTES;
 
-use super::report::{Member, Problem, Report};
+use super::report::{Member, PrefixQuota, Problem, Report};
 use super::units::{bytes, micros, percent, seconds};
 
 /// Share of the quota from which the size is a problem, in percent.
 const QUOTA_PERCENT: u128 = 80;
+/// Time for which a compaction near the quota is a problem, in seconds.
+const NEAR_QUOTA_SECONDS: u64 = 3600;
 /// Number of entries from which a member's lag is a problem. A healthy member is behind by the entries in flight.
 const LAG_ENTRIES: u64 = 1000;
 /// Number of backup intervals without a backup that are a problem.
@@ -58,6 +60,9 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
     problems.extend(one_way_links(report));
     problems.extend(own_certificates(report));
     problems.extend(quota(report));
+    problems.extend(compaction_near_quota(report));
+    let prefixes = report.quotas.iter().flat_map(|quotas| &quotas.prefixes);
+    problems.extend(prefixes.filter_map(prefix_quota));
     problems.extend(backup(report));
     problems.extend(archive(report));
     problems.extend(report.downgrade.as_ref().map(|version| {
@@ -86,6 +91,7 @@ fn warning(kind: &str, member_id: Option<&str>, text: impl Into<String>) -> Prob
         text: text.into(),
         kind: kind.to_owned(),
         member_id: member_id.map(str::to_owned),
+        subject: None,
     }
 }
 
@@ -230,6 +236,39 @@ fn quota(report: &Report) -> Option<Problem> {
     (percent >= QUOTA_PERCENT).then(|| warning("quota", Some(&report.member_id), text))
 }
 
+fn compaction_near_quota(report: &Report) -> Option<Problem> {
+    let age = report.quotas.as_ref()?.compaction_age_seconds?;
+    let text = format!(
+        "History was discarded {} ago, because the database was near its quota. Find the writer under \"Written most\" on the status \
+         page or with `kelson status`, or raise the quota.",
+        seconds(age)
+    );
+    (age < NEAR_QUOTA_SECONDS).then(|| warning("compaction_near_quota", Some(&report.member_id), text))
+}
+
+fn prefix_quota(usage: &PrefixQuota) -> Option<Problem> {
+    let is_nearly_full = u128::from(usage.bytes) * 100 >= u128::from(usage.limit_bytes) * QUOTA_PERCENT;
+    if !is_nearly_full && !usage.is_full {
+        return None;
+    }
+    let subject = match &usage.prefix {
+        Some(prefix) => format!("The prefix {prefix}"),
+        None => format!("A prefix of rule {}", usage.rule),
+    };
+    let (share, limit) = (percent(usage.bytes, usage.limit_bytes), bytes(usage.limit_bytes));
+    let effect = if usage.is_full {
+        ", and refuses new keys"
+    } else {
+        ""
+    };
+    let text = format!("{subject} uses {share} of its quota of {limit}{effect}.");
+    let problem = warning("prefix_quota", None, text).critical_if(usage.is_full);
+    Some(Problem {
+        subject: Some(subject),
+        ..problem
+    })
+}
+
 fn backup(report: &Report) -> Option<Problem> {
     let interval = report.backup.interval_seconds?;
     let is_overdue = match report.backup.scheduled_time_ms {
@@ -264,7 +303,7 @@ fn archive(report: &Report) -> Option<Problem> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::report::{Archive, Certificate, Link, Stall};
+    use super::super::report::{Archive, Certificate, Link, Quotas, Stall};
     use super::*;
 
     #[test]
@@ -376,6 +415,40 @@ mod tests {
                 ..Certificate::default()
             };
             assert_eq!(kinds(|report, _| report.certificates.push(own)), expected);
+        }
+    }
+
+    #[test]
+    fn a_prefix_is_a_warning_from_80_percent_and_critical_once_it_refuses() {
+        for (bytes, is_full, expected) in [
+            (79, false, ""),
+            (80, false, "prefix_quota"),
+            (60, true, "prefix_quota!"),
+        ] {
+            let prefixes = vec![PrefixQuota {
+                bytes,
+                is_full,
+                limit_bytes: 100,
+                ..PrefixQuota::default()
+            }];
+            assert_eq!(
+                kinds(|report, _| report.quotas = Some(Quotas {
+                    prefixes,
+                    ..Quotas::default()
+                })),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn a_compaction_near_the_quota_is_a_warning_for_an_hour() {
+        for (age, expected) in [(3599, "compaction_near_quota"), (3600, "")] {
+            let quotas = Quotas {
+                compaction_age_seconds: Some(age),
+                ..Quotas::default()
+            };
+            assert_eq!(kinds(|report, _| report.quotas = Some(quotas)), expected);
         }
     }
 

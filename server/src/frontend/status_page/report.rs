@@ -43,6 +43,8 @@ pub(crate) struct Report {
     pub listeners: Vec<Listener>,
     pub alarms: Vec<Alarm>,
     pub database: Database,
+    /// `None` from releases before 0.5.0.
+    pub quotas: Option<Quotas>,
     pub backup: Backup,
     /// `None` if the member does not archive, and from release 0.2.0.
     pub archive: Option<Archive>,
@@ -86,6 +88,10 @@ impl Report {
     pub(crate) fn hide_keys(&mut self) {
         self.keys_hidden = true;
         (self.keys, self.writes) = Default::default();
+        if let Some(quotas) = &mut self.quotas {
+            (quotas.prefix_rules, quotas.is_used_by_kubernetes) = (None, false);
+            quotas.prefixes.iter_mut().for_each(|usage| usage.prefix = None);
+        }
         for watcher in &mut self.watchers.slowest {
             watcher.range.clear();
         }
@@ -107,6 +113,8 @@ pub(crate) struct Problem {
     pub kind: String,
     /// The member at fault, if the problem is not the whole cluster's.
     pub member_id: Option<String>,
+    /// What tells it from others of its kind and member, such as a prefix.
+    pub subject: Option<String>,
 }
 
 /// A member, as the reporting one sees it.
@@ -214,6 +222,33 @@ pub(crate) struct Database {
     pub encryption_key: Option<String>,
     #[serde(default)]
     pub is_converting: bool,
+}
+
+/// What keeps the reporting member's database below its quota.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Quotas {
+    pub compacts_near_quota: bool,
+    /// The time since the member last compacted for that reason.
+    pub compaction_age_seconds: Option<u64>,
+    /// Whether the store has keys that only kube-apiserver writes.
+    pub is_used_by_kubernetes: bool,
+    /// `--quota-prefix-bytes`; `None` if keys are hidden.
+    pub prefix_rules: Option<String>,
+    /// The fullest first.
+    pub prefixes: Vec<PrefixQuota>,
+}
+
+/// A prefix with a limit.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct PrefixQuota {
+    /// The rule's position in the flag, from 1.
+    pub rule: usize,
+    /// `None` if keys are hidden.
+    pub prefix: Option<String>,
+    pub bytes: u64,
+    pub limit_bytes: u64,
+    /// Whether it refuses new keys.
+    pub is_full: bool,
 }
 
 /// The reporting member's backups.

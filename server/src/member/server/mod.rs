@@ -48,7 +48,8 @@ pub(crate) use self::host::Host;
 use self::signals::Signals;
 use self::startup::{Bound, ClientPorts, start_node};
 use crate::api::router::Router;
-use crate::api::services::{Limits, ServiceContext, quota};
+use crate::api::services::prefix_quota::PrefixQuotas;
+use crate::api::services::{Limits, ServiceContext, near_quota, quota};
 use crate::api::traces::Tracer;
 use crate::base::encryption::KeySource;
 use crate::base::version::{KELSON_VERSION, SERVER_VERSION};
@@ -253,7 +254,7 @@ impl Server {
         recorded.map_err(|fault| ServerError::Start(fault.to_string()))?;
         server.start_member_tasks(settings, &context);
         info!("ready to serve client requests");
-        server.open(&mut clients);
+        server.open(settings, &mut clients);
         server.start_cluster_tasks();
         host.ready();
         Ok(Startup::Serving(Box::new(server)))
@@ -278,6 +279,13 @@ impl Server {
         );
         context.set_response_memory_bytes(config.response_memory_bytes);
         context.shared.fairness.set_enabled(settings.is_fair);
+        let rules = &settings.quotas.prefix_rules;
+        if !rules.all().is_empty() {
+            context
+                .shared
+                .prefix_quotas
+                .get_or_init(|| Arc::new(PrefixQuotas::new(rules.clone())));
+        }
         let reporter = node.clone();
         let report = move |expiry| reporter.report_certificate_expiry(expiry);
         let certificates = endpoints.certificates();
@@ -287,6 +295,9 @@ impl Server {
             fairness: context.shared.fairness.clone(),
             backups: context.shared.backups.clone(),
             archive: context.shared.archive.clone(),
+            near_quota: context.shared.near_quota.clone(),
+            prefix_quotas: context.shared.prefix_quotas.get().cloned(),
+            reader: node.reader().clone(),
         });
         endpoints.export_variables(node.clone(), settings.arguments.clone());
         endpoints.serve(Running {
@@ -337,6 +348,11 @@ impl Server {
     /// Starts the tasks that look after this member's quota, token keys, backups and archive.
     fn start_member_tasks(&mut self, settings: &Settings, context: &Arc<ServiceContext>) {
         self.spawn_until_drained(quota::watch(context.clone()));
+        if settings.quotas.compacts_near_quota
+            && let Some(quota_bytes) = context.quota_bytes()
+        {
+            self.spawn_until_drained(near_quota::run(context.clone(), quota_bytes));
+        }
         self.spawn_until_drained(crate::api::services::auth::watch_token_keys(context.clone()));
         let (metrics, faults) = (context.shared.backups.clone(), context.faults.clone());
         if let Some(backups) = Schedule::new(settings, self.node.clone(), metrics, faults) {
@@ -437,14 +453,14 @@ impl Server {
                 }
                 () = without_quorum::may_serve(&node, settings), if clients.is_some() => {
                     warn!("no quorum; serving serializable reads, status and snapshots from local data, which may be stale");
-                    self.open(clients);
+                    self.open(settings, clients);
                 }
             }
         }
     }
 
     /// Starts to serve clients, unless it has already.
-    fn open(&mut self, clients: &mut Option<Clients>) {
+    fn open(&mut self, settings: &Settings, clients: &mut Option<Clients>) {
         let Some(Clients {
             metrics_site,
             front,
@@ -460,7 +476,7 @@ impl Server {
             self.config.limits.max_request_bytes,
             self.stop.drain.clone(),
         );
-        let (status_page, sampling) = StatusPage::start(front.clone(), certificates, &self.config);
+        let (status_page, sampling) = StatusPage::start(front.clone(), certificates, settings);
         if self.config.http.status_page {
             self.spawn_until_drained(sampling);
         }
@@ -679,6 +695,8 @@ fn log_configuration(settings: &Settings) {
         "initial-cluster" = config.cluster.initial_cluster,
         "initial-cluster-token" = config.cluster.token,
         "quota-backend-bytes" = config.cluster.quota_backend_bytes.unwrap_or(0),
+        "quota-prefix-bytes" = %settings.quotas.prefix_rules,
+        "compact-near-quota" = settings.quotas.compacts_near_quota,
         "max-request-bytes" = config.limits.max_request_bytes,
         "max-txn-ops" = config.limits.max_txn_ops,
         "max-concurrent-streams" = config.limits.max_concurrent_streams,
@@ -689,6 +707,17 @@ fn log_configuration(settings: &Settings) {
         "archive-url" = settings.archive.location.as_ref().map(tracing::field::display),
         "starting an etcd server"
     );
+    if settings
+        .quotas
+        .prefix_rules
+        .limits_of(b"compact_rev_key")
+        .next()
+        .is_some()
+    {
+        warn!(
+            "a rule of --quota-prefix-bytes covers compact_rev_key; kube-apiserver cannot compact while that key is refused"
+        );
+    }
     if config.unsafe_no_fsync {
         warn!("fsync is disabled (--unsafe-no-fsync): a crash of this machine can lose data");
     }

@@ -1,4 +1,4 @@
-//! Put: checks the quota, validates the request and passes the command to `write.rs`.
+//! Put: checks the quotas, validates the request and passes the command to `write.rs`.
 
 use std::sync::Arc;
 
@@ -8,6 +8,7 @@ use prost::Message;
 
 use super::reply::Reply;
 use super::write;
+use crate::api::services::prefix_quota::{self, Write};
 use crate::api::services::{ServiceContext, quota};
 use crate::rpc::convert;
 use crate::rpc::errors::ClientError;
@@ -30,5 +31,8 @@ async fn put_command(context: &ServiceContext, request: pb::PutRequest) -> Resul
     let encoded_bytes = request.encoded_len();
     let put = convert::put(request)?;
     context.check_request_size(encoded_bytes)?;
+    if prefix_quota::looks_exceeded(context, Write::Put(&put)) {
+        Box::pin(prefix_quota::refuse_if_confirmed(context, Write::Put(&put))).await?;
+    }
     Ok(Command::Put(put))
 }

@@ -13,6 +13,7 @@ use super::read_txn::{self, ReadPath};
 use super::reply::{self, Reply, WHOLE_BYTES_MAX};
 use super::write::{self, WriteResponse};
 use crate::api::services::metrics::RequestKind;
+use crate::api::services::prefix_quota::{self, Write};
 use crate::api::services::{ServiceContext, quota};
 use crate::rpc::convert;
 use crate::rpc::errors::ClientError;
@@ -62,6 +63,9 @@ async fn checked_txn(
     let txn = convert::txn(request, context.limits.max_txn_ops)?;
     if let Some(encoded_bytes) = encoded_bytes {
         context.check_request_size(encoded_bytes)?;
+    }
+    if prefix_quota::looks_exceeded(context, Write::Txn(&txn)) {
+        Box::pin(prefix_quota::refuse_if_confirmed(context, Write::Txn(&txn))).await?;
     }
     Ok((path, txn))
 }

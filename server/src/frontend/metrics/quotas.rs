@@ -1,0 +1,49 @@
+//! Metrics of `--compact-near-quota` and `--quota-prefix-bytes`.
+
+use kelson_storage::store::StoreReader;
+
+use super::Text;
+use crate::api::services::near_quota::NearQuotaCompactions;
+use crate::api::services::prefix_quota::{PrefixQuotas, PrefixUsage};
+
+/// Writes the metrics. `/metrics` needs no credentials, so a rule is labeled with its number and never with a key.
+pub(super) fn write(
+    text: &mut Text,
+    near_quota: &NearQuotaCompactions,
+    quotas: Option<&PrefixQuotas>,
+    reader: &StoreReader,
+) {
+    text.counter(
+        "kelson_compactions_near_quota_total",
+        "Compactions that this member has proposed because the database was near its quota.",
+        near_quota.count(),
+    );
+    let Some(quotas) = quotas else {
+        return;
+    };
+    let (usage, rules) = (quotas.usage(reader), 0..quotas.rules.all().len());
+    let number = |rule: usize| (rule + 1).to_string();
+
+    let name = "kelson_prefix_quota_used_ratio";
+    text.family(
+        name,
+        "gauge",
+        "Used share of the limit in the fullest prefix of each rule of --quota-prefix-bytes.",
+    );
+    for rule in rules.clone() {
+        let shares = usage
+            .iter()
+            .filter(|prefix| prefix.rule == rule)
+            .map(PrefixUsage::share);
+        text.sample(name, &[("rule", &number(rule))], shares.fold(0.0, f64::max));
+    }
+    let name = "kelson_prefix_quota_refusals_total";
+    text.family(
+        name,
+        "counter",
+        "Writes that each rule of --quota-prefix-bytes has refused.",
+    );
+    for rule in rules {
+        text.sample(name, &[("rule", &number(rule))], quotas.refusals(rule));
+    }
+}
