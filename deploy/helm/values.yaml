@@ -87,6 +87,10 @@ resources:
 
 # History to keep. "0" leaves compaction to a client, such as kube-apiserver.
 autoCompactionRetention: 1h
+# Discards the oldest history when the database nears its quota, even if the retention would keep it.
+compactNearQuota: true
+# Limits on the live data below prefixes, such as "/tenants/*/=536870912". They need an image of 0.5.0 or later.
+prefixQuotas: []
 
 # The Service for clients. For those outside Kubernetes, also set tls.extraDnsNames and networkPolicy.clients.
 service:

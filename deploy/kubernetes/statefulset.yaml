@@ -84,7 +84,7 @@ metadata:
     app.kubernetes.io/instance: "kelson"
 data:
   peerUrls: "https://kelson-0.kelson-members.kelson.svc.cluster.local:2380,https://kelson-1.kelson-members.kelson.svc.cluster.local:2380,https://kelson-2.kelson-members.kelson.svc.cluster.local:2380"
-  template: "8e3e72400e58cdac"
+  template: "1fd1de544582465e"
 ---
 # Source: kelson/templates/services.yaml
 apiVersion: v1
@@ -136,7 +136,7 @@ metadata:
   labels:
     app.kubernetes.io/name: kelson
     app.kubernetes.io/instance: "kelson"
-  annotations: {kelson/template: "8e3e72400e58cdac"}
+  annotations: {kelson/template: "1fd1de544582465e"}
 spec:
   serviceName: kelson-members
   replicas: 3
@@ -227,6 +227,7 @@ spec:
                 fieldRef: {fieldPath: metadata.uid}
             # Unlike a flag, a variable does not fail an image that is older than the chart.
             - {name: ETCD_SELF_ADD_REJOIN_DELAY, value: "5m"}
+            - {name: ETCD_COMPACT_NEAR_QUOTA, value: "true"}
             - {name: ETCDCTL_ENDPOINTS, value: "https://$(POD_NAME).kelson-members.kelson.svc.cluster.local:2379"}
             - {name: ETCDCTL_CACERT, value: /etc/kelson/client/ca.crt}
             - {name: ETCDCTL_CERT, value: /etc/kelson/client/tls.crt}

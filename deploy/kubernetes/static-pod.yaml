@@ -1,5 +1,5 @@
-# What kubeadm writes to /etc/kubernetes/manifests/etcd.yaml, with Kelson's image. Replace NODE-NAME and NODE-IP; on a
-# control plane that has this file already, change only the line `image:`. Kelson converts etcd's data; read
+# What kubeadm writes to /etc/kubernetes/manifests/etcd.yaml, with Kelson's image and --compact-near-quota. Replace
+# NODE-NAME and NODE-IP; on a control plane that has this file already, change only those two lines. Kelson converts etcd's data; read
 # docs/migration.md first, and docs/kubernetes.md for the settings that keep this image through `kubeadm upgrade`.
 apiVersion: v1
 kind: Pod
@@ -20,6 +20,7 @@ spec:
         - --advertise-client-urls=https://NODE-IP:2379
         - --cert-file=/etc/kubernetes/pki/etcd/server.crt
         - --client-cert-auth=true
+        - --compact-near-quota=true
         - --data-dir=/var/lib/etcd
         - --feature-gates=InitialCorruptCheck=true
         - --initial-advertise-peer-urls=https://NODE-IP:2380

@@ -53,6 +53,16 @@ tests:
         exp_samples: [{ labels: '{instance="bad"}', value: 1 }]
   - interval: 1m
     input_series:
+      - { series: 'kelson_prefix_quota_used_ratio{instance="bad", rule="1"}', values: '0.8x90' }
+      - { series: 'kelson_prefix_quota_used_ratio{instance="good", rule="1"}', values: '0.79x90' }
+      - { series: 'kelson_prefix_quota_refusals_total{instance="bad", rule="1"}', values: '0+1x90' }
+      - { series: 'kelson_prefix_quota_refusals_total{instance="good", rule="1"}', values: '5x90' }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname=~"KelsonPrefixQuota.*", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{instance="bad"}', value: 2 }]
+  - interval: 1m
+    input_series:
       - { series: 'kelson_response_memory_refused_total{instance="bad"}', values: '0+1x90' }
       - { series: 'kelson_response_memory_refused_total{instance="good"}', values: '5x90' }
     promql_expr_test:

@@ -56,6 +56,21 @@ groups:
         annotations:
           summary: The data takes more than 80% of the quota.
           description: '{{ $labels.instance }} will refuse writes at the quota. Compact, or find the largest prefixes on its status page.'
+      - alert: KelsonPrefixQuotaNearlyUsed
+        expr: kelson_prefix_quota_used_ratio >= 0.8
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: A prefix takes 80% of its quota.
+          description: '{{ $labels.instance }} will refuse new keys below a prefix of rule {{ $labels.rule }} of --quota-prefix-bytes. Its status page names the prefix.'
+      - alert: KelsonPrefixQuotaExceeded
+        expr: rate(kelson_prefix_quota_refusals_total[5m]) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: A full prefix refuses new keys.
+          description: '{{ $labels.instance }} refuses writes by rule {{ $labels.rule }} of --quota-prefix-bytes. Its status page names the prefix.'
       - alert: KelsonResponseMemoryExhausted
         expr: rate(kelson_response_memory_refused_total[5m]) > 0
         for: 5m

@@ -17,3 +17,6 @@ initial-advertise-peer-urls: http://localhost:2380
 
 # History grows until it is compacted. Leave this off for Kubernetes, which compacts by itself.
 #auto-compaction-retention: 1h
+
+# Discards the oldest history when the database nears its quota, so that history never makes the cluster read-only.
+compact-near-quota: true

@@ -64,6 +64,9 @@ spec:
         - --client-cert-auth
         {{- end }}
         - {{ print "--auto-compaction-retention=" (include "kelson.text" .Values.autoCompactionRetention) | quote }}
+        {{- with .Values.prefixQuotas }}
+        - {{ print "--quota-prefix-bytes=" (join "," .) | replace "$" "$$" | quote }}
+        {{- end }}
         {{- if $secrets.auth }}
         - --auth-root-password-file=/etc/kelson/auth/password
         {{- end }}
@@ -91,6 +94,11 @@ spec:
             fieldRef: {fieldPath: metadata.uid}
         # Unlike a flag, a variable does not fail an image that is older than the chart.
         - {name: ETCD_SELF_ADD_REJOIN_DELAY, value: {{ default "5m" .Values.rejoinDelay | quote }}}
+        {{- /* A member refuses a variable whose flag is given too. The value is missing after an upgrade with --reuse-values. */}}
+        {{- $isOverridden := regexMatch "compact-near-quota|ETCD_COMPACT_NEAR_QUOTA" (toJson (list .Values.extraArgs .Values.extraEnv)) }}
+        {{- if not (or $isOverridden (eq (toString .Values.compactNearQuota) "false")) }}
+        - {name: ETCD_COMPACT_NEAR_QUOTA, value: "true"}
+        {{- end }}
         - {name: ETCDCTL_ENDPOINTS, value: "https://$(POD_NAME).{{ $domain }}:2379"}
         {{- include "kelson.clientEnv" . | nindent 8 }}
         {{- if .Values.extraEnv }}{{ include "kelson.extraEnv" . | nindent 8 }}{{ end }}

@@ -77,6 +77,18 @@ class Rendering(unittest.TestCase):
         self.assertEqual(text.count('value: "8589934592"'), 2)
         self.assertNotRegex(text, r"\de\+\d")
 
+    def test_compaction_near_the_quota_is_on_by_a_variable_that_an_older_image_ignores(self) -> None:
+        def members(values: dict[str, object]) -> str:
+            return render(values)["StatefulSet/kelson"]
+
+        # Helm deletes a key whose value is null, as if the release's chart had never had it.
+        for values in ({}, {"compactNearQuota": None}, {"image": {"tag": "3.7.1-kelson.0.4.0"}}):
+            self.assertIn('{name: ETCD_COMPACT_NEAR_QUOTA, value: "true"}', members(values))
+            self.assertNotIn("--compact-near-quota", members(values))
+        for values in ({"compactNearQuota": False}, {"extraArgs": ["--compact-near-quota=false"]}):
+            self.assertNotIn("ETCD_COMPACT_NEAR_QUOTA", members(values))
+        self.assertIn('"--quota-prefix-bytes=/a/*/=100,/b/=-1"', members({"prefixQuotas": ["/a/*/=100", "/b/=-1"]}))
+
     def test_the_name_and_the_service_can_be_chosen(self) -> None:
         objects = render({"fullnameOverride": "store", "service": {"type": "LoadBalancer", "annotations": {"internal": "yes"}}})
         self.assertEqual([name for name in objects if "/store" not in name], [])

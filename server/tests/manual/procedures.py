@@ -227,11 +227,20 @@ def restore_from_copies(site: Site) -> None:
 def use_up_the_quota(site: Site) -> None:
     for machine in site.machines:
         machine.run("echo ETCD_QUOTA_BACKEND_BYTES=2000000 >> /etc/kelson/kelson.env; systemctl restart kelson")
-    fill = "head -c 500000 /dev/zero | etcdctl put /large"
-    expect_quoted("database space exceeded", site.fails(f"for _ in 1 2 3 4 5; do {fill}; done"))
+    fill = "head -c 480000 /dev/zero | etcdctl put /large/$N"
+    expect_quoted("database space exceeded", site.fails(f"for N in 1 2 3 4 5; do {fill}; done"))
     site.doctor_reports("NOSPACE")
+    site.workstation.run("etcdctl del /large/ --prefix")
     site.follow("The quota is used up 1")
-    site.workstation.run(fill)
+    site.workstation.run(f"N=1; {fill}")
+
+    for machine in site.machines:
+        machine.run("echo ETCD_QUOTA_PREFIX_BYTES=/large/=400000 >> /etc/kelson/kelson.env; systemctl restart kelson")
+    expect_quoted("prefix quota exceeded", site.fails(f"N=2; {fill}"))
+    site.doctor_reports("refuses new keys")
+    site.workstation.run("etcdctl del /large/ --prefix; etcdctl put /large/small 1")
+    for machine in site.machines:
+        machine.run("sed -i /QUOTA_PREFIX/d /etc/kelson/kelson.env; systemctl restart kelson")
 
 
 def run_inside() -> None:

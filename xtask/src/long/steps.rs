@@ -159,6 +159,14 @@ pub(super) const STEPS: &[Step] = &[
         }),
     },
     Step {
+        name: "quotas",
+        help: "a real kube-apiserver that fills the database with history, and then floods one prefix (needs micromamba)",
+        action: Action::Suite(Suite {
+            commands: &["server/tests/kubernetes/quotas.sh"],
+            tools: &[Tool::Kelson, Tool::Kubernetes],
+        }),
+    },
+    Step {
         name: "informers",
         help: "two kube-apiservers and their informers under faults (needs Go and micromamba)",
         action: Action::Suite(Suite {
