@@ -37,7 +37,7 @@ def misdiagnoses(binary: Path, cluster: Cluster, situation: Situation, step: Ste
     # Members report these faults for some time after their end.
     hindered = {(cause.members[0], CHECKS[cause.action]) for cause in situation.event.steps if cause.action in CHECKS}
     may |= {number for number, _ in hindered}
-    endpoint = f"{cluster.hosts[situation.witnesses[0]].client_address}:2379"
+    endpoint = f"{cluster.hosts[situation.observers[0]].client_address}:2379"
     command = [str(binary), "doctor", "-w", "json", f"--endpoints={endpoint}", f"--command-timeout={TIMEOUT_SECONDS}s"]
     output = subprocess.run(command, capture_output=True, text=True, check=False).stdout
     with Path("doctor.log").open("a") as log:

@@ -12,9 +12,9 @@ GAP_FACTOR, GAP_SLACK_SECONDS = 1.5, 1.0
 
 @dataclass(frozen=True)
 class Outcome:
-    # The longest time in which no witness acknowledged a write.
+    # The longest time in which no observer acknowledged a write.
     cluster_gap_seconds: float
-    # The longest time in which one witness acknowledged none. It shows a member that is left out, but is too lax alone:
+    # The longest time in which one observer acknowledged none. It shows a member that is left out, but is too lax alone:
     # on slow disks, etcd's followers take three times as long as its leader.
     member_gap_seconds: float
     # If false, the run stopped waiting, and the member gap is a lower bound.

@@ -93,7 +93,7 @@ class Situation:
     event: Event
 
     @property
-    def witnesses(self) -> list[int]:
+    def observers(self) -> list[int]:
         """The members through which gaps are measured and the lease is renewed."""
         return [member for member in self.environment.running if member not in self.event.victims]
 

@@ -168,14 +168,14 @@ def measure(trial: Trial, cluster: Cluster) -> Outcome:
     cluster.prepare()
     if cluster.certificates and time.time() > cluster.certificates.expiry:
         raise RunError("the certificates expired before the cluster was prepared")
-    hold_lease([cluster.members[number].endpoint for number in situation.witnesses])
+    hold_lease([cluster.members[number].endpoint for number in situation.observers])
     writers = {
         number: Writer(f"{PREFIX}m{number}/", partial(put, cluster.members[number].endpoint))
         for number in situation.environment.running
     }
-    witnesses = [writers[number] for number in situation.witnesses]
+    observers = [writers[number] for number in situation.observers]
     # The first write's latency is no gap.
-    if not await_writes(witnesses, time.monotonic(), 0, RECOVERY_SECONDS):
+    if not await_writes(observers, time.monotonic(), 0, RECOVERY_SECONDS):
         raise RunError("no write succeeded before the measurement")
 
     log(f"measuring: {situation}")
@@ -185,7 +185,7 @@ def measure(trial: Trial, cluster: Cluster) -> Outcome:
     notes, misdiagnoses = play(trial, cluster)
     last_step = time.monotonic()
     time.sleep(AFTER_SECONDS if steps else UNEVENTFUL_SECONDS - BEFORE_SECONDS)
-    has_resumed = await_writes(witnesses, start, last_step, trial.patience_seconds)
+    has_resumed = await_writes(observers, start, last_step, trial.patience_seconds)
     end = time.monotonic()
 
     gaps = {number: longest_gap([writer], start, end) for number, writer in writers.items()}
@@ -202,8 +202,8 @@ def measure(trial: Trial, cluster: Cluster) -> Outcome:
     cluster.heal()
     has_kept_lease, violations = audit(cluster, {write.key for writer in writers.values() for write in writer.writes})
     return Outcome(
-        cluster_gap_seconds=round(longest_gap(witnesses, start, end)[0], 3),
-        member_gap_seconds=round(max(gaps[number][0] for number in situation.witnesses), 3),
+        cluster_gap_seconds=round(longest_gap(observers, start, end)[0], 3),
+        member_gap_seconds=round(max(gaps[number][0] for number in situation.observers), 3),
         has_resumed=has_resumed,
         has_kept_lease=has_kept_lease,
         violations=cluster.violations() + violations + misdiagnoses,

@@ -128,11 +128,11 @@ pub fn shell_word(text: &str) -> String {
     shlex::try_quote(&text).map(Into::into).unwrap_or_default()
 }
 
-/// Returns etcd's error for member `id`, which `witness` knows from a run that its directory lacks. `finding` describes
+/// Returns etcd's error for member `id`, which `informant` knows from a run that its directory lacks. `finding` describes
 /// the directory.
-pub fn lost_state(id: u64, witness: &str, finding: &str) -> String {
+pub fn lost_state(id: u64, informant: &str, finding: &str) -> String {
     format!(
-        "member {id:x} has already been bootstrapped: {witness} knows it from an earlier run, but {finding}. Its vote \
+        "member {id:x} has already been bootstrapped: {informant} knows it from an earlier run, but {finding}. Its vote \
          could erase acknowledged writes. Start it on the data directory that it last ran on. If that is lost, it can only \
          return as a new member with a new id: {}",
         replacement_steps(id)

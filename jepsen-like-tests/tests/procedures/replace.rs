@@ -95,7 +95,7 @@ async fn self_heal_after_a_majority_has_lost_its_volumes() {
         drill.spawn(told);
         drill.wait_for_log(told, "waiting to join the cluster").await;
 
-        // The waiting member outlives its witness, a restart, and a peer that takes itself for a founder.
+        // The waiting member outlives its informant, a restart, and a peer that takes itself for a founder.
         drill.stop(survivor).await;
         drill.stop(told).await;
         drill.spawn_in_any_order(&[told, untold]).await;

@@ -17,7 +17,7 @@
 //! * A member that starts empty takes no part in Raft until it is *admitted*: until it forms a quorum with
 //!   peers that have no record of it. It is not recorded before that, so a wrong start does not lock out the
 //!   real directory.
-//! * Any other member first *hears* its peers, for at most an election timeout. A witness then learns that a quorum has
+//! * Any other member first *hears* its peers, for at most an election timeout. An informant then learns that a quorum has
 //!   gone on without it before it can depose that quorum's leader.
 //!
 //! `verdict.rs` decides which of two members stops, from these records and from their history ids (`history.rs`). That
@@ -70,7 +70,7 @@ const SAVE_EVERY: Duration = Duration::from_secs(5);
 /// resumes from a pause reads its open connections before it accepts those that have waited.
 const OVERTAKEN_WITHIN: Duration = Duration::from_secs(1);
 
-/// What a witness has found about a directory that has data.
+/// What an informant has found about a directory that has data.
 const OLD_COPY: &str = "this data directory is older than that run: it is an old copy, or lost writes after an fsync (to \
                         restore all members from copies, see docs/recovery.md)";
 const RECREATED: &str = "this data directory is older than that run, or was recreated: its cluster was bootstrapped empty (to \
@@ -220,7 +220,7 @@ impl AmnesiaGuard {
             return Err(parts.unusable(content.refusal));
         }
         let progress = (parts.progress)();
-        // The term of a restore must not hide from a witness that the copy lacks entries.
+        // The term of a restore must not hide from an informant that the copy lacks entries.
         let start = parts
             .restored
             .filter(|_| content.own.is_empty())
@@ -364,7 +364,7 @@ impl AmnesiaGuard {
     pub(crate) fn report_for(&self, peer: u64) -> peer::IncarnationReport {
         let own = self.own_report();
         let mut sightings = self.records.lock().sightings.to_vec();
-        // A witness that is about to stop must not turn the members of a quorum against each other.
+        // An informant that is about to stop must not turn the members of a quorum against each other.
         sightings.retain(|seen| seen.member == peer || self.has_heard());
         peer::IncarnationReport {
             own: self.history.clone(),
@@ -427,8 +427,8 @@ impl AmnesiaGuard {
             return Err(format!("the incarnation report of member {peer:x} is malformed"));
         }
         let theirs = exchange.theirs.unwrap_or_default();
-        // A witness with a history id takes a restored member for one of another history, whatever its term.
-        let forgives = |witness: HistoryReport, other: HistoryReport| [0, other.id].contains(&witness.id);
+        // An informant with a history id takes a restored member for one of another history, whatever its term.
+        let forgives = |informant: HistoryReport, other: HistoryReport| [0, other.id].contains(&informant.id);
         let is_outdated = report.filter(|report| self.contradicts(peer, report, forgives(own, theirs)));
         let differs = self.differs_from(peer, exchange.theirs, report);
         if !differs && is_outdated.is_some_and(|report| self.may_be_delayed(peer, report, exchange.since)) {
@@ -470,7 +470,9 @@ impl AmnesiaGuard {
                 format!("member {peer:x} is of another history: one of the two was restored or recreated")
             }
             Verdict::CloseOutdated => self.accuse(peer, report),
-            Verdict::IgnoreWitness => format!("member {peer:x} is from before a restore, and has no quorum"),
+            Verdict::IgnoreInformant => {
+                format!("member {peer:x} is from before a restore, and has no quorum")
+            }
             Verdict::Stop(Cause::LostState) => self.stop(peer),
             Verdict::Stop(Cause::Recreated) => self.stop_for_loss(peer, RECREATED, Mark::Unusable),
             Verdict::Stop(Cause::OtherHistory) => self.stop_for_quorum(peer, own.has_quorum),
@@ -542,7 +544,7 @@ impl AmnesiaGuard {
             nonce: running.nonce,
             progress: report.progress,
         });
-        // Until it has heard them, a witness keeps its own evidence about the others.
+        // Until it has heard them, an informant keeps its own evidence about the others.
         let indirect = report.sightings.iter().filter(|seen| {
             self.has_heard()
                 && ![self.parts.id, peer].contains(&seen.member)
@@ -563,11 +565,11 @@ impl AmnesiaGuard {
         }
     }
 
-    /// Refuses all further connections and has [`Self::run`] stop this member, because `witness` has shown
+    /// Refuses all further connections and has [`Self::run`] stop this member, because `informant` has shown
     /// that it lost state. Returns the reason.
-    pub(crate) fn stop(&self, witness: u64) -> String {
+    pub(crate) fn stop(&self, informant: u64) -> String {
         if self.is_empty() {
-            return self.stop_for_loss(witness, "this data directory was empty", Mark::Unusable);
+            return self.stop_for_loss(informant, "this data directory was empty", Mark::Unusable);
         }
         // Setting a restored directory aside would undo the restore.
         let mark = if self.is_restored() {
@@ -575,14 +577,14 @@ impl AmnesiaGuard {
         } else {
             Mark::OldCopy
         };
-        self.stop_for_loss(witness, OLD_COPY, mark)
+        self.stop_for_loss(informant, OLD_COPY, mark)
     }
 
-    fn stop_for_loss(&self, witness: u64, finding: &str, mark: Mark) -> String {
+    fn stop_for_loss(&self, informant: u64, finding: &str, mark: Mark) -> String {
         kelson_storage::cover!("lost_state_detected");
         self.refuse(
             mark,
-            lost_state(self.parts.id, &format!("member {witness:x}"), finding),
+            lost_state(self.parts.id, &format!("member {informant:x}"), finding),
         )
     }
 

@@ -89,34 +89,34 @@ impl Member {
 
 #[tokio::test]
 async fn a_process_that_is_reverted_with_its_memory_stops() {
-    let (witness, reverted) = (start(1, 1, at(2, 9), None), start(2, 1, at(2, 5), None));
+    let (informant, reverted) = (start(1, 1, at(2, 9), None), start(2, 1, at(2, 5), None));
     let delayed = reverted.guard.report_for(1);
     *reverted.progress.lock() = at(2, 9);
-    witness.hears(&reverted).await.unwrap();
-    witness
+    informant.hears(&reverted).await.unwrap();
+    informant
         .guard
         .meet(request(2, &delayed, Instant::now()))
         .await
         .unwrap();
-    reverted.hears(&witness).await.unwrap();
+    reverted.hears(&informant).await.unwrap();
 
     *reverted.progress.lock() = at(2, 5);
-    let refusal = reverted.hears(&witness).await.unwrap_err();
+    let refusal = reverted.hears(&informant).await.unwrap_err();
     assert!(refusal.contains("older than that run"), "{refusal}");
 }
 
 #[tokio::test]
-async fn a_witness_refuses_a_restored_member_until_a_quorum_has_admitted_it() {
-    let witness = start(1, 1, at(2, 9), None);
-    witness.hears(&start(2, 5, at(2, 9), None)).await.unwrap();
-    // More starts than the witness knows of, so that only the log gives the copy away.
+async fn an_informant_refuses_a_restored_member_until_a_quorum_has_admitted_it() {
+    let informant = start(1, 1, at(2, 9), None);
+    informant.hears(&start(2, 5, at(2, 9), None)).await.unwrap();
+    // More starts than the informant knows of, so that only the log gives the copy away.
     let alone = restore(2, 8, at(2, 5));
     assert!(!alone.guard.is_admitted());
-    witness.hears(&alone).await.unwrap_err();
-    alone.hears(&witness).await.unwrap_err();
+    informant.hears(&alone).await.unwrap_err();
+    alone.hears(&informant).await.unwrap_err();
     assert!(
         alone.guard.records.lock().refusal.is_empty(),
-        "a witness without a quorum is ignored"
+        "an informant without a quorum is ignored"
     );
     assert!(
         alone.guard.contacts().borrow().is_empty(),
@@ -125,8 +125,8 @@ async fn a_witness_refuses_a_restored_member_until_a_quorum_has_admitted_it() {
 
     let admitted = restore(2, 3, at(2, 5));
     admitted.guard.admit();
-    admitted.hears(&witness).await.unwrap();
-    witness.hears(&admitted).await.unwrap();
+    admitted.hears(&informant).await.unwrap();
+    informant.hears(&admitted).await.unwrap();
 }
 
 #[tokio::test]
@@ -146,18 +146,18 @@ async fn a_restored_member_leaves_the_election_to_a_connected_voter_with_a_newer
 
 #[tokio::test(start_paused = true)]
 async fn a_report_that_a_restart_has_overtaken_is_refused_without_an_accusation() {
-    let witness = start(1, 1, at(2, 9), None);
+    let informant = start(1, 1, at(2, 9), None);
     let (delayed, dialed) = (start(2, 4, at(2, 9), None).guard.report_for(1), Instant::now());
-    witness.hears(&start(2, 5, at(2, 9), None)).await.unwrap();
+    informant.hears(&start(2, 5, at(2, 9), None)).await.unwrap();
     tokio::time::advance(10 * OVERTAKEN_WITHIN).await;
-    witness
+    informant
         .guard
         .meet(request(2, &delayed, dialed))
         .await
         .unwrap_err();
-    assert!(witness.guard.records.lock().logged.is_empty());
+    assert!(informant.guard.records.lock().logged.is_empty());
 
-    let refusal = witness.guard.meet(request(2, &delayed, Instant::now())).await;
+    let refusal = informant.guard.meet(request(2, &delayed, Instant::now())).await;
     assert!(refusal.unwrap_err().contains("outdated data directory"));
-    assert!(witness.guard.records.lock().logged.contains_key(&2));
+    assert!(informant.guard.records.lock().logged.contains_key(&2));
 }

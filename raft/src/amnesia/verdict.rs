@@ -55,7 +55,7 @@ pub(super) enum Verdict {
     /// Close it, because the peer has lost state.
     CloseOutdated,
     /// Close it and keep running, although the peer contradicts this member.
-    IgnoreWitness,
+    IgnoreInformant,
     /// Stop this member.
     Stop(Cause),
 }
@@ -76,7 +76,7 @@ pub(super) fn verdict(meeting: &Meeting) -> Verdict {
     let Meeting {
         own, peer, differs, ..
     } = *meeting;
-    // A cluster that has met the witness is not the younger one: the witness was restored or recreated since.
+    // A cluster that has met the informant is not the younger one: the informant was restored or recreated since.
     let is_recreated = |one: Side, other: Side| {
         one.is_contradicted && !other.is_known && one.history.began_empty && (differs || one.history.id == 0)
     };
@@ -96,7 +96,7 @@ pub(super) fn verdict(meeting: &Meeting) -> Verdict {
     } else if !own.is_contradicted {
         Verdict::Accept
     } else if !peer.history.has_quorum && (own.history.has_quorum || meeting.is_restored) {
-        Verdict::IgnoreWitness
+        Verdict::IgnoreInformant
     } else {
         Verdict::Stop(Cause::LostState)
     }
@@ -191,14 +191,14 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_has_met_its_witness_is_not_taken_for_recreated() {
+    fn a_cluster_that_has_met_its_informant_is_not_taken_for_recreated() {
         for meeting in meetings().into_iter().filter(|meeting| meeting.peer.is_known) {
             assert_ne!(verdict(&meeting), Verdict::Stop(Cause::Recreated), "{meeting:?}");
         }
     }
 
     #[test]
-    fn one_witness_stops_an_empty_member() {
+    fn one_informant_stops_an_empty_member() {
         for meeting in meetings() {
             let empty = Meeting {
                 is_empty: true,

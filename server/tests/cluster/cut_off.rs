@@ -34,9 +34,9 @@ async fn a_stopped_leader_is_replaced_and_never_answers_from_the_past() {
     let gap = load.shared.pulse.longest();
     let marked_at = cluster.client(survivor).put("z/marker", "after").await;
     // A connection of its own: what is asked here waits in the socket and is read first of all after the pause.
-    let witness = cluster.client(old);
+    let observer = cluster.client(old);
     let mut waiting = tokio::task::JoinSet::new();
-    waiting.spawn(async move { witness.range(single("z/marker")).await });
+    waiting.spawn(async move { observer.range(single("z/marker")).await });
     // The length of the fault, not a wait for anything.
     tokio::time::sleep_until(stopped_at + STOPPED_FOR).await;
     cluster[old].signal(libc::SIGCONT);

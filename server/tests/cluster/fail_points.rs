@@ -126,7 +126,7 @@ async fn a_member_that_dies_at_any_point_loses_nothing() {
             Way::Leading => leader,
             _ => (leader + 1) % MEMBERS,
         };
-        let witness = (victim + 1) % MEMBERS;
+        let observer = (victim + 1) % MEMBERS;
         let mut watching = cluster.client(victim).watch();
         if way == Way::Watcher {
             watching.created(on_range("u/", "u0")).await;
@@ -140,8 +140,8 @@ async fn a_member_that_dies_at_any_point_loses_nothing() {
             204
         );
         match way {
-            Way::Compaction => compact(&cluster, witness).await,
-            Way::Bytes => write_much(&cluster, witness).await,
+            Way::Compaction => compact(&cluster, observer).await,
+            Way::Bytes => write_much(&cluster, observer).await,
             Way::Writes | Way::Leading | Way::Watcher => {}
         }
         dies_at(&mut cluster, victim, point).await;
@@ -151,7 +151,7 @@ async fn a_member_that_dies_at_any_point_loses_nothing() {
         writers = load.stop().await.writers;
         if way == Way::Bytes {
             // Or all of it would be hashed.
-            compact(&cluster, witness).await;
+            compact(&cluster, observer).await;
         }
         let (revision, tally) = judge(&cluster.client(victim), &writers, round..=round).await;
         cluster.assert_equal_hashes(revision).await;

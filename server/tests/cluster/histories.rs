@@ -210,20 +210,20 @@ async fn a_token_that_arrives_with_a_rolling_update_is_only_recorded() {
 }
 
 #[tokio::test]
-async fn a_quorum_of_old_copies_stays_when_their_witness_returns() {
+async fn a_quorum_of_old_copies_stays_when_their_informant_returns() {
     let mut cluster = start(&[]).await;
     stop(&mut cluster, 0..MEMBERS).await;
     (0..MEMBERS).for_each(|member| copy(cluster.data(member), &copy_of(&cluster, member)));
     cluster.spawn_all();
     cluster.wait_until_healthy().await;
-    // The witness gets a higher term than the quorum will have, with which it could depose the leader.
+    // The informant gets a higher term than the quorum will have, with which it could depose the leader.
     for _ in 0..3 {
         let leader = cluster.leader(2).await;
         stop(&mut cluster, [leader]).await;
         cluster.spawn(leader);
         cluster.wait_until_healthy().await;
     }
-    cluster.client(2).put("k", "only the witness has it").await;
+    cluster.client(2).put("k", "only the informant has it").await;
     cluster.kill(2);
     (0..2).for_each(|member| cluster.kill(member));
     put_back(&mut cluster, &[0, 1]);

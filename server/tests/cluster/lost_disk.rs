@@ -61,7 +61,7 @@ async fn assert_refused(cluster: &mut Members, member: usize, finding: &str) {
     }
 }
 
-/// Requires that an old copy waits beside its lone witness, and exits once `absent` has given that a quorum.
+/// Requires that an old copy waits beside its lone informant, and exits once `absent` has given that a quorum.
 async fn assert_waits_for_a_quorum(cluster: &mut Members, member: usize, absent: usize) {
     cluster[member].logs(LOOKS_RESTORED).await;
     cluster.spawn(absent);
@@ -179,15 +179,15 @@ async fn a_snapshot_of_a_running_follower_is_refused_by_its_leader_at_once() {
 
 #[tokio::test]
 async fn a_snapshot_of_a_running_leader_is_refused_by_a_restarted_follower() {
-    let (mut cluster, reverted, [witness, other]) = start().await;
+    let (mut cluster, reverted, [informant, other]) = start().await;
     snapshot_and_write(&cluster, reverted).await;
     // Progress is reported every second and saved every five.
     sleep(Duration::from_secs(8)).await;
     take_disk(&mut cluster, reverted);
-    cluster.kill(witness);
+    cluster.kill(informant);
     cluster.kill(other);
     rename(&beside(&cluster, reverted, "old"), cluster.data(reverted));
-    cluster.spawn(witness);
+    cluster.spawn(informant);
     cluster.spawn(reverted);
     assert_waits_for_a_quorum(&mut cluster, reverted, other).await;
     return_disk(&mut cluster, reverted).await;

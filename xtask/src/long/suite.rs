@@ -42,7 +42,10 @@ impl Suite {
                     Tool::Kelson => command.env("KELSON", kelson),
                     Tool::Kubernetes => command
                         .env("KUBE_APISERVER", directory.join("kube-apiserver"))
-                        .env("KUBE_CONTROLLER_MANAGER", directory.join("kube-controller-manager"))
+                        .env(
+                            "KUBE_CONTROLLER_MANAGER",
+                            directory.join("kube-controller-manager"),
+                        )
                         .env("KUBEADM", directory.join("kubeadm")),
                     Tool::Etcdctl => command.env("ETCDCTL", directory.join("etcdctl")),
                     Tool::Prometheus => command.env("PROMETHEUS", directory.join("prometheus")),
