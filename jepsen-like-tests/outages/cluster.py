@@ -24,6 +24,7 @@ STARTUP_SECONDS = 30
 # How long a member has to exit after SIGTERM, before a restart kills it as a service manager would.
 GRACE_SECONDS = 15
 LONG_LOG_ENTRIES = 2000
+THIRD_SITE_ROUND_TRIP_SECONDS = 0.08
 # What Kelson logs about a peer that has lost data, and what etcd logs when it has lost its own.
 ACCUSATIONS = ("log of a remote peer went back", "empty or outdated data directory", "corrupted, truncated, or lost")
 
@@ -75,6 +76,7 @@ class Cluster:
 
     def __init__(self, binary: Path, environment: Environment, certificate_seconds: int = DAY_SECONDS) -> None:
         self.environment = environment
+        self._is_kelson = "kelson" in subprocess.check_output([binary, "--version"], text=True).lower()
         Path("data").mkdir()
         command("mount", "-t", "tmpfs", "data", "data")
         self.hosts = [Host(number) for number in range(environment.size)]
@@ -95,12 +97,20 @@ class Cluster:
             f"--name=m{number}",
             f"--data-dir=data/m{number}",
             f"--listen-client-urls=http://{host.client_address}:2379",
-            f"--advertise-client-urls=http://{host.client_address}:2379",
+            *self._role(number),
             f"--listen-peer-urls={scheme}://{host.peer_address}:2380",
             f"--initial-advertise-peer-urls={urls[number]}",
             "--initial-cluster=" + ",".join(f"m{peer}={url}" for peer, url in enumerate(urls)),
             *(Certificates.FLAGS if self.certificates else ()),
         ]
+
+    def _role(self, number: int) -> list[str]:
+        """Returns the flags that say whether clients find the member, and whether it should lead. etcd has only the first kind."""
+        advertised = f"--advertise-client-urls=http://{self.hosts[number].client_address}:2379"
+        if not (self.environment.has_sites and self._is_kelson):
+            return [advertised]
+        first, _, third = self.environment.sites.values()
+        return ["--witness"] if number in third else [advertised, f"--leader-priority={2 if number in first else 1}"]
 
     def prepare(self) -> None:
         """Waits for the members, makes member 0 the leader, and brings about the environment except its slow disks."""
@@ -119,6 +129,8 @@ class Cluster:
         if environment.has_member_down:
             self.members[-1].stop(signal.SIGKILL)
         self.router.round_trip_seconds = environment.round_trip_ms / 1000
+        if environment.has_sites:
+            self.router.distant = {environment.size - 1: THIRD_SITE_ROUND_TRIP_SECONDS}
         self.router.loss = environment.loss_percent / 100
         # TCP and the servers measure the new round trip.
         time.sleep(2)

@@ -33,6 +33,8 @@ class Router:
     def __init__(self, hosts: list[Host]) -> None:
         self.round_trip_seconds = 0.0
         self.loss = 0.0
+        # Members whose round trips take longer by this many seconds.
+        self.distant: dict[int, float] = {}
         # Pairs of a sender and a receiver.
         self.cut: set[tuple[int, int]] = set()
         # Members that receive no new connections.
@@ -52,7 +54,7 @@ class Router:
 
     def heal(self) -> None:
         self.round_trip_seconds, self.loss, self.cut, self.undialable = 0, 0, set(), set()
-        self.wrong_mtu, self.narrow = set(), {}
+        self.wrong_mtu, self.narrow, self.distant = set(), {}, {}
 
     def _forward(self) -> None:
         while True:
@@ -79,4 +81,5 @@ class Router:
             if narrow[receiver] > sent + NARROW_QUEUE_SECONDS:
                 return
             sent = narrow[receiver] = max(sent, narrow[receiver]) + len(packet) / NARROW_BYTES_PER_SECOND
-        heapq.heappush(self._in_flight, (sent + self.round_trip_seconds / 2, next(self._numbers), receiver, packet))
+        round_trip = self.round_trip_seconds + self.distant.get(sender, 0) + self.distant.get(receiver, 0)
+        heapq.heappush(self._in_flight, (sent + round_trip / 2, next(self._numbers), receiver, packet))

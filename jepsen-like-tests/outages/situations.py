@@ -45,10 +45,17 @@ class Environment:
     has_tls: bool = False
     has_member_down: bool = False
     has_long_log: bool = False
+    # Two sites with equally many members, and the last member at a distant third site. Kelson makes that one a witness.
+    has_sites: bool = False
 
     @property
     def running(self) -> tuple[int, ...]:
         return tuple(range(self.size - self.has_member_down))
+
+    @property
+    def sites(self) -> dict[str, tuple[int, ...]]:
+        half = self.size // 2
+        return {"the first site": tuple(range(half)), "the second site": tuple(range(half, 2 * half)), "the third site": (2 * half,)}
 
     def features(self) -> dict[str, str]:
         """Maps the name of each feature that is present to its description."""
@@ -64,6 +71,7 @@ class Environment:
             (self.has_names, "host names", "names"),
             (self.has_tls, "peer TLS", "TLS"),
             (self.has_long_log, "a long log", "long log"),
+            (self.has_sites, "three sites", "3 sites"),
         ]
         return {name: description for is_present, name, description in features if is_present}
 
@@ -203,6 +211,14 @@ HINDERED = {
     62: Situation(Environment(), hinder_large_write("narrow-link", 1, "a follower's link is narrow")),
 }
 
+# Seeds 63 to 68: each site falls silent, with 3 and with 5 voters.
+LOST_SITES = [
+    Situation(environment, cut("isolate", members, f"{name} is lost"))
+    for environment in (Environment(size=3, has_sites=True), Environment(size=5, has_sites=True))
+    for name, members in environment.sites.items()
+]
+FURTHER = HINDERED | dict(enumerate(LOST_SITES, start=63))
+
 
 def draw_environment(rng: random.Random) -> Environment:
     environment = Environment(
@@ -272,8 +288,8 @@ def draw(seed: int) -> Situation:
     """Returns the situation of a seed, which is 1 or more."""
     if seed <= len(FIXED):
         return FIXED[seed - 1]
-    if seed in HINDERED:
-        return HINDERED[seed]
+    if seed in FURTHER:
+        return FURTHER[seed]
     rng = random.Random(seed)
     while True:
         environment = draw_environment(rng)

@@ -96,7 +96,7 @@ def positive(text: str) -> int:
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
-    add("--seeds", type=seeds, default="1..62", metavar="A..B,C", help="both ends count (default: 1..62)")
+    add("--seeds", type=seeds, default="1..68", metavar="A..B,C", help="both ends count (default: 1..68)")
     add("--jobs", type=positive, default=5, metavar="N", help="situations at a time (default: 5)")
     add("--kelson", type=Path, default=TARGET / "release/kelson", metavar="PATH", help="default: target/release/kelson")
     add("--etcd", type=Path, default=TARGET / "peers/etcd", metavar="PATH", help="default: target/peers/etcd")

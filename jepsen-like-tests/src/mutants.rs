@@ -420,6 +420,36 @@ pub const MUTANTS: &[Mutant] = &[
         tests("integration", "prefix_quota::a_caller"),
         60,
     ),
+    by(
+        "M69",
+        "a preferred member with a slow disk gets the leadership back",
+        tests("jepsen", "priorities::a_preferred_member_with_a_slow"),
+        120,
+    ),
+    by(
+        "M70",
+        "a preferred member that keeps crashing gets the leadership back each time",
+        tests("jepsen", "priorities::a_preferred_member_that_crashes"),
+        120,
+    ),
+    by(
+        "M71",
+        "a member that is stopping keeps its priority",
+        tests("jepsen", "priorities::a_preferred_member_that_is_stopping"),
+        120,
+    ),
+    by(
+        "M72",
+        "a preferred member with a backlog to apply is chosen",
+        tests("jepsen", "priorities::a_preferred_member_with_a_backlog"),
+        120,
+    ),
+    by(
+        "M73",
+        "priority undoes move-leader immediately",
+        tests("jepsen", "priorities::the_choice_of_an_operator"),
+        120,
+    ),
 ];
 
 #[cfg(test)]

@@ -9,6 +9,31 @@ use kelson_storage::revision::LogPosition;
 /// Maximum number of members, learners included, that membership changes can reach.
 pub const MEMBERS_MAX: usize = 64;
 
+/// How strongly a member is preferred as the leader. The healthy voter with the highest priority leads.
+///
+/// No vote, commit or read depends on a priority, and every voter may lead when no other can.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LeaderPriority(pub(crate) i32);
+
+impl LeaderPriority {
+    /// The highest number that [`Self::new`] takes.
+    pub const MAX: u8 = 100;
+    /// The priority of a witness, which is below that of every ordinary member.
+    pub const WITNESS: Self = Self(-1);
+    /// What a member reports from the start of its shutdown. It stays healthy while it drains, and must not be chosen meanwhile.
+    pub(crate) const STOPPING: Self = Self(-2);
+
+    /// Returns the priority with this number, or `None` if it is above [`Self::MAX`]. The default is 0.
+    pub fn new(number: u8) -> Option<Self> {
+        (number <= Self::MAX).then_some(Self(number.into()))
+    }
+
+    /// Returns the number that [`Self::new`] took. It is -1 for a witness, and -2 for a member that is stopping.
+    pub fn number(self) -> i32 {
+        self.0
+    }
+}
+
 /// One founding member of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::exhaustive_structs, reason = "released")]
@@ -89,6 +114,8 @@ pub struct MembershipOptions {
     pub allows_self_add: bool,
     /// The `--restored` token with which this directory was last resumed, which starting peers are told.
     pub resumed_with: Option<String>,
+    /// How strongly this member is preferred as the leader.
+    pub leader_priority: LeaderPriority,
 }
 
 impl Default for MembershipOptions {
@@ -107,6 +134,7 @@ impl Default for MembershipOptions {
             archives: false,
             allows_self_add: false,
             resumed_with: None,
+            leader_priority: LeaderPriority::default(),
         }
     }
 }

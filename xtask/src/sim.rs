@@ -96,7 +96,7 @@ impl Flags {
             None if chance(seed, "lasting-or-incidents").chance(1, 2) => Plan::lasting(seed, self.duration),
             None => Plan::with_incidents(seed, self.duration),
         };
-        plan.without(&self.without())
+        plan.with_drawn_priorities().without(&self.without())
     }
 
     fn play(&self, seed: u64) -> Report {

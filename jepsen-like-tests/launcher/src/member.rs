@@ -30,6 +30,8 @@ pub struct Member {
     pub peer_url: String,
     /// The value of `--initial-cluster`. If it is empty, the flag is left out.
     pub initial_cluster: String,
+    /// Whether it has `--witness` in place of `--advertise-client-urls`.
+    pub is_witness: bool,
     /// Further flags, which override the others.
     pub flags: Vec<String>,
     /// The variables that [`Member::command`] sets.
@@ -51,6 +53,7 @@ impl Member {
             client_url: unused_url(),
             peer_url: unused_url(),
             initial_cluster: String::new(),
+            is_witness: false,
             flags: flags.iter().map(|&flag| flag.to_owned()).collect(),
             environment: BTreeMap::new(),
             #[cfg(target_os = "linux")]
@@ -73,6 +76,10 @@ impl Member {
     /// Returns the flags with which the member is started.
     pub fn server_flags(&self) -> Vec<String> {
         let mut flags = member_flags(&self.name, &self.data_dir, &self.client_url, &self.peer_url);
+        if self.is_witness {
+            flags.retain(|flag| !flag.starts_with("--advertise-client-urls="));
+            flags.push("--witness".to_owned());
+        }
         if !self.initial_cluster.is_empty() {
             flags.push(format!("--initial-cluster={}", self.initial_cluster));
         }

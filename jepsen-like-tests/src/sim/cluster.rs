@@ -376,6 +376,7 @@ impl Cluster {
         options.advertised_urls = self.config(member).listen_peer;
         options.joined = member > self.inner.plan.members;
         options.strict_reconfig_check = self.inner.is_strict.load(Ordering::Relaxed);
+        options.leader_priority = self.inner.plan.priority_of(member);
         options.archives = self.inner.archiving.get().is_some();
         let fault = match Node::start_with(environment, self.config(member), options).await {
             Ok(node) => {

@@ -4,10 +4,12 @@
 //! own: disks that are all slow cause no election, and a killed leader is replaced in one term and within
 //! [`failover_bound`].
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use kelson_raft::health::ElectionReason;
 use kelson_raft::node::Node;
 use kelson_storage::command::Command;
 use kelson_storage::testing::Random;
@@ -81,15 +83,35 @@ fn term(cluster: &Cluster) -> u64 {
     nodes.map(|node| node.status().term).max().unwrap_or(0)
 }
 
-/// Returns the highest term as soon as it is above `allowed`, or `None` after `duration`.
+/// Returns the highest term once it is above `allowed`, or `None` after `duration`. A transfer to a preferred member may add a term.
 async fn term_above(cluster: &Cluster, allowed: u64, duration: Duration) -> Option<u64> {
-    let rise = async {
-        while term(cluster) <= allowed {
-            sleep(POLL_EVERY).await;
+    let (deadline, mut excused) = (Instant::now() + duration, 0);
+    while Instant::now() < deadline {
+        if term(cluster) > allowed + excused && !cluster.inner.plan.priorities.is_empty() {
+            // The reason of an election is known once it has a winner.
+            sleep(SETTLE).await;
+            excused = transfers_for_priority(cluster, allowed);
         }
-        term(cluster)
-    };
-    timeout(duration, rise).await.ok()
+        if term(cluster) > allowed + excused {
+            return Some(term(cluster));
+        }
+        sleep(POLL_EVERY).await;
+    }
+    None
+}
+
+/// Returns the number of terms after `term` that a transfer to a preferred member has begun.
+fn transfers_for_priority(cluster: &Cluster, term: u64) -> u64 {
+    let elections = cluster
+        .members()
+        .filter_map(|member| cluster.node(member))
+        .flat_map(|node| node.elections());
+    let transfers =
+        elections.filter(|election| election.term > term && election.reason == ElectionReason::Priority);
+    transfers
+        .map(|election| election.term)
+        .collect::<BTreeSet<_>>()
+        .len() as u64
 }
 
 fn end(cluster: &Cluster, member: u64, random: &mut Random) {

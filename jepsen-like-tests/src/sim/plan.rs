@@ -6,6 +6,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use kelson_raft::config::LeaderPriority;
 use kelson_raft::environment::IndexFilePolicy;
 use kelson_server::response_budget::RESPONSE_MEMORY_BYTES_DEFAULT;
 use kelson_storage::testing::Random;
@@ -257,6 +258,8 @@ pub struct Plan {
     pub watchers: u64,
     /// Speed of each founding member's timers in percent of the others'. Later members repeat the list.
     pub clock_rates: Vec<u64>,
+    /// Each founding member's priority as the leader. Later members repeat the list. If it is empty, all have the default.
+    pub priorities: Vec<LeaderPriority>,
 }
 
 /// A stream of chance of its own for each use, so that leaving one out changes no other.
@@ -277,13 +280,35 @@ impl Plan {
 
     /// What `seed` draws for a run of `duration`.
     pub fn of(seed: u64, duration: Duration) -> Self {
-        match chance(seed, "slow-hardware").below(16) {
+        let plan = match chance(seed, "slow-hardware").below(16) {
             0 => Self::with_short_faults(seed, duration).with_slow_disks(),
             1 => Self::with_short_faults(seed, duration).with_long_links(),
             2..7 => Self::lasting(seed, duration),
             13.. => Self::with_incidents(seed, duration),
             _ => Self::with_short_faults(seed, duration),
+        };
+        plan.with_drawn_priorities()
+    }
+
+    /// Gives the members of every other plan random priorities, with witnesses and ties among them.
+    #[must_use]
+    pub fn with_drawn_priorities(mut self) -> Self {
+        let mut random = chance(self.seed, "priorities");
+        if random.chance(1, 2) {
+            // A number above the maximum stands for a witness.
+            let draw = |_| {
+                LeaderPriority::new([0, 1, 1, 100, u8::MAX][random.place(5)])
+                    .unwrap_or(LeaderPriority::WITNESS)
+            };
+            self.priorities = (0..self.members).map(draw).collect();
         }
+        self
+    }
+
+    /// Returns the priority of `member` as the leader.
+    pub fn priority_of(&self, member: u64) -> LeaderPriority {
+        let repeated = self.priorities.iter().cycle();
+        repeated.copied().nth(member as usize - 1).unwrap_or_default()
     }
 
     /// What `seed` draws for a run with lasting faults in place of short ones, on hardware that is otherwise healthy.
@@ -393,6 +418,7 @@ impl Plan {
             compaction: random.chance(1, 2),
             leases: random.chance(1, 2),
             watchers: number(&mut random, &[0, 1, 2, 4]),
+            priorities: Vec::new(),
             clock_rates: {
                 let apart = random.chance(1, 4);
                 let rates = (0..members).map(|_| if apart { 50 + random.below(151) } else { 100 });

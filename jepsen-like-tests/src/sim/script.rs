@@ -149,6 +149,51 @@ impl Script {
         self.cluster.end(member, Death::Kill);
     }
 
+    /// Starts the process of `member`, which has ended, and waits until it serves.
+    pub async fn start(&self, member: u64) {
+        self.cluster.start(member);
+        self.until(|| self.cluster.node(member).is_some()).await;
+    }
+
+    /// Begins the shutdown of `member` as the daemon does, and leaves it running, as if a slow client or upload held it up.
+    pub async fn begin_shutdown(&self, member: u64) {
+        let stop = async |node: Node| {
+            node.announce_stop();
+            node.hand_over().await;
+        };
+        on_member(&self.cluster, member, stop)
+            .await
+            .expect("the member runs");
+    }
+
+    /// Makes each blocking call of `member`, such as the apply of a long entry, take up to `call`.
+    pub fn slow_down_calls(&self, member: u64, call: Duration) {
+        self.cluster.set_stalls(
+            member,
+            Stalls {
+                call,
+                ..Stalls::default()
+            },
+        );
+    }
+
+    /// Deletes a range without keys through `member`. Every member applies that in a blocking call.
+    pub async fn delete_range(&self, member: u64) {
+        let delete = kelson_storage::command::DeleteRange {
+            key: "x".into(),
+            range_end: "y".into(),
+            prev_kv: false,
+        };
+        let propose = async |node: Node| {
+            node.propose(kelson_storage::command::Command::DeleteRange(delete))
+                .await
+        };
+        on_member(&self.cluster, member, propose)
+            .await
+            .expect("the member runs")
+            .expect("the deletion succeeds");
+    }
+
     /// Silently drops all messages to and from `member`.
     pub fn isolate(&self, member: u64) {
         for other in self.cluster.members().filter(|other| *other != member) {

@@ -20,6 +20,7 @@ mod flood;
 mod handovers;
 mod incidents;
 mod links;
+mod priorities;
 mod regressions;
 mod scenarios;
 mod walkthroughs;

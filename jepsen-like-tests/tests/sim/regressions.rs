@@ -28,6 +28,7 @@ pub fn calm(links: LinkQuality) -> Plan {
         disk_latency: Duration::from_millis(1),
         clients: 3,
         leases: false,
+        priorities: Vec::new(),
         ..plan
     }
 }

@@ -1,5 +1,6 @@
 //! [`Campaign`]: the task that runs the election timer and makes openraft campaign when it is due.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -77,8 +78,11 @@ impl Campaign {
         let is_voter = voters().chain(committed).any(|id| id == server.id);
         let leader = save.vote.filter(Vote::is_committed);
         let leader = leader.map(|vote| vote.leader_id.voted_for);
-        let goes_first =
-            |id: &u64| *id < server.id && Some(*id) != leader && self.context.links.to(*id).can_lead();
+        let turn_of = |id: u64| (Reverse(self.context.health.priority_of(id)), id);
+        let own_turn = turn_of(server.id);
+        let goes_first = |id: &u64| {
+            turn_of(*id) < own_turn && Some(*id) != leader && self.context.links.to(*id).can_lead()
+        };
         Situation {
             may_stand: !save.in_progress && server.state != ServerState::Leader && is_voter,
             alone: voters().eq([server.id]),

@@ -4,8 +4,8 @@
 //! dies, its connections are reset immediately, and the wait is shorter. That evidence can be wrong, so every campaign
 //! begins with a pre-vote, which changes no term and cancels no election in progress.
 //!
-//! Members take their turns in the order of their ids, a round trip apart. Random delays would have to span several
-//! round trips to avoid a split vote as reliably.
+//! Members take their turns in the order of their priorities and then of their ids, a round trip apart. Random delays would have
+//! to span several round trips to avoid a split vote as reliably.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ pub(super) struct Situation {
     pub(super) defers: bool,
     pub(super) leader: Option<u64>,
     pub(super) heard: Option<Heard>,
-    /// Number of connected voters with a lower id, other than the leader.
+    /// Number of connected voters whose turn comes earlier, other than the leader.
     pub(super) rank: u32,
     /// The longest round trip to a voter.
     pub(super) round_trip: Duration,

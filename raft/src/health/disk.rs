@@ -23,7 +23,7 @@ const DATABASE_STALL_TIMEOUTS: u32 = 5;
 const FSYNC_SAMPLES: usize = 9;
 
 /// Median fsync latency from which a disk is slow. etcd recommends a p99 below 10 ms.
-const SLOW_FSYNC: Duration = Duration::from_millis(100);
+pub(crate) const SLOW_FSYNC: Duration = Duration::from_millis(100);
 
 /// Age up to which an fsync says something about the next one. An idle member has none.
 const FSYNC_MEMORY: Duration = Duration::from_secs(10);

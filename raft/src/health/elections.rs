@@ -36,10 +36,12 @@ pub enum ElectionReason {
     DiskSlow = 8,
     /// The winner had links to more members than the leader.
     PartialPartition = 9,
+    /// The winner had a higher priority than the leader.
+    Priority = 10,
 }
 
 /// Each reason, in the order of the discriminants, with its label and its phrase.
-const REASONS: [(ElectionReason, &str, &str); 10] = [
+const REASONS: [(ElectionReason, &str, &str); 11] = [
     (ElectionReason::Unknown, "unknown", "unknown"),
     (
         ElectionReason::Startup,
@@ -74,12 +76,25 @@ const REASONS: [(ElectionReason, &str, &str); 10] = [
         "partial_partition",
         "the leader lacked a link to a member",
     ),
+    (
+        ElectionReason::Priority,
+        "priority",
+        "the winner had a higher priority",
+    ),
 ];
 
 impl ElectionReason {
     /// Returns a stable label in snake case.
     pub fn name(self) -> &'static str {
         REASONS[self as usize].1
+    }
+
+    /// Whether an operator or a setting has caused the election, rather than a fault of the former leader.
+    pub(crate) fn is_planned(self) -> bool {
+        matches!(
+            self,
+            Self::Startup | Self::Requested | Self::Shutdown | Self::Removal | Self::Priority
+        )
     }
 
     /// Returns the reason with this discriminant. One that only a later release knows is `Unknown`.

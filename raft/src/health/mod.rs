@@ -17,7 +17,7 @@ mod report;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::Duration;
 
 use kelson_storage::disk::DiskSpace;
@@ -26,7 +26,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::delivery::DeliveryFaults;
-pub(crate) use self::disk::{Activity, DiskMonitor};
+pub(crate) use self::disk::{Activity, DiskMonitor, SLOW_FSYNC};
 pub use self::disk::{DiskPart, Stall};
 pub(crate) use self::elections::Elections;
 pub use self::elections::{Election, ElectionReason};
@@ -34,6 +34,7 @@ pub(crate) use self::links::EXCHANGE_EVERY;
 pub use self::links::OneWayLink;
 use self::links::{Links, has_clique};
 pub(crate) use self::report::{Report, ReportExtension};
+use crate::config::LeaderPriority;
 use crate::type_config::MembershipNow;
 
 /// What is known of the health of one member.
@@ -59,6 +60,8 @@ pub struct MemberHealth {
     pub narrow_links: Vec<u64>,
     /// The members that it could dial in the last 30 s, but that its forwarded commands did not reach.
     pub cannot_forward_to: Vec<u64>,
+    /// How strongly it is preferred as the leader.
+    pub leader_priority: LeaderPriority,
 }
 
 /// Whether a member takes part in Raft, and whether its state is beyond doubt.
@@ -75,6 +78,7 @@ pub(crate) struct Urgent {
     is_healthy: bool,
     is_in_quorum: bool,
     reach: u32,
+    leader_priority: i32,
 }
 
 /// This member's health, and the newest report of each peer.
@@ -91,6 +95,8 @@ pub(crate) struct Health {
     urgent: watch::Sender<Urgent>,
     /// Whether this member leads and is about to give way, because it does not serve all that another would.
     is_giving_way: AtomicBool,
+    /// The number of the [`LeaderPriority`] that this member reports.
+    leader_priority: AtomicI32,
 }
 
 impl Health {
@@ -114,6 +120,7 @@ impl Health {
             certificate_expiry: Mutex::default(),
             urgent: watch::Sender::default(),
             is_giving_way: AtomicBool::new(false),
+            leader_priority: AtomicI32::new(0),
         }
     }
 
@@ -161,6 +168,21 @@ impl Health {
         *self.certificate_expiry.lock() = expiry;
     }
 
+    /// Sets the priority that this member reports.
+    pub(crate) fn set_priority(&self, priority: LeaderPriority) {
+        self.leader_priority.store(priority.number(), Ordering::Relaxed);
+    }
+
+    /// Returns the priority of `member`, which is the default for a peer without a current report.
+    pub(crate) fn priority_of(&self, member: u64) -> LeaderPriority {
+        if member == self.id {
+            return LeaderPriority(self.leader_priority.load(Ordering::Relaxed));
+        }
+        let links = self.links.lock();
+        let report = links.report_of(member, Instant::now());
+        report.map(|(report, _)| report.priority()).unwrap_or_default()
+    }
+
     /// Returns this member's report.
     pub(crate) fn report(&self) -> Report {
         let (now, voters, admission) = (Instant::now(), self.voters(), (self.admission)());
@@ -168,6 +190,7 @@ impl Health {
         (report.elected_in, report.election_reason) = self.elections.newest_of(self.id);
         report.certificate_expiry = *self.certificate_expiry.lock();
         report.is_healthy = admission.is_admitted && report.stall().is_none();
+        report.leader_priority = self.priority_of(self.id).number();
         report.is_in_doubt = admission.is_in_doubt;
         report.cannot_send_entries = self.delivery.cannot_send_entries();
         report.narrow_links = self.delivery.narrow_links();
@@ -210,6 +233,7 @@ impl Health {
             is_healthy: report.is_healthy,
             is_in_quorum: report.is_in_quorum,
             reach: report.reach,
+            leader_priority: report.leader_priority,
         };
         self.urgent
             .send_if_modified(|sent| std::mem::replace(sent, urgent) != *sent);

@@ -7,7 +7,7 @@ use kelson_storage::disk::DiskSpace;
 use super::disk::DiskState;
 use super::{DiskPart, MemberHealth, OneWayLink, Stall};
 use crate::amnesia::HistoryReport;
-use crate::config::MEMBERS_MAX;
+use crate::config::{LeaderPriority, MEMBERS_MAX};
 
 /// Optional fields of an `IncarnationReport`, encoded behind it in the same frame. Older releases ignore them.
 #[derive(prost::Message)]
@@ -76,6 +76,9 @@ pub(crate) struct Report {
     /// The peers that it can dial, but that its forwarded commands do not reach.
     #[prost(fixed64, repeated, tag = "21")]
     pub(crate) cannot_forward_to: Vec<u64>,
+    /// The number of its [`LeaderPriority`]. An older release sends none, which reads as the default.
+    #[prost(sint32, tag = "22")]
+    pub(crate) leader_priority: i32,
 }
 
 impl Report {
@@ -111,6 +114,11 @@ impl Report {
         self
     }
 
+    /// Returns how strongly the sender is preferred as the leader.
+    pub(crate) fn priority(&self) -> LeaderPriority {
+        LeaderPriority(self.leader_priority)
+    }
+
     /// Returns what is stalled, if anything.
     pub(crate) fn stall(&self) -> Option<Stall> {
         let wal = self.wal_stall.map(|micros| (DiskPart::Wal, micros));
@@ -136,6 +144,7 @@ impl Report {
             cannot_send_entries: self.cannot_send_entries,
             narrow_links: self.narrow_links.clone(),
             cannot_forward_to: self.cannot_forward_to.clone(),
+            leader_priority: self.priority(),
         }
     }
 }

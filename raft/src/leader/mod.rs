@@ -2,6 +2,7 @@
 //!
 //! * [`batcher`] packs commands into log entries, except the copies that [`accepted`] recognizes.
 //! * [`give_way`] transfers leadership when [`successor`] finds a voter that would serve better.
+//! * [`priority`] decides when a preferred voter gets the leadership.
 //! * [`read_index`] confirms leadership for linearizable reads.
 //! * [`service`] is the server's hook for calls that only the leader can serve.
 //! * [`transfer`] passes leadership to another voter.
@@ -12,6 +13,7 @@
 mod accepted;
 pub(crate) mod batcher;
 pub(crate) mod give_way;
+mod priority;
 pub(crate) mod read_index;
 pub(crate) mod service;
 mod successor;

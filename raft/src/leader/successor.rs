@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use kelson_storage::mutant;
 
-use crate::health::{DiskPart, ElectionReason, Report};
+use crate::config::LeaderPriority;
+use crate::health::{DiskPart, ElectionReason, Report, SLOW_FSYNC};
 
 /// Factor by which a successor's disk must be faster. It keeps the leader in place when all disks are slow.
 const FASTER_FACTOR: u32 = 4;
@@ -23,6 +24,7 @@ const DATABASE_STALL_MAX: Duration = Duration::from_secs(30);
 const CHECKPOINT_FSYNCS: u64 = 3;
 
 /// A voter that responds to the leader.
+#[derive(Clone)]
 pub(super) struct Candidate {
     pub(super) id: u64,
     /// `None` if its release sends none.
@@ -38,6 +40,28 @@ pub(super) struct Choice {
     pub(super) successor: u64,
     /// Whether a transfer is possible. Otherwise the leader steps down, and leaves the choice to an election.
     pub(super) has_caught_up: bool,
+}
+
+/// Whether the disk of `peer` is good enough for its priority to count: it is not slow, or not much slower than that of the leader.
+///
+/// This reads the median, because the other figures of a report forget a slow disk once the member has been idle for a while.
+pub(super) fn has_fit_disk(own: &Report, peer: &Report) -> bool {
+    let Some(fsync) = peer.fsync else {
+        return false;
+    };
+    // Two equal disks differ by chance, so the comparison allows half as much again.
+    let is_like_own = own.fsync.is_some_and(|own| fsync <= own.saturating_add(own / 2));
+    // M69: a member with a slow disk gets the leadership back.
+    Duration::from_micros(fsync) < SLOW_FSYNC || is_like_own || mutant!("M69")
+}
+
+/// Returns the priority by which `peer` ranks as a successor. A slow disk cancels a preference, but not a witness's reluctance.
+pub(super) fn priority_if_fit(own: &Report, peer: &Report) -> LeaderPriority {
+    if has_fit_disk(own, peer) {
+        peer.priority()
+    } else {
+        peer.priority().min(LeaderPriority::default())
+    }
 }
 
 /// Returns why the leader with the report `own` should give way, and the best successor. `voters` counts the leader too.
@@ -59,6 +83,8 @@ pub(super) fn choose(own: &Report, candidates: &[Candidate], voters: usize) -> O
                 (
                     peer.has_caught_up,
                     report.reach,
+                    // The leader's own disk may be the reason to give way, so it sets no standard here.
+                    priority_if_fit(&silent, report),
                     std::cmp::Reverse(report.wal_delay),
                 )
             })?;

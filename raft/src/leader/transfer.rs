@@ -1,7 +1,8 @@
-//! [`Transfer`]: leadership transfer (Raft thesis 3.10), on request, before a graceful shutdown, and before
-//! the leader is removed.
+//! [`Transfer`]: leadership transfer (Raft thesis 3.10), on request, to a preferred voter, before a graceful shutdown, and
+//! before the leader is removed.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
@@ -9,7 +10,9 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::batcher::Batcher;
+use super::batcher::{Batcher, Pause};
+use super::successor::priority_if_fit;
+use crate::config::LeaderPriority;
 use crate::election::leadership::Leadership;
 use crate::election::tenure::Tenure;
 use crate::error::TransferError;
@@ -44,6 +47,8 @@ pub(crate) struct Transfer {
     pub(crate) election_timeout: Duration,
     pub(crate) request_timeout: Duration,
     pub(crate) attempt: Arc<Mutex<Option<Attempt>>>,
+    /// The commit index of about an election timeout ago. A voter that has this entry has nearly the whole log.
+    pub(crate) recent_commit: Arc<AtomicU64>,
 }
 
 impl Transfer {
@@ -64,11 +69,8 @@ impl Transfer {
         let transferring = async {
             while self.leads() {
                 self.catch_up(target).await;
-                let pause = self.batcher.pause();
-                let limit = self.election_timeout + self.context.health.append_time();
-                if tokio::time::timeout(limit, self.catch_up(target)).await.is_ok() && self.leads() {
+                if let Some(_pause) = self.pause_for(target).await {
                     self.begin(target, ElectionReason::Requested).await;
-                    drop(pause);
                     break;
                 }
             }
@@ -78,6 +80,32 @@ impl Transfer {
             Ok(Some(leader)) if leader == target => Ok(()),
             _ => Err(TransferError::Timeout),
         }
+    }
+
+    /// Makes one attempt to transfer leadership to the preferred voter `target`, and returns whether it has become the leader.
+    /// Nothing requires this transfer, so it pauses the writes once at most.
+    pub(super) async fn to_preferred(&self, target: u64) -> bool {
+        let transferring = async {
+            self.catch_up(target).await;
+            let pause = self.pause_for(target).await?;
+            // A shutdown or an operator may have begun another transfer meanwhile.
+            if self.attempt.lock().is_some() {
+                return None;
+            }
+            self.begin(target, ElectionReason::Priority).await;
+            drop(pause);
+            self.successor().await
+        };
+        tokio::time::timeout(self.request_timeout, transferring).await == Ok(Some(target))
+    }
+
+    /// Pauses the writes until `target` has the whole log, and returns the pause. If that takes too long, or this member no longer
+    /// leads, it ends the pause and returns `None`.
+    async fn pause_for(&self, target: u64) -> Option<Pause<'_>> {
+        let pause = self.batcher.pause();
+        let limit = self.election_timeout + self.context.health.append_time();
+        let has_caught_up = tokio::time::timeout(limit, self.catch_up(target)).await.is_ok();
+        (has_caught_up && self.leads()).then_some(pause)
     }
 
     /// Waits until `target` responds and has the log as it is at this call, or until this member no longer leads.
@@ -216,16 +244,27 @@ impl Transfer {
         server.borrow_watched().membership_config.voter_ids().collect()
     }
 
-    /// Returns the voter with the longest log among those that respond. The log alone does not tell: in an idle
-    /// cluster a dead member has all of it.
+    /// Returns the voter to hand over to. It must respond, because in an idle cluster a dead member has the whole log. Among those
+    /// that have nearly the whole log, the highest priority wins, and then the longest log.
     fn transferee(&self) -> Option<u64> {
-        let voters = self.voters();
+        let (voters, health) = (self.voters(), &self.context.health);
+        let (own, reports) = (health.report(), health.responsive_voters());
+        let priority = |id: u64| match reports.iter().find(|(peer, _)| *peer == id) {
+            Some((_, Some(report))) if report.stall().is_some() => None,
+            Some((_, Some(report))) => Some(priority_if_fit(&own, report)),
+            _ => Some(LeaderPriority::default()),
+        };
+        let recent_commit = self.recent_commit.load(Ordering::Relaxed);
         let data = self.raft.data_metrics();
         let data = data.borrow_watched();
         let replication = data.replication.as_ref()?.iter();
         replication
             .filter(|(id, _)| **id != self.id && voters.contains(id))
-            .max_by_key(|(id, matched)| (self.responds(**id), **matched))
+            .max_by_key(|(id, matched)| {
+                let has_caught_up = matched.is_some_and(|matched| matched.index() >= recent_commit);
+                let priority = if has_caught_up { priority(**id) } else { None };
+                (self.responds(**id), priority, **matched)
+            })
             .map(|(id, _)| *id)
     }
 }

@@ -1,5 +1,5 @@
-//! [`PeerStatus`]: the version and progress that each peer has last reported. It is for display, and no decision
-//! depends on it.
+//! [`PeerStatus`]: the version and progress that each peer has last reported. It is for display, and for the choice
+//! of a preferred leader. Safety never depends on it.
 
 use std::collections::BTreeMap;
 

@@ -480,8 +480,18 @@ impl Node {
         self.inner.changes.local.transfer.to(target).await
     }
 
-    /// Transfers leadership to the responsive voter with the longest replicated log, if this node leads a cluster
-    /// of several voters. It gives up after 5 s, and only logs a failure.
+    /// Tells the peers that this node is about to stop, so that they do not choose it as their leader. It cannot be taken back.
+    pub fn announce_stop(&self) {
+        // M71: a member that is stopping keeps its priority.
+        if !kelson_storage::mutant!("M71") {
+            let health = &self.inner.changes.local.context.health;
+            health.set_priority(crate::config::LeaderPriority::STOPPING);
+            health.publish();
+        }
+    }
+
+    /// Transfers leadership to the responsive voter with the highest priority and the longest replicated log, if this node leads a
+    /// cluster of several voters. It gives up after 5 s, and only logs a failure.
     pub async fn hand_over(&self) {
         self.inner
             .changes
@@ -509,6 +519,7 @@ impl Node {
 
     /// Transfers leadership if this node has it, writes a final checkpoint, and stops all tasks and threads.
     pub async fn shutdown(&self) {
+        self.announce_stop();
         self.hand_over().await;
         self.halt().await;
     }

@@ -381,6 +381,7 @@ fn peer_context(
     };
     let disk = log.log.disk().clone();
     let health = Health::new(config.id, config.election_timeout, disk, membership, admission);
+    health.set_priority(base.options.leader_priority);
     Arc::new(PeerContext {
         offloads: base.environment.executor.offloads_payloads(),
         cluster_id: config.cluster_id,
@@ -652,6 +653,7 @@ fn start_membership(
             election_timeout,
             request_timeout,
             attempt: Arc::default(),
+            recent_commit: Arc::default(),
         },
         applied: state.applied.clone(),
         election_timeout,

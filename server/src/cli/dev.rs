@@ -28,6 +28,7 @@ pub(super) const COMMAND: Command = Command {
     takes: Takes::WordsAfterDashes,
     flags: &[&[
         Flag::value("members", "1", "Number of members, from 1 to 9."),
+        Flag::switch("witness", "false", "Prefer the first member as the leader, and make the last one a witness. It implies --members=3 or more."),
         Flag::value("port", "", "Client port of the first member; the others follow it. By default, free ports."),
         Flag::value("listen", "127.0.0.1", "IP address for clients; 0.0.0.0 lets a container publish the ports. No credentials are asked for."),
         Flag::value("log-level", "error", "debug, info, warn or error."),
@@ -45,19 +46,26 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     if let Some(port) = arguments.typed("port", plain)? {
         builder = builder.first_client_port(port);
     }
+    let has_witness = arguments.is_set("witness")?;
+    if has_witness {
+        builder = builder.with_witness();
+        if !arguments.is_given("members") {
+            builder = builder.members(3);
+        }
+    }
     let level = match arguments.choice("log-level", &["debug", "info", "warn", "error"])? {
         "debug" => LogLevel::Debug,
         "info" => LogLevel::Info,
         "warn" => LogLevel::Warn,
         _ => LogLevel::Error,
     };
-    serve(builder, level).map_err(|error| match error.downcast_ref() {
+    serve(builder, level, has_witness).map_err(|error| match error.downcast_ref() {
         Some(embed::Error::Invalid(cause)) => CommandError::syntax(cause),
         _ => CommandError::Failed(error.to_string()),
     })
 }
 
-fn serve(builder: Builder, level: LogLevel) -> Result<(), Box<dyn Error>> {
+fn serve(builder: Builder, level: LogLevel, has_witness: bool) -> Result<(), Box<dyn Error>> {
     logging::start(&LogSettings {
         level,
         format: LogFormat::Console,
@@ -70,7 +78,7 @@ fn serve(builder: Builder, level: LogLevel) -> Result<(), Box<dyn Error>> {
         let mut hangup = signal(SignalKind::hangup())?;
         let cluster = builder.start()?;
         // The cluster is useful even if the output fails, as it does once the terminal is closed.
-        let _ = print(&banner(&cluster));
+        let _ = print(&banner(&cluster, has_witness));
         tokio::select! {
             _ = signals.next() => {}
             _ = hangup.recv() => {}
@@ -91,8 +99,9 @@ async fn all_ended(cluster: &Cluster) {
     }
 }
 
-fn banner(cluster: &Cluster) -> String {
+fn banner(cluster: &Cluster, has_witness: bool) -> String {
     let endpoints = cluster.endpoints();
+    let serving = endpoints.len() - usize::from(has_witness);
     let mut text = String::from("Kelson is ready. Ctrl-C stops it and deletes its data.\n\n");
     if !cluster.listens_on().is_loopback() {
         let address = cluster.listens_on();
@@ -103,12 +112,17 @@ fn banner(cluster: &Cluster) -> String {
         .expect("a String takes everything");
     }
     for (index, endpoint) in endpoints.iter().enumerate() {
-        writeln!(text, "  member-{index}     {endpoint}").expect("a String takes everything");
+        let role = match index {
+            0 if has_witness => "  (preferred leader)",
+            _ if index >= serving => "  (witness)",
+            _ => "",
+        };
+        writeln!(text, "  member-{index}     {endpoint}{role}").expect("a String takes everything");
     }
     format!(
         "{text}  status page  {}/status\n  data         {}\n\nexport ETCDCTL_ENDPOINTS={}\n",
         endpoints[0],
         cluster.directory().display(),
-        endpoints.join(",")
+        endpoints[..serving].join(",")
     )
 }

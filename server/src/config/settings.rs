@@ -4,6 +4,8 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kelson_raft::config::LeaderPriority;
+
 use super::archive::ArchiveSettings;
 use super::diagnostics::Note;
 use super::discovery::Discovery;
@@ -35,6 +37,8 @@ pub struct Settings {
     pub(crate) storage: StorageSettings,
     pub(crate) archive: ArchiveSettings,
     pub(crate) quotas: QuotaSettings,
+    /// `--leader-priority` or `--witness`.
+    pub(crate) leader_priority: LeaderPriority,
     /// `--fairness`.
     pub(crate) is_fair: bool,
     pub(crate) discovery: Option<Discovery>,
@@ -138,6 +142,7 @@ impl Settings {
             Self {
                 storage,
                 quotas,
+                leader_priority: validate::leader_priority(&values).map_err(Ending::Invalid)?,
                 archive: ArchiveSettings::of(&values).map_err(Ending::Invalid)?,
                 is_fair: values.bool("fairness"),
                 discovery: Discovery::of(&values, &mut config, &mut notes).map_err(Ending::Invalid)?,
@@ -163,6 +168,7 @@ impl Settings {
             storage,
             archive,
             quotas,
+            leader_priority,
             is_fair,
             discovery,
             self_add,
@@ -176,6 +182,7 @@ impl Settings {
             || storage != StorageSettings::default()
             || archive != ArchiveSettings::default()
             || quotas != QuotaSettings::default()
+            || leader_priority != LeaderPriority::default()
             || !is_fair
             || discovery.is_some()
             || self_add.is_some()
@@ -184,7 +191,7 @@ impl Settings {
             || root_password_file.is_some()
         {
             let why = "a Config cannot hold --lease-checkpoint-interval, --shadow-dir, --compression, --fairness, \
-                       --compact-near-quota, --quota-prefix-bytes, \
+                       --compact-near-quota, --quota-prefix-bytes, --leader-priority, --witness, \
                        --self-add, --restored, --auth-root-password-file, or the --encryption, --archive, --discovery and tracing \
                        flags; use Settings::load";
             return Err(Ending::Invalid(why.to_owned()));
@@ -209,6 +216,7 @@ impl From<Config> for Settings {
             storage: StorageSettings::default(),
             archive: ArchiveSettings::default(),
             quotas: QuotaSettings::default(),
+            leader_priority: LeaderPriority::default(),
             is_fair: true,
             discovery: None,
             self_add: None,

@@ -837,3 +837,33 @@ fn a_malformed_prefix_rule_stops_the_start() {
     let (settings, _) = Settings::load(&[], &variable, || None).unwrap();
     assert_eq!(settings.quotas.prefix_rules.to_string(), "/a/*/=1,/b/=-1");
 }
+
+#[test]
+fn a_priority_has_a_range_and_a_witness_excludes_what_contradicts_it() {
+    let settings = |line: &str| {
+        let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
+        Settings::load(&words, &[], || None).unwrap().0
+    };
+    assert_eq!(settings("--leader-priority=100").leader_priority.number(), 100);
+    for number in ["-1", "101", "256"] {
+        assert!(refused(&format!("--leader-priority={number}")).contains("must be from 0 to 100"));
+    }
+    let witness = settings("--witness --listen-client-urls=http://0.0.0.0:2379 --force-new-cluster=false");
+    assert_eq!(
+        (
+            witness.leader_priority.number(),
+            witness.config.advertise_client_urls.len()
+        ),
+        (-1, 0)
+    );
+    for flag in [
+        "--leader-priority=0",
+        "--advertise-client-urls=http://a:1",
+        "--force-new-cluster=true",
+    ] {
+        let name = flag.split_once('=').unwrap().0;
+        assert!(
+            refused(&format!("--witness {flag}")).contains(&format!("--witness cannot be used with {name}"))
+        );
+    }
+}

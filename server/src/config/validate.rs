@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kelson_raft::config::LeaderPriority;
 use kelson_storage::limits::CACHE_BYTES_DEFAULT;
 
 use super::auth::AuthSettings;
@@ -86,7 +87,11 @@ pub(super) fn config(
         listen,
         security,
         auth: AuthSettings::new(values)?,
-        advertise_client_urls: advertise.client,
+        advertise_client_urls: if values.bool("witness") {
+            Vec::new()
+        } else {
+            advertise.client
+        },
         limits: limits(values),
         keepalive: Keepalive {
             interval: non_zero(values.duration("grpc-keepalive-interval").length()),
@@ -184,6 +189,36 @@ pub(super) fn leases(values: &Values) -> Result<super::settings::LeaseSettings, 
     })
 }
 
+/// Returns the priority that `--leader-priority` or `--witness` sets.
+pub(super) fn leader_priority(values: &Values) -> Result<LeaderPriority, String> {
+    if !values.bool("witness") {
+        let number = values.int("leader-priority");
+        let priority = u8::try_from(number).ok().and_then(LeaderPriority::new);
+        return priority.ok_or_else(|| {
+            format!(
+                "--leader-priority must be from 0 to {} (set to {number})",
+                LeaderPriority::MAX
+            )
+        });
+    }
+    if values.is_given("leader-priority") {
+        return Err(
+            "--witness cannot be used with --leader-priority: a witness has the lowest priority".to_owned(),
+        );
+    }
+    if values.is_given("advertise-client-urls") {
+        return Err(
+            "--witness cannot be used with --advertise-client-urls: a witness advertises no client URL"
+                .to_owned(),
+        );
+    }
+    if values.bool("force-new-cluster") {
+        return Err("--witness cannot be used with --force-new-cluster, because the new cluster would advertise no client URL; \
+                    replace --witness by --advertise-client-urls for this start".to_owned());
+    }
+    Ok(LeaderPriority::WITNESS)
+}
+
 fn auto_backup(values: &Values) -> Result<Option<super::AutoBackup>, String> {
     let directory = values.text("auto-backup-dir");
     let interval = values.duration("auto-backup-interval").length();
@@ -244,7 +279,8 @@ fn listen(values: &Values) -> Result<Listen, String> {
         ));
     }
     // etcd does not apply this rule to its file.
-    if values.is_given_outside_file("listen-client-urls") && !values.is_given("advertise-client-urls") {
+    let needs_advertised_urls = values.is_given_outside_file("listen-client-urls") && !values.bool("witness");
+    if needs_advertised_urls && !values.is_given("advertise-client-urls") {
         return Err("--advertise-client-urls is required when --listen-client-urls is set explicitly".into());
     }
     Ok(listen)

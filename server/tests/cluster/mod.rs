@@ -49,6 +49,8 @@ mod pulse;
 mod quota_alarm;
 mod self_heal;
 mod settings;
+#[cfg(target_os = "linux")]
+mod sites;
 mod slow_apply_leases;
 mod verdict;
 mod waiting;

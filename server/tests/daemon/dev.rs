@@ -71,6 +71,22 @@ async fn three_members_serve_until_ctrl_c() {
     assert_cleans_up(child, libc::SIGINT, temporary.path()).await;
 }
 
+#[tokio::test]
+async fn a_witness_is_shown_and_is_not_among_the_endpoints() {
+    assert!(include_str!("../../../docs/sites.md").contains("```sh\nkelson dev --witness\n```"));
+    let temporary = tempfile::tempdir().unwrap();
+    let (child, printed, endpoints) =
+        start_with(&["dev", "--witness"].map(str::to_owned), temporary.path()).await;
+    assert!(
+        printed.contains("(preferred leader)") && printed.contains("(witness)"),
+        "{printed}"
+    );
+    assert_eq!(endpoints.len(), 2);
+    let (_, report) = get(endpoints[1].trim_start_matches("http://"), "/status/json").await;
+    assert_eq!(report.matches(r#""client_urls":[]"#).count(), 1, "{report}");
+    assert_cleans_up(child, libc::SIGINT, temporary.path()).await;
+}
+
 /// macOS cannot listen on a port that is still reserved, so the portable path releases each port first.
 #[tokio::test]
 async fn three_members_serve_on_the_portable_path() {

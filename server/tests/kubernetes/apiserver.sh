@@ -30,7 +30,9 @@ start_apiserver() {
   local name servers=""
   API_PORT=$1
   shift
-  for name in "${MEMBERS[@]}"; do servers+="${servers:+,}https://127.0.0.1:${CLIENT_PORT[$name]}"; done
+  for name in "${MEMBERS[@]}"; do
+    [ "$name" = "${WITNESS-}" ] || servers+="${servers:+,}https://127.0.0.1:${CLIENT_PORT[$name]}"
+  done
   "$KUBE_APISERVER" --etcd-servers="$servers" --etcd-cafile="$SCRATCH/pki/ca.crt" \
     --etcd-certfile="$SCRATCH/pki/apiserver.crt" --etcd-keyfile="$SCRATCH/pki/apiserver.key" \
     --encryption-provider-config="$SCRATCH/encryption.yaml" \

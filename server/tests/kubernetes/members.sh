@@ -1,5 +1,6 @@
 # The three members of the scripts beside this file: starting, killing and finding their leader. Sourced, not run.
 # Uses KELSON, SCRATCH and the certificates there; adds the pids it starts to STARTED.
+# If WITNESS names one of them, that member is a witness, and kube-apiserver is not given its URL.
 
 MEMBERS=(a b c)
 MEMBER_FLAGS=()   # beside those that kubeadm gives
@@ -36,10 +37,12 @@ start_member() {
   if [[ $("$KELSON" --version) == "etcd Version: 3.5"* ]]; then
     newer=(--experimental-watch-progress-notify-interval=5s --experimental-initial-corrupt-check=true)
   fi
+  local role=--advertise-client-urls=https://127.0.0.1:${CLIENT_PORT[$name]}
+  [ "$name" != "${WITNESS-}" ] || role=--witness
   for other in "${MEMBERS[@]}"; do cluster+="${cluster:+,}$other=https://127.0.0.1:${PEER_PORT[$other]}"; done
   "$KELSON" --name="$name" --data-dir="$SCRATCH/member-$name" \
     --listen-client-urls="https://127.0.0.1:${CLIENT_PORT[$name]}" \
-    --advertise-client-urls="https://127.0.0.1:${CLIENT_PORT[$name]}" \
+    "$role" \
     --listen-peer-urls="https://127.0.0.1:${PEER_PORT[$name]}" \
     --initial-advertise-peer-urls="https://127.0.0.1:${PEER_PORT[$name]}" \
     --listen-metrics-urls="http://127.0.0.1:${METRICS_PORT[$name]}" \

@@ -14,13 +14,15 @@ use crate::frontend::status_page::units::{micros, seconds};
 const FSYNC_US: u64 = 10_000;
 /// Round-trip time from which a link is slow, in microseconds: half of the default heartbeat interval.
 const ROUND_TRIP_US: u64 = 50_000;
+/// The same for a link to a witness, which is meant to be far away: the longest that the default timers are tested with.
+const WITNESS_ROUND_TRIP_US: u64 = 350_000;
 /// Revisions of history from which a cluster that was never compacted is reported. Any other gets ten times as many.
 const HISTORY_REVISIONS: u64 = 100_000;
 /// Unplanned elections within [`ELECTION_WINDOW_MS`] that are a fault. Source: the alert in etcd's mixin.
 const ELECTIONS_MAX: usize = 4;
 const ELECTION_WINDOW_MS: u64 = 15 * 60 * 1000;
 /// The reasons of the elections that an operator has caused.
-const PLANNED: [&str; 4] = ["startup", "requested", "shutdown", "removal"];
+const PLANNED: [&str; 5] = ["startup", "requested", "shutdown", "removal", "priority"];
 /// Age from which the newest backup is old, in seconds.
 const BACKUP_SECONDS: u64 = 25 * 3600;
 
@@ -38,6 +40,7 @@ pub(super) fn advice(side: &Side<'_>, survey: &Survey) -> Vec<Finding> {
     findings.extend(versions(side, survey));
     findings.extend(backups(&side.reports));
     findings.extend(voters(head));
+    findings.extend(only_witnesses(head));
     findings
 }
 
@@ -52,11 +55,11 @@ pub(super) fn silence(survey: &Survey) -> Vec<Finding> {
             endpoint_remedy(cause),
         )
     });
-    // The members report one that is down, and see the disk and the lag of one that is not.
+    // The members report one that is down, and see the disk and the lag of one that is not. A witness is not meant to be found.
     let hidden = survey
         .unchecked
         .iter()
-        .filter(|(member, _)| member.is_connected && member.role != "joining");
+        .filter(|(member, _)| member.is_connected && member.role != "joining" && !member.is_witness);
     let members = hidden.map(|(member, cause)| {
         let text = format!(
             "Member {} was checked only through its peers: {cause}.",
@@ -91,6 +94,10 @@ fn latencies(report: &Report) -> Vec<Finding> {
     let (id, name) = (Some(report.member_id.as_str()), &report.name);
     let is_reported =
         |problem: &Problem| problem.kind.ends_with("_disk") && problem.member_id.as_deref() == id;
+    let is_witness = report
+        .members
+        .iter()
+        .any(|member| member.id == report.member_id && member.is_witness);
     let mut findings = Vec::new();
     for member in &report.members {
         if member.id == report.member_id {
@@ -110,8 +117,14 @@ fn latencies(report: &Report) -> Vec<Finding> {
                     "Give it an SSD of its own, or put --wal-dir on one.",
                 )
             }));
-        } else if member.id > report.member_id {
-            findings.extend(member.round_trip_us.filter(|time| *time >= ROUND_TRIP_US).map(|time| {
+        } else if !is_witness && (member.id > report.member_id || member.is_witness) {
+            // Each link is judged by one of its ends. A witness usually gives no report, so its links are judged by its peers.
+            let slow_us = if member.is_witness {
+                WITNESS_ROUND_TRIP_US
+            } else {
+                ROUND_TRIP_US
+            };
+            findings.extend(member.round_trip_us.filter(|time| *time >= slow_us).map(|time| {
                 let text = format!("A round trip between members {name} and {} takes {}.", member.name, micros(time));
                 let remedy = "Move them closer, or set --heartbeat-interval to about that time and --election-timeout to ten times it.";
                 Finding::new(Advice, "slow_link", None, text, remedy)
@@ -247,6 +260,18 @@ fn backups(reports: &[&Report]) -> Option<Finding> {
     let remedy =
         "Set --archive-url or --auto-backup-dir, or check the job that runs `etcdctl snapshot save`.";
     Some(Finding::new(Advice, "backup_age", None, text, remedy))
+}
+
+fn only_witnesses(report: &Report) -> Option<Finding> {
+    let mut voters = report
+        .members
+        .iter()
+        .filter(|member| member.role != "learner")
+        .peekable();
+    let has_only_witnesses = voters.peek().is_some() && voters.all(|member| member.is_witness);
+    let text = "Every voter is a witness, so clients that discover endpoints find none.".to_owned();
+    let remedy = "Restart the members that serve clients with --advertise-client-urls in place of --witness.";
+    has_only_witnesses.then(|| Finding::new(Fault, "only_witnesses", None, text, remedy))
 }
 
 fn voters(report: &Report) -> Option<Finding> {

@@ -53,6 +53,8 @@ impl Finding {
 pub(super) struct Diagnosis {
     /// The members that have responded.
     checked: Vec<Checked>,
+    /// The members that are witnesses or have a priority.
+    roles: Vec<Role>,
     pub faults: usize,
     /// The faults first.
     findings: Vec<Finding>,
@@ -65,6 +67,13 @@ struct Checked {
     version: String,
 }
 
+#[derive(Serialize)]
+struct Role {
+    name: String,
+    /// `witness`, or `priority` and a number.
+    role: String,
+}
+
 impl Diagnosis {
     pub(super) fn new(reports: &[Report], mut findings: Vec<Finding>) -> Self {
         findings.sort_by_key(|finding| finding.severity);
@@ -73,7 +82,19 @@ impl Diagnosis {
             name: report.name_of(&report.member_id).to_owned(),
             version: report.version.clone(),
         };
+        let members = reports
+            .iter()
+            .max_by_key(|report| report.term)
+            .into_iter()
+            .flat_map(|report| &report.members);
+        let roles = members.filter_map(|member| {
+            Some(Role {
+                name: member.name.clone(),
+                role: member.preference()?,
+            })
+        });
         Self {
+            roles: roles.collect(),
             checked: reports.iter().map(checked).collect(),
             faults: findings
                 .iter()
@@ -107,6 +128,14 @@ impl Diagnosis {
         } else {
             names.join(", ")
         };
+        if !self.roles.is_empty() {
+            let roles: Vec<_> = self
+                .roles
+                .iter()
+                .map(|Role { name, role }| format!("{} ({role})", printable(name)))
+                .collect();
+            writeln!(text, "Roles: {}.", roles.join(", ")).expect("a String takes everything");
+        }
         let advice = self.findings.len() - self.faults;
         format!(
             "{text}Checked {names}. Faults: {}. Advice: {advice}.\n",

@@ -414,3 +414,32 @@ fn kubernetes_is_advised_to_compact_near_the_quota_and_members_to_agree() {
     assert_eq!(with([true, true, false], [""; 3], false), "quotas");
     assert_eq!(with([true; 3], ["/a/=1", "/a/=1", ""], false), "quotas");
 }
+
+#[test]
+fn a_distant_witness_is_no_finding_and_a_cluster_of_witnesses_is_a_fault() {
+    let with_witness = |round_trip_us| {
+        let mut reports = cluster("bca");
+        reports.pop();
+        for report in &mut reports {
+            (report.members[2].is_witness, report.members[2].round_trip_us) = (true, Some(round_trip_us));
+        }
+        let unchecked = vec![(
+            reports[0].members[2].clone(),
+            "it advertises no client URL".to_owned(),
+        )];
+        let findings = diagnose(&Survey {
+            reports,
+            unchecked,
+            ..Survey::default()
+        });
+        findings.into_iter().map(|found| found.check).collect::<Vec<_>>()
+    };
+    assert_eq!(with_witness(349_999), [""; 0]);
+    assert_eq!(with_witness(350_000), ["slow_link"; 2]);
+    let mut reports = cluster("abc");
+    reports
+        .iter_mut()
+        .flat_map(|report| &mut report.members)
+        .for_each(|member| member.is_witness = true);
+    assert_eq!(labels(reports), "only_witnesses!");
+}

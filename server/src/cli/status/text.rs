@@ -168,11 +168,7 @@ fn members(report: &Report) -> Rows {
         row![
             member.name,
             member.id,
-            if member.is_connected {
-                &member.role
-            } else {
-                "unreachable"
-            },
+            role(member),
             or_dash(member.version.clone()),
             or_dash(member.lag_entries.map(|lag| lag.to_string())),
             fsync(member),
@@ -182,6 +178,14 @@ fn members(report: &Report) -> Rows {
         ]
     }));
     rows
+}
+
+fn role(member: &Member) -> String {
+    match member.preference() {
+        _ if !member.is_connected => "unreachable".to_owned(),
+        Some(preference) => format!("{}, {preference}", member.role),
+        None => member.role.clone(),
+    }
 }
 
 fn fsync(member: &Member) -> String {

@@ -12,6 +12,11 @@ pub(super) fn write(text: &mut Text, node: &Node) {
     if let Some(health) = node.health(node.id()) {
         disk(text, &health);
         links(text, node, &health);
+        text.gauge(
+            "kelson_server_leader_priority",
+            "The value of --leader-priority; -1 for a witness, and -2 during a shutdown.",
+            health.leader_priority.number(),
+        );
     }
     let name = "kelson_server_last_election";
     text.family(

@@ -223,6 +223,10 @@ fn members(node: &Node, status: &NodeStatus) -> Vec<report::Member> {
 }
 
 fn add_health(member: &mut report::Member, health: &MemberHealth) {
+    let priority = u8::try_from(health.leader_priority.number());
+    member.leader_priority = priority.unwrap_or(0);
+    // A member that is stopping has a negative priority too, and a restored one has no client URL until it starts.
+    member.is_witness = priority.is_err() && member.client_urls.is_empty();
     member.fsync_us = health.fsync.map(micros);
     member.stall = health.stall.as_ref().map(|stall| report::Stall {
         part: if stall.part == DiskPart::Wal {

@@ -153,6 +153,23 @@ pub(crate) struct Member {
     /// The ids of the members that its forwarded writes have just failed to reach. Releases before 0.5.0 do not send it.
     #[serde(default)]
     pub cannot_forward_to: Vec<String>,
+    /// Its `--leader-priority`. Releases before 0.5.0 do not send it.
+    #[serde(default)]
+    pub leader_priority: u8,
+    /// Whether it runs with `--witness`. Releases before 0.5.0 do not send it.
+    #[serde(default)]
+    pub is_witness: bool,
+}
+
+impl Member {
+    /// Returns `witness` or `priority 10`, or `None` for a member with the default priority.
+    pub(crate) fn preference(&self) -> Option<String> {
+        match self.leader_priority {
+            _ if self.is_witness => Some("witness".to_owned()),
+            0 => None,
+            priority => Some(format!("priority {priority}")),
+        }
+    }
 }
 
 /// A WAL or database that makes no progress.

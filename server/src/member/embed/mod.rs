@@ -92,6 +92,7 @@ pub struct Builder {
     members: usize,
     first_client_port: Option<u16>,
     listen: IpAddr,
+    has_witness: bool,
     flags: Vec<String>,
 }
 
@@ -111,6 +112,12 @@ impl Builder {
     /// Serves clients on `address` instead of 127.0.0.1. The peer ports stay there.
     pub(crate) fn listen(mut self, address: IpAddr) -> Self {
         self.listen = address;
+        self
+    }
+
+    /// Makes the first member the preferred leader, and the last one a witness.
+    pub(crate) fn with_witness(mut self) -> Self {
+        self.has_witness = true;
         self
     }
 
@@ -165,6 +172,11 @@ impl Builder {
                 self.members
             )));
         }
+        if self.has_witness && self.members < 3 {
+            return Err(Error::Invalid(
+                "a cluster with a witness needs at least 3 members".to_owned(),
+            ));
+        }
         for flag in self.flags.iter().filter(|flag| flag.starts_with('-')) {
             let name = flag.trim_start_matches('-').split('=').next().unwrap_or_default();
             let is_reserved = RESERVED_FLAGS.iter().any(|prefix| name.starts_with(prefix));
@@ -204,13 +216,20 @@ impl Builder {
             format!("--name={}", name(index)),
             format!("--data-dir={}", name(index)),
             format!("--listen-client-urls=http://{}", client.address),
-            format!("--advertise-client-urls={}", client.url()),
             format!("--listen-peer-urls={}", peers[index].url()),
             format!("--initial-advertise-peer-urls={}", peers[index].url()),
             format!("--initial-cluster={}", initial_cluster.join(",")),
             "--unsafe-no-fsync".to_owned(),
             "--worker-threads=0".to_owned(),
         ];
+        if self.has_witness && index == self.members - 1 {
+            arguments.push("--witness".to_owned());
+        } else {
+            arguments.push(format!("--advertise-client-urls={}", client.url()));
+        }
+        if self.has_witness && index == 0 {
+            arguments.push("--leader-priority=1".to_owned());
+        }
         arguments.extend_from_slice(&self.flags);
         let (mut settings, notes) =
             Settings::load(&arguments, &[], || None).map_err(|ending| match ending {
@@ -255,6 +274,7 @@ impl Cluster {
             members: 1,
             first_client_port: None,
             listen: Ipv4Addr::LOCALHOST.into(),
+            has_witness: false,
             flags: Vec::new(),
         }
     }

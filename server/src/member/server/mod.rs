@@ -542,6 +542,7 @@ impl Server {
         let node = self.node.clone();
         let mut faults = std::mem::replace(&mut self.faults, mpsc::unbounded_channel().1);
         let graceful = async {
+            self.node.announce_stop();
             // The transfer comes first, so that clients which reconnect find members that know a leader.
             self.node.hand_over().await;
             self.drain().await;
@@ -691,6 +692,7 @@ fn log_configuration(settings: &Settings) {
         "reclaim-space" = config.reclaims_space(),
         "heartbeat-interval" = ?config.cluster.heartbeat,
         "election-timeout" = ?config.cluster.election_timeout,
+        "leader-priority" = settings.leader_priority.number(),
         "pre-vote" = config.cluster.pre_vote,
         "initial-cluster" = config.cluster.initial_cluster,
         "initial-cluster-token" = config.cluster.token,

@@ -108,6 +108,8 @@ export function members(report) {
   ];
   const role = (member) => [
     member.is_connected ? badge(member.role === "leader" ? "accent" : "neutral", member.role) : badge("critical", "unreachable"),
+    member.is_witness && [" ", badge("neutral", "witness")],
+    member.leader_priority > 0 && [" ", badge("neutral", `priority ${member.leader_priority}`)],
     !member.is_connected && member.report_age_seconds !== null && muted(` for ${seconds(member.report_age_seconds)}`),
     report.alarms.filter((alarm) => alarm.member_id === member.id).map(({ alarm }) => [" ", badge("critical", alarm)]),
   ];
