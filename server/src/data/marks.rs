@@ -5,6 +5,7 @@
 //! | `known` | A peer has reported this member's cluster. Members that have lost their volumes look like founders to each other, and the survivor that knows better must be stopped before it is forced. |
 //! | `instance` | The `--self-add-instance` with which this directory was last a member. A removed pod restarts until it is deleted and must stay out, while a later pod on its volume must come back. |
 //! | `removed` | The member has learned of its removal, which its log need not show. Only its peers could tell it again, and its directory can outlive them. |
+//! | `was-removed` | The member has served again after its removal. Only members that `--force-new-cluster` has removed together can do that, and their data may lack what the forced member has acknowledged. `kelson leave` refuses it. |
 //! | `restored` | The last `--restored` token, and whether the member resumed with it. |
 //!
 //! `kelson_raft::offline` reads the marks that a running node writes.
@@ -19,6 +20,7 @@ use crate::config::Config;
 const KNOWN: &str = "known";
 const INSTANCE: &str = "instance";
 pub(super) const REMOVED: &str = "removed";
+pub(super) const WAS_REMOVED: &str = "was-removed";
 const RESTORED: &str = "restored";
 
 /// The first word of `restored` if the member resumed with the token that follows.
@@ -88,6 +90,20 @@ impl<'c> Marks<'c> {
     /// Sets what [`Self::is_removed`] returns.
     pub(crate) fn set_removed(&self, is_removed: bool) -> Result<(), Fault> {
         self.set(REMOVED, is_removed.then_some(""))
+    }
+
+    /// Records that a quorum has accepted the member. A removal no longer keeps it from starting, but is remembered.
+    pub(crate) fn record_acceptance(&self) -> Result<(), Fault> {
+        if self.is_removed()? {
+            self.set(WAS_REMOVED, Some(""))?;
+        }
+        self.set_removed(false)
+    }
+
+    /// Forgets every removal, because an operator has chosen this member's data for a new cluster.
+    pub(crate) fn forget_removal(&self) -> Result<(), Fault> {
+        self.set_removed(false)?;
+        self.set(WAS_REMOVED, None)
     }
 
     /// Returns the last `--restored` token. A corrupt file counts as none, since a repeated token loses nothing.

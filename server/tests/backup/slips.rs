@@ -111,15 +111,17 @@ async fn a_member_that_was_forced_out_cannot_leave() {
     let mut members = cluster::<3>(scratch.path(), "m");
     start_all(&mut members, &kelson(), &[]).await;
     members.iter_mut().for_each(Member::kill);
-    let [survivor, removed, _] = &mut members;
+    let [survivor, removed, other] = &mut members;
     start_all(
         std::slice::from_mut(survivor),
         &kelson(),
         &["--force-new-cluster"],
     )
     .await;
-    removed.start(&kelson(), &[]);
-    removed.ended().await;
+    for member in [&mut *removed, &mut *other] {
+        member.start(&kelson(), &[]);
+        member.ended().await;
+    }
     survivor.stop().await;
     // A start that meets no peer must not forget the removal.
     removed.start(&kelson(), &[]);
@@ -130,6 +132,13 @@ async fn a_member_that_was_forced_out_cannot_leave() {
         refusal.contains("member/removed") && refusal.contains("was removed"),
         "{refusal}"
     );
+    // A service manager restarts both, and without the survivor they are a quorum of the old cluster.
+    removed.start(&kelson(), &[]);
+    other.start(&kelson(), &[]);
+    removed.ready().await;
+    removed.stop().await;
+    let refusal = tool(removed, "", "leave").unwrap_err();
+    assert!(refusal.contains("member/was-removed"), "{refusal}");
     tool(survivor, "", "leave").unwrap();
 }
 

@@ -147,8 +147,8 @@ enum Ending {
 }
 
 /// Logs etcd's lines for a member that was removed. That is no failure: the process exits with code 0.
-fn log_removal() {
-    warn!(error = %Fault::Removed, "server error");
+fn log_removal(config: &Config) {
+    warn!(error = %Fault::Removed, "data-dir" = %config.data_dir.display(), "server error");
     warn!("data-dir used by this member must be removed");
 }
 
@@ -215,7 +215,7 @@ impl Server {
                 return Ok(Startup::Ended(Ending::Exit(Ok(()))));
             }
             Err(ServerError::Fault(Fault::Removed)) => {
-                log_removal();
+                log_removal(&config);
                 bound.release().await;
                 return Ok(Startup::Ended(Ending::DecideAgain(Some(Mark::Removed))));
             }
@@ -249,7 +249,7 @@ impl Server {
             .map(|self_add| marks.set_instance(&self_add.instance));
         let recorded = marks
             .set_cluster_known(false)
-            .and(marks.set_removed(false))
+            .and(marks.record_acceptance())
             .and(instance.transpose());
         recorded.map_err(|fault| ServerError::Start(fault.to_string()))?;
         server.start_member_tasks(settings, &context);
@@ -411,7 +411,7 @@ impl Server {
         if let Err(error) = Marks::of(&self.config).set_removed(true) {
             warn!(%error, "cannot record this member's removal");
         }
-        log_removal();
+        log_removal(&self.config);
         match self.end().await {
             Ok(()) if is_starting && gather::flags(settings).has_instance => {
                 Ending::DecideAgain(Some(Mark::Removed))
@@ -539,7 +539,7 @@ impl Server {
             self.config.data_dir.display().to_string(),
         );
         info!(name, "data-dir" = data_dir, "closing etcd server");
-        let node = self.node.clone();
+        let (node, config) = (self.node.clone(), self.config.clone());
         let mut faults = std::mem::replace(&mut self.faults, mpsc::unbounded_channel().1);
         let graceful = async {
             self.node.announce_stop();
@@ -556,7 +556,7 @@ impl Server {
         };
         tokio::select! {
             () = graceful => {}
-            fault = fault_other_than_removal(&node) => return failed(&fault.into()),
+            fault = fault_other_than_removal(&node, &config) => return failed(&fault.into()),
             Some(fault) = faults.recv() => return failed(&fault.into()),
         }
         if tokio::time::timeout(NODE_STOP_TIMEOUT, node.shutdown())
@@ -667,10 +667,10 @@ async fn first_failure(
 }
 
 /// Resolves with the node's fault. A removal does not interrupt a shutdown that has begun.
-async fn fault_other_than_removal(node: &Node) -> Fault {
+async fn fault_other_than_removal(node: &Node, config: &Config) -> Fault {
     loop {
         match node.fault().await {
-            Fault::Removed => log_removal(),
+            Fault::Removed => log_removal(config),
             fault => return fault,
         }
     }

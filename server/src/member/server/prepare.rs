@@ -172,7 +172,7 @@ impl<'p> Preparation<'p> {
             Outcome::Run | Outcome::Force => {
                 // Any other start keeps the record of a removal until its cluster has accepted the member.
                 if matches!(outcome, Outcome::Force) {
-                    marks.set_removed(false).map_err(failure)?;
+                    marks.forget_removal().map_err(failure)?;
                 }
                 return Ok(self
                     .claim()?

@@ -278,6 +278,11 @@ impl Leave {
             let what = "the member was removed from its cluster, so it may lack acknowledged writes; leave without it";
             return Err(unusable(&member.join(marks::REMOVED), what));
         }
+        if exists(&member.join(marks::WAS_REMOVED))? {
+            let what = "the member was removed by --force-new-cluster and has served again without the forced member, so it may lack \
+                        acknowledged writes; leave without it, or delete this file if the forced member was given up";
+            return Err(unusable(&member.join(marks::WAS_REMOVED), what));
+        }
         if offline::was_refused_empty(disk.clone(), data_dir)? {
             return Err(refuse(format!("the member has lost its data; {LEAVE_IT_OUT}")));
         }
