@@ -58,8 +58,9 @@ impl PartialEq for User {
 }
 
 impl User {
-    /// Returns an auth revision since which this very user is known to exist, as opposed to an earlier one of the same name. It is
-    /// the revision at which the user was added, or `valid_from` if the user was read from a database or a snapshot.
+    /// Returns the auth revision before which a user of this name is known to have been another one. It is
+    /// the revision at which the user was added, or 0 if the user was read from a database or a snapshot. Those cannot tell a new user
+    /// from a new password, which must not end a watcher.
     pub fn exists_since(&self) -> u64 {
         self.exists_since
     }

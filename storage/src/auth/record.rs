@@ -219,7 +219,7 @@ impl Auth {
                 hash: has_password.then(|| Secret::new(&stored.hash)),
                 roles: stored.roles,
                 valid_from,
-                exists_since: valid_from,
+                exists_since: 0,
             };
             auth.users.set(stored.name, user);
         }

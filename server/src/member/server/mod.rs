@@ -221,6 +221,7 @@ impl Server {
             }
             Err(cause) => return Err(cause),
         };
+        let is_new_member = node.is_empty();
         bound.endpoints.set_wait(waiting::of_node(settings, &node));
         let (mut server, context, clients) = Self::assemble(settings, bound, &transport, node, data_dir);
         if let Some(tracer) = tracer {
@@ -252,7 +253,7 @@ impl Server {
             .and(marks.record_acceptance())
             .and(instance.transpose());
         recorded.map_err(|fault| ServerError::Start(fault.to_string()))?;
-        server.start_member_tasks(settings, &context);
+        server.start_member_tasks(settings, &context, is_new_member);
         info!("ready to serve client requests");
         server.open(settings, &mut clients);
         server.start_cluster_tasks();
@@ -346,14 +347,22 @@ impl Server {
     }
 
     /// Starts the tasks that look after this member's quota, token keys, backups and archive.
-    fn start_member_tasks(&mut self, settings: &Settings, context: &Arc<ServiceContext>) {
+    fn start_member_tasks(
+        &mut self,
+        settings: &Settings,
+        context: &Arc<ServiceContext>,
+        is_new_member: bool,
+    ) {
         self.spawn_until_drained(quota::watch(context.clone()));
         if settings.quotas.compacts_near_quota
             && let Some(quota_bytes) = context.quota_bytes()
         {
             self.spawn_until_drained(near_quota::run(context.clone(), quota_bytes));
         }
-        self.spawn_until_drained(crate::api::services::auth::watch_token_keys(context.clone()));
+        self.spawn_until_drained(crate::api::services::auth::watch_token_keys(
+            context.clone(),
+            is_new_member,
+        ));
         let (metrics, faults) = (context.shared.backups.clone(), context.faults.clone());
         if let Some(backups) = Schedule::new(settings, self.node.clone(), metrics, faults) {
             self.spawn_until_drained(backups.run());

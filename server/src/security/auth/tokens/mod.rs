@@ -224,6 +224,13 @@ impl Tokens {
         self.retired.lock().accepted(auth.retired_token_keys(), now)
     }
 
+    /// Starts the grace period of the key that `auth` has retired last. A member that has just joined calls it before the next function.
+    pub(crate) fn inherit_retired_key(&self, auth: &Auth, now: Duration) {
+        self.retired
+            .lock()
+            .observe_as_new_member(auth.retired_token_keys(), now + self.ttl);
+    }
+
     /// Starts the grace period of each key that `auth` has retired since the last call. It must be called every second or so.
     pub(crate) fn observe_retired_keys(&self, auth: &Auth, now: Duration) {
         self.retired

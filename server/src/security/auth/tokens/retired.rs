@@ -29,6 +29,13 @@ impl RetiredKeys {
         self.keys = Some(retired.iter().map(|key| (key.clone(), end_of(key))).collect());
     }
 
+    /// Like the first call of [`Self::observe`], on a member that has just joined. It has most likely replaced the member that was
+    /// removed last, and clients that move to it have tokens of that key.
+    pub(super) fn observe_as_new_member(&mut self, retired: &[Secret], end: Duration) {
+        self.observe(retired.split_last().map_or(&[], |(_, older)| older), end);
+        self.observe(retired, end);
+    }
+
     /// Returns those of the store's `retired` keys that are in their grace period at `now`. One that has not been observed yet was
     /// retired a moment ago.
     pub(super) fn accepted<'k>(&self, retired: &'k [Secret], now: Duration) -> Vec<&'k Secret> {
@@ -37,5 +44,24 @@ impl RetiredKeys {
         };
         let has_ended = |key: &Secret| known.iter().any(|(known, end)| known == key && now >= *end);
         retired.iter().filter(|key| !has_ended(key)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_the_replayed_keys_only_a_new_member_accepts_the_last_for_one_ttl() {
+        let (retired, end) = (
+            [Secret::new(b"older"), Secret::new(b"last")],
+            Duration::from_secs(300),
+        );
+        let (mut restarted, mut joined) = (RetiredKeys::default(), RetiredKeys::default());
+        restarted.observe(&retired, end);
+        joined.observe_as_new_member(&retired, end);
+        assert!(restarted.accepted(&retired, Duration::from_secs(1)).is_empty());
+        assert!(joined.accepted(&retired, Duration::from_secs(299)) == [&retired[1]]);
+        assert!(joined.accepted(&retired, end).is_empty());
     }
 }
