@@ -16,6 +16,9 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// The longest label, in bytes.
 const LABEL_BYTES_MAX: usize = 64;
 
+/// Length from which a line of base64 is taken for the content of a block. Tools write lines of 64 or 76 characters.
+const CONTENT_LINE_BYTES_MIN: usize = 60;
+
 /// One block of a file.
 pub(crate) struct Block {
     pub(crate) label: String,
@@ -185,13 +188,22 @@ impl<'a> Reader<'a> {
 
 /// Returns why a `line` outside the blocks may hide one. Explanatory text and comments are harmless.
 fn fault_of_text(line: &[u8]) -> Option<&'static str> {
-    let has_marker = [&b"--BEGIN"[..], b"--END"]
-        .iter()
-        .any(|marker| find(line, marker).is_some());
+    let has_any = |words: &[&str]| words.iter().any(|word| find(line, word.as_bytes()).is_some());
+    // A banner such as `---BEGIN corporate roots---` names no kind of block.
+    let has_marker = has_any(&["--BEGIN", "--END"]) && has_any(&["CERTIFICATE", "CRL", "KEY"]);
+    // Certificates, keys and lists are DER sequences, whose base64 begins with these letters.
+    let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/=".contains(byte);
+    let is_content = line.starts_with(b"MI")
+        && line.len() >= CONTENT_LINE_BYTES_MIN
+        && line.trim_ascii_end().iter().all(is_base64);
     if line.starts_with(b"#") {
-        None
+        // A block that was commented out has a # on each line. A whole list on this line was more likely joined to a comment.
+        (has_any(&["-----BEGIN X509 CRL"]) && has_any(&["-----END"]))
+            .then_some("a revocation list follows a comment on its line")
     } else if has_marker {
         Some("a BEGIN or END marker is out of place")
+    } else if is_content {
+        Some("base64 has no BEGIN line before it")
     } else if line.iter().any(|byte| *byte < b'\t') && line.iter().any(|byte| *byte != 0) {
         Some("it is not text; the file must be PEM in ASCII or UTF-8")
     } else {
@@ -222,6 +234,7 @@ mod tests {
         for text in [
             "@\n@\n",
             "@@",
+            "------BEGIN corporate roots------\n@\n@",
             "\u{feff}@\n\u{feff}@",
             "@\u{feff}@",
             "Bag Attributes\n  name: é\n@\nsubject=CN = x\n@ # old\n\0",
@@ -245,6 +258,8 @@ mod tests {
             ONE[..30].to_owned(),
             ONE[30..].to_owned(),
             utf_16,
+            format!("MI{}", "A".repeat(62)),
+            format!("# comment{}", ONE.replace('\n', "")),
         ] {
             for text in [format!("@\n{damaged}"), format!("@\n{damaged}\n@")] {
                 let error = count(&text).unwrap_err();

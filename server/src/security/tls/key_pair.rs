@@ -39,7 +39,13 @@ impl ReloadedPair {
 fn read(files: &KeyPairFiles, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
     let (certificate_file, key_file) = (files.certificate.display(), files.key.display());
     let in_certificate = |cause: &dyn std::fmt::Display| format!("{certificate_file}: {cause}");
-    let blocks = blocks_of(&files.certificate, Kind::Certificate).map_err(|cause| in_certificate(&cause))?;
+    let mut blocks =
+        blocks_of(&files.certificate, Kind::Certificate).map_err(|cause| in_certificate(&cause))?;
+    // Go sends only these. A TRUSTED CERTIFICATE has OpenSSL's settings appended, and would fail the handshake.
+    let is_plain = |block: &Block| block.label == "CERTIFICATE";
+    if blocks.iter().any(is_plain) {
+        blocks.retain(is_plain);
+    }
     let chain: Vec<CertificateDer<'static>> = blocks.into_iter().map(|block| block.der.into()).collect();
     let leaf = chain
         .first()

@@ -33,6 +33,13 @@ pub(crate) fn client_config(roots: &Roots<'_>) -> Result<ClientConfig, String> {
         // As in Go, one unusable root does not disable the others.
         let _ = bundle.add(certificate);
     }
+    // The library skips a block that was joined to another, or that follows a byte order mark.
+    if roots.has_system
+        && let Some(path) = std::env::var_os("SSL_CERT_FILE")
+        && let Ok(file) = std::fs::read(&path)
+    {
+        bundle.add_usable(&path.display(), &file);
+    }
     let policy = Policy::of_go_client()?;
     let verifier = ServerVerifier::of((!roots.trusts_any).then_some(bundle), &policy);
     let builder = ClientConfig::builder_with_provider(policy.provider())

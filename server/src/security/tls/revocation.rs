@@ -91,8 +91,11 @@ impl Lists {
         let mut lists = Vec::new();
         let rest = Crl::take_der(&bytes, &mut lists)?;
         for block in pem::read(rest).map_err(|error| error.to_string())? {
-            if matches!(block.kind(), Kind::RevocationList | Kind::Unknown) {
-                lists.push(Crl::parse(&block.der).map_err(|cause| block.error(cause).to_string())?);
+            // A list counts under any label. Only a label that names something else excuses a block that is no list.
+            match Crl::parse(&block.der) {
+                Ok(list) => lists.push(list),
+                Err(_) if !matches!(block.kind(), Kind::RevocationList | Kind::Unknown) => {}
+                Err(cause) => return Err(block.error(cause).to_string()),
             }
         }
         if lists.is_empty() {
@@ -160,6 +163,7 @@ mod tests {
         };
         let list = list.signed_by(&issuer).unwrap();
         let (der, pem) = (&list.der()[..], list.pem().unwrap());
+        let as_certificate = pem.replace("X509 CRL", "CERTIFICATE");
         let (relabeled, pem) = (pem.replace("X509 CRL", "LIST"), pem.trim_end().as_bytes());
         let count = |parts: &[&[u8]]| {
             let file = tempfile::NamedTempFile::new().unwrap();
@@ -173,6 +177,7 @@ mod tests {
             &[der, der],
             &[der, pem],
             &[pem, relabeled.as_bytes()],
+            &[pem, as_certificate.as_bytes()],
         ] {
             assert_eq!(count(parts), Ok(2));
         }
