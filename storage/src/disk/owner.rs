@@ -45,8 +45,8 @@ fn give(path: &Path, create: impl FnOnce(&File, &OsStr) -> rustix::io::Result<Fi
     }
     let directory = File::open(path.parent()?).ok()?;
     let metadata = directory.metadata().ok()?;
-    // In a directory that others can write to, such as a volume of a group, its owner has no special claim.
-    let is_private = metadata.mode() & 0o022 == 0;
+    // In a directory that everyone can write to, its owner has no special claim.
+    let is_private = metadata.mode() & 0o002 == 0;
     if metadata.uid() == 0 || !is_private {
         return None;
     }

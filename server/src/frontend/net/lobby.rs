@@ -36,6 +36,11 @@ const GOAWAY_WAIT_MAX: Duration = Duration::from_secs(30);
 /// The paths that are served to `GET` requests, besides the status page's data.
 const PROBES: [&str; 4] = ["/health", "/livez", "/readyz", "/metrics"];
 
+/// Whether `path` is one of [`PROBES`], or a single check such as `/livez/serializable_read`.
+fn is_probe_path(path: &str) -> bool {
+    PROBES.contains(&path) || path.starts_with("/livez/") || path.starts_with("/readyz/")
+}
+
 /// What a listener serves once the member does.
 pub(crate) type Opening<G> = Option<(Site<G>, Arc<Web>)>;
 
@@ -104,7 +109,7 @@ impl<G: Grpc> Lobby<G> {
             return false;
         };
         let is_any = |paths: &[&str]| paths.contains(&path.as_str());
-        method == Method::GET && is_any(&PROBES)
+        [Method::GET, Method::HEAD].contains(&method) && is_probe_path(&path)
             || self.settings.status_page && is_any(&[REPORT_PATH, LOGIN_PATH])
     }
 
@@ -149,7 +154,7 @@ impl<G: Grpc> Lobby<G> {
     ) -> Result<Reply, Infallible> {
         Ok(match access::refuse_host(&self.settings.hosts, &request) {
             Some(refusal) if !is_secure => refusal,
-            _ if PROBES.contains(&request.uri().path()) => {
+            _ if is_probe_path(request.uri().path()) => {
                 self.endpoints.answer(Surface::Client, &request).await
             }
             _ => self.endpoints.wait_or_starting().reply(),

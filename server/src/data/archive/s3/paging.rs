@@ -28,8 +28,14 @@ pub(super) fn with_token(page: &str, query: &str) -> Result<String, &'static str
     }
     let page = page
         .replace("<NextContinuationToken></NextContinuationToken>", "")
-        .replace("<NextContinuationToken/>", "");
-    if !elements(&page, "IsTruncated").any(|flag| flag.trim().eq_ignore_ascii_case("true")) {
+        .replace("<NextContinuationToken/>", "")
+        .replace("<NextContinuationToken />", "");
+    // Some stores leave the flag out, and only name the marker.
+    let is_truncated = match elements(&page, "IsTruncated").next() {
+        Some(flag) => flag.trim().eq_ignore_ascii_case("true"),
+        None => elements(&page, "NextMarker").any(|marker| !marker.is_empty()),
+    };
+    if !is_truncated {
         return Ok(page);
     }
     let marker = elements(&page, "Key")
@@ -68,6 +74,36 @@ fn token_of(query: &str) -> Option<String> {
 
 /// Returns the text of each element called `name`, as it is escaped in `xml`.
 fn elements<'x>(xml: &'x str, name: &str) -> impl Iterator<Item = &'x str> {
-    let pieces: Vec<&str> = xml.split(&format!("<{name}>")).skip(1).collect();
-    pieces.into_iter().filter_map(|piece| piece.split('<').next())
+    let pieces: Vec<&str> = xml.split(&format!("<{name}")).skip(1).collect();
+    // A longer name, such as `KeyCount` for `Key`, is another element. Attributes can follow the name.
+    let own = pieces.into_iter().filter(|piece| piece.starts_with(['>', ' ']));
+    own.filter_map(|piece| piece.split_once('>')?.1.split('<').next())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_way_to_say_that_more_names_follow_gives_one_token() {
+        let page = |more: &str| {
+            format!(
+                "<ListBucketResult><KeyCount>1</KeyCount><Contents><Key>a</Key></Contents>{more}</ListBucketResult>"
+            )
+        };
+        for more in [
+            "<NextMarker>a</NextMarker>",
+            r#"<IsTruncated xmlns="s3">true</IsTruncated>"#,
+            "<IsTruncated>true</IsTruncated><NextContinuationToken />",
+        ] {
+            let continued = with_token(&page(more), "").unwrap();
+            assert_eq!(
+                elements(&continued, "NextContinuationToken").collect::<Vec<_>>(),
+                ["kelson-marker:a"],
+                "{more}"
+            );
+        }
+        let last = page("<IsTruncated>false</IsTruncated><NextMarker>a</NextMarker>");
+        assert_eq!(with_token(&last, ""), Ok(last.clone()));
+    }
 }
