@@ -89,7 +89,7 @@ resources:
 autoCompactionRetention: 1h
 # Discards the oldest history when the database nears its quota, even if the retention would keep it.
 compactNearQuota: true
-# Limits on the live data below prefixes, such as "/tenants/*/=536870912". They need an image of 0.5.0 or later.
+# Limits on the live data below prefixes, such as "/tenants/*/=536870912". An image older than 0.5.0 ignores this value and the last.
 prefixQuotas: []
 
 # The Service for clients. For those outside Kubernetes, also set tls.extraDnsNames and networkPolicy.clients.

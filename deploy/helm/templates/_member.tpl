@@ -64,9 +64,6 @@ spec:
         - --client-cert-auth
         {{- end }}
         - {{ print "--auto-compaction-retention=" (include "kelson.text" .Values.autoCompactionRetention) | quote }}
-        {{- with .Values.prefixQuotas }}
-        - {{ print "--quota-prefix-bytes=" (join "," .) | replace "$" "$$" | quote }}
-        {{- end }}
         {{- if $secrets.auth }}
         - --auth-root-password-file=/etc/kelson/auth/password
         {{- end }}
@@ -98,6 +95,9 @@ spec:
         {{- $isOverridden := regexMatch "compact-near-quota|ETCD_COMPACT_NEAR_QUOTA" (toJson (list .Values.extraArgs .Values.extraEnv)) }}
         {{- if not (or $isOverridden (eq (toString .Values.compactNearQuota) "false")) }}
         - {name: ETCD_COMPACT_NEAR_QUOTA, value: "true"}
+        {{- end }}
+        {{- with .Values.prefixQuotas }}
+        - {name: ETCD_QUOTA_PREFIX_BYTES, value: {{ join "," . | replace "$" "$$" | quote }}}
         {{- end }}
         - {name: ETCDCTL_ENDPOINTS, value: "https://$(POD_NAME).{{ $domain }}:2379"}
         {{- include "kelson.clientEnv" . | nindent 8 }}

@@ -110,6 +110,9 @@ impl PrefixRule {
         if pattern.is_empty() {
             return Err("it has no prefix");
         }
+        if has_rule_inside(pattern) {
+            return Err("separate rules by commas");
+        }
         let parent = pattern
             .strip_suffix(WILDCARD)
             .filter(|parent| parent.is_empty() || parent.ends_with('/'));
@@ -131,6 +134,16 @@ impl PrefixRule {
     fn has_pattern_of(&self, other: &Self) -> bool {
         (&self.prefix, self.is_wildcard) == (&other.prefix, other.is_wildcard)
     }
+}
+
+/// Whether `pattern` looks like `/a/=100 /b/`: a whole rule, a separator other than a comma, and the next rule's prefix.
+fn has_rule_inside(pattern: &str) -> bool {
+    let is_separator = |character: char| character.is_whitespace() || ";|:".contains(character);
+    let mut after_signs = pattern.split('=').skip(1);
+    after_signs.any(|rest| {
+        rest.split_once(is_separator)
+            .is_some_and(|(size, _)| parse_int(size).is_ok())
+    })
 }
 
 /// Writes the rules as the flag takes them.
@@ -185,7 +198,18 @@ mod tests {
     fn a_malformed_rule_is_named() {
         let long = format!("{}=1", "k".repeat(1025));
         for rule in [
-            "/a/", "/a/=", "/a/=1GiB", "/a/=1.5", "=1", "/a/*=1", "/a*/=1", "/*/b/=1", "/a\\q=1", "/ok/=2",
+            "/a/",
+            "/a/=",
+            "/a/=1GiB",
+            "/a/=1.5",
+            "=1",
+            "/a/*=1",
+            "/a*/=1",
+            "/*/b/=1",
+            "/a\\q=1",
+            "/ok/=2",
+            "/a/=1 /b/=1",
+            "/a/=-1;/b/=1",
             &long,
         ] {
             let error = PrefixRules::parse(&format!("/ok/=1,{rule}")).unwrap_err();

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use kelson_launcher::client::{delete_between, put, single};
+use kelson_launcher::client::{between, delete_between, put, single};
 use kelson_launcher::http::get;
 use kelson_launcher::watching::on_key;
 use kelson_launcher::{Client, eventually};
@@ -161,26 +161,38 @@ async fn a_database_of_tiny_keys_or_of_leases_is_never_compacted() {
 }
 
 #[tokio::test]
-async fn a_slow_snapshot_download_causes_no_run_of_compactions() {
-    let cluster = Members::start_light(&kelson(), &["--quota-backend-bytes=33554432", FLAGS[1]]).await;
-    let client = cluster.client(cluster.leader(0).await);
-    for _ in 0..30 {
-        client.put("k", &"v".repeat(1 << 20)).await;
+async fn the_alarm_clears_although_the_last_write_has_left_a_quota_of_tombstones() {
+    let cluster = Members::start_light(&kelson(), &["--quota-backend-bytes=200000", FLAGS[1]]).await;
+    let client = cluster.client(0);
+    for number in 0.. {
+        if client
+            .put_request(put(&format!("k/{number:02000}"), ""))
+            .await
+            .is_err()
+        {
+            break;
+        }
     }
-    let mut download = client
-        .maintenance()
-        .snapshot(pb::SnapshotRequest {})
-        .await
-        .unwrap()
-        .into_inner();
-    download.message().await.unwrap();
+    client.delete_request(delete_between("k/", "k0")).await.unwrap();
+    wait_until_writable(&client).await;
+    for number in 0..20 {
+        client.put(&format!("k/{number:02000}"), "").await;
+    }
+}
+
+#[tokio::test]
+async fn a_slow_list_causes_no_run_of_compactions_and_does_not_keep_the_cluster_read_only() {
+    let cluster = Members::start_light(&kelson(), &["--quota-backend-bytes=67108864", FLAGS[1]]).await;
+    let (leader, large) = (cluster.leader(0).await, "v".repeat(1 << 20));
+    let (client, reader) = (cluster.client(leader), cluster.client(leader));
+    for number in 0..24 {
+        client.put(&format!("k/{number}"), &large).await;
+    }
+    let _unread = reader.kv().range_stream(between("k/", "k0")).await.unwrap();
+    while client.put_request(put("k/0", &large)).await.is_ok() {}
     eventually("a compaction", async || compactions(&cluster).await > 0).await;
-    sleep(Duration::from_secs(5)).await;
-    assert_eq!(compactions(&cluster).await, 1);
-    while download
-        .message()
-        .await
-        .expect("the download completes")
-        .is_some()
-    {}
+    sleep(Duration::from_secs(2)).await;
+    // The first can be below the list's revision. The next one waits for the list.
+    assert!(compactions(&cluster).await <= 2);
+    wait_until_writable(&client).await;
 }

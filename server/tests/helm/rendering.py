@@ -87,7 +87,7 @@ class Rendering(unittest.TestCase):
             self.assertNotIn("--compact-near-quota", members(values))
         for values in ({"compactNearQuota": False}, {"extraArgs": ["--compact-near-quota=false"]}):
             self.assertNotIn("ETCD_COMPACT_NEAR_QUOTA", members(values))
-        self.assertIn('"--quota-prefix-bytes=/a/*/=100,/b/=-1"', members({"prefixQuotas": ["/a/*/=100", "/b/=-1"]}))
+        self.assertIn('ETCD_QUOTA_PREFIX_BYTES, value: "/a/*/=100,/b/=-1"', members({"prefixQuotas": ["/a/*/=100", "/b/=-1"]}))
 
     def test_the_name_and_the_service_can_be_chosen(self) -> None:
         objects = render({"fullnameOverride": "store", "service": {"type": "LoadBalancer", "annotations": {"internal": "yes"}}})

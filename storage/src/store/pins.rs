@@ -48,6 +48,11 @@ impl Pins {
             .is_some_and(|revision| revision < target)
     }
 
+    /// Whether the pins below `target` have stopped protecting anything.
+    pub(crate) fn has_expired_below(&self, target: u64) -> bool {
+        self.expired_below.load(Ordering::SeqCst) >= target
+    }
+
     /// Records that a compaction at `target` proceeds despite older pins. To be called before it deletes
     /// anything.
     pub(crate) fn expire_below(&self, target: u64) {

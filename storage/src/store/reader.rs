@@ -87,6 +87,13 @@ impl StoreReader {
         self.shared.state.lock().compact_finished >= Some(revision)
     }
 
+    /// Makes the current compaction stop waiting for long reads. A read that needs its rows then fails as compacted.
+    pub fn stop_waiting_for_reads(&self) {
+        if let Some(revision) = self.compacted() {
+            self.shared.pins.expire_below(revision);
+        }
+    }
+
     /// Granted TTL of a lease, in seconds.
     pub fn lease_ttl(&self, id: i64) -> Option<i64> {
         self.shared.state.lock().leases.ttl(id)
@@ -463,6 +470,12 @@ impl ReadView {
     /// Returns the usage of `prefix` and of its children, at a bounded cost: see [`IndexRoot::usage`].
     pub fn usage(&self, prefix: &[u8]) -> (Usage, Vec<Usage>) {
         self.root.usage(prefix)
+    }
+
+    /// Returns the children of `prefix` that have at least `bytes_min` of live records, and some smaller ones. The cost is bounded by
+    /// `steps_max`, so a child with less than that share of the prefix can be missing.
+    pub fn large_children(&self, prefix: &[u8], bytes_min: u64, steps_max: u64) -> Vec<Usage> {
+        self.root.large_children(prefix, bytes_min, steps_max)
     }
 
     /// Calls `visit` with the size in bytes of each live record in `range`, in key order, until it breaks.

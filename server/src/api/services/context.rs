@@ -23,6 +23,7 @@ use super::access::Caller;
 use super::metrics::RequestMeters;
 use super::near_quota::NearQuotaCompactions;
 use super::prefix_quota::PrefixQuotas;
+use super::quota::KeptTombstones;
 use super::snapshot::SNAPSHOTS_MAX;
 use crate::api::activity::Activity;
 use crate::api::traces::Tracer;
@@ -112,6 +113,8 @@ pub(crate) struct Shared {
     pub near_quota: Arc<NearQuotaCompactions>,
     /// Whether this member's quota has refused a request since its NOSPACE alarm was last cleared.
     pub(super) quota_used_up: AtomicBool,
+    /// The tombstones that the quota does not count.
+    pub(super) kept_tombstones: Mutex<Option<KeptTombstones>>,
     /// Bounds the number of concurrent snapshots.
     pub(super) snapshots: Arc<Semaphore>,
     ids: Mutex<StdRng>,
@@ -160,6 +163,7 @@ impl ServiceContext {
                 prefix_quotas: OnceLock::new(),
                 near_quota: Arc::default(),
                 quota_used_up: AtomicBool::new(false),
+                kept_tombstones: Mutex::default(),
                 snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
                 ids: Mutex::new(StdRng::seed_from_u64(seed)),
                 fairness: Arc::new(Fairness::new(LONG_READS_MAX)),

@@ -54,11 +54,40 @@ pub(super) async fn admit(context: &ServiceContext, cost: u64) -> Result<(), Cli
     let Some(quota) = context.quota_bytes().filter(|_| cost > 0) else {
         return Ok(());
     };
-    if context.reader().projected_in_use() + cost < quota {
+    if context.reader().projected_in_use() + cost < quota || counted_bytes(context) + cost < quota {
         return Ok(());
     }
     raise_alarm(context, quota).await;
     Err(ClientError::NoSpace)
+}
+
+/// The tombstones that a compaction to the newest revision had to keep.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KeptTombstones {
+    revision: u64,
+    bytes: u64,
+}
+
+/// Returns the bytes that count against the quota.
+///
+/// A compaction keeps the tombstones of its own revision, and only a write creates a later one. If the last write has deleted many
+/// keys, their tombstones could therefore refuse for good the very write that lets them go. So they do not count.
+fn counted_bytes(context: &ServiceContext) -> u64 {
+    let reader = context.reader();
+    let finished = reader
+        .compacted()
+        .filter(|revision| reader.compaction_finished(*revision));
+    let in_use = reader.projected_in_use();
+    let mut kept = context.shared.kept_tombstones.lock();
+    if let Some(revision) = finished {
+        let bytes = in_use.saturating_sub(*reader.live_in_use().end());
+        // The revision is read last, so that both sizes are of it.
+        if revision == reader.revision() {
+            *kept = Some(KeptTombstones { revision, bytes });
+        }
+    }
+    kept.take_if(|kept| reader.compaction_finished(kept.revision + 1));
+    in_use.saturating_sub(kept.map_or(0, |kept| kept.bytes))
 }
 
 /// How often a member looks whether there is room again.
@@ -161,7 +190,7 @@ async fn judge(context: &ServiceContext, member: u64, easing: &mut Easing) {
     let has_refused = member == context.node.id() && context.shared.quota_used_up.load(Ordering::Relaxed);
     // Nothing but the removed member knew the cause.
     let is_orphaned = reader.feature_level() < FeatureLevel::Three && reader.is_removed(member);
-    let (in_use_bytes, quota) = (reader.projected_in_use(), context.quota_bytes());
+    let (in_use_bytes, quota) = (counted_bytes(context), context.quota_bytes());
     let is_from_quota = is_recorded || has_refused || is_orphaned;
     if easing.look(is_from_quota, in_use_bytes, quota.unwrap_or(u64::MAX)) {
         tracing::info!(

@@ -176,7 +176,16 @@ pub(super) fn settings(side: &Side<'_>) -> impl Iterator<Item = Finding> {
         let key = report.database.encryption_key.as_ref();
         Some(key.map_or("no encryption".to_owned(), |key| format!("key {key}")))
     };
-    let near_quota = |report: &Report| Some(report.quotas.as_ref()?.compacts_near_quota.to_string());
+    // An older release reports no such setting, and does not compact.
+    let near_quota = |report: &Report| {
+        Some(
+            report
+                .quotas
+                .as_ref()
+                .is_some_and(|quotas| quotas.compacts_near_quota)
+                .to_string(),
+        )
+    };
     let prefix_rules = |report: &Report| {
         let rules = report.quotas.as_ref()?.prefix_rules.clone()?;
         Some(if rules.is_empty() {

@@ -18,10 +18,8 @@ pub(super) fn write(
         "Compactions that this member has proposed because the database was near its quota.",
         near_quota.count(),
     );
-    let Some(quotas) = quotas else {
-        return;
-    };
-    let (usage, rules) = (quotas.usage(reader), 0..quotas.rules.all().len());
+    let usage = quotas.map(|quotas| quotas.usage(reader)).unwrap_or_default();
+    let rules = 0..quotas.map_or(0, |quotas| quotas.rules.all().len());
     let number = |rule: usize| (rule + 1).to_string();
 
     let name = "kelson_prefix_quota_used_ratio";
@@ -44,6 +42,10 @@ pub(super) fn write(
         "Writes that each rule of --quota-prefix-bytes has refused.",
     );
     for rule in rules {
-        text.sample(name, &[("rule", &number(rule))], quotas.refusals(rule));
+        text.sample(
+            name,
+            &[("rule", &number(rule))],
+            quotas.map_or(0, |quotas| quotas.refusals(rule)),
+        );
     }
 }

@@ -63,6 +63,22 @@ impl IndexRoot {
         (total, children)
     }
 
+    /// Returns the children of `prefix` that have at least `bytes_min`, and some smaller ones. It makes at most `steps_max` probes of
+    /// three descents each, so it can miss a child that has less than that share of the prefix.
+    pub(crate) fn large_children(&self, prefix: &[u8], bytes_min: u64, steps_max: u64) -> Vec<Usage> {
+        let (total, bytes) = self.measure(prefix, true);
+        let stride = bytes_min.max(total.bytes.div_ceil(steps_max.max(1)));
+        let (mut children, mut offset) = (Vec::new(), bytes.start);
+        while offset < bytes.end {
+            let key = key_at_byte(&self.node, offset, prefix.len() + SEGMENT_BYTES_MAX);
+            let (name, is_prefix) = child_of(prefix.len(), &key);
+            let (child, bytes) = self.measure(name, is_prefix);
+            children.push(child);
+            offset = bytes.end.max(offset.saturating_add(stride));
+        }
+        children
+    }
+
     /// Returns the record bytes of the live keys that begin with `prefix`. It costs two descents.
     pub(crate) fn prefix_bytes(&self, prefix: &[u8]) -> u64 {
         self.bytes(prefix, prefix_end(prefix).as_deref())
@@ -164,6 +180,20 @@ mod tests {
         assert!(children.len() <= 257, "{}", children.len());
         let large = children.iter().find(|child| child.name == b"/12345x/").unwrap();
         assert_eq!((large.count, large.bytes), (210, 2_100));
+    }
+
+    #[test]
+    fn a_child_above_a_given_size_is_found_among_a_thousand_smaller_ones() {
+        for large in 700..710 {
+            let keys = (0..1000).map(|number| {
+                (
+                    format!("/{number:04}/k").into_bytes(),
+                    if number == large { 80 } else { 30 },
+                )
+            });
+            let children = index(&keys.collect()).large_children(b"/", 80, 1000);
+            assert!(children.iter().any(|child| child.bytes == 80), "{large}");
+        }
     }
 
     proptest! {

@@ -74,7 +74,9 @@ impl Checkpointer {
             return Ok(dead);
         }
         let is_pinned = captured.pinned.is_some_and(|pinned| pinned < compaction.target);
-        let is_waiting = is_pinned && compaction.deferred < compaction.deferred_max;
+        let is_waiting = is_pinned
+            && compaction.deferred < compaction.deferred_max
+            && !self.shared.pins.has_expired_below(compaction.target);
         if is_waiting && self.shared.pins.has_advanced_below(compaction.target) {
             let extended = compaction.deferred + COMPACTION_DEFERRALS_MAX;
             compaction.deferred_max = extended.min(COMPACTION_DEFERRALS_IN_ALL_MAX);

@@ -21,6 +21,10 @@ use super::ServiceContext;
 /// How often a member compares its database with the quota.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
+/// Time for which a long read may hold up a compaction while the alarm refuses all writes. With the time that the alarm then takes to
+/// clear, writes resume within a minute.
+const READ_GRACE: Duration = Duration::from_secs(15);
+
 /// The compactions that this member has proposed near the quota, for the metrics and the status page.
 #[derive(Debug, Default)]
 pub(crate) struct NearQuotaCompactions {
@@ -43,10 +47,17 @@ impl NearQuotaCompactions {
 /// Keeps the database below `quota_bytes` as far as discarding history can, for as long as it is run.
 pub(crate) async fn run(context: Arc<ServiceContext>, quota_bytes: u64) {
     let mut schedule = Schedule::default();
+    // Since when an alarm has refused writes while this member lacks room.
+    let mut refusing_since = None;
     loop {
         let (database, now) = (measure(context.reader(), quota_bytes), Instant::now());
         schedule.sample(database.revision, now);
+        let is_refusing = database.has_quota_alarm && database.lacks_room();
+        refusing_since = is_refusing.then(|| refusing_since.unwrap_or(now));
         if database.is_deleting && database.lacks_room() {
+            if refusing_since.is_some_and(|since| now - since >= READ_GRACE) {
+                context.reader().stop_waiting_for_reads();
+            }
             // Writes are refused, or soon will be, so the deletion must not pause. A long read can hold it up for minutes, and
             // the time limit keeps the samples going meanwhile.
             if timeout(LOOK_EVERY, context.node.finish_compaction()).await == Ok(false) {

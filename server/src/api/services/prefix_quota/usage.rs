@@ -18,6 +18,9 @@ const REFUSAL_MEMORY: Duration = Duration::from_secs(5 * 60);
 /// Least time between two log lines about any prefixes, since a client can be refused below any number of them.
 const LOG_EVERY: Duration = Duration::from_secs(1);
 
+/// Number of probes with which all wildcards together look for children that are nearly full. They take some milliseconds.
+const PROBES_MAX: u64 = 8192;
+
 /// A member's quotas by prefix.
 pub(crate) struct PrefixQuotas {
     pub rules: PrefixRules,
@@ -108,14 +111,21 @@ impl PrefixQuotas {
 
     /// Returns the usage of the limited prefixes, the fullest first.
     ///
-    /// The index lists a wildcard's children at a bounded cost, and can miss the small ones among more than 128. Those that have
-    /// refused a write recently are always listed.
+    /// The index lists a wildcard's children at a bounded cost, and can miss those that are far from their limit. Those that
+    /// have refused a write recently are always listed.
     pub(crate) fn usage(&self, reader: &StoreReader) -> Vec<PrefixUsage> {
         // Each prefix by its rule, with the growth of its last refused write.
         let mut prefixes = BTreeMap::new();
         for (position, rule) in self.rules.all().iter().enumerate() {
             if rule.is_wildcard {
-                let (_, children) = reader.view().usage(&rule.prefix);
+                let (view, steps_max) = (reader.view(), PROBES_MAX / self.rules.all().len() as u64);
+                let (_, mut children) = view.usage(&rule.prefix);
+                // Three quarters of the limit, so that a child is found before it reaches the 80% at which operators are warned.
+                children.extend(view.large_children(
+                    &rule.prefix,
+                    rule.limit_bytes.unwrap_or(u64::MAX) / 4 * 3,
+                    steps_max,
+                ));
                 prefixes.extend(children.into_iter().map(|child| ((position, child.name), 0)));
             } else {
                 prefixes.insert((position, rule.prefix.clone()), 0);
