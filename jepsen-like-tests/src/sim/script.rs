@@ -64,7 +64,10 @@ impl Script {
                 cluster: Cluster::new(plan, network, invariants.clone(), recorder, trace.clone()),
             };
             script.cluster.inner.is_strict.store(true, Ordering::Relaxed);
-            (1..=3).for_each(|member| script.cluster.start(member));
+            script
+                .cluster
+                .members()
+                .for_each(|member| script.cluster.start(member));
             // The members publish their names and raise the feature level, which is not worth reading.
             sleep(Duration::from_secs(5)).await;
             trace.narrate();

@@ -178,7 +178,7 @@ fn the_witness_serves_both_sites_for_as_long_as_their_link_is_cut() {
             }
             assert_eq!(cluster.status(witness).term, term);
             cluster.heal();
-            leads_within(cluster, preferred, 60 * SECOND).await;
+            leads_within(cluster, preferred, 15 * SECOND).await;
         },
     );
 }
@@ -320,4 +320,46 @@ fn the_choice_of_an_operator_holds_for_ten_minutes() {
             }
         },
     );
+}
+
+#[test]
+fn choosing_the_current_leader_holds_it_too() {
+    run(
+        3,
+        async |cluster,
+               Sites {
+                   preferred, second, ..
+               }| {
+            cluster.begin_shutdown(preferred).await;
+            cluster.kill(preferred);
+            cluster.start(preferred).await;
+            cluster.move_leader(second, second).await.unwrap();
+            sleep(25 * SECOND).await;
+            assert!(cluster.status(second).is_leader());
+        },
+    );
+}
+
+/// The second member ends while the request to take over is on its way, as when both members of a site are stopped together.
+#[test]
+fn a_leader_that_shuts_down_chooses_again_if_its_successor_ends() {
+    let priority = |number| LeaderPriority::new(number).expect("in range");
+    let plan = |plan| Plan {
+        members: 5,
+        priorities: [3, 2, 1, 1, 0].map(priority).into(),
+        ..plan
+    };
+    Script::run_with(plan, async |cluster| {
+        leads_within(cluster, 1, 20 * SECOND).await;
+        sleep(3 * SECOND).await;
+        let start = Instant::now();
+        let end_successor = async {
+            sleep(Duration::from_millis(2)).await;
+            cluster.kill(2);
+        };
+        tokio::join!(biased; cluster.begin_shutdown(1), end_successor);
+        cluster.kill(1);
+        cluster.put(3, "value").await;
+        assert!(start.elapsed() < SECOND / 2, "{:?}", start.elapsed());
+    });
 }

@@ -89,11 +89,11 @@ impl ElectionReason {
         REASONS[self as usize].1
     }
 
-    /// Whether an operator or a setting has caused the election, rather than a fault of the former leader.
-    pub(crate) fn is_planned(self) -> bool {
+    /// Whether the election shows that the former leader itself has failed. A link that is cut has two ends, so it blames neither.
+    pub(crate) fn blames_former_leader(self) -> bool {
         matches!(
             self,
-            Self::Startup | Self::Requested | Self::Shutdown | Self::Removal | Self::Priority
+            Self::Unknown | Self::LeaderSilent | Self::ConnectionLost | Self::DiskStalled | Self::DiskSlow
         )
     }
 

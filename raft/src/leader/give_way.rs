@@ -142,6 +142,11 @@ impl GiveWay {
             waiting.restart();
             return None;
         }
+        let (term, confirmed) = (
+            self.transfer.leadership.borrow().term,
+            *self.transfer.confirmed.lock(),
+        );
+        waiting.confirmed_at = confirmed.and_then(|(confirmed_in, at)| (confirmed_in == term).then_some(at));
         waiting.due(&preferred, &context.health.elections.list(), Instant::now())
     }
 

@@ -75,6 +75,8 @@ pub(super) struct Waiting {
     since: BTreeMap<u64, Instant>,
     /// The target and the time of each, oldest first.
     failed_transfers: VecDeque<(u64, Instant)>,
+    /// When an operator last chose this member while it was already the leader, in its current term.
+    pub(super) confirmed_at: Option<Instant>,
 }
 
 impl Waiting {
@@ -88,10 +90,12 @@ impl Waiting {
     ) -> Option<u64> {
         let since = |id: u64| self.since.get(&id).copied().unwrap_or(now);
         self.since = preferred.iter().map(|(id, _)| (*id, since(*id))).collect();
-        let is_requested =
-            |own: &Election| own.reason == ElectionReason::Requested && now - own.at < REQUESTED_HOLD;
+        let requested = elections
+            .last()
+            .filter(|own| own.reason == ElectionReason::Requested);
+        let chosen_at = requested.map(|own| own.at).max(self.confirmed_at);
         // M73: priority undoes an operator's choice immediately.
-        if elections.last().is_some_and(is_requested) && !mutant!("M73") {
+        if chosen_at.is_some_and(|at| now - at < REQUESTED_HOLD) && !mutant!("M73") {
             return None;
         }
         let has_waited = |id: u64| now - self.since[&id] >= self.wait_of(id, elections, now);
@@ -115,7 +119,7 @@ impl Waiting {
     fn wait_of(&self, id: u64, elections: &[Election], now: Instant) -> Duration {
         let lost = elections
             .iter()
-            .filter(|election| election.former_leader == id && !election.reason.is_planned());
+            .filter(|election| election.former_leader == id && election.reason.blames_former_leader());
         let failed = self.failed_transfers.iter().filter(|(target, _)| *target == id);
         let times = lost.map(|election| election.at).chain(failed.map(|(_, at)| *at));
         // M70: a member that crashes whenever it leads gets the leadership back each time.
@@ -160,7 +164,13 @@ mod tests {
         assert_eq!(after(ElectionReason::Shutdown), 10);
         assert_eq!(after(ElectionReason::ConnectionLost), 40);
         assert_eq!(after(ElectionReason::DiskSlow), 40);
+        assert_eq!(after(ElectionReason::PartialPartition), 10);
         assert_eq!(after(ElectionReason::Requested), 600);
+        let mut confirmed = Waiting {
+            confirmed_at: Some(now),
+            ..Waiting::default()
+        };
+        assert_eq!(seconds_until_due(&mut confirmed, &[], now), 600);
         let of_another = [election(1, 3, ElectionReason::ConnectionLost, now)];
         assert_eq!(seconds_until_due(&mut Waiting::default(), &of_another, now), 10);
     }

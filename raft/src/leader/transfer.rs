@@ -49,6 +49,8 @@ pub(crate) struct Transfer {
     pub(crate) attempt: Arc<Mutex<Option<Attempt>>>,
     /// The commit index of about an election timeout ago. A voter that has this entry has nearly the whole log.
     pub(crate) recent_commit: Arc<AtomicU64>,
+    /// The term and the time at which an operator last asked this leader to transfer the leadership to itself.
+    pub(crate) confirmed: Arc<Mutex<Option<(u64, Instant)>>>,
 }
 
 impl Transfer {
@@ -64,6 +66,7 @@ impl Transfer {
             return Err(TransferError::BadTransferee);
         }
         if target == self.id {
+            *self.confirmed.lock() = Some((self.leadership.borrow().term, Instant::now()));
             return Ok(());
         }
         let transferring = async {
@@ -200,37 +203,58 @@ impl Transfer {
             tracing::info!("skipped leadership transfer; local server is not leader");
             return;
         }
-        let Some(target) = self.transferee() else {
+        let Some(mut target) = self.transferee() else {
             tracing::info!("skipped leadership transfer for single voting member cluster");
             return;
         };
-        let (to, transferee) = (format!("{target:x}"), self.context.directory.label(target));
-        tracing::info!(
-            transferee_member_id = to,
-            transferee,
-            "leadership transfer starting"
-        );
+        let label = |target: u64| (format!("{target:x}"), self.context.directory.label(target));
         let transferring = async {
-            self.begin(target, reason).await;
-            self.successor().await
+            loop {
+                let (transferee_member_id, transferee) = label(target);
+                tracing::info!(transferee_member_id, transferee, "leadership transfer starting");
+                self.begin(target, reason).await;
+                target = tokio::select! {
+                    biased;
+                    leader = self.successor() => return leader,
+                    other = self.replacement_of(target) => other,
+                };
+            }
         };
-        match tokio::time::timeout(HANDOVER_TIMEOUT, transferring).await {
-            Ok(Some(leader)) if leader == target => tracing::info!(
-                transferee_member_id = to,
-                transferee,
-                "leadership transfer finished"
-            ),
+        let leader = tokio::time::timeout(HANDOVER_TIMEOUT, transferring).await;
+        let (transferee_member_id, transferee) = label(target);
+        match leader {
+            Ok(Some(leader)) if leader == target => {
+                tracing::info!(transferee_member_id, transferee, "leadership transfer finished")
+            }
             Ok(_) => tracing::warn!(
-                transferee_member_id = to,
+                transferee_member_id,
                 transferee,
                 "leadership transfer failed: another member was elected"
             ),
             Err(_) => tracing::warn!(
-                transferee_member_id = to,
+                transferee_member_id,
                 transferee,
                 "leadership transfer failed: timed out"
             ),
         }
+    }
+
+    /// Waits until `target` has gone away and another voter can take its place, and returns that voter.
+    ///
+    /// When a whole site is shut down, the leader chooses its neighbor just before that neighbor stops too.
+    async fn replacement_of(&self, target: u64) -> u64 {
+        let mut replacement = target;
+        self.wait_for_followers(|| {
+            if self.leads() && !self.context.links.to(target).can_lead() {
+                replacement = self
+                    .transferee()
+                    .filter(|other| self.responds(*other))
+                    .unwrap_or(target);
+            }
+            replacement != target
+        })
+        .await;
+        replacement
     }
 
     /// Whether this member is the leader and is not stepping down.

@@ -654,6 +654,7 @@ fn start_membership(
             request_timeout,
             attempt: Arc::default(),
             recent_commit: Arc::default(),
+            confirmed: Arc::default(),
         },
         applied: state.applied.clone(),
         election_timeout,

@@ -493,3 +493,30 @@ async fn etcd_of_any_version_refuses_a_leave_before_its_commit_point() {
         at_each_crash(&mut member, |member| tool(member, "leave"), check).await;
     }
 }
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn a_cluster_with_a_witness_goes_back_to_etcd() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut members = cluster::<3>(scratch.path(), "m");
+    members[2].is_witness = true;
+    start_all(&mut members, &kelson(), &[]).await;
+    let revision = Client::of(&members[0]).await.put("k", b"v", 0).await;
+    let etcdctl = crate::backup::tools::etcd("etcdctl");
+    let line = format!(
+        "--endpoints={} endpoint health --cluster -w json",
+        members[0].client_url
+    );
+    let health = crate::backup::tools::run(&etcdctl, scratch.path(), &line).unwrap();
+    assert_eq!(health.matches(r#""health":true"#).count(), 2, "{health}");
+    for member in &members {
+        assert_eq!(member.client().revision().await, revision);
+    }
+    members.iter_mut().for_each(Member::kill);
+    members[2].is_witness = false;
+    for member in &members {
+        leave(member, "").unwrap();
+    }
+    start_all(&mut members, &crate::backup::tools::etcd("etcd"), &[]).await;
+    assert_eq!(members[2].client().get("k").await.unwrap().mod_revision, revision);
+}

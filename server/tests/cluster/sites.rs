@@ -116,6 +116,18 @@ async fn the_page_leads_to_two_sites_and_a_witness() {
         eventually("the end of a", async || a.has_ended()).await;
         wait_until_leader(&client).await;
         let _a = sites.start("At site A");
+        // The wait for the preferred member must not hold up the expiry of a lease.
+        let unrenewed = client.grant(2).await;
+        eventually("the expiry", async || {
+            client.time_to_live(unrenewed).await.unwrap().ttl == -1
+        })
+        .await;
+        let status = client.status().await.unwrap();
+        assert_eq!(
+            status.header.unwrap().member_id,
+            status.leader,
+            "the lease has expired only after the transfer"
+        );
         wait_until_leader(&sites.client(0)).await;
     };
     tokio::select! {

@@ -139,9 +139,8 @@ pub async fn move_leader(
     if !node.is_leader() {
         return Err(ClientError::NotLeader);
     }
-    if request.target_id != node.id {
-        context.node.transfer_leader(request.target_id).await?;
-    }
+    // A transfer to the leader itself changes nothing, except that priorities then leave it in place for a while.
+    context.node.transfer_leader(request.target_id).await?;
     Ok(pb::MoveLeaderResponse { header: None })
 }
 

@@ -189,6 +189,7 @@ fn members(node: &Node, status: &NodeStatus) -> Vec<report::Member> {
             name: bounded(&record.name),
             role: role.to_owned(),
             is_connected: record.id == status.id || node.is_connected_to(record.id),
+            is_witness: !record.name.is_empty() && record.client_urls.is_empty(),
             client_urls: urls(&record.client_urls),
             peer_urls: urls(&record.peer_urls),
             ..report::Member::default()
@@ -225,8 +226,8 @@ fn members(node: &Node, status: &NodeStatus) -> Vec<report::Member> {
 fn add_health(member: &mut report::Member, health: &MemberHealth) {
     let priority = u8::try_from(health.leader_priority.number());
     member.leader_priority = priority.unwrap_or(0);
-    // A member that is stopping has a negative priority too, and a restored one has no client URL until it starts.
-    member.is_witness = priority.is_err() && member.client_urls.is_empty();
+    // A restored member has no client URL until it has published one, so its own report decides.
+    member.is_witness &= priority.is_err();
     member.fsync_us = health.fsync.map(micros);
     member.stall = health.stall.as_ref().map(|stall| report::Stall {
         part: if stall.part == DiskPart::Wal {
