@@ -71,3 +71,64 @@ impl Hub {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use kelson_proto::etcdserverpb::WatchCreateRequest;
+    use kelson_storage::auth::{AuthChange, ROOT, Secret};
+
+    use super::super::Identity;
+    use super::super::send_queue::SendQueue;
+    use super::super::stream::Request;
+    use super::*;
+
+    fn with_administrator(auth: &Auth, name: &str) -> Auth {
+        let (user, role) = (name.to_owned(), ROOT.to_owned());
+        let added = auth
+            .with(AuthChange::UserAdd {
+                user: user.clone(),
+                hash: None,
+            })
+            .unwrap();
+        added.with(AuthChange::UserGrantRole { user, role }).unwrap()
+    }
+
+    /// Whether a watcher of `user` goes on if the hub sees only the state before `change` and the state after it.
+    fn outlasts(change: impl FnOnce(&Auth) -> Auth) -> bool {
+        let users = with_administrator(&with_administrator(&Auth::default(), ROOT), "user");
+        let auth = Arc::new(users.with(AuthChange::Enable { token_key: None }).unwrap());
+        let present = || Present { revision: 1, term: 1 };
+        let mut hub = Hub::new(
+            Identity {
+                cluster_id: 1,
+                member_id: 1,
+            },
+            1,
+        );
+        hub.enforce(auth.clone(), present);
+        hub.open(1, Arc::new(SendQueue::new(Arc::default())));
+        let create = WatchCreateRequest {
+            key: "k".into(),
+            ..Default::default()
+        };
+        hub.request(1, Request::CreateAs(Some("user".into()), create), None, present());
+        assert_eq!(hub.watcher_count(), 1);
+        hub.enforce(Arc::new(change(&auth)), present);
+        hub.watcher_count() == 1
+    }
+
+    #[test]
+    fn a_watcher_ends_with_its_user_although_the_name_is_taken_again_and_outlasts_a_new_password() {
+        let user = || "user".to_owned();
+        assert!(!outlasts(|auth| with_administrator(
+            &auth.with(AuthChange::UserDelete { user: user() }).unwrap(),
+            "user"
+        )));
+        assert!(outlasts(|auth| auth
+            .with(AuthChange::UserChangePassword {
+                user: user(),
+                hash: Secret::new(b"new")
+            })
+            .unwrap()));
+    }
+}

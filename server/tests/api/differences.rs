@@ -12,8 +12,6 @@ pub enum Difference {
     /// A simple token survives a restart, and a login writes nothing to the log. etcd replicates each token and keeps
     /// it in memory.
     TokensAreSelfContained,
-    /// The removal of a member ends all simple tokens, because its disk has their key. etcd keeps them.
-    RemovalEndsTokens,
     /// A watcher that loses its permission is cancelled. etcd goes on delivering events.
     WatchersFollowPermissions,
     /// `--audit-log`, which etcd lacks.

@@ -98,9 +98,9 @@ async fn a_keepalive_stream_outlasts_a_members_removal_but_not_a_password_change
         .unwrap();
     renew();
     assert_eq!(responses.message().await.unwrap().unwrap().ttl, 600);
-    if Difference::RemovalEndsTokens.applies() {
-        assert_invalid_token(user.send("Lease/LeaseKeepAlive", 7).await);
-    }
+    user.send("Lease/LeaseKeepAlive", 7)
+        .await
+        .expect("the token outlasts the removal by one TTL");
 
     root.login("root")
         .await
