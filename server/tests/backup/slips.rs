@@ -51,7 +51,7 @@ async fn the_files_that_a_restore_has_replaced_are_read_with_their_log() {
         assert!(
             tool(&member, "member.replaced", "wal-dump")
                 .unwrap()
-                .contains("newer")
+                .contains(r#""kind":"put""#)
         );
     }
 }
