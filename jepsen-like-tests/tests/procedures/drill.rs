@@ -267,7 +267,7 @@ impl Drill {
         assert!(log.contains(reason) && !log.contains("ready to serve"), "{log}");
         let last = log
             .lines()
-            .rfind(|line| line.contains(reason))
+            .rfind(|line| line.contains(reason) && !line.contains("cannot reach remote peer"))
             .unwrap_or_default();
         let directory = self.cluster.data(member).display().to_string();
         assert!(

@@ -49,7 +49,7 @@ async fn the_files_that_a_restore_has_replaced_are_read_with_their_log() {
         );
         assert!(!exported.contains("warning"), "{exported}");
         assert!(
-            tool(&member, "member.replaced", "wal-dump")
+            tool(&member, "member.replaced", "wal-dump --all")
                 .unwrap()
                 .contains(r#""kind":"put""#)
         );

@@ -190,9 +190,24 @@ async fn a_slow_list_causes_no_run_of_compactions_and_does_not_keep_the_cluster_
     }
     let _unread = reader.kv().range_stream(between("k/", "k0")).await.unwrap();
     while client.put_request(put("k/0", &large)).await.is_ok() {}
-    eventually("a compaction", async || compactions(&cluster).await > 0).await;
+    let compacted = async || {
+        cluster[leader]
+            .metric("etcd_debugging_mvcc_compact_revision")
+            .await
+    };
+    let waiting = eventually("a compaction beyond the list", async || {
+        Some(compacted().await).filter(|at| *at > 25)
+    })
+    .await;
     sleep(Duration::from_secs(2)).await;
-    // The first can be below the list's revision. The next one waits for the list.
-    assert!(compactions(&cluster).await <= 2);
+    assert_eq!(
+        compacted().await,
+        waiting,
+        "the next compaction must wait for this one"
+    );
+    assert!(
+        client.put_request(put("small", "")).await.is_err(),
+        "the list holds up the deletion"
+    );
     wait_until_writable(&client).await;
 }

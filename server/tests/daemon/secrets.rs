@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::os::fd::FromRawFd;
 use std::path::Path;
-use std::ptr::{null, null_mut};
+use std::ptr::null_mut;
 
 use kelson_launcher::{Member, command_in, eventually, outcome};
 use kelson_proto::etcdserverpb::{AuthUserAddRequest, AuthenticateRequest};
@@ -198,7 +198,13 @@ async fn a_key_command_can_ask_at_the_terminal() {
     // SAFETY: the two pointers are to live integers, which become descriptors that nothing else owns.
     let (mut keyboard, terminal) = unsafe {
         assert_eq!(
-            libc::openpty(&raw mut keyboard, &raw mut terminal, null_mut(), null(), null()),
+            libc::openpty(
+                &raw mut keyboard,
+                &raw mut terminal,
+                null_mut(),
+                null_mut(),
+                null_mut()
+            ),
             0
         );
         (File::from_raw_fd(keyboard), File::from_raw_fd(terminal))

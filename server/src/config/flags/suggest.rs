@@ -5,12 +5,8 @@ const NAME_BYTES_MAX: usize = 100;
 /// Length in bytes from which a fragment of a name identifies it.
 const FRAGMENT_BYTES_MIN: usize = 4;
 
-/// Number of names that may contain a fragment. With more, the fragment says nothing.
-const ALIKE_MAX: usize = 3;
-
 /// Returns the name in `known` that is closest to `typed`, if one is close: at most one edit per four characters
-/// away, or else the only one that contains `typed`. If several contain it, the first that begins with it counts, as long as they are few.
-/// Case, and `_` for `-`, are ignored.
+/// away, or else the only one that contains `typed`. Case, and `_` for `-`, are ignored.
 pub fn closest<'a>(typed: &str, known: &[&'a str]) -> Option<&'a str> {
     if typed.len() > NAME_BYTES_MAX {
         return None;
@@ -23,14 +19,10 @@ pub fn closest<'a>(typed: &str, known: &[&'a str]) -> Option<&'a str> {
         .min()
         .filter(|(edits, _)| *edits <= (typed.len() + 1) / 4);
     near.map(|(_, name)| name).or_else(|| {
-        let containing = known
+        let mut containing = known
             .iter()
             .filter(|name| typed.len() >= FRAGMENT_BYTES_MIN && name.contains(&typed));
-        match &containing.copied().collect::<Vec<_>>()[..] {
-            [only] => Some(*only),
-            few if few.len() <= ALIKE_MAX => few.iter().copied().find(|name| name.starts_with(&typed)),
-            _ => None,
-        }
+        containing.next().filter(|_| containing.next().is_none()).copied()
     })
 }
 
@@ -48,7 +40,7 @@ mod tests {
             ("DATA_DIR", Some("data-dir")),
             ("listen-client-url", Some("listen-client-urls")),
             ("quota-backend", Some("quota-backend-bytes")),
-            ("quota", Some("quota-backend-bytes")),
+            ("quota", None),
             ("experimental", None),
             ("bogus", None),
             ("x", None),

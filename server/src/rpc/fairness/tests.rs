@@ -272,7 +272,8 @@ async fn saturate(window: &mut Window, round_trip: Duration, seconds: u64) -> (u
             (done, longest) = (0, Duration::ZERO);
         }
         let now = Instant::now();
-        while let Some((began, _)) = in_flight.pop_front_if(|(_, ends)| *ends <= now) {
+        while let Some(&(began, _)) = in_flight.front().filter(|(_, ends)| *ends <= now) {
+            in_flight.pop_front();
             window.give_back(COST, Some(now - began));
             (done, longest) = (done + 1, longest.max(now - began));
         }
