@@ -80,15 +80,31 @@ pub(crate) fn read(file: &[u8]) -> Result<Vec<Block>, Error> {
     blocks(file).collect()
 }
 
+/// Like [`read`], for a file of revocation lists. A list that is missed lets a revoked client in, so text that may hide one is an
+/// error too. In other files the same text is harmless, such as a CA whose markers were commented out.
+pub(crate) fn read_strictly(file: &[u8]) -> Result<Vec<Block>, Error> {
+    Reader {
+        rest: file,
+        line: 1,
+        is_strict: true,
+    }
+    .collect()
+}
+
 /// Returns the blocks of `file`. After an error it continues on the next line.
 pub(crate) fn blocks(file: &[u8]) -> impl Iterator<Item = Result<Block, Error>> {
-    Reader { rest: file, line: 1 }
+    Reader {
+        rest: file,
+        line: 1,
+        is_strict: false,
+    }
 }
 
 struct Reader<'a> {
     /// What is left of the file. It starts at the beginning of a line, or at the end of a block.
     rest: &'a [u8],
     line: usize,
+    is_strict: bool,
 }
 
 impl Iterator for Reader<'_> {
@@ -107,7 +123,8 @@ impl Iterator for Reader<'_> {
                     Err(cause) => Some(cause),
                 }
             } else {
-                fault_of_text(self.take_line())
+                let text = self.take_line();
+                fault_of_text(text).or_else(|| self.is_strict.then(|| hidden_list(text))?)
             };
             if let Some(cause) = cause {
                 let cause = cause.to_owned();
@@ -188,27 +205,36 @@ impl<'a> Reader<'a> {
 
 /// Returns why a `line` outside the blocks may hide one. Explanatory text and comments are harmless.
 fn fault_of_text(line: &[u8]) -> Option<&'static str> {
-    let has_any = |words: &[&str]| words.iter().any(|word| find(line, word.as_bytes()).is_some());
-    // A banner such as `---BEGIN corporate roots---` names no kind of block.
-    let has_marker = has_any(&["--BEGIN", "--END"]) && has_any(&["CERTIFICATE", "CRL", "KEY"]);
-    // Certificates, keys and lists are DER sequences, whose base64 begins with these letters.
-    let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/=".contains(byte);
-    let is_content = line.starts_with(b"MI")
-        && line.len() >= CONTENT_LINE_BYTES_MIN
-        && line.trim_ascii_end().iter().all(is_base64);
+    // A banner such as `---BEGIN CORPORATE ROOTS---` names no kind of block.
+    let has_marker = has_any(line, &["--BEGIN", "--END"]) && has_any(line, &["CERTIFICATE-", "CRL-", "KEY-"]);
     if line.starts_with(b"#") {
-        // A block that was commented out has a # on each line. A whole list on this line was more likely joined to a comment.
-        (has_any(&["-----BEGIN X509 CRL"]) && has_any(&["-----END"]))
-            .then_some("a revocation list follows a comment on its line")
+        None
     } else if has_marker {
         Some("a BEGIN or END marker is out of place")
-    } else if is_content {
-        Some("base64 has no BEGIN line before it")
     } else if line.iter().any(|byte| *byte < b'\t') && line.iter().any(|byte| *byte != 0) {
         Some("it is not text; the file must be PEM in ASCII or UTF-8")
     } else {
         None
     }
+}
+
+/// Returns why a `line` outside the blocks may be a part of a revocation list.
+fn hidden_list(line: &[u8]) -> Option<&'static str> {
+    let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/=".contains(byte);
+    // A list is a DER sequence, whose base64 begins with these two letters.
+    let is_content = line.starts_with(b"MI")
+        && line.len() >= CONTENT_LINE_BYTES_MIN
+        && line.trim_ascii_end().iter().all(is_base64);
+    if is_content {
+        return Some("base64 has no BEGIN line before it");
+    }
+    // A list that was commented out has a # on each of its lines. A whole list on one line was more likely joined to a comment.
+    let has_whole_list = has_any(line, &["-----BEGIN X509 CRL"]) && has_any(line, &["-----END"]);
+    has_whole_list.then_some("a revocation list follows a comment on its line")
+}
+
+fn has_any(line: &[u8], words: &[&str]) -> bool {
+    words.iter().any(|word| find(line, word.as_bytes()).is_some())
 }
 
 fn find(haystack: &[u8], needle: &[u8]) -> Option<usize> {
@@ -234,7 +260,7 @@ mod tests {
         for text in [
             "@\n@\n",
             "@@",
-            "------BEGIN corporate roots------\n@\n@",
+            "------BEGIN CORPORATE CERTIFICATES------\n@\n@",
             "\u{feff}@\n\u{feff}@",
             "@\u{feff}@",
             "Bag Attributes\n  name: é\n@\nsubject=CN = x\n@ # old\n\0",
@@ -258,13 +284,26 @@ mod tests {
             ONE[..30].to_owned(),
             ONE[30..].to_owned(),
             utf_16,
-            format!("MI{}", "A".repeat(62)),
-            format!("# comment{}", ONE.replace('\n', "")),
         ] {
             for text in [format!("@\n{damaged}"), format!("@\n{damaged}\n@")] {
                 let error = count(&text).unwrap_err();
                 assert!(error.starts_with("line 4: "), "{text:?}: {error}");
             }
+        }
+    }
+
+    #[test]
+    fn text_that_may_hide_a_list_is_refused_only_among_lists() {
+        for text in [
+            format!("MI{}", "A".repeat(62)),
+            format!("# comment{}", ONE.replace('\n', "")),
+        ] {
+            let file = format!("{ONE}\n{text}\n");
+            assert_eq!(count(&file), Ok(1));
+            assert!(
+                read_strictly(file.as_bytes()).is_err_and(|error| error.line == 4),
+                "{text}"
+            );
         }
     }
 

@@ -138,7 +138,7 @@ impl PrefixRule {
 
 /// Whether `pattern` looks like `/a/=100 /b/`: a whole rule, a separator other than a comma, and the next rule's prefix.
 fn has_rule_inside(pattern: &str) -> bool {
-    let is_separator = |character: char| character.is_whitespace() || ";|:".contains(character);
+    let is_separator = |character: char| character.is_whitespace() || character == ';';
     let mut after_signs = pattern.split('=').skip(1);
     after_signs.any(|rest| {
         rest.split_once(is_separator)

@@ -176,7 +176,10 @@ async fn the_alarm_clears_although_the_last_write_has_left_a_quota_of_tombstones
     client.delete_request(delete_between("k/", "k0")).await.unwrap();
     wait_until_writable(&client).await;
     for number in 0..20 {
-        client.put(&format!("k/{number:02000}"), "").await;
+        cluster
+            .client(number % MEMBERS)
+            .put(&format!("k/{number:02000}"), "")
+            .await;
     }
 }
 

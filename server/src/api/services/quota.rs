@@ -155,6 +155,8 @@ pub async fn watch(context: Arc<ServiceContext>) {
     manual.update(unrecorded_alarms(&context));
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
+        // Every member must note the tombstones while the alarm stands, or its own quota would raise the alarm again.
+        counted_bytes(&context);
         manual.update(unrecorded_alarms(&context));
         let mut members = alarms_to_judge(&context);
         members.retain(|member| !manual.members.contains(member));

@@ -90,7 +90,7 @@ impl Lists {
         let bytes = fs::read(path).map_err(|error| error.to_string())?;
         let mut lists = Vec::new();
         let rest = Crl::take_der(&bytes, &mut lists)?;
-        for block in pem::read(rest).map_err(|error| error.to_string())? {
+        for block in pem::read_strictly(rest).map_err(|error| error.to_string())? {
             // A list counts under any label. Only a label that names something else excuses a block that is no list.
             match Crl::parse(&block.der) {
                 Ok(list) => lists.push(list),
