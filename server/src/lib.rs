@@ -37,11 +37,17 @@
 #![warn(unreachable_pub, clippy::exhaustive_structs, clippy::exhaustive_enums)]
 
 mod api;
+#[cfg(not(feature = "testing"))]
+mod archive;
+#[cfg(feature = "testing")]
+pub mod archive;
+mod backup;
 mod base;
 mod cli;
 pub mod config;
 mod data;
 mod frontend;
+mod import;
 pub mod lease;
 pub mod logging;
 mod member;
@@ -53,8 +59,6 @@ pub use self::api::{router, services};
 pub use self::base::{descriptors, version};
 pub use self::cli::main;
 pub use self::cli::released::{check_adoption, dev, doctor, offline, shadow, shrink, status_command};
-#[cfg(feature = "testing")]
-pub use self::data::archive;
 pub use self::data::data_dir;
 pub use self::frontend::{gateway, http, metrics, net};
 pub use self::member::{embed, server};

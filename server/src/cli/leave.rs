@@ -15,7 +15,7 @@ use super::snapshot::input::{self, Input};
 use crate::base::encryption::KEY_FLAGS;
 use crate::config::flags::go_value::parse_int;
 use crate::data::data_dir::Identity;
-use crate::data::import::leave::{Leave, Left, Loss, Options, Outcome};
+use crate::import::leave::{Leave, Left, Loss, Options, Outcome};
 
 /// etcd's quota if its flag is 0. Source: etcd's `DefaultQuotaBytes`.
 const QUOTA_BYTES_DEFAULT: u64 = 2 * 1024 * 1024 * 1024;

@@ -12,8 +12,8 @@ use tracing::{info, warn};
 
 use super::ServiceContext;
 use crate::api::activity::Activity;
-use crate::data::backup::freshness::Freshness;
-use crate::data::backup::stream::{BLOCK_BYTES, BLOCKS_QUEUED_MAX, SnapshotError, SnapshotStream};
+use crate::backup::freshness::Freshness;
+use crate::backup::stream::{BLOCK_BYTES, BLOCKS_QUEUED_MAX, SnapshotError, SnapshotStream};
 use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::response_budget::Reservation;
 

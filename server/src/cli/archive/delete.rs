@@ -3,13 +3,13 @@
 use std::io::Write;
 
 use super::source::{Source, TIMELINE, now_ms};
+use crate::archive::name::{self, File};
+use crate::archive::time;
 use crate::cli::arguments::Arguments;
 use crate::cli::command::{Command, Takes};
 use crate::cli::flag::{Flag, IDENTITY};
 use crate::cli::output::CommandError;
 use crate::cli::progress;
-use crate::data::archive::name::{self, File};
-use crate::data::archive::time;
 use crate::frontend::status_page::units::bytes;
 
 /// Age of the newest segment below which a timeline may be a running cluster's, in milliseconds. An idle one writes each minute.

@@ -4,12 +4,12 @@ use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use super::source::{self, Source};
+use crate::archive::time;
+use crate::backup::file::SnapshotFile;
 use crate::cli::arguments::Arguments;
 use crate::cli::command::{Command, Takes};
 use crate::cli::output::CommandError;
 use crate::cli::progress;
-use crate::data::archive::time;
-use crate::data::backup::file::SnapshotFile;
 
 /// Revisions that the suggested bump leaves for writes that never reached the archive.
 const UNARCHIVED_REVISIONS: u64 = 1_000_000_000;

@@ -12,17 +12,17 @@ use kelson_storage::key_value::KeyValue;
 use serde_json::json;
 
 use super::source::{self, Source, TIMELINE};
+use crate::archive::catalog::Listing;
+use crate::archive::name::{self, File};
+use crate::archive::reader::ReadError;
+use crate::archive::route::describe_gap;
+use crate::archive::time;
 use crate::base::key_text::escape;
 use crate::cli::arguments::Arguments;
 use crate::cli::command::{Command, Takes};
 use crate::cli::flag::{Flag, IDENTITY, PREFIX, WRITE_OUT};
 use crate::cli::output::{CommandError, say};
 use crate::cli::progress;
-use crate::data::archive::catalog::Listing;
-use crate::data::archive::name::{self, File};
-use crate::data::archive::reader::ReadError;
-use crate::data::archive::route::describe_gap;
-use crate::data::archive::time;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

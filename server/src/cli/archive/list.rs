@@ -5,14 +5,14 @@ use std::io::Write;
 use serde_json::json;
 
 use super::source::{Source, TIMELINE};
+use crate::archive::catalog::{Listing, Range};
+use crate::archive::name::{Content, File};
+use crate::archive::route::describe_gap;
+use crate::archive::{name, time};
 use crate::cli::arguments::Arguments;
 use crate::cli::command::{Command, Takes};
 use crate::cli::flag::{IDENTITY, WRITE_OUT};
 use crate::cli::output::CommandError;
-use crate::data::archive::catalog::{Listing, Range};
-use crate::data::archive::name::{Content, File};
-use crate::data::archive::route::describe_gap;
-use crate::data::archive::{name, time};
 use crate::frontend::status_page::units::bytes;
 
 #[rustfmt::skip]

@@ -5,6 +5,12 @@ use std::sync::Arc;
 
 use kelson_storage::etcd::KeyFilter;
 
+use crate::archive::catalog::{Catalog, Listing};
+use crate::archive::object_bucket::ObjectBucket;
+use crate::archive::reader::{Reader, Restored};
+use crate::archive::route::{Rival, Route, Target, selects};
+use crate::archive::s3::{TOOL_PATIENCE, User};
+use crate::archive::{name, time};
 use crate::base::key_text::printable;
 use crate::base::runtime::Runtime;
 use crate::cli::arguments::Arguments;
@@ -12,12 +18,6 @@ use crate::cli::flag::{Flag, IDENTITY};
 use crate::cli::output::{CommandError, say};
 use crate::cli::progress;
 use crate::config::archive::Location;
-use crate::data::archive::catalog::{Catalog, Listing};
-use crate::data::archive::object_bucket::ObjectBucket;
-use crate::data::archive::reader::{Reader, Restored};
-use crate::data::archive::route::{Rival, Route, Target, selects};
-use crate::data::archive::s3::{TOOL_PATIENCE, User};
-use crate::data::archive::{name, time};
 
 pub(super) const TIMELINE: Flag =
     Flag::value("timeline", "", "Only the timelines whose id begins with this.");

@@ -8,16 +8,16 @@ use kelson_storage::etcd::{KeyFilter, Merge};
 
 use super::list;
 use super::source::{self, Source, TIMELINE};
+use crate::archive::catalog::Listing;
+use crate::archive::name::{self, Base, Content, File};
+use crate::archive::reader::{ReadError, Reader};
+use crate::archive::route::{Route, Target};
 use crate::base::envelope::NO_MATCHING_KEY;
 use crate::cli::arguments::Arguments;
 use crate::cli::command::{Command, Takes};
 use crate::cli::flag::{Flag, IDENTITY};
 use crate::cli::output::CommandError;
 use crate::cli::progress;
-use crate::data::archive::catalog::Listing;
-use crate::data::archive::name::{self, Base, Content, File};
-use crate::data::archive::reader::{ReadError, Reader};
-use crate::data::archive::route::{Route, Target};
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

@@ -9,7 +9,7 @@ use kelson_storage::revision::LogPosition;
 
 use super::hashes;
 use super::peer::{self, Software};
-use crate::data::import::adoption::{self, Source};
+use crate::import::adoption::{self, Source};
 
 /// What the members have reported.
 #[derive(Default)]

@@ -10,7 +10,7 @@ use kelson_raft::import::exchange::{self, Comparison};
 use kelson_raft::network::transport::Transport;
 use serde_json::{Value, json};
 
-use crate::data::import::adoption::etcd_peer;
+use crate::import::adoption::etcd_peer;
 
 /// Time limit for a response that takes no work.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);

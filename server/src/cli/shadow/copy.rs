@@ -13,8 +13,8 @@ use tokio::time::Instant;
 
 use super::client::Etcd;
 use super::outcome::{Interruption, warn};
-use crate::data::import::replay::Replay;
-use crate::data::import::shadow_dir::ShadowDir;
+use crate::import::replay::Replay;
+use crate::import::shadow_dir::ShadowDir;
 
 /// The shortest lease under etcd's default election timeout, in seconds. An adoption checks it against the real one.
 pub(super) const LEASE_TTL_MIN: i64 = 2;

@@ -16,8 +16,8 @@ use super::log::{self, Log};
 use super::metrics::{Metrics, Phase};
 use super::options::Options;
 use super::outcome::{Interruption, say};
-use crate::data::import::replay::{Doubt, Replay};
-use crate::data::import::shadow_dir::{Anchor, ShadowDir, State};
+use crate::import::replay::{Doubt, Replay};
+use crate::import::shadow_dir::{Anchor, ShadowDir, State};
 
 /// Most entries that are replayed between two comparisons.
 const BATCH_ENTRIES: usize = 1000;

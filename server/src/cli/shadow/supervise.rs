@@ -11,8 +11,8 @@ use super::follow::Shadow;
 use super::metrics::{Metrics, Phase};
 use super::options::Options;
 use super::outcome::{Interruption, say, warn};
-use crate::data::import::replay::Replay;
-use crate::data::import::shadow_dir::{ShadowDir, State};
+use crate::import::replay::Replay;
+use crate::import::shadow_dir::{ShadowDir, State};
 
 /// Pause before etcd is called again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);

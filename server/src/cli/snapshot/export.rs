@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use kelson_storage::etcd::ExportError;
 
 use super::rescue::Rescue;
+use crate::backup::file::SnapshotFile;
 use crate::cli::arguments::{Arguments, plain};
 use crate::cli::command::{Command, Takes};
 use crate::cli::flag::{Flag, IDENTITY, KEYS};
 use crate::cli::output::CommandError;
 use crate::cli::progress;
-use crate::data::backup::file::SnapshotFile;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

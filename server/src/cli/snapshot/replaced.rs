@@ -16,7 +16,7 @@ use crate::cli::output::{CommandError, say};
 use crate::config::Config;
 use crate::config::bootstrap::Bootstrap;
 use crate::data::data_dir::{self, is_bbolt};
-use crate::data::import::adoption::{Source, etcd_paths};
+use crate::import::adoption::{Source, etcd_paths};
 
 /// What can be read of a stopped member of Kelson or of etcd.
 pub(super) struct Replaced {

@@ -19,7 +19,7 @@ use crate::cli::output::{CommandError, say};
 use crate::cli::progress;
 use crate::data::copies::MemberFiles;
 use crate::data::data_dir;
-use crate::data::import::leave;
+use crate::import::leave;
 
 /// Size of the writes of a snapshot, in bytes.
 const BUFFER_BYTES: usize = 512 * 1024;

@@ -15,7 +15,7 @@ use crate::cli::output::CommandError;
 use crate::cli::progress;
 use crate::config::bootstrap::Bootstrap;
 use crate::config::{self, Config, Ending};
-use crate::data::import::restore::Restore;
+use crate::import::restore::Restore;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

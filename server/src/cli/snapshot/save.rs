@@ -10,13 +10,13 @@ use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::etcd::Database;
 use tonic::Code;
 
+use crate::backup::file::SnapshotFile;
 use crate::cli::arguments::Arguments;
 use crate::cli::command::{Command, Takes};
 use crate::cli::connection::{self, Blocking};
 use crate::cli::flag::{Flag, IDENTITY, KEYS};
 use crate::cli::output::{CommandError, say};
 use crate::cli::progress;
-use crate::data::backup::file::SnapshotFile;
 
 /// Time within which the first block must come. The member reads its whole database before that.
 const FIRST_BLOCK_TIMEOUT: Duration = Duration::from_secs(1800);

@@ -12,9 +12,9 @@ use std::path::Path;
 use flate2::read::MultiGzDecoder;
 use zip::ZipArchive;
 
+use crate::backup::space::free_bytes;
 use crate::base::envelope::{AGE_MAGIC, Identities, ZSTD_WINDOW_LOG_MAX};
 use crate::cli::output::CommandError;
-use crate::data::backup::space::free_bytes;
 use crate::data::data_dir::{HEAD_BYTES, starts_like_bbolt};
 
 /// Default limit of a copy, in bytes: 8 times the largest quota that etcd recommends.

@@ -125,7 +125,7 @@ fn summary(report: &Report) -> Rows {
             .map_or("nothing restorable yet".to_owned(), |time| {
                 format!(
                     "restorable until {}, {}",
-                    crate::data::archive::time::format(time),
+                    crate::archive::time::format(time),
                     ago(report, time)
                 )
             });

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use super::Text;
-use crate::data::archive::member::{ArchiveMetrics, Task};
+use crate::archive::member::{ArchiveMetrics, Task};
 use crate::security::auth::wall_time;
 
 /// Writes the metrics. They exist without an archive too, with the value 0.

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use super::Text;
-use crate::data::backup::schedule::BackupMetrics;
+use crate::backup::schedule::BackupMetrics;
 
 /// Writes the metrics. They exist without a schedule too, with the value 0.
 pub(super) fn write(text: &mut Text, metrics: &BackupMetrics) {

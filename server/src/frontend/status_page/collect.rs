@@ -15,11 +15,11 @@ use super::report::{self, Report, micros, millis};
 use super::{problems, writes};
 use crate::api::activity::SlowRequest;
 use crate::api::services::ServiceContext;
+use crate::archive::member::Task;
 use crate::base::key_text::{self, bounded};
 use crate::base::version::{KELSON_VERSION, SERVER_VERSION};
 use crate::config::urls::Url;
 use crate::config::{self, Config};
-use crate::data::archive::member::Task;
 use crate::rpc::fairness::ClientLoad;
 use crate::security::auth::wall_time;
 use crate::security::tls::{Certificates, Expiry};
@@ -359,7 +359,7 @@ fn archive(context: &ServiceContext) -> Option<report::Archive> {
         timeline: context
             .reader()
             .timeline()
-            .map(|timeline| crate::data::archive::name::directory(timeline.id)),
+            .map(|timeline| crate::archive::name::directory(timeline.id)),
         newest_time_ms: metrics.newest_ms(),
         queue_bytes: metrics.queue_bytes.load(Ordering::Relaxed),
         gaps: metrics.gaps.load(Ordering::Relaxed),

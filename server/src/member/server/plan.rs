@@ -13,8 +13,8 @@ use crate::base::blocking::spawn_blocking;
 use crate::config::bootstrap::{Bootstrap, BootstrapError};
 use crate::config::{Config, Settings};
 use crate::data::data_dir::{DataDir, Identity};
-use crate::data::import::adoption::adopted;
 use crate::data::marks::Marks;
+use crate::import::adoption::adopted;
 
 /// Pause between two attempts to resolve a name. Source: `retryInterval` in etcd's `netutil`.
 const RESOLVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);

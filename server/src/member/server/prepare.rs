@@ -18,10 +18,10 @@ use super::{ServerError, gather, plan};
 use crate::config::Settings;
 use crate::config::bootstrap::Bootstrap;
 use crate::data::data_dir::{DataDir, Identity};
-use crate::data::import::adoption;
 use crate::data::marks::Marks;
 use crate::frontend::http::Endpoints;
 use crate::frontend::http::wait::{PeerState, Reason, Wait};
+use crate::import::adoption;
 
 /// Pause between two rounds of requests.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(500);

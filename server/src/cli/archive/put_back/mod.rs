@@ -16,12 +16,12 @@ use self::cluster::Cluster;
 use self::kubernetes::Namespace;
 use self::plan::{Action, Step};
 use super::source::{self, Source};
+use crate::archive::time;
 use crate::cli::arguments::Arguments;
 use crate::cli::command::{Command, Takes};
 use crate::cli::connection::{self, Blocking};
 use crate::cli::flag::{Flag, PREFIX};
 use crate::cli::output::{CommandError, say};
-use crate::data::archive::time;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

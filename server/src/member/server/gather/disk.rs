@@ -8,8 +8,8 @@ use kelson_storage::mutant;
 
 use crate::config::{Config, Settings};
 use crate::data::data_dir::{DataDir, is_bbolt};
-use crate::data::import::{adoption, restore};
 use crate::data::marks::Marks;
+use crate::import::{adoption, restore};
 use crate::member::server::decision::{Data, Disk, Evidence, Mark, Token};
 
 /// Returns the facts of a directory that is not this member's to claim yet, or `None` for any other. It changes nothing.

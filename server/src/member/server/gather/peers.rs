@@ -16,7 +16,7 @@ use crate::config::bootstrap::Bootstrap;
 use crate::config::urls::{Url, same_endpoints};
 use crate::config::{Config, Settings};
 use crate::data::data_dir::Identity;
-use crate::data::import::adoption::etcd_peer;
+use crate::import::adoption::etcd_peer;
 use crate::member::server::decision::{Listing, Peer, PeerState, Peers, View};
 
 /// The peers to ask, and who asks.

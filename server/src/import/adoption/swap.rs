@@ -10,8 +10,8 @@ use kelson_storage::etcd::wal;
 use kelson_storage::fail_point;
 use tracing::warn;
 
-use crate::data::import::staging::{Staging, create_directory, move_files, rename, sync_directory};
-use crate::data::import::{exists, unusable};
+use crate::import::staging::{Staging, create_directory, move_files, rename, sync_directory};
+use crate::import::{exists, unusable};
 
 /// The name under which etcd's member directory is kept.
 pub(super) const KEPT: &str = "member.etcd";

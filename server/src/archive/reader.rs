@@ -17,8 +17,8 @@ use super::bucket::Bucket;
 use super::catalog::Catalog;
 use super::name::{Content, File};
 use super::route::{Route, Target};
+use crate::backup::space::free_bytes;
 use crate::base::envelope::{self, Identities};
-use crate::data::backup::space::free_bytes;
 
 /// Segments that are fetched concurrently.
 const PREFETCH: usize = 16;

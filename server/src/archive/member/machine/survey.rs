@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use super::seals::IDLE_SECONDS;
 use super::{Action, Outcome, Proofs, Report, Rules, Task, Upkeep, View};
-use crate::data::archive::catalog::Listing;
-use crate::data::archive::name::{Base, File};
+use crate::archive::catalog::Listing;
+use crate::archive::name::{Base, File};
 
 /// Seconds between two listings while all is well.
 const SURVEY_SECONDS: u32 = 3600;
@@ -51,7 +51,7 @@ const BASE_PAUSE_SECONDS: (u32, u32) = (10, 600);
 const PRUNE_SECONDS: u32 = 300;
 
 /// A listing of the timeline, and what the member knew after a read barrier that followed it.
-pub(in crate::data::archive::member) struct Findings {
+pub(in crate::archive::member) struct Findings {
     pub listing: Listing,
     /// For each end of a chain that the store can place, whether its history has passed it. `None` if the barrier failed:
     /// the member may then lag behind its own history's segments.

@@ -8,10 +8,10 @@ use kelson_storage::error::Fault;
 use kelson_storage::fail_point;
 
 use super::source::Source;
-use crate::data::import::replay::{Doubt, Replay};
-use crate::data::import::shadow_dir::ShadowDir;
-use crate::data::import::staging::entries;
-use crate::data::import::unusable;
+use crate::import::replay::{Doubt, Replay};
+use crate::import::shadow_dir::ShadowDir;
+use crate::import::staging::entries;
+use crate::import::unusable;
 
 /// Moves the copy in `path` to `database`, and applies this member's log to it up to index `last`. After an error the
 /// copy must not be used, and may be gone.

@@ -29,7 +29,7 @@ struct Archive {
 }
 
 /// What a member remembers across restarts.
-pub(in crate::data::archive::member) struct Proofs {
+pub(in crate::archive::member) struct Proofs {
     stored: Stored,
     url: String,
     has_changed: bool,
@@ -39,7 +39,7 @@ pub(in crate::data::archive::member) struct Proofs {
 impl Proofs {
     /// Continues from what an earlier process has `saved`, for the archive at `url`. Without that, or if it is corrupt, the
     /// worst outcome is a new timeline.
-    pub(in crate::data::archive::member) fn new(url: &str, saved: &[u8]) -> Self {
+    pub(in crate::archive::member) fn new(url: &str, saved: &[u8]) -> Self {
         Self {
             stored: serde_json::from_slice(saved).unwrap_or_default(),
             url: url.to_owned(),

@@ -13,9 +13,9 @@ use kelson_storage::etcd::{Database, Import, Snap};
 use kelson_storage::revision::LogPosition;
 
 use super::members::Members;
-use crate::data::import::replay::is_before_3_6;
-use crate::data::import::request::request_of;
-use crate::data::import::unusable;
+use crate::import::replay::is_before_3_6;
+use crate::import::request::request_of;
+use crate::import::unusable;
 
 /// The remedy for a change that only etcd can apply. etcd 3.4 saves its position only with a write.
 const RUN_ETCD_ONCE: &str = "start etcd on all members, put one key, and stop it with SIGTERM";

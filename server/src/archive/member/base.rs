@@ -18,9 +18,9 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::Archiver;
+use crate::archive::name::{Base, Content};
 use crate::base::blocking::spawn_blocking;
 use crate::base::envelope::{Packer, Recipients};
-use crate::data::archive::name::{Base, Content};
 
 /// Size of each part of an upload but the last, in bytes. S3 takes 10,000 parts, so a base can have 78 GiB.
 const PART_BYTES: usize = 8 * 1024 * 1024;

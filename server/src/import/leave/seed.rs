@@ -13,9 +13,9 @@ use kelson_storage::member::MemberRecord;
 use serde_json::{Map, Value, json};
 
 use super::left::Left;
-use crate::data::backup::file::SnapshotFile;
+use crate::backup::file::SnapshotFile;
 use crate::data::data_dir::Identity;
-use crate::data::import::staging::{Staging, sync_directory};
+use crate::import::staging::{Staging, sync_directory};
 
 /// Size of the writes of the database, in bytes.
 const BUFFER_BYTES: usize = 512 * 1024;

@@ -18,10 +18,10 @@ use object_store::{GetOptions, ObjectStore, ObjectStoreExt};
 use super::bucket::Bucket;
 use super::directory::{self, is_staged};
 use super::s3::{S3, Traffic, User};
+use crate::backup::space::check_reserve;
 use crate::base::blocking::spawn_blocking;
 use crate::base::key_text::printable;
 use crate::config::archive::Location;
-use crate::data::backup::space::check_reserve;
 
 /// Age from which the remains of a write to a directory belong to no running member.
 const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);

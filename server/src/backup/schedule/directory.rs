@@ -12,8 +12,8 @@ use kelson_storage::error::Fault;
 use serde::{Deserialize, Serialize};
 use time::{Date, Month, OffsetDateTime};
 
-use crate::data::backup::file::PART_SUFFIX;
-use crate::data::backup::space::check_reserve;
+use crate::backup::file::PART_SUFFIX;
+use crate::backup::space::check_reserve;
 
 /// What is appended to the name of a stale backup. A script that takes the newest `*.db` does not see it.
 const STALE_SUFFIX: &str = ".stale";
@@ -160,7 +160,7 @@ mod tests {
     #[test]
     fn space_is_reserved_on_the_members_own_file_system() {
         let scratch = tempfile::tempdir().unwrap();
-        let all = crate::data::backup::space::free_bytes(scratch.path()).unwrap();
+        let all = crate::backup::space::free_bytes(scratch.path()).unwrap();
         let error = directory(scratch.path(), 1).check_space(all).unwrap_err();
         assert!(
             error.to_string().contains("reserved for the member's data"),

@@ -15,7 +15,7 @@ use kelson_storage::member::MemberRecord;
 use super::etcd_peer;
 use super::source::Source;
 use crate::config::Config;
-use crate::data::import::unusable;
+use crate::import::unusable;
 
 /// Fails if this member and the voters that respond, on etcd or on Kelson, form a quorum, or did at an earlier start.
 pub(super) async fn refuse_live_cluster(

@@ -32,7 +32,7 @@ use self::seals::Seals;
 pub(super) use self::survey::Findings;
 use self::survey::Survey;
 use super::metrics::Task;
-use crate::data::archive::name::{Base, File};
+use crate::archive::name::{Base, File};
 
 /// Seconds without a timeline, for lack of the feature level, after which that is reported.
 const BARRED_SECONDS: u32 = 20;

@@ -18,7 +18,7 @@ use super::from_shadow;
 use super::source::Source;
 use super::swap::Swap;
 use crate::data::data_dir::Identity;
-use crate::data::import::replay::{Replay, import_warning};
+use crate::import::replay::{Replay, import_warning};
 
 /// The file in `member` that records what the cluster has adopted.
 const ADOPTED: &str = "adopted";

@@ -23,7 +23,7 @@ const OVERHEAD_BYTES: usize = 256;
 
 /// A follower rarely uploads, so a segment is compressed only once it must be uploaded or must wait.
 #[derive(Clone, Debug, PartialEq)]
-pub(in crate::data::archive::member) enum Body {
+pub(in crate::archive::member) enum Body {
     Records(Vec<Bytes>),
     File(Bytes),
 }

@@ -22,7 +22,7 @@ use super::decide::{Decision, Report, decide};
 use super::entries::{self, Feeds};
 use super::{OnWait, blocking};
 use crate::config::Config;
-use crate::data::import::unusable;
+use crate::import::unusable;
 
 /// Shortest and longest pause between two rounds of requests. It grows with the wait.
 const ROUND_PAUSE_MIN: Duration = Duration::from_millis(10);

@@ -379,7 +379,7 @@ async fn a_name_whose_lookup_is_denied_is_looked_for_in_the_listing() {
     };
     let store = open(&[STATIC[0], STATIC[1], ENDPOINT], respond).0.unwrap();
     for (name, expected) in [("log/2", false), ("log/3", true), ("log/4", false)] {
-        let found = crate::data::archive::object_bucket::exists(&store, &Path::from(name)).await;
+        let found = crate::archive::object_bucket::exists(&store, &Path::from(name)).await;
         assert_eq!(found.unwrap(), expected, "{name}");
     }
 }

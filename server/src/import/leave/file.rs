@@ -6,7 +6,7 @@ use kelson_storage::error::Fault;
 use kelson_storage::etcd::{Database, Origin};
 use kelson_storage::store::StoreReader;
 
-use crate::data::import::unusable;
+use crate::import::unusable;
 
 const OTHER_HISTORY: &str = "the snapshot is of another history than this member, such as that of an earlier leave; export one of its own cluster";
 

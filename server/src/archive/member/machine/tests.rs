@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::survey::History;
 use super::*;
-use crate::data::archive::catalog::{Catalog, Listing};
-use crate::data::archive::name::Content;
+use crate::archive::catalog::{Catalog, Listing};
+use crate::archive::name::Content;
 
 const TIMELINE: u64 = 7;
 const OWN: u64 = 1;

@@ -12,7 +12,7 @@ use kelson_storage::etcd::wal::{Summary, Wal};
 use serde::{Deserialize, Serialize};
 
 use crate::data::data_dir::{Identity, replace_file};
-use crate::data::import::staging::{LEAVING, Staging};
+use crate::import::staging::{LEAVING, Staging};
 
 /// The name of the record in `member`, where etcd ignores it.
 const LEFT: &str = "left";

@@ -16,7 +16,7 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tracing::warn;
 
 use crate::base::blocking::spawn_blocking;
-use crate::data::import::unusable;
+use crate::import::unusable;
 
 /// Size after which a batch ends, in bytes. With one more entry it must cross a slow link within a request's timeout.
 const BATCH_BYTES: usize = 1024 * 1024;

@@ -9,10 +9,10 @@ use kelson_storage::command::{Command, TimelineChange};
 
 use super::Archiver;
 use super::machine::{Body, Findings, Outcome, Upkeep};
+use crate::archive::catalog::Catalog;
+use crate::archive::name::{self, Content, File};
 use crate::base::blocking::spawn_blocking;
 use crate::base::envelope;
-use crate::data::archive::catalog::Catalog;
-use crate::data::archive::name::{self, Content, File};
 
 /// Converts an error to its text.
 pub(super) fn text<T>(result: io::Result<T>) -> Result<T, String> {
