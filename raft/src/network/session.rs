@@ -35,6 +35,10 @@ const SUBSCRIBER_FRAMES_MAX: usize = 256;
 /// time, so that a pause of this process does not look like the peer's silence.
 const SILENT_TICKS: u32 = 6;
 
+/// Number of keepalive ticks in which bytes must have arrived while a request was in flight, before the link counts as
+/// narrow. A request that has only waited for the end of a partition sees two at most: one before it, and one after.
+const NARROW_HEARD_TICKS: u64 = 4;
+
 /// The response to one request. It fails if the connection ends first.
 pub(crate) type Response = oneshot::Receiver<Frame>;
 
@@ -72,6 +76,8 @@ struct Queue {
     ticks: u64,
     /// The newest of those ticks before which bytes had arrived.
     heard_at: u64,
+    /// Number of those ticks before which bytes had arrived.
+    heard_ticks: u64,
 }
 
 struct Owed {
@@ -80,6 +86,8 @@ struct Owed {
     bytes: usize,
     /// The number of keepalive ticks when the request was queued.
     queued_at: u64,
+    /// The value of [`Queue::heard_ticks`] when the request was queued.
+    heard_ticks_before: u64,
     receiver: oneshot::Sender<Frame>,
 }
 
@@ -88,6 +96,7 @@ impl Queue {
         self.ticks += 1;
         if !is_quiet {
             self.heard_at = self.ticks;
+            self.heard_ticks += 1;
         }
     }
 
@@ -140,11 +149,12 @@ impl Session {
         };
         let (receiver, response) = oneshot::channel();
         let mut queue = self.queue.lock();
-        let queued_at = queue.ticks;
+        let (queued_at, heard_ticks_before) = (queue.ticks, queue.heard_ticks);
         queue.owed.push_back(Owed {
             kind,
             bytes,
             queued_at,
+            heard_ticks_before,
             receiver,
         });
         queue.owed_bytes += bytes;
@@ -179,6 +189,14 @@ impl Session {
         let queue = self.queue.lock();
         let oldest = queue.owed.front();
         oldest.is_some_and(|oldest| queue.heard_at >= oldest.queued_at + u64::from(SILENT_TICKS))
+    }
+
+    /// Whether the link has carried bytes for much of the time that the oldest request has been in flight. If the request is
+    /// slow nevertheless, the link is narrow. Otherwise the link was down.
+    pub(crate) fn has_delivered_steadily(&self) -> bool {
+        let queue = self.queue.lock();
+        let oldest = queue.owed.front();
+        oldest.is_some_and(|oldest| queue.heard_ticks - oldest.heard_ticks_before >= NARROW_HEARD_TICKS)
     }
 
     /// Resolves once [`Self::has_room`] holds, which it does after the connection has ended.
@@ -476,5 +494,20 @@ mod tests {
             assert!(session.send(Kind::VoteCheck, check(1)).is_err());
         })
         .await;
+    }
+
+    #[test]
+    fn a_request_that_has_waited_for_a_partition_to_end_shows_no_narrow_link() {
+        let after = |ticks: &str| {
+            let session = Session::new(Purpose::Forward, 4);
+            let _response = session.request(Kind::Append, ()).unwrap();
+            for tick in ticks.chars() {
+                session.queue.lock().tick(tick == '.');
+            }
+            (session.is_slowly_delivering(), session.has_delivered_steadily())
+        };
+        // Bytes arrive before each tick that is marked with an x.
+        assert_eq!(after("x..............x"), (true, false));
+        assert_eq!(after("xx.xxx"), (true, true));
     }
 }

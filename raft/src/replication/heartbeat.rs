@@ -190,8 +190,8 @@ impl Heartbeats {
         peers.map(move |peer| {
             let acknowledged = self.network.acknowledged.matching(peer, vote);
             let session = context.links.to(peer).append.session();
-            let is_slow = session.is_some_and(|session| session.is_slowly_delivering());
-            if is_slow {
+            let is_slow = (session.as_ref()).is_some_and(|session| session.is_slowly_delivering());
+            if is_slow && session.is_some_and(|session| session.has_delivered_steadily()) {
                 context.health.appends_are_slow(peer);
             }
             let progress = Progress {
