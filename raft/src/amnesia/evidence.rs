@@ -1,4 +1,4 @@
-//! The rules by which a history of incarnations is checked against what a peer has seen. No I/O.
+//! The rules by which a member's incarnations are checked against a peer's sighting of them. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::restore;
 
 /// Number of its own incarnations that a member remembers. An older sighting is checked by its progress
 /// alone.
-pub(super) const HISTORY_MAX: usize = 64;
+pub(super) const INCARNATIONS_MAX: usize = 64;
 
 /// Number of members of which sightings are kept. It bounds the file and the reports.
 pub(super) const SIGHTINGS_MAX: usize = crate::config::MEMBERS_MAX;
@@ -33,11 +33,11 @@ pub(super) fn progress_message(progress: LogPosition) -> Option<peer::LogId> {
     })
 }
 
-/// Whether `history`, oldest first, belongs to a data directory that lacks something `sighting` proves the
-/// member had.
-pub(super) fn contradicts(history: &[peer::Incarnation], sighting: &peer::Sighting) -> bool {
-    let earlier = history.iter().take_while(|own| own.number < sighting.number);
-    let from_sighting = &history[earlier.count()..];
+/// Whether the data directory with these `incarnations`, oldest first, lacks state that the member had according to
+/// `sighting`.
+pub(super) fn contradicts(incarnations: &[peer::Incarnation], sighting: &peer::Sighting) -> bool {
+    let earlier = incarnations.iter().take_while(|own| own.number < sighting.number);
+    let from_sighting = &incarnations[earlier.count()..];
     let next = match from_sighting {
         // The directory has not been started that often.
         [] => return true,
@@ -47,24 +47,24 @@ pub(super) fn contradicts(history: &[peer::Incarnation], sighting: &peer::Sighti
             }
             later.first()
         }
-        // A gap in the history is a run of release 0.1.0, which is never sighted.
-        _ if from_sighting.len() < history.len() => return true,
+        // A gap in the numbers is a run of release 0.1.0, which is never sighted.
+        _ if from_sighting.len() < incarnations.len() => return true,
         [oldest, ..] => Some(oldest),
     };
     next.is_some_and(|next| progress_of(next.start) < progress_of(sighting.progress))
 }
 
-/// Whether `sighting` is of the running incarnation in `history`, and beyond its present `progress`. Progress never
+/// Whether `sighting` is of the running incarnation in `incarnations`, and beyond its present `progress`. Progress never
 /// decreases, so the process was reverted together with its memory, as a virtual machine can be.
 ///
 /// Only the member itself can check that: a peer may receive its reports out of order.
 pub(super) fn is_beyond(
-    history: &[peer::Incarnation],
+    incarnations: &[peer::Incarnation],
     progress: LogPosition,
     sighting: &peer::Sighting,
 ) -> bool {
     let is_running = |own: &peer::Incarnation| (own.number, own.nonce) == (sighting.number, sighting.nonce);
-    history.last().is_some_and(is_running) && progress < progress_of(sighting.progress)
+    incarnations.last().is_some_and(is_running) && progress < progress_of(sighting.progress)
 }
 
 /// Whether `sighting` is from before a restore that a quorum has admitted the sender of `report` to. The operator has
@@ -144,8 +144,8 @@ mod tests {
         progress_message(LogPosition { term: 1, index })
     }
 
-    /// Builds a history from `(number, nonce, index at startup)`.
-    fn history(runs: &[(u64, u64, u64)]) -> Vec<peer::Incarnation> {
+    /// Builds incarnations from `(number, nonce, index at startup)`.
+    fn incarnations(runs: &[(u64, u64, u64)]) -> Vec<peer::Incarnation> {
         let run = |&(number, nonce, index)| peer::Incarnation {
             number,
             nonce,
@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn an_intact_directory_fits_every_sighting_of_it() {
-        let own = history(&[(3, 33, 10), (4, 44, 20), (7, 77, 30)]);
+        let own = incarnations(&[(3, 33, 10), (4, 44, 20), (7, 77, 30)]);
         for sighting in [
             seen(1, 11, 10),
             seen(3, 33, 20),
@@ -180,20 +180,23 @@ mod tests {
     fn a_directory_that_lost_state_is_contradicted() {
         let sighting = seen(4, 44, 25);
         for (why, own) in [
-            ("wiped", history(&[(1, 91, 0)])),
-            ("wiped and restarted often", history(&[(70, 91, 0)])),
-            ("copied before run 4", history(&[(3, 33, 10), (4, 94, 25)])),
+            ("wiped", incarnations(&[(1, 91, 0)])),
+            ("wiped and restarted often", incarnations(&[(70, 91, 0)])),
+            ("copied before run 4", incarnations(&[(3, 33, 10), (4, 94, 25)])),
             (
                 "the same, restarted",
-                history(&[(3, 33, 10), (4, 94, 25), (5, 95, 25)]),
+                incarnations(&[(3, 33, 10), (4, 94, 25), (5, 95, 25)]),
             ),
-            ("the same, after a rollback", history(&[(3, 33, 10), (5, 95, 25)])),
-            ("copied during run 4", history(&[(4, 44, 20), (5, 95, 24)])),
+            (
+                "the same, after a rollback",
+                incarnations(&[(3, 33, 10), (5, 95, 25)]),
+            ),
+            ("copied during run 4", incarnations(&[(4, 44, 20), (5, 95, 24)])),
             (
                 "the same, caught up since",
-                history(&[(4, 44, 20), (5, 95, 24), (6, 96, 99)]),
+                incarnations(&[(4, 44, 20), (5, 95, 24), (6, 96, 99)]),
             ),
-            ("no history", history(&[])),
+            ("no history", incarnations(&[])),
         ] {
             assert!(contradicts(&own, &sighting), "{why}");
         }

@@ -38,7 +38,7 @@ pub(super) type Content = (peer::IncarnationFile, Extension);
 
 /// Reads and replaces the file. Every call blocks.
 pub(super) struct IncarnationFile {
-    /// A full history with all sightings takes less than 8 KiB.
+    /// All incarnations and sightings together take less than 8 KiB.
     pub(super) file: SmallFile,
 }
 

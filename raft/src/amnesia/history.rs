@@ -70,7 +70,7 @@ impl AmnesiaGuard {
         };
         !report.is_some_and(|report| {
             let mut seen = report.sightings.iter();
-            seen.any(|seen| seen.member == self.parts.id && is_of(seen, &self.history))
+            seen.any(|seen| seen.member == self.parts.id && is_of(seen, &self.incarnations))
                 || (self.records.lock().sightings.of(peer)).is_some_and(|seen| is_of(seen, &report.own))
         })
     }

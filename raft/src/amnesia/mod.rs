@@ -52,7 +52,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use self::evidence::{
-    HISTORY_MAX, Merged, NO_PROGRESS, SIGHTINGS_MAX, Sightings, contradicts, is_beyond, is_void, log_of,
+    INCARNATIONS_MAX, Merged, NO_PROGRESS, SIGHTINGS_MAX, Sightings, contradicts, is_beyond, is_void, log_of,
     progress_message, progress_of,
 };
 use self::file::{Content, Extension, IncarnationFile};
@@ -149,7 +149,7 @@ pub(crate) struct GuardParts {
 /// This member's records, and the checks of every peer connection against them.
 pub(crate) struct AmnesiaGuard {
     parts: GuardParts,
-    history: Vec<peer::Incarnation>,
+    incarnations: Vec<peer::Incarnation>,
     /// Whether this run began on the empty directory of a founding member.
     is_bootstrapping: bool,
     /// Whether this is the first run on data from a snapshot or from etcd.
@@ -230,7 +230,7 @@ impl AmnesiaGuard {
         content.own.retain(|own| own.number < parts.incarnation);
         content
             .own
-            .drain(..content.own.len().saturating_sub(HISTORY_MAX - 1));
+            .drain(..content.own.len().saturating_sub(INCARNATIONS_MAX - 1));
         if let Some(term) = parts.term_before_restore {
             // Peers may have seen that vote, which is beyond the log on a leader that has handed over.
             content.own.push(peer::Incarnation {
@@ -257,7 +257,7 @@ impl AmnesiaGuard {
             is_imported: progress > NO_PROGRESS && parts.incarnation == 1,
             has_heard: watch::Sender::new(!is_admitted),
             parts,
-            history: content.own,
+            incarnations: content.own,
             records: Mutex::new(records),
             saved: Arc::default(),
             writing: Arc::default(),
@@ -367,7 +367,7 @@ impl AmnesiaGuard {
         // An informant that is about to stop must not turn the members of a quorum against each other.
         sightings.retain(|seen| seen.member == peer || self.has_heard());
         peer::IncarnationReport {
-            own: self.history.clone(),
+            own: self.incarnations.clone(),
             sightings,
             receiver_published: self.parts.store.has_published(peer),
             ..own
@@ -387,7 +387,7 @@ impl AmnesiaGuard {
     ///
     /// # Errors
     /// The reason why the two must not exchange Raft messages. If this member is the cause, it is stopping.
-    pub(crate) async fn meet(&self, exchange: Exchange<'_>) -> Result<(), String> {
+    pub(crate) async fn check_peer(&self, exchange: Exchange<'_>) -> Result<(), String> {
         let peer = exchange.peer;
         // M48: the records are kept and never checked.
         if !mutant!("M48") {
@@ -409,10 +409,14 @@ impl AmnesiaGuard {
         Ok(())
     }
 
-    /// Like [`Self::meet`], on a connection that has passed it. It waits at most `patience` for the disk, so that a
+    /// Like [`Self::check_peer`], on a connection that has passed it. It waits at most `patience` for the disk, so that a
     /// member whose disk hangs can still tell its peers.
-    pub(crate) async fn meet_again(&self, exchange: Exchange<'_>, patience: Duration) -> Result<(), String> {
-        let meeting = tokio::time::timeout(patience, self.meet(exchange));
+    pub(crate) async fn check_peer_again(
+        &self,
+        exchange: Exchange<'_>,
+        patience: Duration,
+    ) -> Result<(), String> {
+        let meeting = tokio::time::timeout(patience, self.check_peer(exchange));
         meeting.await.unwrap_or(Ok(()))
     }
 
@@ -422,14 +426,16 @@ impl AmnesiaGuard {
             peer, report, own, ..
         } = exchange;
         if report.is_some_and(|report| {
-            !(1..=HISTORY_MAX).contains(&report.own.len()) || report.sightings.len() > SIGHTINGS_MAX
+            !(1..=INCARNATIONS_MAX).contains(&report.own.len()) || report.sightings.len() > SIGHTINGS_MAX
         }) {
             return Err(format!("the incarnation report of member {peer:x} is malformed"));
         }
         let theirs = exchange.theirs.unwrap_or_default();
         // An informant with a history id takes a restored member for one of another history, whatever its term.
-        let forgives = |informant: HistoryReport, other: HistoryReport| [0, other.id].contains(&informant.id);
-        let is_outdated = report.filter(|report| self.contradicts(peer, report, forgives(own, theirs)));
+        let restore_voids_records =
+            |informant: HistoryReport, other: HistoryReport| [0, other.id].contains(&informant.id);
+        let is_outdated =
+            report.filter(|report| self.contradicts(peer, report, restore_voids_records(own, theirs)));
         let differs = self.differs_from(peer, exchange.theirs, report);
         if !differs && is_outdated.is_some_and(|report| self.may_be_delayed(peer, report, exchange.since)) {
             kelson_storage::cover!("delayed_report_refused");
@@ -446,8 +452,9 @@ impl AmnesiaGuard {
                     report.receiver_published
                         || report.sightings.iter().any(|seen| seen.member == self.parts.id)
                 }),
-                is_contradicted: report
-                    .is_some_and(|report| self.is_contradicted_by(report, forgives(theirs, own))),
+                is_contradicted: report.is_some_and(|report| {
+                    self.is_contradicted_by(report, restore_voids_records(theirs, own))
+                }),
             },
             peer: Side {
                 history: theirs,
@@ -469,7 +476,7 @@ impl AmnesiaGuard {
             Verdict::CloseForeign => {
                 format!("member {peer:x} is of another history: one of the two was restored or recreated")
             }
-            Verdict::CloseOutdated => self.accuse(peer, report),
+            Verdict::CloseOutdated => self.log_lost_state(peer, report),
             Verdict::IgnoreInformant => {
                 format!("member {peer:x} is from before a restore, and has no quorum")
             }
@@ -479,16 +486,17 @@ impl AmnesiaGuard {
         })
     }
 
-    /// Whether this member's records prove that the sender of `report` has lost state. `forgives` says that a restore
+    /// Whether this member's records prove that the sender of `report` has lost state. `restore_voids_records` says that a restore
     /// voids them.
-    fn contradicts(&self, peer: u64, report: &peer::IncarnationReport, forgives: bool) -> bool {
+    fn contradicts(&self, peer: u64, report: &peer::IncarnationReport, restore_voids_records: bool) -> bool {
         let sighting = self.records.lock().sightings.of(peer).copied();
-        sighting.is_some_and(|seen| !(forgives && is_void(&seen, report)) && contradicts(&report.own, &seen))
-            || progress_of(report.progress) == NO_PROGRESS && self.parts.store.has_published(peer)
+        sighting.is_some_and(|seen| {
+            !(restore_voids_records && is_void(&seen, report)) && contradicts(&report.own, &seen)
+        }) || progress_of(report.progress) == NO_PROGRESS && self.parts.store.has_published(peer)
     }
 
     /// Logs that `peer` has lost state, once for each of its runs, and returns the refusal.
-    fn accuse(&self, peer: u64, report: Option<&peer::IncarnationReport>) -> String {
+    fn log_lost_state(&self, peer: u64, report: Option<&peer::IncarnationReport>) -> String {
         let nonce = report
             .and_then(|report| report.own.last())
             .map_or(0, |running| running.nonce);
@@ -518,7 +526,7 @@ impl AmnesiaGuard {
     }
 
     /// The counterpart of [`Self::contradicts`], for the records in `report`.
-    fn is_contradicted_by(&self, report: &peer::IncarnationReport, forgives: bool) -> bool {
+    fn is_contradicted_by(&self, report: &peer::IncarnationReport, restore_voids_records: bool) -> bool {
         // A member publishes its name through a leader, whose term it has saved before.
         let is_wiped = report.receiver_published && self.is_empty();
         let own = self.own_report();
@@ -526,14 +534,17 @@ impl AmnesiaGuard {
             .sightings
             .iter()
             .filter(|seen| seen.member == self.parts.id);
-        is_wiped || seen.any(|seen| !(forgives && is_void(seen, &own)) && contradicts(&self.history, seen))
+        is_wiped
+            || seen.any(|seen| {
+                !(restore_voids_records && is_void(seen, &own)) && contradicts(&self.incarnations, seen)
+            })
     }
 
     /// Whether `report` proves that this process was reverted together with its memory.
     fn is_reverted(&self, report: &peer::IncarnationReport) -> bool {
         let progress = (self.parts.progress)();
         (report.sightings.iter())
-            .any(|seen| seen.member == self.parts.id && is_beyond(&self.history, progress, seen))
+            .any(|seen| seen.member == self.parts.id && is_beyond(&self.incarnations, progress, seen))
     }
 
     fn record(&self, peer: u64, report: &peer::IncarnationReport) {
@@ -681,7 +692,7 @@ impl AmnesiaGuard {
         let records = self.records.lock();
         let is_marked = records.mark != Mark::None;
         let content = peer::IncarnationFile {
-            own: self.history.clone(),
+            own: self.incarnations.clone(),
             sightings: records.sightings.to_vec(),
             refusal: if is_marked {
                 records.refusal.clone()

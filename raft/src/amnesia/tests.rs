@@ -82,7 +82,7 @@ impl Member {
     async fn hears(&self, peer: &Member) -> Result<(), String> {
         let report = peer.guard.report_for(self.guard.parts.id);
         self.guard
-            .meet(request(peer.guard.parts.id, &report, Instant::now()))
+            .check_peer(request(peer.guard.parts.id, &report, Instant::now()))
             .await
     }
 }
@@ -95,7 +95,7 @@ async fn a_process_that_is_reverted_with_its_memory_stops() {
     informant.hears(&reverted).await.unwrap();
     informant
         .guard
-        .meet(request(2, &delayed, Instant::now()))
+        .check_peer(request(2, &delayed, Instant::now()))
         .await
         .unwrap();
     reverted.hears(&informant).await.unwrap();
@@ -152,12 +152,15 @@ async fn a_report_that_a_restart_has_overtaken_is_refused_without_an_accusation(
     tokio::time::advance(10 * OVERTAKEN_WITHIN).await;
     informant
         .guard
-        .meet(request(2, &delayed, dialed))
+        .check_peer(request(2, &delayed, dialed))
         .await
         .unwrap_err();
     assert!(informant.guard.records.lock().logged.is_empty());
 
-    let refusal = informant.guard.meet(request(2, &delayed, Instant::now())).await;
+    let refusal = informant
+        .guard
+        .check_peer(request(2, &delayed, Instant::now()))
+        .await;
     assert!(refusal.unwrap_err().contains("outdated data directory"));
     assert!(informant.guard.records.lock().logged.contains_key(&2));
 }

@@ -230,7 +230,7 @@ impl Connection {
         let is_target = (answer.cluster_id, answer.from) == (context.cluster_id, target);
         // A refusal with a report may be the evidence that this member has lost state.
         if is_target && (answer.refusal.is_empty() || report.is_some()) {
-            context.amnesia.meet(exchange).await.map_err(invalid)?;
+            context.amnesia.check_peer(exchange).await.map_err(invalid)?;
         }
         if answer.cluster_id != context.cluster_id {
             return Err(invalid(CLUSTER_ID_MISMATCH.to_owned()));

@@ -171,7 +171,7 @@ async fn exchange(context: &PeerContext, peer: u64, session: &Session) -> io::Re
     let (report, extension): (peer::IncarnationReport, ReportExtension) = response.extended(kind)?;
     health.responded(peer, extension.health, began.elapsed());
     let exchange = context.response_of(peer, Some(&report), extension.history, began);
-    let met = guard.meet_again(exchange, health.election_timeout / 10);
+    let met = guard.check_peer_again(exchange, health.election_timeout / 10);
     met.await.map_err(invalid)?;
     statuses.record(peer, &report, expected);
     Ok(())

@@ -256,7 +256,7 @@ impl PeerService {
     /// find that out. The error is the refusal.
     async fn check_incarnations(&self, hello: &peer::Hello, exchange: Exchange<'_>) -> Result<(), String> {
         let guard = &self.context.amnesia;
-        guard.meet(exchange).await?;
+        guard.check_peer(exchange).await?;
         if Purpose::of(hello.purpose) == Some(Purpose::Incarnations) {
             return Ok(());
         }
@@ -288,7 +288,9 @@ impl PeerService {
             let exchange = self
                 .context
                 .request_of(peer, Some(&report), extension.history, began);
-            let met = guard.meet_again(exchange, health.election_timeout / 10).await;
+            let met = guard
+                .check_peer_again(exchange, health.election_timeout / 10)
+                .await;
             health.requested(peer, extension.health);
             let report = self.context.directory.statuses.describe(guard.report_for(peer));
             let own = ReportExtension {

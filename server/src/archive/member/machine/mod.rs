@@ -321,12 +321,12 @@ impl Machine {
         self.queue.keep_only(view.open.map(|open| open.timeline));
         if let (Course::Following(survey), Some(open)) = (&mut self.course, view.open) {
             survey.step(view, &mut self.actions);
-            let (is_own, streak_end) = (survey.is_own(), survey.streak_end());
+            let (is_own, uploaded_end) = (survey.is_own(), survey.uploaded_end());
             let is_due = match &self.stop {
                 Some(stop) => !self.seals.is_in_flight() && stop.wants_seal(&self.rules, view.now, open),
                 None => {
                     // Only a whole segment of its own lets a member tell whether the archive has a gap.
-                    let lacks_segment = is_own && streak_end.is_none() && self.queue.is_empty();
+                    let lacks_segment = is_own && uploaded_end.is_none() && self.queue.is_empty();
                     self.seals
                         .is_due(&self.rules, view, open, lacks_segment || !open.is_complete)
                 }
@@ -337,7 +337,7 @@ impl Machine {
                 self.actions.push(Action::Seal {
                     timeline: open.timeline,
                     after: open.start.index,
-                    archived: streak_end.unwrap_or(0),
+                    archived: uploaded_end.unwrap_or(0),
                 });
             }
             if is_own {

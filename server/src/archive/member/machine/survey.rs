@@ -72,7 +72,7 @@ pub(super) enum History {
 #[derive(Clone, Copy)]
 enum Stage {
     /// With the streak from before the listing, whose segments that must therefore have.
-    Listing(Option<Streak>),
+    Listing(Option<UploadedRange>),
     Resting(Rest),
     /// `gap` is the time at which the gap begins that it is to end.
     TakingBase {
@@ -94,7 +94,7 @@ struct Rest {
 
 /// This member's newest consecutive segments that are in the archive.
 #[derive(Clone, Copy)]
-struct Streak {
+struct UploadedRange {
     /// The index at which it begins.
     from: u64,
     to: Boundary,
@@ -118,7 +118,7 @@ pub(super) struct Survey {
     duty: Duty,
     /// The verdict of the newest listing, and since when that has been the same.
     history: Option<(History, Instant)>,
-    streak: Option<Streak>,
+    streak: Option<UploadedRange>,
     /// Where the streak began at the time of the newest listing.
     listed_streak: Option<u64>,
     /// The next pause while something is amiss, in seconds.
@@ -128,7 +128,7 @@ pub(super) struct Survey {
     /// When the next attempt at a base may begin, and the pause before it.
     next_base: (Instant, Duration),
     /// The newest base, and the index at which the oldest segment begins.
-    landmarks: Option<(File, u64)>,
+    last_listing: Option<(File, u64)>,
 }
 
 impl Survey {
@@ -143,7 +143,7 @@ impl Survey {
             backoff: 1,
             lacking: None,
             next_base: (now, Duration::ZERO),
-            landmarks: None,
+            last_listing: None,
         }
     }
 
@@ -166,7 +166,7 @@ impl Survey {
     }
 
     /// Returns the index up to which this member has found its segments in the archive.
-    pub(super) fn streak_end(&self) -> Option<u64> {
+    pub(super) fn uploaded_end(&self) -> Option<u64> {
         self.streak
             .filter(|_| self.is_own())
             .map(|streak| streak.to.index)
@@ -206,7 +206,7 @@ impl Survey {
         match &mut self.streak {
             Some(streak) if streak.to.state() == span.from.state() => streak.to = span.to,
             other => {
-                *other = Some(Streak {
+                *other = Some(UploadedRange {
                     from: span.from.index,
                     to: span.to,
                     is_restorable: false,
@@ -238,7 +238,7 @@ impl Survey {
             self.listed_streak = self.streak.map(|streak| streak.from);
             let timeline = self.timeline;
             self.begin(Stage::Listing(self.streak), Upkeep::List { timeline }, actions);
-        } else if let Some((base, _)) = self.landmarks
+        } else if let Some((base, _)) = self.last_listing
             && rest.probe_at.take_if(|at| view.now >= *at).is_some()
         {
             actions.push(Action::Upkeep(Some(Upkeep::Probe(base))));
@@ -272,7 +272,7 @@ impl Survey {
                 if self.judge(rules, view, proofs, &findings, actions)
                     && let Some(streak) = streak
                 {
-                    self.look_after(rules, view, &findings, streak, actions);
+                    self.take_base_or_prune(rules, view, &findings, streak, actions);
                 }
             }
             (Outcome::Listed(Err(error)), Stage::Listing(_)) => {
@@ -330,7 +330,7 @@ impl Survey {
 
     /// Whether `listing` is of another store than the previous one, as after a volume was mounted over the directory.
     fn is_replaced_by(&self, listing: &Listing) -> bool {
-        let (Some((base, oldest)), Some(first)) = (self.landmarks, listing.links.first()) else {
+        let (Some((base, oldest)), Some(first)) = (self.last_listing, listing.links.first()) else {
             return false;
         };
         first.span.from.index < oldest
@@ -379,12 +379,12 @@ impl Survey {
     }
 
     /// Takes a base or prunes, as the listing calls for. It has all segments of `streak`, unless some were deleted.
-    fn look_after(
+    fn take_base_or_prune(
         &mut self,
         rules: &Rules,
         view: &View,
         findings: &Findings,
-        streak: Streak,
+        streak: UploadedRange,
         actions: &mut Vec<Action>,
     ) {
         let listing = &findings.listing;
@@ -401,7 +401,7 @@ impl Survey {
             actions.push(Action::Report(Report::RestorableUntil { time_ms }));
         }
         let oldest = listing.links.first().map_or(0, |link| link.span.from.index);
-        self.landmarks = listing.bases.last().map(|(_, file, _)| (*file, oldest));
+        self.last_listing = listing.bases.last().map(|(_, file, _)| (*file, oldest));
         let longest = rules.seconds(2 * IDLE_SECONDS);
         let has_recent_base = listing.bases.last().is_some_and(|(.., link)| {
             let (age, bytes) = listing.archived_after(*link, longest);
