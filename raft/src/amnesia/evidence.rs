@@ -42,6 +42,7 @@ pub(super) fn contradicts(incarnations: &[peer::Incarnation], sighting: &peer::S
         // The directory has not been started that often.
         [] => return true,
         [same, later @ ..] if same.number == sighting.number => {
+            // Another process has had this number, so the directory is a copy from before that process.
             if same.nonce != sighting.nonce {
                 return true;
             }
@@ -49,8 +50,10 @@ pub(super) fn contradicts(incarnations: &[peer::Incarnation], sighting: &peer::S
         }
         // A gap in the numbers is a run of release 0.1.0, which is never sighted.
         _ if from_sighting.len() < incarnations.len() => return true,
+        // The sighting is older than all incarnations that the member remembers.
         [oldest, ..] => Some(oldest),
     };
+    // The incarnation after the sighted one must have started with all the progress that the peer has seen.
     next.is_some_and(|next| progress_of(next.start) < progress_of(sighting.progress))
 }
 

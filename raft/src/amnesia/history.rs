@@ -39,7 +39,9 @@ impl AmnesiaGuard {
     pub(crate) fn wanted_history_id(&self) -> Option<Command> {
         let (report, applied) = (self.history_report(), self.parts.store.history_id());
         let id = match applied {
+            // The cluster has no id yet, or has the id of the history that it was restored from.
             _ if report.id == 0 => self.parts.executor.random().max(1),
+            // A forced cluster keeps its id, but no longer counts as bootstrapped empty.
             Some(applied) if applied.began_empty() != report.began_empty => report.id,
             _ => return None,
         };
@@ -62,17 +64,24 @@ impl AmnesiaGuard {
         report: Option<&peer::IncarnationReport>,
     ) -> bool {
         let own = self.history_report().id;
-        if own == 0 || theirs.is_some_and(|theirs| [0, own].contains(&theirs.id)) {
+        // An id of 0 means that the member has none yet, which proves no difference.
+        if own == 0 || theirs.is_some_and(|theirs| theirs.id == 0 || theirs.id == own) {
             return false;
         }
-        let is_of = |seen: &peer::Sighting, runs: &[peer::Incarnation]| {
-            runs.iter().any(|run| run.nonce == seen.nonce)
+        !report.is_some_and(|report| self.has_met(peer, report))
+    }
+
+    /// Whether this member or `peer`, the sender of `report`, has a sighting of an incarnation that the other still lists.
+    fn has_met(&self, peer: u64, report: &peer::IncarnationReport) -> bool {
+        let is_among = |seen: &peer::Sighting, incarnations: &[peer::Incarnation]| {
+            incarnations
+                .iter()
+                .any(|incarnation| incarnation.nonce == seen.nonce)
         };
-        !report.is_some_and(|report| {
-            let mut seen = report.sightings.iter();
-            seen.any(|seen| seen.member == self.parts.id && is_of(seen, &self.incarnations))
-                || (self.records.lock().sightings.of(peer)).is_some_and(|seen| is_of(seen, &report.own))
-        })
+        let peer_has_seen_this_member = (report.sightings.iter())
+            .any(|seen| seen.member == self.parts.id && is_among(seen, &self.incarnations));
+        peer_has_seen_this_member
+            || (self.records.lock().sightings.of(peer)).is_some_and(|seen| is_among(seen, &report.own))
     }
 
     /// Whether to believe a peer that says this member was removed. Another history can have removed the same id, and

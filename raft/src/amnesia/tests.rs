@@ -2,6 +2,7 @@ use std::path::Path;
 
 use kelson_storage::testing::FaultyDisk;
 
+use super::check::OVERTAKEN_WITHIN;
 use super::*;
 
 /// A guard whose progress the test sets.

@@ -76,30 +76,54 @@ pub(super) fn verdict(meeting: &Meeting) -> Verdict {
     let Meeting {
         own, peer, differs, ..
     } = *meeting;
-    // A cluster that has met the informant is not the younger one: the informant was restored or recreated since.
-    let is_recreated = |one: Side, other: Side| {
-        one.is_contradicted && !other.is_known && one.history.began_empty && (differs || one.history.id == 0)
-    };
-    let peer_prevails = peer.history.has_quorum && peer.history.lists_receiver && !is_recreated(peer, own);
+    // Only a quorum that counts this member as its own can make it stop.
+    let peer_prevails =
+        peer.history.has_quorum && peer.history.lists_receiver && !is_recreated(peer, own, differs);
+
+    // An empty member loses nothing by stopping, so a single intact informant is enough.
     if own.is_contradicted && !peer.is_contradicted && meeting.is_empty {
-        Verdict::Stop(Cause::LostState)
-    } else if is_recreated(own, peer) {
-        Verdict::Stop(Cause::Recreated)
-    } else if differs && peer_prevails {
-        Verdict::Stop(Cause::OtherHistory)
-    } else if differs {
-        Verdict::CloseForeign
-    } else if peer.is_contradicted && peer_prevails && !own.history.has_quorum && meeting.is_response {
-        Verdict::Stop(Cause::OtherHistory)
-    } else if peer.is_contradicted {
-        Verdict::CloseOutdated
-    } else if !own.is_contradicted {
-        Verdict::Accept
-    } else if !peer.history.has_quorum && (own.history.has_quorum || meeting.is_restored) {
-        Verdict::IgnoreInformant
-    } else {
-        Verdict::Stop(Cause::LostState)
+        return Verdict::Stop(Cause::LostState);
     }
+    if is_recreated(own, peer, differs) {
+        return Verdict::Stop(Cause::Recreated);
+    }
+    // Log positions of different histories cannot be compared, so the sightings do not matter.
+    if differs {
+        return if peer_prevails {
+            Verdict::Stop(Cause::OtherHistory)
+        } else {
+            Verdict::CloseForeign
+        };
+    }
+    if peer.is_contradicted {
+        // Old copies have formed a quorum without this member. They serve clients, and this member cannot, so it stops
+        // although its data is newer.
+        let is_left_out = peer_prevails && !own.history.has_quorum && meeting.is_response;
+        return if is_left_out {
+            Verdict::Stop(Cause::OtherHistory)
+        } else {
+            Verdict::CloseOutdated
+        };
+    }
+    if !own.is_contradicted {
+        return Verdict::Accept;
+    }
+    // The peer contradicts this member. But a peer without a quorum may be a leftover from before a restore, and must not
+    // stop a cluster that serves or that an operator is restoring.
+    let is_protected = own.history.has_quorum || meeting.is_restored;
+    if is_protected && !peer.history.has_quorum {
+        return Verdict::IgnoreInformant;
+    }
+    Verdict::Stop(Cause::LostState)
+}
+
+/// Whether the cluster of `member` was bootstrapped empty in the place of an older cluster, to which `informant` belongs.
+/// `differs` is whether the two have different histories.
+fn is_recreated(member: Side, informant: Side, differs: bool) -> bool {
+    // If the member's cluster knows the informant, it is not the younger cluster: the informant was restored or recreated.
+    let informant_is_older = member.is_contradicted && !informant.is_known;
+    // A cluster that is too young to have a history id counts as another history too.
+    informant_is_older && member.history.began_empty && (differs || member.history.id == 0)
 }
 
 #[cfg(test)]

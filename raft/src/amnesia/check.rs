@@ -1,0 +1,217 @@
+//! The check of a peer connection: it compares the two members' reports, gets a verdict, and acts on it.
+
+use std::time::Duration;
+
+use kelson_proto::peer;
+use kelson_storage::mutant;
+use tokio::time::Instant;
+
+use super::evidence::{
+    INCARNATIONS_MAX, NO_PROGRESS, SIGHTINGS_MAX, contradicts, is_beyond, is_void, progress_of,
+};
+use super::verdict::{Cause, HistoryReport, Meeting, Side, Verdict, verdict};
+use super::{AmnesiaGuard, Exchange};
+
+/// Time before the start of a connection within which a newer sighting may have overtaken the connection's hello. A member
+/// that resumes from a pause reads its open connections before it accepts those that have waited.
+pub(super) const OVERTAKEN_WITHIN: Duration = Duration::from_secs(1);
+
+impl AmnesiaGuard {
+    /// Checks the peer and this member against each other's records, and records the peer durably.
+    ///
+    /// # Errors
+    /// The reason why the two must not exchange Raft messages. If this member is the cause, it is stopping.
+    pub(crate) async fn check_peer(&self, exchange: Exchange<'_>) -> Result<(), String> {
+        let peer = exchange.peer;
+        // M48: reports are neither checked nor recorded.
+        if !mutant!("M48") {
+            self.check(exchange)?;
+            if let Some(report) = exchange.report {
+                self.record(peer, report);
+            }
+        }
+        let required_version = {
+            let records = self.records.lock();
+            // Another connection may have shown that this member must stop.
+            if !records.refusal.is_empty() {
+                return Err(records.refusal.clone());
+            }
+            records.required
+        };
+        // The sighting must be durable before the peer can vote or acknowledge an entry here. Otherwise a restart of this
+        // member would lose the only evidence that the peer has done so.
+        self.save(required_version, Some).await?;
+        self.contacts.send_if_modified(|contacts| {
+            let has_room = contacts.len() < SIGHTINGS_MAX || contacts.contains_key(&peer);
+            has_room && contacts.insert(peer, true) != Some(true)
+        });
+        Ok(())
+    }
+
+    /// Repeats [`Self::check_peer`] on a connection that has passed it. It waits at most `timeout` for the disk, so that a
+    /// member whose disk hangs can still report that to its peers.
+    pub(crate) async fn check_peer_again(
+        &self,
+        exchange: Exchange<'_>,
+        timeout: Duration,
+    ) -> Result<(), String> {
+        let checking = tokio::time::timeout(timeout, self.check_peer(exchange));
+        checking.await.unwrap_or(Ok(()))
+    }
+
+    /// Reaches the verdict on `exchange`, and acts on it.
+    fn check(&self, exchange: Exchange<'_>) -> Result<(), String> {
+        let Exchange { peer, report, .. } = exchange;
+        if report.is_some_and(is_malformed) {
+            return Err(format!("the incarnation report of member {peer:x} is malformed"));
+        }
+        let meeting = self.compare(exchange);
+
+        // Two cases are decided without a verdict.
+        if let Some(report) = report {
+            // The peer is intact, and this report was only delayed. The peer will dial again.
+            let seems_outdated = meeting.peer.is_contradicted && !meeting.differs;
+            if seems_outdated && self.may_be_delayed(peer, report, exchange.since) {
+                kelson_storage::cover!("delayed_report_refused");
+                return Err(format!("this report of member {peer:x} is older than another"));
+            }
+            // A verdict considers this member's quorum, but a reverted process only remembers the quorum of its past.
+            if self.is_reverted(report) {
+                return Err(self.stop(peer));
+            }
+        }
+        self.act_on(verdict(&meeting), exchange)
+    }
+
+    /// Gathers the facts that a verdict on `exchange` needs.
+    fn compare(&self, exchange: Exchange<'_>) -> Meeting {
+        let Exchange {
+            peer, report, own, ..
+        } = exchange;
+        let theirs = exchange.theirs.unwrap_or_default();
+        let knows_this_member = |report: &peer::IncarnationReport| {
+            report.receiver_published || report.sightings.iter().any(|seen| seen.member == self.parts.id)
+        };
+        Meeting {
+            own: Side {
+                history: own,
+                is_known: report.is_some_and(knows_this_member),
+                is_contradicted: report.is_some_and(|report| {
+                    self.is_contradicted_by(report, restore_voids_records(theirs, own))
+                }),
+            },
+            peer: Side {
+                history: theirs,
+                is_known: self.has_run(peer),
+                is_contradicted: report
+                    .is_some_and(|report| self.contradicts(peer, report, restore_voids_records(own, theirs))),
+            },
+            differs: self.differs_from(peer, exchange.theirs, report),
+            is_empty: self.is_empty(),
+            is_restored: self.is_restored(),
+            is_response: exchange.is_response,
+        }
+    }
+
+    /// Carries out `verdict`. Unless the connection is accepted, it returns the reason for closing it.
+    fn act_on(&self, verdict: Verdict, exchange: Exchange<'_>) -> Result<(), String> {
+        let peer = exchange.peer;
+        Err(match verdict {
+            Verdict::Accept => return Ok(()),
+            Verdict::CloseForeign if exchange.theirs.is_none() => {
+                format!(
+                    "member {peer:x} runs a release that has no history id, and has never met this member"
+                )
+            }
+            Verdict::CloseForeign => {
+                format!("member {peer:x} is of another history: one of the two was restored or recreated")
+            }
+            Verdict::CloseOutdated => self.log_lost_state(peer, exchange.report),
+            Verdict::IgnoreInformant => {
+                format!("member {peer:x} is from before a restore, and has no quorum")
+            }
+            Verdict::Stop(Cause::LostState) => self.stop(peer),
+            Verdict::Stop(Cause::Recreated) => self.stop_as_recreated(peer),
+            Verdict::Stop(Cause::OtherHistory) => self.stop_for_quorum(peer, exchange.own.has_quorum),
+        })
+    }
+
+    /// Whether this member's records prove that `peer`, the sender of `report`, has lost state. With `may_be_void`, a
+    /// sighting from before a restore of the peer proves nothing.
+    fn contradicts(&self, peer: u64, report: &peer::IncarnationReport, may_be_void: bool) -> bool {
+        let sighting = self.records.lock().sightings.of(peer).copied();
+        let is_older_than_sighting = sighting
+            .is_some_and(|seen| !(may_be_void && is_void(&seen, report)) && contradicts(&report.own, &seen));
+        // A member publishes its name through a leader, whose term it has saved before. So it cannot be empty afterwards.
+        let is_wiped = progress_of(report.progress) == NO_PROGRESS && self.parts.store.has_published(peer);
+        is_older_than_sighting || is_wiped
+    }
+
+    /// Whether the peer's records in `report` prove that this member has lost state. It mirrors [`Self::contradicts`].
+    fn is_contradicted_by(&self, report: &peer::IncarnationReport, may_be_void: bool) -> bool {
+        let is_wiped = report.receiver_published && self.is_empty();
+        let own = self.own_report();
+        let mut sightings = report
+            .sightings
+            .iter()
+            .filter(|seen| seen.member == self.parts.id);
+        is_wiped
+            || sightings
+                .any(|seen| !(may_be_void && is_void(seen, &own)) && contradicts(&self.incarnations, seen))
+    }
+
+    /// Whether an intact `peer` can have sent `report` before the sighting that contradicts it was made.
+    ///
+    /// A peer that has really lost state stops when it reads this member's report. So a wrong answer here only decides
+    /// whether this member logs the loss too.
+    fn may_be_delayed(&self, peer: u64, report: &peer::IncarnationReport, since: Instant) -> bool {
+        let records = self.records.lock();
+        let (Some(running), Some(sighting)) = (report.own.last(), records.sightings.of(peer)) else {
+            return false;
+        };
+        let is_recent = |at: &Instant| *at + OVERTAKEN_WITHIN >= since;
+        // The peer has restarted since it sent the report, and its next process has reached this member first.
+        let is_overtaken =
+            running.number < sighting.number && records.sighted_at.get(&peer).is_some_and(is_recent);
+        // The reports of one process can arrive out of order, because they travel on several connections.
+        let is_same_process = (running.number, running.nonce) == (sighting.number, sighting.nonce);
+        is_overtaken || is_same_process
+    }
+
+    /// Whether `report` proves that this process was reverted together with its memory, as in a virtual machine's snapshot.
+    fn is_reverted(&self, report: &peer::IncarnationReport) -> bool {
+        let progress = (self.parts.progress)();
+        (report.sightings.iter())
+            .any(|seen| seen.member == self.parts.id && is_beyond(&self.incarnations, progress, seen))
+    }
+
+    /// Logs that `peer` has lost state, once for each of its incarnations. Returns the reason for closing the connection.
+    fn log_lost_state(&self, peer: u64, report: Option<&peer::IncarnationReport>) -> String {
+        let nonce = report
+            .and_then(|report| report.own.last())
+            .map_or(0, |running| running.nonce);
+        if self.records.lock().logged.insert(peer, nonce) != Some(nonce) {
+            kelson_storage::cover!("peer_accused");
+            tracing::error!(
+                remote_peer_id = format!("{peer:x}"),
+                "the log of a remote peer went back: it runs on an empty or outdated data directory, and is refused"
+            );
+        }
+        format!(
+            "member {peer:x} has already been bootstrapped, and runs on an empty or outdated data directory"
+        )
+    }
+}
+
+/// Whether `report` has no incarnation, or exceeds the limits that every member keeps.
+fn is_malformed(report: &peer::IncarnationReport) -> bool {
+    !(1..=INCARNATIONS_MAX).contains(&report.own.len()) || report.sightings.len() > SIGHTINGS_MAX
+}
+
+/// Whether a restore of the `other` member can void the sightings that `informant` has of it.
+///
+/// It cannot if the informant has a history id that the other member lacks. The other member is then of another history,
+/// whatever its term.
+fn restore_voids_records(informant: HistoryReport, other: HistoryReport) -> bool {
+    informant.id == 0 || informant.id == other.id
+}

@@ -1,0 +1,98 @@
+//! Startup of the guard: it reads the records, and adds this process to them as a new incarnation.
+
+use std::sync::Arc;
+
+use kelson_proto::peer;
+use kelson_storage::error::Fault;
+use kelson_storage::mutant;
+use kelson_storage::revision::LogPosition;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+
+use super::evidence::{INCARNATIONS_MAX, NO_PROGRESS, progress_message};
+use super::records::Records;
+use super::{AmnesiaGuard, GuardParts};
+
+impl AmnesiaGuard {
+    /// Reads the records and adds this incarnation durably. It blocks.
+    ///
+    /// # Errors
+    /// The file cannot be read or written, or an earlier incarnation marked the directory as unusable.
+    pub(crate) fn open(parts: GuardParts) -> Result<Self, Fault> {
+        let file = parts.file();
+        let (mut content, mut extension) = file.read()?;
+
+        // A forced cluster has no peer that this member's loss could mislead. But an empty directory has no data to
+        // continue from, so it stays refused.
+        if parts.is_forced && !content.was_empty {
+            extension.is_old_copy = false;
+            content.refusal.clear();
+        }
+        if !content.refusal.is_empty() {
+            return Err(parts.unusable(content.refusal));
+        }
+
+        let progress = (parts.progress)();
+        content
+            .sightings
+            .retain(|seen| !parts.store.is_removed(seen.member));
+        add_incarnation(&mut content.own, &parts, progress);
+        let mut records = Records {
+            peer_urls: extension.peer_urls.clone(),
+            ..Records::default()
+        };
+        file.write((content.clone(), extension))?;
+        for sighting in content.sightings {
+            records.sightings.merge(sighting);
+        }
+
+        let has_data = progress > NO_PROGRESS;
+        let is_admitted = has_data && parts.restored.is_none();
+        Ok(Self {
+            is_bootstrapping: !has_data && !parts.joined,
+            is_imported: has_data && parts.incarnation == 1,
+            // The wait for admission includes hearing the peers.
+            has_heard: watch::Sender::new(!is_admitted),
+            parts,
+            incarnations: content.own,
+            records: Mutex::new(records),
+            saved: Arc::default(),
+            writing: Arc::default(),
+            refused: Notify::new(),
+            // M48: an empty member takes part in Raft without the consent of a quorum.
+            admitted: watch::Sender::new(is_admitted || mutant!("M48")),
+            contacts: watch::Sender::default(),
+        })
+    }
+}
+
+/// Appends the running process to this member's `incarnations`, and drops the oldest ones beyond the limit.
+fn add_incarnation(incarnations: &mut Vec<peer::Incarnation>, parts: &GuardParts, progress: LogPosition) {
+    let is_first_start = incarnations.is_empty();
+    let start = match parts.restored {
+        // Report where the copy's log ends. The raised term of a restore would hide that the copy lacks entries.
+        Some(copy_end) if is_first_start => copy_end,
+        _ => progress,
+    };
+
+    // The WAL counts the incarnations. If only the WAL was replaced by an older one, this file has numbers that the WAL has
+    // not reached. Without them, the peers' sightings contradict this member, as they should.
+    incarnations.retain(|own| own.number < parts.incarnation);
+    let excess = incarnations.len().saturating_sub(INCARNATIONS_MAX - 1);
+    incarnations.drain(..excess);
+
+    if let Some(term) = parts.term_before_restore {
+        // Peers may have seen the copy's last vote. That vote is beyond the end of the log if the member had just handed
+        // over its leadership. An additional incarnation accounts for it.
+        incarnations.push(peer::Incarnation {
+            number: parts.incarnation - 1,
+            nonce: parts.executor.random(),
+            start: progress_message(start.max(LogPosition { term, index: 0 })),
+        });
+    }
+    incarnations.push(peer::Incarnation {
+        number: parts.incarnation,
+        nonce: parts.executor.random(),
+        start: progress_message(start),
+    });
+}

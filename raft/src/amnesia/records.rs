@@ -1,0 +1,177 @@
+//! [`Records`]: what this member knows about its peers, and when that is written to the disk.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kelson_proto::peer;
+use kelson_storage::error::Fault;
+use kelson_storage::revision::LogPosition;
+use tokio::time::Instant;
+
+use super::AmnesiaGuard;
+use super::evidence::{Merged, SIGHTINGS_MAX, Sightings, log_of};
+use super::file::{Content, Extension};
+
+/// Time between two writes of the records while only the peers' progress changes. Each write costs two fsyncs.
+const SAVE_EVERY: Duration = Duration::from_secs(5);
+
+/// What a refusal leaves in the data directory.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Mark {
+    /// No mark: the member can run again once the other cluster is stopped.
+    #[default]
+    None,
+    /// The directory is an old copy, which startup may resume or set aside.
+    OldCopy,
+    /// The directory must not be used.
+    Unusable,
+}
+
+/// The state of the guard that changes while the member runs.
+#[derive(Default)]
+pub(super) struct Records {
+    pub(super) sightings: Sightings,
+    /// Why this directory must not be used; empty while no peer has contradicted it.
+    pub(super) refusal: String,
+    /// What the refusal leaves in the directory.
+    pub(super) mark: Mark,
+    /// The newest known peer URLs of the other members.
+    pub(super) peer_urls: Vec<String>,
+    /// By peer: the nonce of the last incarnation whose loss of state was logged.
+    pub(super) logged: BTreeMap<u64, u64>,
+    /// By peer: when this process learned of the incarnation in its sighting.
+    pub(super) sighted_at: BTreeMap<u64, Instant>,
+    /// By connected peer: a position that its log has reached. It is kept only on a restored member.
+    pub(super) logs: BTreeMap<u64, LogPosition>,
+    /// The number of changes so far to the fields that are saved.
+    pub(super) version: u64,
+    /// The version that must be durable before a connection is used. It is never above `version`.
+    pub(super) required: u64,
+}
+
+impl AmnesiaGuard {
+    /// Merges the `report` of `peer`, which has passed the check, into the records in memory.
+    pub(super) fn record(&self, peer: u64, report: &peer::IncarnationReport) {
+        // A peer that is not admitted yet may have been started on a wrong directory. A sighting of it would lock out its
+        // real directory.
+        let direct = match report.own.last() {
+            Some(running) if report.admitted => Some(peer::Sighting {
+                member: peer,
+                number: running.number,
+                nonce: running.nonce,
+                progress: report.progress,
+            }),
+            _ => None,
+        };
+        // The peer also passes on its sightings of third members. Until this member has heard its peers, it keeps its own
+        // sightings of them instead, because those may be the evidence that stops them.
+        let indirect = report.sightings.iter().filter(|seen| {
+            let is_third_member = seen.member != self.parts.id && seen.member != peer;
+            self.has_heard() && is_third_member && !self.parts.store.is_removed(seen.member)
+        });
+
+        let mut records = self.records.lock();
+        if self.parts.restored.is_some() && records.logs.len() < SIGHTINGS_MAX {
+            let log = records.logs.entry(peer).or_default();
+            *log = log_of(report).max(*log);
+        }
+        for sighting in direct.into_iter().chain(indirect.copied()) {
+            match records.sightings.merge(sighting) {
+                Merged::Nothing => {}
+                // Progress changes all the time, so it waits for the next periodic write.
+                Merged::Progress => records.version += 1,
+                Merged::Incarnation => {
+                    records.version += 1;
+                    records.required = records.version;
+                    records.sighted_at.insert(sighting.member, Instant::now());
+                }
+            }
+        }
+    }
+
+    /// Saves the peers' progress periodically, and raises a fault once a peer has contradicted this member.
+    pub(crate) async fn run(self: Arc<Self>) {
+        while tokio::time::timeout(SAVE_EVERY, self.refused.notified())
+            .await
+            .is_err()
+        {
+            self.save_progress().await;
+        }
+        // The directory is marked before the member stops. A restart could otherwise reach only peers that know less.
+        let (refusal, version) = {
+            let records = self.records.lock();
+            (records.refusal.clone(), records.version)
+        };
+        if let Err(error) = self.save(version, |_| None).await {
+            tracing::error!(error, "cannot mark the data directory as unusable");
+        }
+        self.parts.fault.raise(self.parts.unusable(refusal));
+    }
+
+    async fn save_progress(&self) {
+        let version = self.records.lock().version;
+        // A full disk only postpones this write, since the old file stays valid.
+        let saving = self.save(version, |fault| match fault {
+            Fault::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull => None,
+            fault => Some(fault),
+        });
+        if let Err(error) = saving.await {
+            tracing::warn!(error, "cannot save the progress of peers");
+        }
+    }
+
+    /// Writes the records unless `version` is durable already. `fatal` selects the errors that stop the member.
+    pub(super) async fn save(&self, version: u64, fatal: fn(Fault) -> Option<Fault>) -> Result<(), String> {
+        let is_saved = || self.saved.load(Ordering::Acquire) >= version;
+        if is_saved() {
+            return Ok(());
+        }
+        let writing = self.writing.clone().lock_owned().await;
+        // The write that held the lock may have included this version.
+        if is_saved() {
+            return Ok(());
+        }
+        let (content, newest) = self.content();
+        // Writing less than the caller needs would let a peer vote before its sighting is durable.
+        assert!(newest >= version, "the version of the records never decreases");
+        let (file, saved, fault) = (self.parts.file(), self.saved.clone(), self.parts.fault.clone());
+        let written = self.parts.executor.blocking(move || {
+            // The lock moves to this thread, so that no second write begins if the caller is cancelled.
+            let _writing = writing;
+            if let Err(error) = file.write(content) {
+                let text = error.to_string();
+                if let Some(error) = fatal(error) {
+                    fault.raise(error);
+                }
+                return Ok(Err(text));
+            }
+            saved.store(newest, Ordering::Release);
+            Ok(Ok(()))
+        });
+        written.await.map_err(|blocked| blocked.to_string())?
+    }
+
+    /// Returns the content of the file, and the version of the records that it holds.
+    fn content(&self) -> (Content, u64) {
+        let records = self.records.lock();
+        let is_marked = records.mark != Mark::None;
+        let content = peer::IncarnationFile {
+            own: self.incarnations.clone(),
+            sightings: records.sightings.to_vec(),
+            refusal: if is_marked {
+                records.refusal.clone()
+            } else {
+                String::new()
+            },
+            was_empty: is_marked && self.is_empty(),
+        };
+        let extension = Extension {
+            is_old_copy: records.mark == Mark::OldCopy,
+            peer_urls: records.peer_urls.clone(),
+        };
+        ((content, extension), records.version)
+    }
+}
