@@ -3,6 +3,10 @@
 //! Commands that are queued at the same time share one entry. There is no batching timer: an idle leader
 //! proposes a single command immediately, and a busy one finds many queued when an earlier entry has been
 //! applied.
+//!
+//! The *window* is the number of entries that may be proposed and not yet applied. The *origin* of a command is the member
+//! whose client sent it. An origin keeps each command until it has applied it, and sends it again after a leader change, so
+//! this queue may drop commands whenever the leadership is lost.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -48,10 +52,11 @@ pub(crate) struct Batcher {
     id: u64,
     vote_state: Arc<VoteState>,
     queue: Mutex<VecDeque<Bytes>>,
-    /// What was queued since this member became the leader with that vote. None of it is lost while the vote stands.
+    /// The vote with which this member leads, and the ids of the commands that it has queued since then. No queued command is
+    /// lost while that vote stands, so a second copy can be dropped.
     accepted: Mutex<Option<(Vote, Accepted)>>,
     arrived: Notify,
-    /// Number of [`Pause`]s.
+    /// Number of [`Pause`]s that exist. Nothing is proposed while it is above 0.
     pauses: AtomicUsize,
     store: StoreReader,
     executor: Executor,
@@ -96,11 +101,13 @@ impl Batcher {
     pub(crate) fn push(&self, proposals: impl IntoIterator<Item = Bytes>) {
         let vote = self.vote_state.vote_for(self.id);
         let mut accepted = self.accepted.lock();
+        // Commands of an earlier term may have been lost, so their copies must be accepted again.
         if accepted.as_ref().map(|(vote, _)| *vote) != vote {
             *accepted = vote.map(|vote| (vote, Accepted::default()));
         }
         let is_new = |proposal: &Bytes| match (accepted.as_mut(), kinds(proposal).next()) {
             (Some((_, accepted)), Some((id, _))) => accepted.insert(id),
+            // This member does not lead, or the command has no id. Apply drops any copy that gets through.
             _ => true,
         };
         self.queue.lock().extend(proposals.into_iter().filter(is_new));
@@ -113,19 +120,21 @@ impl Batcher {
         Pause(self)
     }
 
-    /// Forgets what waits: this node is not the leader any more, and the origins know where to go.
+    /// Drops the queued commands after a loss of the leadership. Their origins send them to the next leader.
     fn clear(&self) {
         let mut accepted = self.accepted.lock();
         *accepted = None;
         self.queue.lock().clear();
     }
 
+    /// Removes as many commands from the front of the queue as fit into one entry. A command that is too large for a shared
+    /// entry gets an entry of its own.
     fn take_batch(&self) -> Option<Batch> {
         let mut queue = self.queue.lock();
         let mut count = 0;
         let mut bytes = 0;
         for proposal in queue.iter() {
-            // Apply holds a whole entry decompressed.
+            // The limit is on decompressed bytes, because apply holds a whole entry in that form.
             let plain = plain_bytes(proposal);
             if count == BATCH_COMMANDS_MAX || (bytes + plain > BATCH_BYTES_MAX && count > 0) {
                 break;
@@ -142,8 +151,10 @@ impl Batcher {
         Some(batch)
     }
 
-    /// Returns the time for the next entry, if the archive needs one. A member that archives does not wait until it has
-    /// applied the timeline, which its log may hold already.
+    /// Returns the encoded time for the next entry, if the archive needs entries to be dated.
+    ///
+    /// Entries must be dated from the command that starts the archive's timeline. That command may be in the log and not yet
+    /// applied, so a member that is configured to archive dates its entries in any case.
     fn stamp(&self) -> Option<Bytes> {
         let store = &self.store;
         let is_dated = store.has_timeline() || (store.feed().is_enabled() && store.allows_archive());
@@ -155,7 +166,7 @@ impl Batcher {
         let mut in_flight = FuturesUnordered::new();
         let mut window = ENTRIES_IN_FLIGHT_MAX;
         loop {
-            // Let everything that is ready to propose do so, so that it shares the entry.
+            // Let the other ready tasks queue their commands first, so that those share the entry.
             tokio::task::yield_now().await;
             while in_flight.len() < window
                 && self.pauses.load(Ordering::Relaxed) == 0
@@ -168,7 +179,9 @@ impl Batcher {
             tokio::select! {
                 biased;
                 Some(fate) = in_flight.next() => match fate {
+                    // A window that has grown shrinks back as apply catches up.
                     Fate::Applied => window = ENTRIES_IN_FLIGHT_MAX.max(window - 1),
+                    // A leadership transfer is in progress. If it fails, this member must still propose the entry.
                     Fate::Refused(batch) if raft.is_leader() => {
                         tokio::time::sleep(REFUSED_PAUSE).await;
                         in_flight.push(propose(raft, batch));
@@ -177,6 +190,7 @@ impl Batcher {
                 },
                 () = self.arrived.notified(), if may_take => {}
                 () = tokio::time::sleep(APPLY_WAIT_MAX), if !may_take => {
+                    // The window is full only because this member applies slowly. Replication could take more.
                     if has_committed_all(raft) {
                         window = ENTRIES_UNAPPLIED_MAX.min(window + ENTRIES_IN_FLIGHT_MAX);
                     }
@@ -186,12 +200,14 @@ impl Batcher {
     }
 }
 
+/// Whether every entry in this member's log is committed.
 fn has_committed_all(raft: &Raft) -> bool {
     let data = raft.data_metrics();
     let data = data.borrow_watched();
     data.local_committed == data.last_log
 }
 
+/// Proposes `batch` as one entry, and waits until this member has applied it or has lost it.
 async fn propose(raft: &Raft, batch: Batch) -> Fate {
     let (responder, done) = ProgressResponder::complete_only();
     if raft
@@ -199,7 +215,7 @@ async fn propose(raft: &Raft, batch: Batch) -> Fate {
         .await
         .is_err()
     {
-        // The core has stopped; whoever ends the process knows why.
+        // openraft's core has stopped. The task that watches the core reports the cause.
         return Fate::Lost;
     }
     match done.await {

@@ -52,12 +52,15 @@ impl GiveWay {
         let health = &self.transfer.context.health;
         let mut ticks = tokio::time::interval(self.transfer.election_timeout / 4);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // The reason to give way that has held at every tick, and since when.
         let mut wanted: Option<(ElectionReason, Instant)> = None;
         // A successor must have logged the first. A preferred voter must also have applied the second, which is older because
         // the voter reports what it has applied only once in each exchange.
         let mut logged = PastCommit::new(self.transfer.election_timeout);
         let mut applied = PastCommit::new(self.transfer.election_timeout + EXCHANGE_EVERY);
-        let (mut awaited, mut waiting) = (None, Waiting::default());
+        // The stalled peer that the last warning has named.
+        let mut awaited = None;
+        let mut waiting = Waiting::default();
         // A transfer to a preferred voter runs beside the ticks, because they publish the health and end a transfer that fails.
         let mut preferring: Option<BoxFuture<'_, (u64, bool)>> = None;
         loop {
@@ -72,6 +75,8 @@ impl GiveWay {
                 }
                 due = ticks.tick() => due.max(Instant::now()),
             };
+
+            // Step 1, on every member: publish its health, and note the commit index.
             self.transfer.step_down_if_failed();
             let own = health.publish();
             awaited = self.log_stalled_quorum(awaited);
@@ -80,6 +85,7 @@ impl GiveWay {
             applied.update(committed, now);
             self.transfer.recent_commit.store(logged.index, Ordering::Relaxed);
 
+            // Step 2, on a leader that has not begun a transfer: look for a healthier voter.
             let is_active = self.transfer.leads() && self.transfer.attempt.lock().is_none();
             let (mut candidates, mut choice) = (Vec::new(), None);
             if is_active {
@@ -87,11 +93,15 @@ impl GiveWay {
                 choice = choose(&own, &candidates, self.transfer.voters().len());
             }
             health.set_giving_way(choice.is_some_and(|choice| choice.reason != ElectionReason::DiskSlow));
+
+            // Step 3, if there is none: look for a voter with a higher priority.
             if !is_active || choice.is_some() || preferring.is_some() {
                 waiting.restart();
             } else if let Some(target) = self.due_preferred(&mut waiting, &own, &candidates, applied.index) {
                 preferring = Some(self.prefer(target).map(move |has_won| (target, has_won)).boxed());
             }
+
+            // Step 4: give way to the healthier voter once the same reason has held for long enough.
             let Some(choice @ Choice { reason, .. }) = choice else {
                 wanted = None;
                 continue;

@@ -76,17 +76,23 @@ impl LeaderReads {
         }
     }
 
-    /// Opens a round. Resolves with the index that reads which arrived before this call must wait for, or
-    /// with `None` if leadership was not confirmed.
+    /// Opens a round for the reads that have arrived before this call.
+    ///
+    /// The future resolves with `None` if the leadership was not confirmed. Otherwise it has the read index, which is the
+    /// entry that a member must have applied before it serves those reads.
     pub(crate) fn confirm(&self) -> impl Future<Output = Option<Option<LogId>>> + Send + use<> {
         let (confirmed, wait) = oneshot::channel();
         let mut rounds = self.rounds.lock();
         let number = self.newest_round() + 1;
         let deadline = Instant::now() + self.round_timeout;
-        rounds.open.insert(number, Round { deadline, confirmed });
+        let earlier = rounds.open.insert(number, Round { deadline, confirmed });
+        // With a reused number, a response from before this call could confirm the round, and a read could be stale.
+        assert!(earlier.is_none(), "read round {number} was opened twice");
         self.newest.send_replace(number);
         // A single voter needs no response.
         self.settle(&mut rounds);
+        // `run` needs no wake-up if it already sleeps until an earlier round's deadline. But it must refuse the round, or watch
+        // for the first commit, if this member is not an established leader.
         if !rounds.open.is_empty() && (!rounds.has_deadline || self.vote_state.leads(self.id).is_none()) {
             self.opened.notify_one();
         }
@@ -116,7 +122,7 @@ impl LeaderReads {
     /// ones.
     pub(crate) fn watch_rounds(&self) -> watch::Receiver<u64> {
         let mut newest = self.newest.subscribe();
-        // Those that are open already have not been asked here.
+        // The new connection has not yet sent a vote check for the rounds that are open.
         newest.mark_changed();
         newest
     }
@@ -146,6 +152,7 @@ impl LeaderReads {
         };
         let membership = (self.membership)();
         while let Some(round) = rounds.open.first_entry() {
+            // A response counts only if its request was sent after the round began, and if it shows this leader's vote.
             let votes = rounds.votes.iter();
             let agreeing = votes.filter(|(_, (number, other))| number >= round.key() && *other == vote);
             let peers: Vec<u64> = agreeing.map(|(peer, _)| *peer).collect();
@@ -153,6 +160,7 @@ impl LeaderReads {
                 .vote_state
                 .confirmed_read_index(self.id, &peers, vote, &membership)
             else {
+                // Later rounds have no more responses than this one.
                 return;
             };
             cover!("read_confirmed_by_votes");
@@ -171,12 +179,14 @@ impl LeaderReads {
             commits.borrow_and_update();
             votes.mark_unchanged();
             let deadline = self.expire(Instant::now());
+            // Rounds are open, but this member is not the leader.
             if deadline.is_some() && self.vote_state.vote_for(self.id).is_none() {
                 cover!("read_round_refused");
                 tokio::time::sleep(REFUSED_PAUSE).await;
                 self.rounds.lock().open.clear();
                 continue;
             }
+            // A new leader does not know the commit index until it has committed an entry of its own term.
             let awaits_commit = deadline.is_some() && self.vote_state.leads(self.id).is_none();
             tokio::select! {
                 biased;

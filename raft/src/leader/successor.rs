@@ -66,42 +66,12 @@ pub(super) fn priority_if_fit(own: &Report, peer: &Report) -> LeaderPriority {
 
 /// Returns why the leader with the report `own` should give way, and the best successor. `voters` counts the leader too.
 pub(super) fn choose(own: &Report, candidates: &[Candidate], voters: usize) -> Option<Choice> {
-    let micros = Duration::from_micros;
-    let silent = Report {
-        is_in_quorum: true,
-        ..Report::default()
-    };
-    // A leader whose WAL has stalled may be unable to read the entries that the others lack.
-    let may_lag = own.wal_stall.is_some();
-    let best = |reason, is_better: &dyn Fn(&Report) -> bool| {
-        let (peer, _) = candidates
-            .iter()
-            .filter(|peer| peer.has_caught_up || may_lag)
-            .map(|peer| (peer, peer.report.as_ref().unwrap_or(&silent)))
-            .filter(|(_, report)| report.is_in_quorum && !report.is_in_doubt && is_better(report))
-            .max_by_key(|(peer, report)| {
-                (
-                    peer.has_caught_up,
-                    report.reach,
-                    // The leader's own disk may be the reason to give way, so it sets no standard here.
-                    priority_if_fit(&silent, report),
-                    std::cmp::Reverse(report.wal_delay),
-                )
-            })?;
-        Some(Choice {
-            reason,
-            successor: peer.id,
-            has_caught_up: peer.has_caught_up,
-        })
-    };
-    let is_far_below = |delay: u64, own: Duration| micros(delay).saturating_mul(FASTER_FACTOR) <= own;
-
     if let Some(stall) = own.stall() {
         // M55: a leader whose disk hangs keeps leading.
         if mutant!("M55") {
             return None;
         }
-        return best(ElectionReason::DiskStalled, &|peer| match stall.part {
+        let has_working_disk = |peer: &Report| match stall.part {
             DiskPart::Wal => is_far_below(peer.wal_delay, stall.duration),
             DiskPart::Database => {
                 let checkpoint = peer
@@ -109,19 +79,70 @@ pub(super) fn choose(own: &Report, candidates: &[Candidate], voters: usize) -> O
                     .max(peer.wal_delay.saturating_mul(CHECKPOINT_FSYNCS));
                 is_far_below(checkpoint, stall.duration) || stall.duration >= DATABASE_STALL_MAX
             }
-        });
+        };
+        return best(own, candidates, ElectionReason::DiskStalled, has_working_disk);
     }
-    best(ElectionReason::PartialPartition, &|peer| peer.reach > own.reach).or_else(|| {
-        let fsync = micros(own.fsync.filter(|_| micros(own.slow_for) >= SLOW_FOR)?);
-        // If commits need this member's disk anyway, another leader would be no faster.
-        let reports = candidates.iter().filter_map(|peer| peer.report.as_ref());
-        if reports.filter(|peer| is_far_below(peer.wal_delay, fsync)).count() * 2 <= voters {
-            return None;
-        }
-        best(ElectionReason::DiskSlow, &|peer| {
-            peer.reach >= own.reach.max(1) && is_far_below(peer.wal_delay, fsync)
-        })
+    let reaches_more = |peer: &Report| peer.reach > own.reach;
+    best(own, candidates, ElectionReason::PartialPartition, reaches_more)
+        .or_else(|| choose_faster_disk(own, candidates, voters))
+}
+
+/// Returns a successor with a much faster disk, if the leader's disk has been slow for [`SLOW_FOR`].
+fn choose_faster_disk(own: &Report, candidates: &[Candidate], voters: usize) -> Option<Choice> {
+    if Duration::from_micros(own.slow_for) < SLOW_FOR {
+        return None;
+    }
+    let fsync = Duration::from_micros(own.fsync?);
+    let is_faster = |peer: &Report| is_far_below(peer.wal_delay, fsync);
+    // Unless the faster voters form a quorum, commits need a slow disk anyway, and another leader would be no faster.
+    let reports = candidates.iter().filter_map(|peer| peer.report.as_ref());
+    if reports.filter(|peer| is_faster(peer)).count() * 2 <= voters {
+        return None;
+    }
+    // A successor with fewer links would give way again, because links outrank speed.
+    best(own, candidates, ElectionReason::DiskSlow, |peer| {
+        peer.reach >= own.reach.max(1) && is_faster(peer)
     })
+}
+
+/// Returns the best of the `candidates` for which `is_better` holds.
+fn best(
+    own: &Report,
+    candidates: &[Candidate],
+    reason: ElectionReason,
+    is_better: impl Fn(&Report) -> bool,
+) -> Option<Choice> {
+    // This stands for a voter whose release sends no report. Such a voter counts as healthy.
+    let silent = Report {
+        is_in_quorum: true,
+        ..Report::default()
+    };
+    // A leader whose WAL has stalled may be unable to read the entries that the others lack.
+    let may_lag = own.wal_stall.is_some();
+    let (peer, _) = candidates
+        .iter()
+        .filter(|peer| peer.has_caught_up || may_lag)
+        .map(|peer| (peer, peer.report.as_ref().unwrap_or(&silent)))
+        .filter(|(_, report)| report.is_in_quorum && !report.is_in_doubt && is_better(report))
+        .max_by_key(|(peer, report)| {
+            (
+                peer.has_caught_up,
+                report.reach,
+                // The leader's own disk may be the reason to give way, so it sets no standard here.
+                priority_if_fit(&silent, report),
+                std::cmp::Reverse(report.wal_delay),
+            )
+        })?;
+    Some(Choice {
+        reason,
+        successor: peer.id,
+        has_caught_up: peer.has_caught_up,
+    })
+}
+
+/// Whether a peer's delay, in microseconds, is shorter than the leader's by [`FASTER_FACTOR`].
+fn is_far_below(delay_micros: u64, own: Duration) -> bool {
+    Duration::from_micros(delay_micros).saturating_mul(FASTER_FACTOR) <= own
 }
 
 #[cfg(test)]

@@ -66,10 +66,12 @@ impl Transfer {
             return Err(TransferError::BadTransferee);
         }
         if target == self.id {
+            // The operator wants the leadership here, so a voter with a higher priority must not take it for a while.
             *self.confirmed.lock() = Some((self.leadership.borrow().term, Instant::now()));
             return Ok(());
         }
         let transferring = async {
+            // The target first catches up while writes continue, so that the pause only has to cover the last entries.
             while self.leads() {
                 self.catch_up(target).await;
                 if let Some(_pause) = self.pause_for(target).await {
@@ -150,6 +152,7 @@ impl Transfer {
         Some(leadership.wait_for(is_decided).await.ok()?.leader)
     }
 
+    /// Whether `peer` has recently accepted a heartbeat, and has the connections that a transfer needs.
     fn responds(&self, peer: u64) -> bool {
         self.tenure.responds(peer, self.election_timeout) && self.context.links.to(peer).can_lead()
     }
@@ -162,7 +165,7 @@ impl Transfer {
             target,
             began: Instant::now(),
         });
-        // An error is the core's end, which others report.
+        // An error means that openraft's core has stopped, which another task reports.
         drop(self.raft.trigger().transfer_leader(target).await);
     }
 
@@ -179,12 +182,11 @@ impl Transfer {
         let Some(Attempt { term, target, .. }) = failed else {
             return;
         };
-        if *self.leadership.borrow()
-            != (Leadership {
-                leader: self.id,
-                term,
-            })
-        {
+        let unchanged = Leadership {
+            leader: self.id,
+            term,
+        };
+        if *self.leadership.borrow() != unchanged {
             return;
         }
         kelson_storage::cover!("transfer_failed");
