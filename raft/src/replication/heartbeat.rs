@@ -35,7 +35,7 @@ const QUORUM_TIMEOUTS: u32 = 2;
 
 /// Time for which entries may reach no quorum, in election timeouts of at least a second. A connection needs up to five to show
 /// that it is slow and not stuck.
-const DELIVERY_TIMEOUTS: u32 = 8;
+const DELIVERY_TIMEOUTS: u32 = 7;
 
 /// Sends heartbeats whenever this member leads.
 pub(crate) struct Heartbeats {
