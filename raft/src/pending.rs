@@ -143,7 +143,11 @@ impl PendingProposals {
     /// for it.
     pub(crate) fn response_reads(&self, id: CommandId) -> ResponseReads {
         let is_ours = id.origin == self.origin && id.session == self.session;
-        let index = id.seq.checked_sub(self.low).filter(|_| is_ours);
+        let index = if is_ours {
+            id.seq.checked_sub(self.low)
+        } else {
+            None
+        };
         index
             .and_then(|index| self.slots.get(usize::try_from(index).ok()?))
             .filter(|slot| slot.answer.as_ref().is_some_and(|answer| !answer.is_closed()))

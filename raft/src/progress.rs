@@ -46,7 +46,11 @@ impl Progress {
         let seconds = millis.and_then(|millis| u64::try_from(millis.div_ceil(1000)).ok());
         Some(Report {
             percent: percent.min(99) as u64,
-            time_left: seconds.filter(|_| total > 0).map(Duration::from_secs),
+            time_left: if total > 0 {
+                seconds.map(Duration::from_secs)
+            } else {
+                None
+            },
         })
     }
 }

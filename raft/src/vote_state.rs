@@ -139,12 +139,14 @@ impl VoteState {
         ids: impl IntoIterator<Item = LogId>,
     ) -> Option<LogId> {
         let known = *self.known.lock();
-        // The leader of an earlier term need not have it, and is refused anyway.
-        let committed = known.committed.filter(|_| {
-            known
-                .vote
-                .is_none_or(|own| own.leader_id.term <= vote.leader_id.term)
-        })?;
+        // The leader of an earlier term need not have the entry, and is refused anyway.
+        if known
+            .vote
+            .is_some_and(|own| own.leader_id.term > vote.leader_id.term)
+        {
+            return None;
+        }
+        let committed = known.committed?;
         let own = position(&committed);
         // Within one log, terms do not decrease.
         let contradicts = |id: LogId| {

@@ -157,11 +157,10 @@ impl Forwarder {
         if plain_bytes > self.max_request_bytes + PROPOSAL_OVERHEAD_BYTES {
             return Err(ProposeError::TooLarge);
         }
-        let compressor = self
-            .compressor
-            .as_ref()
-            .filter(|_| self.store.allows_compression());
-        let compressed = compressor.and_then(|compressor| compressor.compress(&bytes));
+        let compressed = match &self.compressor {
+            Some(compressor) if self.store.allows_compression() => compressor.compress(&bytes),
+            _ => None,
+        };
         let wait = {
             let mut pending = self.pending.lock();
             if self.is_stopping() {
@@ -171,7 +170,9 @@ impl Forwarder {
                 return Err(ProposeError::TooManyRequests);
             }
             // Checked again under the lock, with which a downgrade looks for compressed commands.
-            if let Some(compressed) = compressed.filter(|_| self.store.allows_compression()) {
+            if let Some(compressed) = compressed
+                && self.store.allows_compression()
+            {
                 bytes = compressed;
             }
             let (id, low) = pending.next_id();

@@ -123,8 +123,10 @@ impl Activity {
 
     fn overdue(&self, now: Instant) -> Duration {
         let state = self.state.lock();
-        let due = state.due.filter(|_| !state.is_suspended);
-        due.map_or(Duration::ZERO, |due| now - due)
+        if state.is_suspended {
+            return Duration::ZERO;
+        }
+        state.due.map_or(Duration::ZERO, |due| now - due)
     }
 
     fn longest_step(&self, now: Instant) -> Duration {

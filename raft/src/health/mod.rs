@@ -262,7 +262,10 @@ impl Health {
             .partition(|(_, report)| report.as_ref().is_some_and(|report| report.wal_stall.is_some()));
         let voters = self.voters();
         let has_quorum = (working.len() + usize::from(voters.contains(&self.id))) * 2 > voters.len();
-        stalled.first().filter(|_| !has_quorum).map(|(peer, _)| *peer)
+        if has_quorum {
+            return None;
+        }
+        stalled.first().map(|(peer, _)| *peer)
     }
 
     /// Whether a quorum of the voters reports that its commands do not reach this member. Fewer reports do not count against a

@@ -113,9 +113,12 @@ impl Retention {
     ) -> Option<u64> {
         let (usual, for_followers) = self.byte_limits(database_bytes)?;
         let wanted = log.newest_beyond_bytes(usual.min(idle_bytes.unwrap_or(usual)))?;
-        let harmless = needed_after.map_or(Some(wanted), |has| {
-            Some(has).filter(|_| has > 0).map(|has| has.min(wanted))
-        });
+        let harmless = match needed_after {
+            None => Some(wanted),
+            // A follower needs the whole log.
+            Some(0) => None,
+            Some(has) => Some(has.min(wanted)),
+        };
         harmless.max(log.newest_beyond_bytes(for_followers))
     }
 }
@@ -193,10 +196,11 @@ pub(super) async fn purge_log(
             space.is_some_and(|space| retention.has_room(space, log_exceeds))
         };
         let ignores_count = retention.ignores_count(database_bytes, has_room()).await;
-        let by_count = at
-            .index
-            .checked_sub(retention.catchup_entries)
-            .filter(|_| !ignores_count);
+        let by_count = if ignores_count {
+            None
+        } else {
+            at.index.checked_sub(retention.catchup_entries)
+        };
         let mut by_bytes = beyond_bytes(slowest);
         let usual = by_count.max(beyond_bytes(None));
         let spared =
@@ -210,9 +214,13 @@ pub(super) async fn purge_log(
                 tracing::warn!("the disk has no room for the log that a follower needs after its snapshot");
             }
         }
-        let by_count = by_count.min(spared).filter(|_| is_due || is_idle);
+        let by_count = if is_due || is_idle {
+            by_count.min(spared)
+        } else {
+            None
+        };
         let upto = by_count.max(by_bytes.map(|index| index.min(at.index)));
-        let upto = upto.filter(|_| upto > purged);
+        let upto = upto.filter(|index| Some(*index) > purged);
         if !is_due && upto.is_none() {
             continue;
         }

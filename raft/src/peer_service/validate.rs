@@ -116,7 +116,11 @@ pub(crate) fn vote_request(
         vote_of_another(message.vote.as_ref(), own)?,
         message.last.as_ref().map(log_id_of),
     );
-    request.leadership_transfer_from = own_vote.filter(|_| message.leadership_transfer);
+    request.leadership_transfer_from = if message.leadership_transfer {
+        own_vote
+    } else {
+        None
+    };
     Ok(request)
 }
 

@@ -62,7 +62,7 @@ impl Heartbeats {
             votes.mark_unchanged();
             let is_leader = metrics.borrow_and_update().state == ServerState::Leader;
             let vote = self.network.vote_state.vote_for(self.network.context.id);
-            let Some(vote) = vote.filter(|_| is_leader) else {
+            let (true, Some(vote)) = (is_leader, vote) else {
                 if metrics.changed().await.is_err() {
                     return;
                 }
@@ -140,9 +140,8 @@ impl Heartbeats {
                 delivery.tick(self.progress(&vote, &members));
             }
             // M56: a leader without a quorum keeps sending heartbeats.
-            if let Some(successor) = support
-                .successor(context.id, members.voter_ids())
-                .filter(|_| !mutant!("M56"))
+            if let Some(successor) = support.successor(context.id, members.voter_ids())
+                && !mutant!("M56")
             {
                 cover!("leader_lost_quorum");
                 let term = vote.leader_id.term;
@@ -297,7 +296,10 @@ impl Support {
         let responds = |voter: &u64| *voter != id && self.tick - self.newest(*voter) <= self.ticks_max;
         let (others, rest): (Vec<u64>, Vec<u64>) = voters.partition(responds);
         let is_quorum = others.len() > rest.len();
-        self.newest_other(id, others.into_iter()).filter(|_| is_quorum)
+        if !is_quorum {
+            return None;
+        }
+        self.newest_other(id, others.into_iter())
     }
 
     /// Returns the one of `voters` that responded last, other than `id`.

@@ -172,7 +172,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = self.send_counted(&vote, named.map_or(0, |id| id.index())) => {
                 let peers_vote = sent.map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
-                if let Some(named) = named.filter(|_| peers_vote <= vote) {
+                if let Some(named) = named && peers_vote <= vote {
                     self.network.acknowledged.accepted(self.target, &vote, named);
                 }
                 Ok(SnapshotResponse::new(peers_vote))

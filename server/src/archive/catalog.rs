@@ -248,10 +248,11 @@ impl Listing {
         };
         let range = |links: Vec<usize>| {
             let (head, tail) = (&self.links[links[0]], &self.links[links[links.len() - 1]]);
-            let base = self
-                .bases_in(links[0])
-                .next()
-                .filter(|_| !self.continues_restorable(links[0]));
+            let base = if self.continues_restorable(links[0]) {
+                None
+            } else {
+                self.bases_in(links[0]).next()
+            };
             let (first, last) = (base.map_or(head.span.from, |(base, _)| base.at), tail.span.to);
             let fork = self.is_forked.then(|| format!("/{:016x}", head.span.to.hash));
             Range {

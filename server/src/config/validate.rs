@@ -64,7 +64,9 @@ pub(super) fn config(
     feature_gates.reclaim_space = values.bool("reclaim-space");
     feature_gates.validate()?;
     for (gate, value) in feature_gates.iter() {
-        if let Some(reason) = gate.without_effect.filter(|_| value != gate.default) {
+        if let Some(reason) = gate.without_effect
+            && value != gate.default
+        {
             notes.push(Note::WithoutEffect {
                 setting: format!("feature gate {}={value}", gate.name),
                 reason,
@@ -329,8 +331,16 @@ impl Advertise {
                 .filter(|url| matches!(url.host(), "0.0.0.0" | "::"))
                 .cloned()
         };
-        let peer = everywhere(&listen.peer).filter(|_| self.peer_is_default);
-        let client = everywhere(&listen.client).filter(|_| self.client_is_default);
+        let peer = if self.peer_is_default {
+            everywhere(&listen.peer)
+        } else {
+            None
+        };
+        let client = if self.client_is_default {
+            everywhere(&listen.client)
+        } else {
+            None
+        };
         if peer.is_none() && client.is_none() {
             return;
         }

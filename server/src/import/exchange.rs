@@ -198,7 +198,9 @@ impl Exchange {
             return Err(unusable(&database, what));
         }
         // A server may have run since, so the staged files are void. The copy has only the database's second name.
-        if let Some(kept) = self.kept(&plan).filter(|_| database.exists()) {
+        if let Some(kept) = self.kept(&plan)
+            && database.exists()
+        {
             drop(fs::remove_file(kept.database()));
             drop(fs::remove_dir(kept.member.join("snap")).and_then(|()| fs::remove_dir(kept.member)));
         }

@@ -24,8 +24,11 @@ pub(super) fn lock(own: &Staging) -> Result<Vec<File>, Fault> {
         locks.extend(try_lock(&own.wal)?);
     }
     // Reading Kelson's database and WAL takes their locks again, so those are only tried.
-    let database = try_lock(&own.database())?;
-    locks.extend(database.filter(|_| is_bbolt(&own.database()).unwrap_or(false)));
+    if let Some(lock) = try_lock(&own.database())?
+        && is_bbolt(&own.database()).unwrap_or(false)
+    {
+        locks.push(lock);
+    }
     try_lock(&own.wal.join("lock"))?;
     // `--wal-dir` may be that of another member. etcd holds a record lock on its newest segments.
     let is_etcds = |path: &&Path| {

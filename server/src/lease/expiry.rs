@@ -250,8 +250,11 @@ impl Expiry {
         now: Instant,
         is_contested: impl Fn(i64) -> bool,
     ) -> Vec<(i64, i64)> {
+        if self.term != Some(term) {
+            return Vec::new();
+        }
         let mut checkpoints = Vec::new();
-        for id in ids.iter().copied().filter(|_| self.term == Some(term)) {
+        for &id in ids {
             let Some(tracked) = self.leases.get_mut(&id) else {
                 continue;
             };
@@ -281,7 +284,10 @@ impl Expiry {
     /// The interval until their next checkpoint starts over, because a renewal waits for each. If the clearing has taken longer
     /// than that interval, a new checkpoint would otherwise overtake the renewal, again and again.
     pub(crate) fn cleared(&mut self, term: u64, ids: &[i64], now: Instant) {
-        for id in ids.iter().filter(|_| self.term == Some(term)) {
+        if self.term != Some(term) {
+            return;
+        }
+        for id in ids {
             let Some(tracked) = self.leases.get_mut(id) else {
                 continue;
             };

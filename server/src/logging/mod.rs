@@ -201,7 +201,7 @@ impl<S: Subscriber> Layer<S> for Writer {
         if !is_fatal && !self.sampler.admits(metadata.callsite(), now.as_secs()) {
             return;
         }
-        let repeats = Some(&self.repeats).filter(|_| !is_fatal);
+        let repeats = if is_fatal { None } else { Some(&self.repeats) };
         line::with_line(self.format, now, event, repeats, |line| {
             for queue in &self.queues {
                 queue.push(line, is_fatal);

@@ -309,7 +309,10 @@ impl Hub {
             cancel_reason: reason.to_owned(),
             ..WatchResponse::default()
         };
-        if let Some(revision) = first_missing.filter(|_| is_proxied && permissions::is_denial(reason)) {
+        if is_proxied
+            && permissions::is_denial(reason)
+            && let Some(revision) = first_missing
+        {
             permissions::pass_through_proxy(&mut reply, revision);
         }
         push(&send_queue, reply, false, permit);

@@ -51,8 +51,11 @@ impl Hub {
             return;
         }
         self.auth = auth;
+        if !self.auth.is_enabled() {
+            return;
+        }
         let mut denied = Vec::new();
-        for (stream, state) in self.streams.iter().filter(|_| self.auth.is_enabled()) {
+        for (stream, state) in &self.streams {
             // The hub may see neither the deletion of a user nor the time without permissions, if the name is taken again at once.
             let user = state.actor.as_ref().and_then(|actor| self.auth.user(&actor.name));
             let is_another_user = user.is_some_and(|user| user.exists_since() > state.identified_at);

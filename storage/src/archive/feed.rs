@@ -128,7 +128,9 @@ impl Feed {
             .iter()
             .map(|segment| segment.bytes.max(CHUNK_BYTES))
             .sum();
-        if let Some(mut open) = open.filter(|_| queued < QUEUE_BYTES_MAX) {
+        if let Some(mut open) = open
+            && queued < QUEUE_BYTES_MAX
+        {
             open.chunks.push(open.last.freeze());
             let span = Span {
                 timeline,

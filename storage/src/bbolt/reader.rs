@@ -302,9 +302,9 @@ impl Cursor<'_> {
     fn push(&mut self, bytes: Bytes) -> Result<(), Fault> {
         // Only a root can be empty. An empty node elsewhere would hide the keys that it has lost.
         let is_root = self.path.is_empty();
+        let is_too_deep = self.path.len() >= DEPTH_MAX;
         let node = Node::parse(bytes, self.offset)
-            .filter(|node| node.count > 0 || (node.is_leaf && is_root))
-            .filter(|_| self.path.len() < DEPTH_MAX)
+            .filter(|node| !is_too_deep && (node.count > 0 || (node.is_leaf && is_root)))
             .ok_or_else(|| self.damaged("a page is not a valid branch or leaf"))?;
         self.path.push(node);
         Ok(())

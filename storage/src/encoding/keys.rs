@@ -139,7 +139,7 @@ impl Keyring {
     }
 
     pub(crate) fn active(&self) -> Option<&Arc<Key>> {
-        self.keys.first().filter(|_| self.encrypts)
+        if self.encrypts { self.keys.first() } else { None }
     }
 
     /// Returns the key `id`, which the file at `path` needs.

@@ -185,7 +185,11 @@ impl Export {
                     let value = schema::Lease {
                         id: lease.id,
                         ttl: lease.ttl,
-                        remaining_ttl: remaining.filter(|_| self.seed.is_none()).unwrap_or(0),
+                        remaining_ttl: if self.seed.is_some() {
+                            0
+                        } else {
+                            remaining.unwrap_or(0)
+                        },
                     };
                     writer.put(&lease.id.to_be_bytes(), &value.encode_to_vec())?;
                 }

@@ -65,7 +65,8 @@ impl NewestRecords {
         let mut parts = vec![(0..order.len(), Some(0))];
         while let Some((part, depth)) = parts.pop() {
             let (mut end, part) = (part.end, &mut order[part]);
-            let Some(depth) = depth.filter(|_| part.len() > 1) else {
+            let has_several_keys = part.len() > 1;
+            let (true, Some(depth)) = (has_several_keys, depth) else {
                 newest.extend(part.last().map(|(_, number)| *number));
                 continue;
             };

@@ -478,9 +478,13 @@ impl Tables {
         let summary = writer.summary();
         *self.summary.lock() = summary;
         writer.is_durable = durable;
-        let bulk = match durable {
-            true => BulkReader::of(&writer.engine.file)?.map(Arc::new),
-            false => self.newest().bulk.clone().filter(|_| only_appends),
+        let bulk = if durable {
+            BulkReader::of(&writer.engine.file)?.map(Arc::new)
+        } else if only_appends {
+            // An append leaves the pages of the last durable commit in place, so that commit's reader stays valid.
+            self.newest().bulk.clone()
+        } else {
+            None
         };
         self.publish(&writer, bulk, durable)
     }

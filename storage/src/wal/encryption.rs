@@ -62,7 +62,10 @@ impl Wal {
             .iter()
             .rfind(|closed| self.is_stale(&closed.segment))?;
         // M59: the segments of an earlier key count as gone while they still hold its entries.
-        Some(newest.segment.number).filter(|_| !mutant!("M59"))
+        if mutant!("M59") {
+            return None;
+        }
+        Some(newest.segment.number)
     }
 
     /// Whether `front` must leave for a change of key, and has only entries that are durably purged or truncated. After a

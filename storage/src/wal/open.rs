@@ -164,7 +164,11 @@ impl Wal {
         let last = replay.table.last();
         let recovered = Recovered {
             // M11: the vote is lost on restart, so the member may vote twice in one term.
-            vote: replay.state.vote.clone().filter(|_| !mutant!("M11")),
+            vote: if mutant!("M11") {
+                None
+            } else {
+                replay.state.vote.clone()
+            },
             committed: replay.state.committed,
             purged: replay.state.purged,
             last,

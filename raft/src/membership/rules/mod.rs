@@ -187,12 +187,12 @@ impl Roster {
 
     /// Returns the membership in which the joining voter `id` votes, or `None` if there is no such member.
     pub(crate) fn with_vote_of(&self, id: u64) -> Option<Membership> {
+        if self.role(id) != Some(Role::JoiningVoter) {
+            return None;
+        }
         let mut draft = Draft::of(self.membership.membership());
         draft.voters.insert(id);
-        draft
-            .finish()
-            .ok()
-            .filter(|_| self.role(id) == Some(Role::JoiningVoter))
+        draft.finish().ok()
     }
 }
 

@@ -50,10 +50,9 @@ impl Trace {
     #[cold]
     fn report(&mut self, took: Duration) {
         // The size of a request to the Auth service can reveal the length of a password.
-        let wire = self
-            .request
-            .take()
-            .filter(|_| !self.rpc.starts_with("/etcdserverpb.Auth/"));
+        let wire = self.request.take();
+        let may_hold_password = self.rpc.starts_with("/etcdserverpb.Auth/");
+        let wire = if may_hold_password { None } else { wire };
         let peer = self.peer.as_deref();
         let request = SlowRequest {
             at: wall_time(),

@@ -38,7 +38,11 @@ impl Admission {
         let (rpc, requirement) = policy::row(path)?;
         let log = context.shared.authenticator.audit.as_ref();
         // The messages of a stream have lines of their own.
-        let log = log.filter(|_| requirement != Requirement::EachMessage);
+        let log = if requirement == Requirement::EachMessage {
+            None
+        } else {
+            log
+        };
         Some(Self {
             audit: log.map(|log| log.begin(rpc, peer.as_deref())),
             rpc,

@@ -51,7 +51,10 @@ fn branch_cost(ops: &[pb::RequestOp]) -> u64 {
 
 /// Refuses what would not fit, and raises the alarm. What costs nothing always fits.
 pub(super) async fn admit(context: &ServiceContext, cost: u64) -> Result<(), ClientError> {
-    let Some(quota) = context.quota_bytes().filter(|_| cost > 0) else {
+    if cost == 0 {
+        return Ok(());
+    }
+    let Some(quota) = context.quota_bytes() else {
         return Ok(());
     };
     if context.reader().projected_in_use() + cost < quota || counted_bytes(context) + cost < quota {

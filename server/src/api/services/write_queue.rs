@@ -105,9 +105,14 @@ impl ServiceContext {
     /// Waits until `command` may be proposed. It can be refused with "too many requests", and is then not written.
     pub(super) async fn admit_write(&self, command: &Command) -> Result<Admitted<'_>, ClientError> {
         let (node, flow) = (&self.node, &self.caller.flow);
-        let cost = (!flow.is_none()).then(|| cost_and_bytes(self.reader(), command));
         // M62: writes are proposed in their order of arrival.
-        let Some((cost, bytes)) = cost.flatten().filter(|_| !kelson_storage::mutant!("M62")) else {
+        let is_queued = !flow.is_none() && !kelson_storage::mutant!("M62");
+        let cost = if is_queued {
+            cost_and_bytes(self.reader(), command)
+        } else {
+            None
+        };
+        let Some((cost, bytes)) = cost else {
             return Ok(Admitted { node, permit: None });
         };
         flow.add_load(cost.saturating_sub(CALL_COST_BYTES));
@@ -133,7 +138,9 @@ impl ServiceContext {
 impl Admitted<'_> {
     /// Returns the room of a write that has been applied, or has failed.
     pub(super) fn finish(mut self, is_applied: bool) {
-        if let Some(permit) = self.permit.take().filter(|_| is_applied) {
+        if let Some(permit) = self.permit.take()
+            && is_applied
+        {
             permit.succeed();
         }
     }

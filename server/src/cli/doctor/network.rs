@@ -135,7 +135,8 @@ impl<'s, 'r> Network<'s, 'r> {
         let common: Vec<_> = ends
             .filter(|id| rest.iter().all(|dial| involves(id, dial)))
             .collect();
-        let shared = common.first().filter(|_| common.len() == 1 || rest.len() == 1);
+        let has_single_cause = common.len() == 1 || rest.len() == 1;
+        let shared = if has_single_cause { common.first() } else { None };
 
         let mut findings = Vec::new();
         for id in &at_fault {

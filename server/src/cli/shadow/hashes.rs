@@ -206,11 +206,10 @@ fn differing_key(etcd: &Etcd, store: &StoreReader, revision: u64) -> Result<Opti
         };
         let own = store.view().range(&range)?;
         // etcd counts all keys up to the end of a range, whatever the limit.
-        let last = own
-            .kvs
-            .last()
-            .filter(|_| own.more)
-            .and_then(|record| KeyValue::decode(record));
+        let last = match own.kvs.last() {
+            Some(record) if own.more => KeyValue::decode(record),
+            _ => None,
+        };
         let end = last.map(|last| [last.key, b"\0"].concat());
         let Some(page) = etcd.range(&from, end.as_deref().unwrap_or(ALL), revision, PAGE_KEYS + 1)? else {
             return Ok(None);

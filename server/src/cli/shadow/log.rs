@@ -60,7 +60,7 @@ impl<'a> Log<'a> {
 
     /// Returns the anchor of the copy as it was opened, once that is known.
     pub(super) fn anchor(&self) -> Option<Anchor> {
-        self.found.filter(|_| self.is_checked())
+        if self.is_checked() { self.found } else { None }
     }
 
     /// Takes from etcd's `status` what is committed, which an idle etcd does not save.

@@ -94,7 +94,7 @@ impl Supervisor<'_> {
         let is_sealed = self.directory.seal().is_ok_and(|seal| state.seal == Some(seal));
         let replay = Replay::open(&self.directory.database(), LEASE_TTL_MIN);
         let mut replay = replay.map_err(|fault| Interruption::Stale(fault.to_string()))?;
-        replay.digest = state.digest().filter(|_| is_sealed);
+        replay.digest = if is_sealed { state.digest() } else { None };
         if state.anchor.is_some_and(|anchor| anchor.index > replay.index()) {
             return Err(Interruption::Stale(
                 "the copy is older than its state file".to_owned(),

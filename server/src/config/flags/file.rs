@@ -150,7 +150,10 @@ pub(super) fn read(path: &Path) -> Result<Contents, String> {
 
 /// What the flag `name` stands for, if a file may set it.
 pub(super) fn meaning_in_file(name: &str) -> Option<Meaning> {
-    meaning(name).filter(|_| !NOT_IN_FILES.contains(&name))
+    if NOT_IN_FILES.contains(&name) {
+        return None;
+    }
+    meaning(name)
 }
 
 /// The remark about a value of the file that is not used.

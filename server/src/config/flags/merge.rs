@@ -97,7 +97,8 @@ impl Values {
             }
             let name = rest.to_ascii_lowercase().replace('_', "-");
             // Images export ETCD_VERSION=3.x; as a flag it would only ever print the version.
-            let known = meaning(&name).filter(|_| name != "version" && !rest.contains('-'));
+            let may_be_flag = name != "version" && !rest.contains('-');
+            let known = if may_be_flag { meaning(&name) } else { None };
             let Some(meaning) = known else {
                 self.notes.push(Note::VariableUnknown {
                     name: variable.clone(),

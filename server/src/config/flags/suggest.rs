@@ -22,7 +22,10 @@ pub fn closest<'a>(typed: &str, known: &[&'a str]) -> Option<&'a str> {
         let mut containing = known
             .iter()
             .filter(|name| typed.len() >= FRAGMENT_BYTES_MIN && name.contains(&typed));
-        containing.next().filter(|_| containing.next().is_none()).copied()
+        match (containing.next(), containing.next()) {
+            (Some(only), None) => Some(*only),
+            _ => None,
+        }
     })
 }
 

@@ -72,7 +72,7 @@ impl Failure {
 fn percent_decoded(mut encoded: &[u8]) -> String {
     let mut decoded = Vec::with_capacity(encoded.len());
     while let Some(&byte) = encoded.split_off_first() {
-        let digits = encoded.get(..2).filter(|_| byte == b'%');
+        let digits = if byte == b'%' { encoded.get(..2) } else { None };
         match digits.and_then(|digits| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()) {
             Some(escaped) => {
                 decoded.push(escaped);

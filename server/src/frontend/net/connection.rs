@@ -199,14 +199,16 @@ impl<G: Grpc> Site<G> {
         request: Request<Incoming>,
     ) -> impl Future<Output = Response<ResponseBody<G::ReplyBody>>> + use<G> {
         // This precedes the check for gRPC, because a web page chooses its content type.
-        if let Some(web) = context.web.as_ref().filter(|_| !context.is_secure)
+        if !context.is_secure
+            && let Some(web) = &context.web
             && let Some(refusal) = web.refuse_host(&request)
         {
             let refusal = refusal.map(|body| EitherBody::Left(SiteBody::Plain(body)));
             return Either::Right(std::future::ready(refusal).boxed());
         }
         let is_call = self.endpoints.is_none() || is_grpc(&request);
-        match self.grpc.clone().filter(|_| is_call) {
+        let grpc = if is_call { self.grpc.clone() } else { None };
+        match grpc {
             Some(mut grpc) if !is_endless(request.uri().path()) => Either::Left(
                 grpc.call(request)
                     .map(|Ok(response)| response.map(|body| EitherBody::Left(SiteBody::Call(body)))),

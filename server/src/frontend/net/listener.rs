@@ -72,7 +72,8 @@ impl Listener {
         }
         groups.sort_by_key(|(address, _)| address.is_wildcard());
         let bind = |(_, urls): &(Address, Vec<&Url>)| {
-            let security = security.filter(|_| urls.iter().any(|url| url.is_tls()));
+            let has_tls = urls.iter().any(|url| url.is_tls());
+            let security = if has_tls { security } else { None };
             Ok(Self {
                 is_mixed: security.is_some() && urls.iter().any(|url| !url.is_tls()),
                 ..Self::bind(urls[0], reuse_port, security.cloned())?
@@ -164,7 +165,7 @@ impl Accepted {
                 return Some(Stream::Clear(self.socket));
             }
         }
-        let must_name = self.remote.filter(|_| site.checks_address);
+        let must_name = if site.checks_address { self.remote } else { None };
         match site.acceptor.accept_from(self.socket, must_name).await {
             Ok(stream) => Some(Stream::Tls(Box::new(stream))),
             Err(rejected) => {

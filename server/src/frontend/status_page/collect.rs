@@ -159,7 +159,11 @@ fn listeners(config: &Config) -> Vec<report::Listener> {
             requires_certificate: url.is_tls() && tls.trusted_ca_file.is_some(),
         }
     };
-    let gateway = config.listen.client_http.iter().filter(|_| config.http.gateway);
+    let gateway = if config.http.gateway {
+        &config.listen.client_http[..]
+    } else {
+        &[]
+    };
     let clients = config
         .listen
         .client

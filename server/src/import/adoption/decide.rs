@@ -204,7 +204,9 @@ fn choose(own: &Report, voters: &[&Report], end: LogPosition) -> Decision {
     let is_holder = holders
         .iter()
         .any(|holder| holder.reply.member_id == own.reply.member_id);
-    match chosen.filter(|_| is_holder && own.comparison.state == chosen && !voters.iter().any(is_rival)) {
+    let may_lead = is_holder && own.comparison.state == chosen && !voters.iter().any(is_rival);
+    let own_state = if may_lead { chosen } else { None };
+    match own_state {
         Some(state) if own.comparison.is_installing => Decision::Proceed(Start::Own(Adopted {
             end,
             state: Some(state),
@@ -220,10 +222,10 @@ fn choose(own: &Report, voters: &[&Report], end: LogPosition) -> Decision {
 
 /// Returns the rolling hash of the member's converted data, if that is at `end`.
 fn state_at(report: &Report, end: LogPosition) -> Option<u64> {
-    report
-        .comparison
-        .state
-        .filter(|_| position(report.comparison.at) == Some(end))
+    if position(report.comparison.at) != Some(end) {
+        return None;
+    }
+    report.comparison.state
 }
 
 fn position(id: Option<LogId>) -> Option<LogPosition> {

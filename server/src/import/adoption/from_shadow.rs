@@ -43,7 +43,7 @@ pub(super) fn take(
     fail_point!("adoptAfterTakeCopy");
     let mut replay = Replay::open(database, lease_ttl_min)?;
     // Without the seal, the digest is computed afresh, which verifies the checksum of every row.
-    replay.digest = state.digest().filter(|_| is_sealed);
+    replay.digest = if is_sealed { state.digest() } else { None };
 
     let (start, saved) = (replay.index(), summary.applied.index);
     let foreign = || refuse("it is not a copy of this member's log");

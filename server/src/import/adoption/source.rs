@@ -75,7 +75,9 @@ impl Source {
         let header = database.header();
         let (mut snap, mut committed) = (None, u64::MAX);
         let wal = loop {
-            if let Some(directory) = database_path.parent().filter(|_| is_before_3_6(header)) {
+            if is_before_3_6(header)
+                && let Some(directory) = database_path.parent()
+            {
                 snap = Snap::newest(&*disk, directory, committed)?;
             }
             let snap_index = snap.as_ref().map_or(0, |snap| snap.index);

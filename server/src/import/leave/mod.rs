@@ -225,16 +225,16 @@ impl Leave {
             etcd: revision_of(&own.with_suffix(ETCDS)),
             kelson: state.map(|(_, revision)| revision),
         };
-        self.put_back(Some(loss).filter(|_| !is_unused), options)
+        self.put_back(if is_unused { None } else { Some(loss) }, options)
     }
 
     /// Returns the directory with Kelson's files, if the claim has finished an interrupted undo.
     fn finished_undo(&self) -> Option<PathBuf> {
         let (command, moves) = self.exchange.finished.as_ref()?;
-        let kept = moves
-            .keep_as
-            .as_ref()
-            .filter(|_| command.starts_with("kelson leave --undo "))?;
+        if !command.starts_with("kelson leave --undo ") {
+            return None;
+        }
+        let kept = moves.keep_as.as_ref()?;
         Some(self.exchange.own.with_suffix(kept).member)
     }
 

@@ -194,9 +194,10 @@ impl Builder {
         let Some(first) = self.first_client_port else {
             return Ok(0);
         };
-        let port = u16::try_from(usize::from(first) + index).ok();
-        port.filter(|_| first != 0)
-            .ok_or_else(|| Error::Invalid("client ports must be from 1 to 65535".into()))
+        match u16::try_from(usize::from(first) + index) {
+            Ok(port) if first != 0 => Ok(port),
+            _ => Err(Error::Invalid("client ports must be from 1 to 65535".into())),
+        }
     }
 
     fn config(

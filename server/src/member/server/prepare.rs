@@ -75,9 +75,10 @@ impl<'p> Preparation<'p> {
         found: Option<Mark>,
     ) -> Self {
         // A forced member's data is the last copy, and is never set aside.
-        let rejoin_delay = (settings.self_add.as_ref())
-            .and_then(|self_add| self_add.rejoin_delay)
-            .filter(|_| !settings.config.membership.force_new_cluster);
+        let rejoin_delay = match &settings.self_add {
+            Some(self_add) if !settings.config.membership.force_new_cluster => self_add.rejoin_delay,
+            _ => None,
+        };
         Self {
             settings,
             transport,
@@ -255,13 +256,13 @@ impl<'p> Preparation<'p> {
 
     async fn ask(&mut self, disk: &Disk) -> Result<(), ServerError> {
         let settings = self.settings;
-        let survey = match self.claim()?.recorded().filter(|_| disk.data == Data::Used) {
-            Some(recorded) => Survey::with_data(
+        let survey = match self.claim()?.recorded() {
+            Some(recorded) if disk.data == Data::Used => Survey::with_data(
                 settings,
                 recorded.identity,
                 gather::disk::records(&settings.config).peer_urls,
             ),
-            None => {
+            _ => {
                 let initial = match self.initial.take() {
                     Some(initial) => initial,
                     None => self.begin_without_data(disk).await?,

@@ -243,7 +243,7 @@ fn put_prefix(length: usize, frame: &mut BytesMut) -> Result<(), ClientError> {
 pub(crate) fn check_length(length: usize) -> Result<u32, ClientError> {
     u32::try_from(length)
         .ok()
-        .filter(|_| length <= REPLY_BYTES_MAX)
+        .filter(|length| *length as usize <= REPLY_BYTES_MAX)
         .ok_or_else(|| {
             let text =
                 format!("grpc: trying to send message larger than max ({length} vs. {REPLY_BYTES_MAX})");

@@ -130,7 +130,9 @@ impl Authenticator {
         level: FeatureLevel,
         credentials: &Credentials,
     ) -> Result<Identity, ClientError> {
-        if let Some(token) = credentials.token().filter(|_| auth.is_enabled()) {
+        if auth.is_enabled()
+            && let Some(token) = credentials.token()
+        {
             let identity = match &credentials.established {
                 Some(established) => self
                     .tokens
@@ -139,9 +141,12 @@ impl Authenticator {
             };
             return identity.ok_or(ClientError::InvalidAuthToken);
         }
-        let peer = credentials
-            .peer()
-            .filter(|_| self.uses_common_name && !credentials.ignores_certificate);
+        let certificate_names_user = self.uses_common_name && !credentials.ignores_certificate;
+        let peer = if certificate_names_user {
+            credentials.peer()
+        } else {
+            None
+        };
         Ok(Identity {
             actor: peer.and_then(Peer::common_name).cloned().map(Actor::named),
             is_outdated: false,
@@ -150,8 +155,12 @@ impl Authenticator {
 
     /// Whether `credentials` suggest that auth has been enabled, although `auth` says that it is not.
     pub(crate) fn suggests_lag(&self, auth: &Auth, credentials: &Credentials) -> bool {
-        let token = credentials.token().filter(|_| !auth.is_enabled());
-        token.is_some_and(|token| self.tokens.claimed_revision(token) >= Some(auth.revision()))
+        if auth.is_enabled() {
+            return false;
+        }
+        credentials
+            .token()
+            .is_some_and(|token| self.tokens.claimed_revision(token) >= Some(auth.revision()))
     }
 }
 

@@ -120,7 +120,7 @@ async fn set_password(node: &Node, request: &RootReset) -> Result<(), Failure> {
     }
     node.read_index().await.map_err(Failure::transient)?;
     let (auth, level) = node.reader().auth_and_level();
-    let Some(root) = auth.user(ROOT).filter(|_| auth.is_enabled()) else {
+    let (true, Some(root)) = (auth.is_enabled(), auth.user(ROOT)) else {
         return refuse("auth is not enabled; use `etcdctl user passwd root`");
     };
     let (user, hash) = (ROOT.to_owned(), request.hash());

@@ -69,9 +69,11 @@ fn uri_within(uri: &str, base: &str) -> Option<bool> {
 }
 
 fn mailbox_within(mailbox: &str, base: &str) -> Option<bool> {
-    let (local, domain) = mailbox
-        .split_once('@')
-        .filter(|_| !mailbox.contains(['"', '\\']))?;
+    let is_quoted = mailbox.contains(['"', '\\']);
+    if is_quoted {
+        return None;
+    }
+    let (local, domain) = mailbox.split_once('@')?;
     match base.split_once('@') {
         Some((only, base)) => {
             Some(domain_within(domain, base)? && local == only && domain.len() == base.len())

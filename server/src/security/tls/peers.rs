@@ -176,7 +176,11 @@ impl Transport for PeerTransport {
     }
 
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
-        let site = self.site.clone().filter(|_| self.secure.contains(address));
+        let site = if self.secure.contains(address) {
+            self.site.clone()
+        } else {
+            None
+        };
         Box::pin(async move {
             let socket = PeerListener::bind(address, self.reuse_port).await?;
             Ok(match site {
@@ -250,7 +254,7 @@ impl PeerSite {
     }
 
     async fn handshake(&self, stream: Socket, remote: Option<IpAddr>) -> Option<TlsStream<Socket>> {
-        let must_name = remote.filter(|_| self.checks_address);
+        let must_name = if self.checks_address { remote } else { None };
         let stream = self.acceptor.accept_from(stream, must_name).await;
         stream
             .inspect_err(|rejected| self.rejections.note(Endpoint::Peer, remote, rejected))

@@ -109,10 +109,11 @@ pub(super) struct ServerVerifier {
 impl ServerVerifier {
     pub(super) fn new(settings: &TlsSettings, policy: &Policy) -> Result<Self, String> {
         let algorithms = policy.provider().signature_verification_algorithms;
-        let bundle = settings
-            .trusted_ca_file
-            .as_deref()
-            .filter(|_| !settings.self_signed);
+        let bundle = if settings.self_signed {
+            None
+        } else {
+            settings.trusted_ca_file.as_deref()
+        };
         Ok(Self {
             trust: (!settings.self_signed).then(|| Trust::new(settings, algorithms)),
             bundle: bundle.map(Bundle::read).transpose()?,

@@ -173,7 +173,10 @@ impl Wal {
         &self,
         mut visit: impl FnMut(LogPosition, Payload) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
-        let Some(newest_segment) = self.segments.last().filter(|_| !self.tail.is_empty()) else {
+        if self.tail.is_empty() {
+            return Ok(());
+        }
+        let Some(newest_segment) = self.segments.last() else {
             return Ok(());
         };
         let mut wanted = self.tail.iter().peekable();
@@ -284,9 +287,8 @@ impl Scan {
         if self.terms.last().is_none_or(|run| run.term != position.term) {
             self.terms.push(position);
         }
-        let complete_after = self
-            .complete_after
-            .filter(|_| position.index <= self.last_index + 1);
+        let leaves_gap = position.index > self.last_index + 1;
+        let complete_after = if leaves_gap { None } else { self.complete_after };
         self.complete_after = Some(complete_after.unwrap_or(u64::MAX).min(position.index - 1));
         self.changes
             .truncate(self.changes.partition_point(|(index, _)| *index < position.index));
@@ -330,8 +332,11 @@ impl Scan {
     }
 
     fn term_at(&self, index: u64) -> Option<u64> {
+        if index > self.last_index {
+            return None;
+        }
         let runs = self.terms.partition_point(|run| run.index <= index);
-        Some(self.terms[..runs].last()?.term).filter(|_| index <= self.last_index)
+        Some(self.terms[..runs].last()?.term)
     }
 
     /// `database_term` is the term that the database records.

@@ -149,8 +149,10 @@ impl Records {
         self.next = start + length + padding;
         let bytes = self.read(start, length)?;
         let is_complete = bytes.len() as u64 == length;
-        let record = Record::decode(bytes.clone()).ok().filter(|_| is_complete);
-        if let Some(record) = record.filter(|record| self.advance_crc(record)) {
+        if is_complete
+            && let Ok(record) = Record::decode(bytes.clone())
+            && self.advance_crc(&record)
+        {
             return Ok(Some(record));
         }
         let written = &bytes[..first_zero_sector(&bytes, start)];

@@ -63,8 +63,9 @@ pub(super) fn ascend(
             let first = start.map_or(0, |start| inner.child_of(start));
             let last = end.map_or(inner.children.len() - 1, |end| inner.last_child_below(end));
             for at in first..=last {
-                let start = start.filter(|_| at == first);
-                let end = end.filter(|_| at == last);
+                // Only the outermost children reach beyond the range.
+                let start = if at == first { start } else { None };
+                let end = if at == last { end } else { None };
                 ascend(&inner.children[at].node, start, end, key, visit)?;
             }
         }
@@ -93,8 +94,9 @@ pub(super) fn descend(
             let first = start.map_or(0, |start| inner.child_of(start));
             let last = end.map_or(inner.children.len() - 1, |end| inner.last_child_below(end));
             for at in (first..=last).rev() {
-                let start = start.filter(|_| at == first);
-                let end = end.filter(|_| at == last);
+                // Only the outermost children reach beyond the range.
+                let start = if at == first { start } else { None };
+                let end = if at == last { end } else { None };
                 descend(&inner.children[at].node, start, end, key, visit)?;
             }
         }

@@ -234,9 +234,10 @@ fn candidates_max(range: &Range) -> usize {
     // stops early for other targets if the request has no sort order and no filters.
     let by_key = range.sort_target == SortTarget::Key;
     let cut = by_key || (range.sort_order == SortOrder::None && !has_filters(range));
-    limit_of(range)
-        .filter(|_| cut)
-        .map_or(usize::MAX, |limit| limit.saturating_add(1))
+    if !cut {
+        return usize::MAX;
+    }
+    limit_of(range).map_or(usize::MAX, |limit| limit.saturating_add(1))
 }
 
 /// Returns the bytes of memory that `found` takes once its records are loaded.
@@ -528,7 +529,11 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
                 }));
             } else if meta.live {
                 let blanked = keys_only.map(|target| key_only(key, meta, target));
-                let kv = blanked.filter(|_| encode_keys).map(|pair| pair.to_bytes());
+                let kv = if encode_keys {
+                    blanked.map(|pair| pair.to_bytes())
+                } else {
+                    None
+                };
                 key_bytes += kv.as_ref().map_or(0, Bytes::len);
                 seen.push(Seen::Alive(Found {
                     create: meta.create,
@@ -606,9 +611,10 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
         let pair = KeyValue::decode(record).unwrap_or_default();
         let blanked = self.keys_only.map(|target| blank(record.clone(), target));
         let returned_bytes = blanked.as_ref().unwrap_or(record).len() as u32;
-        let kv = blanked
-            .filter(|_| self.encode_keys)
-            .unwrap_or_else(|| record.clone());
+        let kv = match blanked {
+            Some(blanked) if self.encode_keys => blanked,
+            _ => record.clone(),
+        };
         let left = self.keep_bytes.checked_sub(kv.len());
         self.keep_bytes = left.unwrap_or(0);
         Found {

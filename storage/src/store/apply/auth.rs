@@ -28,9 +28,12 @@ impl LeaseWriters {
         rights: Rights<'_>,
         actor: Option<&Actor>,
     ) -> Result<(), Rejected> {
-        let Some(actor) = actor.filter(|_| !rights.is_unlimited()) else {
-            self.forget(id);
-            return Ok(());
+        let actor = match actor {
+            Some(actor) if !rights.is_unlimited() => actor,
+            _ => {
+                self.forget(id);
+                return Ok(());
+            }
         };
         if self.0.get(&id) != Some(&actor.name) && leases.ttl(id).is_some() {
             leases.attached(id).try_for_each(|key| rights.write(key, &[]))?;

@@ -103,7 +103,8 @@ impl Applying<'_> {
             None => self.execute(command, term, &mut responder, effects)?,
         };
         let events = self.finish_revision();
-        if let Some(record) = record.filter(|_| result.is_ok())
+        if result.is_ok()
+            && let Some(record) = record
             && let Some(record) = self.complete_record(record, events.as_deref())
         {
             effects.push(Effect::Recorded(Box::new(record), events.clone()));
@@ -162,7 +163,9 @@ impl Applying<'_> {
                 self.hash.replace_version(before.as_deref(), Some(&version));
                 self.cluster_version = Some(version);
                 // No release below level 3 knows the timeline, and entries are not dated during a downgrade to one.
-                self.timeline = self.timeline.filter(|_| !self.is_leaving(FeatureLevel::Three));
+                if self.is_leaving(FeatureLevel::Three) {
+                    self.timeline = None;
+                }
                 Ok(Ok(Applied::Done))
             }
             Command::SetFeatureLevel { level } => Ok(self.set_feature_level(level)),

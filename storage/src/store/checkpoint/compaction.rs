@@ -63,7 +63,8 @@ impl Checkpointer {
     pub(super) fn compaction_step(&mut self, captured: &Captured) -> Result<DeleteBatch, Fault> {
         let mut dead = DeleteBatch::default();
         let scheduled = captured.batch.meta.compact_scheduled;
-        if let Some(target) = scheduled.filter(|_| self.compaction.is_none() && self.finished < scheduled) {
+        let must_begin = self.compaction.is_none() && self.finished < scheduled;
+        if must_begin && let Some(target) = scheduled {
             compactions::remember(&self.shared, &captured.tables, target)?;
             self.compaction = Some(Compaction::new(self.finished, target));
         }

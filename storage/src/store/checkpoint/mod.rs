@@ -215,7 +215,9 @@ impl Checkpointer {
         let compaction_waits = dead.waits;
         let current = self.settle(&captured, dead, durable);
         let compaction_pending = self.finished < captured.batch.meta.compact_scheduled;
-        if let Some(moment) = captured.moment.take().filter(|_| current) {
+        if let Some(moment) = captured.moment.take()
+            && current
+        {
             self.begin_index_file(moment);
         } else if self.index_file.is_some() {
             self.index_file_step();
@@ -223,7 +225,7 @@ impl Checkpointer {
             self.verify_step()?;
         }
         Ok(CheckpointStep {
-            durable: applied.filter(|_| durable && current),
+            durable: if durable && current { applied } else { None },
             unsynced_bytes: self.unsynced_bytes,
             unsynced_file_bytes: captured.tables.unsynced_bytes(),
             compaction_pending,

@@ -32,8 +32,13 @@ impl CompactionHashes {
 
     /// Returns the hash at a compact revision.
     pub(crate) fn get(&self, revision: u64) -> Option<HashKv> {
-        let hash = self.hashes.iter().find(|hash| hash.hash_revision == revision);
-        hash.copied().filter(|_| revision > 0)
+        if revision == 0 {
+            return None;
+        }
+        self.hashes
+            .iter()
+            .find(|hash| hash.hash_revision == revision)
+            .copied()
     }
 }
 

@@ -353,9 +353,9 @@ mod tests {
                 continue;
             }
             digest.update_revision(*revision);
-            match KeyValue::decode(&row.kv).filter(|_| row.tombstone) {
-                Some(KeyValue { key, .. }) => digest.update(&[b"t\x0a\x01", key].concat()),
-                None => digest.update(&row.kv),
+            match KeyValue::decode(&row.kv) {
+                Some(KeyValue { key, .. }) if row.tombstone => digest.update(&[b"t\x0a\x01", key].concat()),
+                _ => digest.update(&row.kv),
             }
         }
         digest.crc.value()

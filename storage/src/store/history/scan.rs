@@ -111,7 +111,7 @@ fn event(revision: Revision, row: &Row, compacted: Option<u64>) -> Option<Event>
         revision,
         key: key_of(&row.kv)?,
         kv: row.kv.clone(),
-        previous: row.previous.filter(|_| has_previous),
+        previous: if has_previous { row.previous } else { None },
     })
 }
 

@@ -277,7 +277,9 @@ impl Writer {
 
     /// Writes the frame.
     fn end_frame(&mut self, kind: u8) -> Result<(), Fault> {
-        if let Some(key) = self.key.as_ref().filter(|_| kind != HEADER) {
+        if kind != HEADER
+            && let Some(key) = &self.key
+        {
             let mut payload = self.frame.split_off(FRAME_HEADER_BYTES);
             key.seal(
                 Purpose::IndexFrame,

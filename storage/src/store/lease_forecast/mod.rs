@@ -122,10 +122,12 @@ impl UnappliedLeases {
             } => return,
             Command::CheckpointLeases { term, ref leases } => {
                 self.checkpoints_until = at.index;
-                let changes = leases.iter().filter(|_| term == at.term);
-                return self
-                    .checkpoints
-                    .extend(changes.map(|(id, change)| (*id, (at.index, *change))));
+                // Apply rejects the checkpoints of an earlier leader.
+                if term == at.term {
+                    self.checkpoints
+                        .extend(leases.iter().map(|(id, change)| (*id, (at.index, *change))));
+                }
+                return;
             }
             Command::SetFeatureLevel { level } => {
                 (self.newest_setting, self.level) = (at.index, Some((at.index, level)));

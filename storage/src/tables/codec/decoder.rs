@@ -77,7 +77,8 @@ impl Decoder {
     ) -> Option<Bytes> {
         let length =
             Some(compressed.plain_bytes as usize).filter(|length| *length <= COMPRESSED_BYTES_MAX)?;
-        let Some(chunk) = chunk.filter(|_| length <= CHUNK_BYTES) else {
+        let fits_chunk = length <= CHUNK_BYTES;
+        let (true, Some(chunk)) = (fits_chunk, chunk) else {
             let mut kv = Vec::with_capacity(length);
             let written = self.decompress_into(&mut kv, compressed.dictionary, frame);
             return (written == Some(length)).then(|| kv.into());

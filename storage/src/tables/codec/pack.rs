@@ -90,12 +90,13 @@ impl Packer {
         let dictionary = method.dictionary.map(|(_, dictionary)| dictionary);
         for (revision, row) in part.rows {
             let fits = (COMPRESSED_BYTES_MIN..=COMPRESSED_BYTES_MAX).contains(&row.kv.len());
-            let compressed = context.as_mut().filter(|_| fits).and_then(|context| {
-                part.misses.attempt(|| {
+            let compressed = match &mut context {
+                Some(context) if fits => part.misses.attempt(|| {
                     throttle::yield_if_due();
                     compress(context, dictionary, &row.kv, &mut frame)
-                })
-            });
+                }),
+                _ => None,
+            };
             part.packed
                 .push(pack_row(*revision, row, compressed.map(|()| &frame[..]), method));
         }

@@ -143,7 +143,7 @@ fn root_in_leaf(leaf: &[u8], name: &str) -> Option<PageNumber> {
         let value = leaf.get(value_start..value_end)?;
         if key == name.as_bytes() {
             let has_root = *value.get(ROOT_AT - 1)? == 1;
-            return u64_at(value, ROOT_AT).filter(|_| has_root);
+            return if has_root { u64_at(value, ROOT_AT) } else { None };
         }
         (key_start, value_start) = (key_end, value_end);
     }

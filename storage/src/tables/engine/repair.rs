@@ -48,7 +48,10 @@ pub(super) fn restore_head(head: &Head) -> Result<bool, Fault> {
 /// Restores blank sectors of checksums, and returns to the previous commit if only that is intact. It reads the whole
 /// file. One that cannot be repaired stays as it is.
 pub(super) fn salvage(head: &Head) -> Result<(), Fault> {
-    let Some(newest) = head.header().filter(|_| head.check_superblock().is_ok()) else {
+    if head.check_superblock().is_err() {
+        return Ok(());
+    }
+    let Some(newest) = head.header() else {
         return Ok(());
     };
     let mut previous = newest;

@@ -330,7 +330,7 @@ pub(in crate::tables) fn layout(value: &[u8], compresses: bool, encrypts: bool) 
         return (value.len(), 0);
     };
     let head = Head {
-        compressed: front.head.compressed.filter(|_| compresses),
+        compressed: if compresses { front.head.compressed } else { None },
         key_slot: encrypts.then_some(0),
         ..front.head
     };

@@ -153,6 +153,6 @@ fn put_by(event: &Bytes) -> Result<Option<KeyValue>, ClientError> {
         tracing::error!(%error, "failed to decode an event");
         ClientError::other(crate::rpc::errors::Code::Internal, "etcdserver: unreadable event")
     })?;
-    let put = event.r#type() == EventType::Put;
-    Ok(event.kv.filter(|_| put))
+    let is_put = event.r#type() == EventType::Put;
+    Ok(if is_put { event.kv } else { None })
 }

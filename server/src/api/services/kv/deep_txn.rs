@@ -98,7 +98,7 @@ fn nesting(wire: &Bytes) -> Option<usize> {
         } else {
             field == OP_TXN
         };
-        if let Some(content) = content.filter(|_| nests) {
+        if nests && let Some(content) = content {
             deepest = deepest.max(open.len());
             open.push(content);
         }

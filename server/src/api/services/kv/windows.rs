@@ -134,7 +134,7 @@ impl Windows {
         window_bytes: usize,
     ) -> Result<Vec<Bytes>, ClientError> {
         self.large = None;
-        let Some(mut cursor) = self.cursor.take().filter(|_| !self.is_finished()) else {
+        let (Some(mut cursor), false) = (self.cursor.take(), self.is_finished()) else {
             return Ok(Vec::new());
         };
         let large_bytes = self.total_bytes.min(LARGE_WINDOW_BYTES);

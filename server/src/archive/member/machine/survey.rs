@@ -167,9 +167,10 @@ impl Survey {
 
     /// Returns the index up to which this member has found its segments in the archive.
     pub(super) fn uploaded_end(&self) -> Option<u64> {
-        self.streak
-            .filter(|_| self.is_own())
-            .map(|streak| streak.to.index)
+        if !self.is_own() {
+            return None;
+        }
+        self.streak.map(|streak| streak.to.index)
     }
 
     /// Turns to what a shutdown needs. If the member `is_alone`, no other takes the base that its last changes may lack.

@@ -25,11 +25,9 @@ pub(super) fn find(
         let resource = kubernetes::resource_of(&step.key, root);
         let is_namespace = resource.strip_prefix(root) == Some(b"namespaces/");
         if !step.writes() {
-            hazards.extend(
-                step.phase
-                    .filter(|_| is_namespace)
-                    .and_then(|phase| of_kept_namespace(step, phase)),
-            );
+            if is_namespace && let Some(phase) = step.phase {
+                hazards.extend(of_kept_namespace(step, phase));
+            }
             continue;
         }
         let value = value_of(merge, &step.key)?;

@@ -121,7 +121,8 @@ fn give_up_late(Facts { flags, waited, .. }: &Facts, peers: &Peers, outcome: Out
 
 fn as_joiner(facts: &Facts, peers: &Peers) -> Outcome {
     let has_quorum = peers.views().any(|(_, view)| view.has_quorum);
-    let outcome = match (beside_etcd(peers).filter(|_| !has_quorum), peers.newest()) {
+    let wait_for_etcd = if has_quorum { None } else { beside_etcd(peers) };
+    let outcome = match (wait_for_etcd, peers.newest()) {
         (Some(wait), _) => wait,
         (None, Some((url, view))) => in_cluster(facts, peers, url, view),
         (None, None) if facts.flags.joins_existing => no_peer(

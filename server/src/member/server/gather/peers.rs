@@ -264,11 +264,13 @@ impl Survey {
         let own = parse(&self.peer_urls);
         let (mut by_address, mut missing) = (Vec::new(), Listing::Absent);
         // Where members come and go, a stale DNS record can give this member's address to another's name.
-        for member in members.iter().filter(|_| !self.self_add) {
-            match same_endpoints(&own, &parse(&member.urls)) {
-                Ok(true) => by_address.push(member),
-                Ok(false) => {}
-                Err(cause) => missing = Listing::Unresolved(cause.to_string()),
+        if !self.self_add {
+            for member in members {
+                match same_endpoints(&own, &parse(&member.urls)) {
+                    Ok(true) => by_address.push(member),
+                    Ok(false) => {}
+                    Err(cause) => missing = Listing::Unresolved(cause.to_string()),
+                }
             }
         }
         let is_namesake =
