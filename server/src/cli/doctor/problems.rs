@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::finding::Finding;
 use super::finding::Severity::{Advice, Fault};
-use crate::frontend::status_page::report::{Problem, Report};
+use crate::frontend::status_page::report::{Problem, ProblemParts, Report};
 
 /// The kinds that only a comparison of the reports puts on the right member.
 const COMPARED: [&str; 3] = ["no_leader", "unreachable", "one_way_link"];
@@ -33,8 +33,9 @@ pub(super) fn merge(reports: &[&Report], cut_off: &BTreeSet<String>) -> Vec<Find
     findings
 }
 
+/// Returns the doctor's finding for a `problem` in `report`. `member_id` is the member at fault.
 fn judge(report: &Report, problem: &Problem, member_id: Option<&str>) -> Finding {
-    let (is_fault, remedy) = match problem.kind.as_str() {
+    let (is_fault, advice) = match problem.kind.as_str() {
         "alarm" if problem.text.starts_with("NOSPACE") => (
             true,
             Some(
@@ -73,15 +74,14 @@ fn judge(report: &Report, problem: &Problem, member_id: Option<&str>) -> Finding
         "slow_disk" | "narrow_link" => (true, None),
         _ => (false, None),
     };
-    // The other texts end with their remedy, in sentences of its own.
-    let (text, remedy) = match (remedy, problem.text.rfind(". ")) {
-        (Some(remedy), _) => (problem.text.as_str(), remedy),
-        (None, Some(at)) => (&problem.text[..=at], &problem.text[at + 2..]),
-        (None, None) => (problem.text.as_str(), "Run `kelson status` against that member."),
-    };
-    let text = match member_id.map(|id| report.name_of(id)) {
-        Some(name) if !text.contains(&format!("ember {name}")) => format!("Member {name}: {text}"),
-        _ => text.to_owned(),
+    let name = member_id.map(|id| report.name_of(id));
+    let parts = (problem.parts.clone()).unwrap_or_else(|| guess_parts(problem, name, advice.is_some()));
+    let remedy = advice
+        .or(parts.remedy.as_deref())
+        .unwrap_or("Run `kelson status` against that member.");
+    let text = match name {
+        Some(name) if !parts.names_member => format!("Member {name}: {}", parts.symptom),
+        _ => parts.symptom.clone(),
     };
     let severity = if is_fault || problem.is_critical {
         Fault
@@ -89,4 +89,52 @@ fn judge(report: &Report, problem: &Problem, member_id: Option<&str>) -> Finding
         Advice
     };
     Finding::new(severity, &problem.kind, member_id, text, remedy)
+}
+
+/// Splits the message of a release before 0.5.0, which sends only the whole text. `name` is that of the member at fault.
+///
+/// If the doctor has advice of its own for the problem, the whole text is the symptom. Otherwise its last sentence is the remedy.
+fn guess_parts(problem: &Problem, name: Option<&str>, has_advice: bool) -> ProblemParts {
+    let (symptom, remedy) = match problem.text.rsplit_once(". ") {
+        Some((symptom, remedy)) if !has_advice => (format!("{symptom}."), Some(remedy.to_owned())),
+        _ => (problem.text.clone(), None),
+    };
+    ProblemParts {
+        // This matches both "Member" and "member".
+        names_member: name.is_some_and(|name| symptom.contains(&format!("ember {name}"))),
+        symptom,
+        remedy,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_parts_of_a_problem_are_used_and_only_those_of_an_older_member_are_guessed() {
+        let judged = |parts| {
+            let problem = Problem {
+                kind: "slow_disk".to_owned(),
+                text: "The disk is slow. Stop other I/O. Or move.".to_owned(),
+                parts,
+                ..Problem::default()
+            };
+            let finding = judge(&Report::default(), &problem, Some("a1"));
+            format!("{}|{}", finding.text, finding.remedy)
+        };
+        let parts = ProblemParts {
+            symptom: "The disk is slow.".to_owned(),
+            remedy: Some("Stop other I/O. Or move.".to_owned()),
+            names_member: false,
+        };
+        assert_eq!(
+            judged(Some(parts)),
+            "Member a1: The disk is slow.|Stop other I/O. Or move."
+        );
+        assert_eq!(
+            judged(None),
+            "Member a1: The disk is slow. Stop other I/O.|Or move."
+        );
+    }
 }

@@ -3,7 +3,7 @@
 
 use kelson_storage::limits::WAL_SEGMENT_BYTES;
 
-use super::report::{Member, PrefixQuota, Problem, Report};
+use super::report::{Member, PrefixQuota, Problem, ProblemParts, Report};
 use super::units::{bytes, micros, percent, seconds};
 
 /// Share of the quota from which the size is a problem, in percent.
@@ -45,7 +45,7 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
         };
         let name = report.name_of(&alarm.member_id);
         let text = format!("{} alarm of member {name}: {advice}", alarm.alarm);
-        problems.push(warning("alarm", Some(&alarm.member_id), text).critical_if(true));
+        problems.push(warning_about("alarm", &alarm.member_id, text).critical_if(true));
     }
     for member in &report.members {
         let name = report.name_of(&member.id);
@@ -66,16 +66,16 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
     problems.extend(backup(report));
     problems.extend(archive(report));
     problems.extend(report.downgrade.as_ref().map(|version| {
-        let text = format!(
-            "A downgrade to {version} is enabled, and keeps the features of later releases off. Once all members run this \
-             release and are to stay on it, run `etcdctl downgrade cancel`."
-        );
-        warning("downgrade", None, text)
+        let text =
+            format!("A downgrade to {version} is enabled, and keeps the features of later releases off.");
+        warning("downgrade", None, text).with_remedy(
+            "Once all members run this release and are to stay on it, run `etcdctl downgrade cancel`.",
+        )
     }));
     if report.unsafe_no_fsync {
-        let text = "The member runs with --unsafe-no-fsync, so a power loss can lose acknowledged writes or corrupt its data. Remove \
-                    the flag, unless the data is disposable.";
-        problems.push(warning("unsafe_no_fsync", Some(&report.member_id), text));
+        let text = "The member runs with --unsafe-no-fsync, so a power loss can lose acknowledged writes or corrupt its data.";
+        let problem = warning("unsafe_no_fsync", Some(&report.member_id), text);
+        problems.push(problem.with_remedy("Remove the flag, unless the data is disposable."));
     }
     if report.watchers.slowest.iter().any(|watcher| watcher.is_blocked) {
         let text = "A watch client does not keep up with its events.";
@@ -85,28 +85,48 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
     problems
 }
 
-fn warning(kind: &str, member_id: Option<&str>, text: impl Into<String>) -> Problem {
+/// Returns a problem that is not critical and has no remedy yet. `member_id` is the member at fault.
+fn warning(kind: &str, member_id: Option<&str>, symptom: impl Into<String>) -> Problem {
+    let symptom = symptom.into();
     Problem {
         is_critical: false,
-        text: text.into(),
+        text: symptom.clone(),
+        parts: Some(ProblemParts {
+            symptom,
+            remedy: None,
+            names_member: false,
+        }),
         kind: kind.to_owned(),
         member_id: member_id.map(str::to_owned),
         subject: None,
     }
 }
 
+/// As [`warning`], for a symptom that names the member at fault.
+fn warning_about(kind: &str, member_id: &str, symptom: String) -> Problem {
+    let mut problem = warning(kind, Some(member_id), symptom);
+    problem.parts.get_or_insert_default().names_member = true;
+    problem
+}
+
 impl Problem {
     fn critical_if(self, is_critical: bool) -> Self {
         Self { is_critical, ..self }
+    }
+
+    fn with_remedy(mut self, remedy: &str) -> Self {
+        self.text = format!("{} {remedy}", self.text);
+        self.parts.get_or_insert_default().remedy = Some(remedy.to_owned());
+        self
     }
 }
 
 fn contact(report: &Report, member: &Member, name: &str) -> Option<Problem> {
     if member.is_connected {
         let lag = member.lag_entries.filter(|lag| *lag >= LAG_ENTRIES)?;
-        return Some(warning(
+        return Some(warning_about(
             "lag",
-            Some(&member.id),
+            &member.id,
             format!("Member {name} is {lag} entries behind."),
         ));
     }
@@ -114,9 +134,9 @@ fn contact(report: &Report, member: &Member, name: &str) -> Option<Problem> {
     let dials_in =
         (report.one_way_links.iter()).any(|link| link.from_id == member.id && link.to_id == report.member_id);
     (!dials_in).then(|| {
-        warning(
+        warning_about(
             "unreachable",
-            Some(&member.id),
+            &member.id,
             format!("Member {name} is unreachable."),
         )
     })
@@ -126,18 +146,24 @@ fn disk_speed(member: &Member, name: &str) -> Option<Problem> {
     if let Some(stall) = &member.stall {
         let part = if stall.part == "wal" { "WAL" } else { "database" };
         let text = format!(
-            "The disk of member {name} is stalled: its {part} has made no progress for {}. Check the device and the \
-             kernel log, and replace the member if the disk does not recover.",
+            "The disk of member {name} is stalled: its {part} has made no progress for {}.",
             seconds(stall.seconds)
         );
-        return Some(warning("stalled_disk", Some(&member.id), text).critical_if(true));
+        let remedy =
+            "Check the device and the kernel log, and replace the member if the disk does not recover.";
+        return Some(
+            warning_about("stalled_disk", &member.id, text)
+                .with_remedy(remedy)
+                .critical_if(true),
+        );
     }
     let fsync = member.fsync_us.filter(|fsync| *fsync >= SLOW_FSYNC_US)?;
     let text = format!(
-        "The disk of member {name} is slow: an fsync takes {}. Stop other I/O on it, or move the member to a faster disk.",
+        "The disk of member {name} is slow: an fsync takes {}.",
         micros(fsync)
     );
-    Some(warning("slow_disk", Some(&member.id), text))
+    let remedy = "Stop other I/O on it, or move the member to a faster disk.";
+    Some(warning_about("slow_disk", &member.id, text).with_remedy(remedy))
 }
 
 fn disk_space(member: &Member, name: &str) -> Option<Problem> {
@@ -148,39 +174,44 @@ fn disk_space(member: &Member, name: &str) -> Option<Problem> {
     }
     let is_full = free < FULL_BYTES;
     let text = format!(
-        "The disk of member {name} is {}: {} ({}) is free, and the member stops when a write fails. Delete other \
-         files, compact, or enlarge the disk.",
+        "The disk of member {name} is {}: {} ({}) is free, and the member stops when a write fails.",
         if is_full { "full" } else { "nearly full" },
         bytes(free),
         percent(free, total),
     );
-    Some(warning("full_disk", Some(&member.id), text).critical_if(is_full))
+    let remedy = "Delete other files, compact, or enlarge the disk.";
+    Some(
+        warning_about("full_disk", &member.id, text)
+            .with_remedy(remedy)
+            .critical_if(is_full),
+    )
 }
 
 /// Returns what `member` has observed about the links that carry its entries and its forwarded writes.
 fn entry_delivery(report: &Report, member: &Member, name: &str) -> Vec<Problem> {
     let narrow = member.narrow_links.iter().map(|id| {
         let text = format!(
-            "The link from {name} to member {} is too narrow for the writes: entries take seconds to arrive. Check its \
-             bandwidth and its packet loss.",
+            "The link from {name} to member {} is too narrow for the writes: entries take seconds to arrive.",
             report.name_of(id)
         );
-        warning("narrow_link", Some(id), text)
+        warning_about("narrow_link", id, text).with_remedy("Check its bandwidth and its packet loss.")
     });
     let lost = member.cannot_send_entries.then(|| {
         let text = format!(
-            "Member {name} has stepped down, because heartbeats passed between it and a quorum, and writes did not. Check the \
-             MTU between it and its followers, and any firewall or proxy that limits the size of packets."
-        );
-        warning("cannot_send_entries", Some(&member.id), text).critical_if(true)
+            "Member {name} has stepped down, because heartbeats passed between it and a quorum, and writes did not.");
+let remedy = "Check the MTU between it and its followers, and any firewall or proxy that limits the size of packets.";
+warning_about("cannot_send_entries", &member.id, text).with_remedy(remedy).critical_if(true)
     });
     let unforwarded = member.cannot_forward_to.iter().map(|id| {
         let text = format!(
-            "Member {name} can connect to member {}, but the writes that it forwards there do not arrive. Check the MTU \
-             between the two, and any firewall or proxy that limits the size of packets.",
+            "Member {name} can connect to member {}, but the writes that it forwards there do not arrive.",
             report.name_of(id)
         );
-        warning("cannot_forward", Some(&member.id), text).critical_if(true)
+        let remedy =
+            "Check the MTU between the two, and any firewall or proxy that limits the size of packets.";
+        warning_about("cannot_forward", &member.id, text)
+            .with_remedy(remedy)
+            .critical_if(true)
     });
     narrow.chain(lost).chain(unforwarded).collect()
 }
@@ -188,11 +219,10 @@ fn entry_delivery(report: &Report, member: &Member, name: &str) -> Vec<Problem> 
 fn one_way_links(report: &Report) -> impl Iterator<Item = Problem> {
     report.one_way_links.iter().map(|link| {
         let (from, to) = (report.name_of(&link.from_id), report.name_of(&link.to_id));
-        let text = format!(
-            "One-way link: member {from} can dial {to}, but {to} cannot dial {from}. Check the peer URL of {from}, \
-             its certificate, and the firewall and DNS between them."
-        );
-        warning("one_way_link", Some(&link.from_id), text)
+        let text = format!("One-way link: member {from} can dial {to}, but {to} cannot dial {from}.");
+        let remedy =
+            format!("Check the peer URL of {from}, its certificate, and the firewall and DNS between them.");
+        warning_about("one_way_link", &link.from_id, text).with_remedy(&remedy)
     })
 }
 
@@ -207,9 +237,13 @@ fn expiry(report: &Report, expiry_ms: u64) -> Option<(String, bool)> {
 
 fn peer_certificate(report: &Report, member: &Member, name: &str) -> Option<Problem> {
     let (when, has_expired) = expiry(report, member.certificate_expiry_ms?)?;
-    let text =
-        format!("A certificate of member {name} {when}. Renew it; that member's status names the file.");
-    Some(warning("certificate", Some(&member.id), text).critical_if(has_expired))
+    let text = format!("A certificate of member {name} {when}.");
+    let remedy = "Renew it; that member's status names the file.";
+    Some(
+        warning_about("certificate", &member.id, text)
+            .with_remedy(remedy)
+            .critical_if(has_expired),
+    )
 }
 
 fn own_certificates(report: &Report) -> impl Iterator<Item = Problem> {
@@ -224,8 +258,12 @@ fn own_certificates(report: &Report) -> impl Iterator<Item = Problem> {
             "Replace the file and its key, which needs no restart."
         };
         let subject = &certificate.subject;
-        let text = format!("A certificate of member {name} {when}: \"{subject}\" of --{flag}. {advice}");
-        Some(warning("certificate", Some(&report.member_id), text).critical_if(has_expired))
+        let text = format!("A certificate of member {name} {when}: \"{subject}\" of --{flag}.");
+        Some(
+            warning_about("certificate", &report.member_id, text)
+                .with_remedy(advice)
+                .critical_if(has_expired),
+        )
     })
 }
 
@@ -239,11 +277,12 @@ fn quota(report: &Report) -> Option<Problem> {
 fn compaction_near_quota(report: &Report) -> Option<Problem> {
     let age = report.quotas.as_ref()?.compaction_age_seconds?;
     let text = format!(
-        "History was discarded {} ago, because the database was near its quota. Find the writer under \"Written most\" on the status \
-         page or with `kelson status`, or raise the quota.",
+        "History was discarded {} ago, because the database was near its quota.",
         seconds(age)
     );
-    (age < NEAR_QUOTA_SECONDS).then(|| warning("compaction_near_quota", Some(&report.member_id), text))
+    let remedy = "Find the writer under \"Written most\" on the status page or with `kelson status`, or raise the quota.";
+    (age < NEAR_QUOTA_SECONDS)
+        .then(|| warning("compaction_near_quota", Some(&report.member_id), text).with_remedy(remedy))
 }
 
 fn prefix_quota(usage: &PrefixQuota) -> Option<Problem> {

@@ -107,7 +107,10 @@ impl Report {
 pub(crate) struct Problem {
     /// Whether clients are being refused, or a member is failing.
     pub is_critical: bool,
+    /// The whole message, with the remedy if there is one.
     pub text: String,
+    /// The parts of `text`. Releases before 0.5.0 do not send them.
+    pub parts: Option<ProblemParts>,
     /// A stable label, such as `slow_disk`. Release 0.2.0 does not send it.
     #[serde(default)]
     pub kind: String,
@@ -115,6 +118,17 @@ pub(crate) struct Problem {
     pub member_id: Option<String>,
     /// What tells it from others of its kind and member, such as a prefix.
     pub subject: Option<String>,
+}
+
+/// The message of a [`Problem`] in parts, so that a program need not parse its sentences.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct ProblemParts {
+    /// What is wrong.
+    pub symptom: String,
+    /// What to do about it. Without one, the doctor gives its own advice for the problem's kind.
+    pub remedy: Option<String>,
+    /// Whether `symptom` names the member at fault.
+    pub names_member: bool,
 }
 
 /// A member, as the reporting one sees it.
