@@ -8,6 +8,8 @@
 //! A node runs as tasks on one current-thread tokio runtime, plus two threads that block on the disk: the log
 //! thread and the storage thread. Its callers may be on other threads. `docs/internals/tasks.md` lists them all.
 //!
+//! This crate is an internal part of Kelson. The interface that is meant for other programs is `kelson_server::embed`.
+//!
 //! # Layers
 //!
 //! A module imports only from those listed above it.
@@ -112,6 +114,7 @@ mod peer_service;
 mod pending;
 mod progress;
 mod quarantine;
+mod released;
 mod replication;
 pub mod runtime;
 mod state_machine;

@@ -2,7 +2,8 @@
 //! ([`kelson_storage`]).
 //!
 //! The `kelson` binary only calls [`main`]. Tests, the simulation and the fuzzers use the
-//! same modules without a process or sockets. To start a cluster in your own tests, see [`embed`].
+//! same modules without a process or sockets. The interface that is meant for other programs is [`embed`], which starts
+//! a cluster inside a process.
 //!
 //! `ARCHITECTURE.md` has the table of this crate's directories. The public modules are re-exported from them.
 //!

@@ -542,21 +542,3 @@ impl Node {
         }
     }
 }
-
-// The names of release 0.1.0.
-impl Node {
-    #[doc(hidden)]
-    pub fn meters(&self) -> &Metrics {
-        self.metrics()
-    }
-
-    #[doc(hidden)]
-    pub fn peer_meters(&self) -> Vec<(u64, Arc<PeerMetrics>)> {
-        self.peer_metrics()
-    }
-
-    #[doc(hidden)]
-    pub async fn ask_leader(&self, request: Bytes) -> Result<Bytes, LeaderCallError> {
-        self.call_leader(request).await
-    }
-}

@@ -4,6 +4,7 @@
 mod changes;
 mod login;
 mod queries;
+mod released;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +12,8 @@ use std::time::Duration;
 pub use self::changes::*;
 pub use self::login::authenticate;
 pub use self::queries::*;
+#[doc(hidden)]
+pub use self::released::{is_method, not_offered};
 use super::ServiceContext;
 use crate::rpc::errors::ClientError;
 use crate::security::auth::wall_time;
@@ -26,16 +29,4 @@ pub(crate) async fn watch_token_keys(context: Arc<ServiceContext>, is_new_member
         tokens.observe_retired_keys(&context.reader().auth(), wall_time());
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-}
-
-/// Whether `path` is a method of this service that is not served. There is none; release 0.1.0 had some.
-#[doc(hidden)]
-pub fn is_method(_path: &str) -> bool {
-    false
-}
-
-/// The error that release 0.1.0 returned for such a method.
-#[doc(hidden)]
-pub fn not_offered() -> ClientError {
-    ClientError::unimplemented("etcdserver: authentication is not implemented")
 }

@@ -13,11 +13,6 @@ use crate::api::services::{ServiceContext, quota};
 use crate::rpc::convert;
 use crate::rpc::errors::ClientError;
 
-/// Writes one key.
-pub async fn put(context: &ServiceContext, request: pb::PutRequest) -> Result<pb::PutResponse, ClientError> {
-    write::in_memory(context, put_command(context, request).await?).await
-}
-
 /// Serves Put.
 pub(crate) async fn put_reply(
     context: &Arc<ServiceContext>,
@@ -26,7 +21,11 @@ pub(crate) async fn put_reply(
     write::budgeted(context, put_command(context, request).await?).await
 }
 
-async fn put_command(context: &ServiceContext, request: pb::PutRequest) -> Result<Command, ClientError> {
+/// Checks `request` against the quotas and the size limit, and converts it to a command.
+pub(super) async fn put_command(
+    context: &ServiceContext,
+    request: pb::PutRequest,
+) -> Result<Command, ClientError> {
     quota::admit(context, quota::put_cost(&request)).await?;
     let encoded_bytes = request.encoded_len();
     let put = convert::put(request)?;
