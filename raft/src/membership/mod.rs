@@ -8,7 +8,7 @@
 //! 1. `origin.rs` runs on the member that a client asked. It makes etcd's health checks, sends the change to
 //!    the leader (`wire.rs`), repeats it after a leader change, and waits for its own apply.
 //! 2. `leader.rs` makes one change at a time. It confirms its quorum, validates the change against the
-//!    committed membership (`rules.rs`), and appends one entry. It also promotes joining voters.
+//!    committed membership (`rules/`), and appends one entry. It also promotes joining voters.
 //! 3. The entry takes effect in openraft when it is appended, and in the store when it is applied. From then on
 //!    a removed id is refused in every hello, which is how a removed member learns of it.
 //!

@@ -9,20 +9,23 @@
 pub const MARKS: &[(&str, &str)] = &[
     (
         "apply_second_copy_dropped",
-        "a command that had been applied came again",
+        "apply dropped a duplicate of an applied command",
     ),
     (
         "apply_waited_for_database",
-        "more rows were in memory than may be, and apply waited",
+        "apply waited for a checkpoint, because too many rows were in memory",
     ),
     (
         "campaign_on_evidence",
-        "a member stood because the leader's connection broke",
+        "a member campaigned because the leader's connection broke",
     ),
-    ("campaign_on_silence", "a member stood because it heard no leader"),
+    (
+        "campaign_on_silence",
+        "a member campaigned after its election timeout",
+    ),
     (
         "checkpoint_of_replaced_state",
-        "a checkpoint was under way while a snapshot replaced the state",
+        "a snapshot replaced the state while a checkpoint was in progress",
     ),
     (
         "commands_sent_again",
@@ -30,7 +33,7 @@ pub const MARKS: &[(&str, &str)] = &[
     ),
     (
         "compaction_began_again",
-        "a start found a compaction that was not finished",
+        "startup resumed an unfinished compaction",
     ),
     (
         "compaction_in_bites",
@@ -38,25 +41,25 @@ pub const MARKS: &[(&str, &str)] = &[
     ),
     (
         "compaction_looked_at_rows",
-        "a compaction found out from rows what it forgets, as of before a start",
+        "a compaction read rows from before a restart to find what to delete",
     ),
     ("compaction_looked_without_commit", "a compaction step only read"),
     (
         "compaction_of_tombstone_at_target",
-        "a compaction kept a tombstone that stood at its revision",
+        "a compaction kept a tombstone at the compact revision",
     ),
     (
         "compaction_waited_for_read",
         "a compaction deleted nothing for a while because a long read needed it",
     ),
-    ("damage_refused", "bytes on disk were not as written"),
+    ("damage_refused", "corruption on the disk was detected"),
     (
         "database_rewritten",
         "a copy in the member's encoding replaced the database",
     ),
     (
         "delayed_report_refused",
-        "a peer's report arrived after a newer one, and was refused without an accusation",
+        "a peer's report arrived after a newer one, and was refused without logging a loss",
     ),
     (
         "follower_position_hinted",
@@ -64,7 +67,7 @@ pub const MARKS: &[(&str, &str)] = &[
     ),
     (
         "free_space_given_back",
-        "blocks that the engine had no use for became holes in its file",
+        "free blocks of the database were punched out as holes",
     ),
     (
         "heartbeat_met_higher_vote",
@@ -76,13 +79,13 @@ pub const MARKS: &[(&str, &str)] = &[
     ),
     (
         "index_file_given_up",
-        "an index file could not be written and was done without",
+        "writing the index file failed, and the member continued without it",
     ),
     (
         "index_file_refused",
-        "a start did not trust the index file and read all rows",
+        "startup rejected the index file and read all rows",
     ),
-    ("index_file_taken", "a start took the index from the index file"),
+    ("index_file_taken", "startup loaded the index from the index file"),
     ("index_file_written", "an index file was written"),
     (
         "joining_voter_promoted",
@@ -90,7 +93,7 @@ pub const MARKS: &[(&str, &str)] = &[
     ),
     (
         "leader_counts_leases_afresh",
-        "a new leader took over leases that exist",
+        "a new leader restarted the expiry timers of existing leases",
     ),
     (
         "leader_lost_quorum",
@@ -98,21 +101,21 @@ pub const MARKS: &[(&str, &str)] = &[
     ),
     (
         "lease_ended_with_keys",
-        "a lease that had keys was counted out and they went with it",
+        "a lease expired, and its keys were deleted",
     ),
     (
         "lease_expiry_of_former_term",
-        "the expiry of a leader that was replaced was rejected",
+        "an expiry that a former leader proposed was rejected",
     ),
     (
         "lease_expiry_undecided",
-        "an expiry was refused or its fate is unknown, and will be proposed again",
+        "an expiry was refused or has an unknown outcome, and will be proposed again",
     ),
     (
         "lease_renewal_too_late",
-        "a keepalive met an expiry that was on its way",
+        "a keepalive arrived while the lease's expiry was in flight",
     ),
-    ("log_purged", "a durable checkpoint let the log forget entries"),
+    ("log_purged", "the log was purged after a durable checkpoint"),
     (
         "lost_state_detected",
         "a peer showed that this member's data directory was wiped or reverted",
@@ -136,12 +139,12 @@ pub const MARKS: &[(&str, &str)] = &[
     ("nospace_refused_at_apply", "an alarm made apply refuse a write"),
     (
         "outcome_unknown",
-        "a client was told that the fate of its command is unknown",
+        "a client was told that the outcome of its command is unknown",
     ),
     ("peer_accused", "a member logged that a peer has lost data"),
     (
         "peer_refused",
-        "a peer of another cluster, member or version was turned away",
+        "a peer with the wrong cluster, member id or version was refused",
     ),
     (
         "read_confirmed_by_votes",
@@ -155,11 +158,8 @@ pub const MARKS: &[(&str, &str)] = &[
         "read_of_compacted",
         "a read below the compacted revision was refused",
     ),
-    ("read_of_future", "a read above the present revision was refused"),
-    (
-        "read_of_the_past",
-        "a read below the present revision was answered",
-    ),
+    ("read_of_future", "a read above the current revision was refused"),
+    ("read_of_the_past", "a read below the current revision was served"),
     ("read_round_late", "a read barrier took more than half a second"),
     (
         "read_round_not_confirmed",
@@ -205,11 +205,11 @@ pub const MARKS: &[(&str, &str)] = &[
     ),
     (
         "snapshot_leftover_removed",
-        "a start found a snapshot file that was never put in place",
+        "startup removed a snapshot file that was never installed",
     ),
     (
         "snapshot_refused",
-        "a received image was not one, or its transfer broke",
+        "a received snapshot was invalid, or its transfer failed",
     ),
     (
         "snapshot_sent",
@@ -217,7 +217,7 @@ pub const MARKS: &[(&str, &str)] = &[
     ),
     (
         "start_replays_entries",
-        "a start found committed entries above its checkpoint",
+        "startup replayed committed entries above its checkpoint",
     ),
     (
         "transfer_failed",
@@ -226,11 +226,11 @@ pub const MARKS: &[(&str, &str)] = &[
     ("txn_of_nested_branches", "a transaction within a transaction ran"),
     (
         "wal_closed_segment_read",
-        "a start read a log of several segments",
+        "startup read a log of several segments",
     ),
     (
         "wal_disk_full",
-        "a spare segment could not be filled for want of space",
+        "a spare segment could not be preallocated on a full disk",
     ),
     (
         "wal_group_split",
@@ -238,7 +238,7 @@ pub const MARKS: &[(&str, &str)] = &[
     ),
     (
         "wal_purge_beyond_end",
-        "everything in the log was forgotten, as after a snapshot",
+        "the whole log was purged, as after a snapshot",
     ),
     (
         "wal_segment_larger_than_usual",
@@ -249,17 +249,17 @@ pub const MARKS: &[(&str, &str)] = &[
     ("wal_segment_rolled", "a segment was full and the next one began"),
     (
         "wal_torn_tail_cut",
-        "a start found a write that had not fully reached the disk",
+        "startup cut off a torn write at the end of the log",
     ),
-    ("wal_truncated", "entries of a former leader were taken back"),
+    ("wal_truncated", "entries of a former leader were truncated"),
     (
         "wal_truncation_overtook_flush",
-        "entries were taken back before they were in the file",
+        "entries were truncated before they were written to the file",
     ),
-    ("watch_compacted", "a watcher needed history that is gone"),
+    ("watch_compacted", "a watcher needed a compacted revision"),
     (
         "watch_fell_behind",
-        "a watcher's queue was full, and it went back to history",
+        "a watcher's queue was full, and the watcher became unsynced",
     ),
     ("watch_fragmented", "a watch response was sent in parts"),
     (
@@ -269,11 +269,11 @@ pub const MARKS: &[(&str, &str)] = &[
     ("watch_from_past", "a watcher asked for history"),
     (
         "watch_progress_withheld",
-        "a progress request met watchers that are behind",
+        "a progress request was not answered because watchers were unsynced",
     ),
     (
         "watch_ring_lost",
-        "the ring of new events did not reach back, and all watchers went back to history",
+        "the ring of new events overflowed, and all watchers became unsynced",
     ),
 ];
 

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 
-/// Blocks whose checksums share a page: as many as fill it.
+/// The number of blocks in a group. Their checksums fill one page.
 pub(in crate::tables) const GROUP_BLOCKS: usize = 1024;
 const CRC_BYTES: usize = 4;
 /// Bytes of a page of checksums.
@@ -30,12 +30,12 @@ impl Group {
         checksums.flatten().collect()
     }
 
-    /// Of the block at `place`.
+    /// Returns the checksum of the block with index `place` in this group.
     pub(in crate::tables) fn get(&self, place: usize) -> u32 {
         self.0[place].load(Ordering::Acquire)
     }
 
-    /// The block at `place` has been written.
+    /// Sets the checksum of the block with index `place` in this group.
     pub(in crate::tables) fn set(&self, place: usize, crc: u32) {
         self.0[place].store(crc, Ordering::Release);
     }
@@ -44,19 +44,20 @@ impl Group {
 /// The cached checksum pages of one file, shared by the reading threads and the writer.
 #[derive(Default)]
 pub(in crate::tables) struct Checksums {
-    /// By number, as far as they have been asked for.
+    /// The groups that have been loaded, by their number.
     groups: RwLock<Vec<Option<Arc<Group>>>>,
-    /// Groups whose page in the file is older than they are.
+    /// The groups that have changed since their page was written.
     changed: Mutex<BTreeSet<usize>>,
 }
 
 impl Checksums {
-    /// Group `number`, if it is in memory.
+    /// Returns group `number`, if it is cached.
     pub(in crate::tables) fn get(&self, number: usize) -> Option<Arc<Group>> {
         self.groups.read().get(number)?.clone()
     }
 
-    /// Takes in a group as the file has it. What is in memory already is newer, and stays.
+    /// Caches a group that was read from the file, and returns it. If another thread has cached the group meanwhile,
+    /// that version stays, because it may be newer.
     pub(in crate::tables) fn load(&self, number: usize, page: &[u8; PAGE_BYTES]) -> Arc<Group> {
         let mut groups = self.groups.write();
         if groups.len() <= number {
@@ -66,12 +67,12 @@ impl Checksums {
         Arc::clone(group)
     }
 
-    /// Checksums of group `number` have been set.
+    /// Marks group `number` as dirty.
     pub(in crate::tables) fn changed(&self, number: usize) {
         self.changed.lock().insert(number);
     }
 
-    /// The pages that the file lacks, by group.
+    /// Returns the page of each dirty group with the group's number, and marks those groups as clean.
     pub(in crate::tables) fn take_changed(&self) -> Vec<(usize, Vec<u8>)> {
         let changed = std::mem::take(&mut *self.changed.lock());
         let pages = changed.into_iter().filter_map(|number| {
@@ -81,7 +82,7 @@ impl Checksums {
         pages.collect()
     }
 
-    /// The file ends before group `number` now.
+    /// Drops group `number` and all later ones, because the file has shrunk.
     pub(in crate::tables) fn cut(&self, number: usize) {
         self.groups.write().truncate(number);
         self.changed.lock().split_off(&number);

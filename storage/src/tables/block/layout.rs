@@ -8,32 +8,32 @@ use super::checksums::{self, GROUP_BLOCKS};
 pub(in crate::tables) const BLOCK_BYTES: usize = 4096;
 /// Bytes of the superblock, at the start of the file.
 pub(in crate::tables) const SUPERBLOCK_BYTES: u64 = 4096;
-/// Where the first group starts.
+/// The file offset of the first group.
 pub(in crate::tables) const GROUPS_START: u64 = SUPERBLOCK_BYTES + BLOCK_BYTES as u64;
 const GROUP_BYTES: u64 = (checksums::PAGE_BYTES + GROUP_BLOCKS * BLOCK_BYTES) as u64;
 
-/// The group of block `number`.
+/// Returns the number of the group that has block `number`.
 pub(in crate::tables) fn group_of(number: u64) -> usize {
     usize::try_from(number.saturating_sub(1) / GROUP_BLOCKS as u64).expect("as many pages fit into memory")
 }
 
-/// Which one of its group block `number` is.
+/// Returns the index of block `number` within its group.
 pub(in crate::tables) fn place_in_group(number: u64) -> usize {
     (number.saturating_sub(1) % GROUP_BLOCKS as u64) as usize
 }
 
-/// Where the checksums of a group are.
+/// Returns the file offset of a group's checksum page.
 pub(in crate::tables) fn group_offset(group: usize) -> u64 {
     GROUPS_START + group as u64 * GROUP_BYTES
 }
 
-/// Where block `number` (from 1) is.
+/// Returns the file offset of block `number`, which counts from 1.
 pub(in crate::tables) fn block_offset(number: u64) -> u64 {
     let before = checksums::PAGE_BYTES + place_in_group(number) * BLOCK_BYTES;
     group_offset(group_of(number)) + before as u64
 }
 
-/// Length of a file of so many blocks, the header's included.
+/// Returns the length in bytes of a file with this number of blocks, including the header's block.
 pub(in crate::tables) fn file_length(blocks: u64) -> u64 {
     match blocks {
         0 | 1 => GROUPS_START,
@@ -41,20 +41,20 @@ pub(in crate::tables) fn file_length(blocks: u64) -> u64 {
     }
 }
 
-/// How many blocks a file of this length has, the header's included.
+/// Returns the number of blocks in a file of this length, including the header's block.
 pub(in crate::tables) fn blocks_of(file_length: u64) -> u64 {
     let groups = file_length.saturating_sub(GROUPS_START);
     let rest = (groups % GROUP_BYTES).saturating_sub(checksums::PAGE_BYTES as u64);
     1 + groups / GROUP_BYTES * GROUP_BLOCKS as u64 + rest / BLOCK_BYTES as u64
 }
 
-/// The blocks that have some of these bytes of the file.
+/// Returns the blocks that overlap a byte range of the file.
 pub(in crate::tables) fn blocks_touched(bytes: &Range<u64>) -> Range<u64> {
     let (first, last) = (blocks_of(bytes.start), blocks_of(bytes.end));
     first..last + u64::from(block_offset(last) < bytes.end)
 }
 
-/// How many groups so many blocks take, the header's included.
+/// Returns the number of groups in a file with this number of blocks, including the header's block.
 pub(in crate::tables) fn groups_for(blocks: u64) -> usize {
     match blocks {
         0 | 1 => 0,
@@ -62,7 +62,8 @@ pub(in crate::tables) fn groups_for(blocks: u64) -> usize {
     }
 }
 
-/// Cuts `bytes` of blocks from `first` on where their groups end: the number of each part's first block, and its bytes.
+/// Splits `bytes` of consecutive blocks, from block `first` on, at the group boundaries. Returns the number of each
+/// part's first block, and the part's range within those bytes.
 pub(in crate::tables) fn runs(first: u64, bytes: usize) -> impl Iterator<Item = (u64, Range<usize>)> {
     let mut at = 0;
     std::iter::from_fn(move || {
@@ -74,7 +75,7 @@ pub(in crate::tables) fn runs(first: u64, bytes: usize) -> impl Iterator<Item = 
     })
 }
 
-/// Where `blocks` are in what was read from block `first` on.
+/// Returns the byte range of `blocks` within a buffer that starts at block `first`.
 pub(in crate::tables) fn bytes_within(first: u64, blocks: &Range<u64>) -> Range<usize> {
     let at = |number: u64| (number - first) as usize * BLOCK_BYTES;
     at(blocks.start)..at(blocks.end)

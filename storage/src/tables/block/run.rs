@@ -13,31 +13,33 @@ use parking_lot::Mutex;
 use super::layout::{BLOCK_BYTES, block_offset, place_in_group};
 use crate::disk::DiskFile;
 
-/// Blocks of a run at most. With four times as many nothing gets cheaper.
+/// The most blocks that one write coalesces. A limit of 64 saves no further CPU time.
 const BLOCKS_MAX: u64 = 16;
 
-/// The blocks that have been written last, if they are not in the file yet. Whoever looks into the file for what has been written
-/// must ask for them before.
+/// A buffer for the most recently written consecutive blocks, which are not in the file yet. Code that reads the file
+/// must first call [`BlockRun::settle`] for the blocks that it reads.
 #[derive(Debug, Default)]
 pub(in crate::tables) struct BlockRun {
     waiting: Mutex<Waiting>,
-    /// Which blocks wait, so that those who read others need not wait for a write: the first one times 256, and how many.
+    /// The buffered range, as its first block times 256 plus its length. A reader of other blocks checks it without the
+    /// lock, and so never waits for a write.
     blocks: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct Waiting {
     content: Vec<u8>,
-    /// The block behind the last one written.
+    /// The number of the block after the last one that was written.
     next: u64,
 }
 
 impl BlockRun {
-    /// Writes blocks from `first` on, all of one group of checksums. Those that follow the ones before may wait for more.
+    /// Writes consecutive blocks from `first` on, which must be in one checksum group. They may be buffered if they
+    /// continue the previous write.
     pub(in crate::tables) fn write(&self, file: &dyn DiskFile, first: u64, content: &[u8]) -> io::Result<()> {
         let mut waiting = self.waiting.lock();
         let count = (content.len() / BLOCK_BYTES) as u64;
-        // Between two groups there are checksums.
+        // A checksum page lies between two groups, so a run cannot cross from one group to the next.
         let follows = first == waiting.next && place_in_group(first) != 0;
         waiting.next = first + count;
         let held = self.blocks();
@@ -45,7 +47,7 @@ impl BlockRun {
             self.end(file, &mut waiting)?;
         }
         if !follows || count >= BLOCKS_MAX {
-            // A block without a neighbour is not copied once more.
+            // Buffering an isolated block or a full run would only add a copy.
             return file.write_all_at(content, block_offset(first));
         }
         waiting.content.extend_from_slice(content);
@@ -55,7 +57,7 @@ impl BlockRun {
         Ok(())
     }
 
-    /// Writes what waits if any of `blocks` is among it.
+    /// Writes the buffer to the file if it holds any of `blocks`.
     pub(in crate::tables) fn settle(&self, file: &dyn DiskFile, blocks: &Range<u64>) -> io::Result<()> {
         let held = self.blocks();
         if held.start < blocks.end && blocks.start < held.end {
@@ -64,7 +66,7 @@ impl BlockRun {
         Ok(())
     }
 
-    /// Writes what waits.
+    /// Writes the buffer to the file.
     pub(in crate::tables) fn settle_all(&self, file: &dyn DiskFile) -> io::Result<()> {
         self.end(file, &mut self.waiting.lock())
     }
@@ -74,7 +76,7 @@ impl BlockRun {
         if !held.is_empty() {
             file.write_all_at(&waiting.content, block_offset(held.start))?;
             waiting.content.clear();
-            // Last: who finds the blocks gone from here finds them in the file.
+            // This must come last: a reader that sees an empty range expects the blocks to be in the file.
             self.blocks.store(0, Ordering::Release);
         }
         Ok(())

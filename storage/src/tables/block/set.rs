@@ -4,7 +4,7 @@ use std::ops::Range;
 
 const WORD_BITS: u64 = u64::BITS as u64;
 
-/// Numbers of blocks.
+/// A set of block numbers.
 #[derive(Clone, Debug, Default)]
 pub(in crate::tables) struct BlockSet {
     words: Vec<u64>,
@@ -36,19 +36,19 @@ impl BlockSet {
         }
     }
 
-    /// Takes out all blocks that are in `others`.
+    /// Removes all blocks that are in `others`.
     pub(in crate::tables) fn remove_all(&mut self, others: &Self) {
         for (word, other) in self.words.iter_mut().zip(&others.words) {
             *word &= !other;
         }
     }
 
-    /// How many there are.
+    /// Returns the number of blocks in the set.
     pub(in crate::tables) fn len(&self) -> u64 {
         self.words.iter().map(|word| u64::from(word.count_ones())).sum()
     }
 
-    /// Blocks that follow each other, as long as they do; in order.
+    /// Returns the maximal runs of consecutive blocks, in ascending order.
     pub(in crate::tables) fn runs(&self) -> impl Iterator<Item = Range<u64>> {
         let mut from = 0;
         std::iter::from_fn(move || {
@@ -59,7 +59,8 @@ impl BlockSet {
         })
     }
 
-    /// The first block from `from` on whose bit is set in what `view` makes of its word.
+    /// Returns the first block at or after `from` whose bit is set, after `view` has been applied to each word of the
+    /// bitmap.
     fn next(&self, from: u64, view: impl Fn(u64) -> u64) -> Option<u64> {
         let first = (from / WORD_BITS) as usize;
         let mut hidden = bits(0..from % WORD_BITS);
@@ -74,7 +75,7 @@ impl BlockSet {
     }
 }
 
-/// Calls `with` for each word that `blocks` touch: its place, and their bits in it.
+/// Calls `with` for each word of the bitmap that `blocks` overlap, with the word's index and the mask of those blocks.
 fn for_each_word(blocks: Range<u64>, mut with: impl FnMut(usize, u64)) {
     let mut from = blocks.start;
     while from < blocks.end {
@@ -85,7 +86,7 @@ fn for_each_word(blocks: Range<u64>, mut with: impl FnMut(usize, u64)) {
     }
 }
 
-/// The bits of a word at these places.
+/// Returns a mask with the bits at these positions set.
 fn bits(places: Range<u64>) -> u64 {
     let below = |end: u64| match end {
         WORD_BITS => u64::MAX,

@@ -31,15 +31,15 @@ const FORMAT: u8 = 3;
 pub(super) const SLOTS_AT: usize = 64;
 /// Bytes of a commit slot.
 pub(super) const SLOT_BYTES: usize = 128;
-/// The smallest page; others are powers of two of it.
+/// Bytes of the smallest page. Every other page size is this times a power of two.
 pub(in crate::tables) const PAGE_BYTES: usize = 4096;
 pub(in crate::tables) const LEAF: u8 = 1;
 pub(in crate::tables) const BRANCH: u8 = 2;
-/// Bytes in front of the entries of a leaf.
+/// Bytes of a leaf page's header.
 pub(in crate::tables) const LEAF_HEAD_BYTES: usize = 4;
-/// Bytes of what says where a value of a leaf ends.
+/// Bytes of the end offset of a value in a leaf page.
 pub(in crate::tables) const VALUE_END_BYTES: usize = 4;
-/// Bytes in front of the children of a branch.
+/// Bytes of a branch page's header.
 pub(in crate::tables) const BRANCH_HEAD_BYTES: usize = 8;
 pub(in crate::tables) const CHECKSUM_BYTES: usize = 16;
 pub(in crate::tables) const PAGE_NUMBER_BYTES: usize = 8;
@@ -56,7 +56,7 @@ pub(in crate::tables) struct Regions {
 }
 
 impl Regions {
-    /// Where a page is.
+    /// Returns the blocks that a page occupies.
     pub(in crate::tables) fn blocks(&self, page: PageNumber) -> Range<u64> {
         let order = page >> 59;
         let number = page & (0xf_ffff >> order);
@@ -65,18 +65,18 @@ impl Regions {
         first..first + (1 << order)
     }
 
-    /// Where the pages of a region begin.
+    /// Returns the first block of a region's data pages.
     pub(in crate::tables) fn first_block(&self, region: u64) -> u64 {
         1 + region * (self.header_blocks + self.page_blocks) + self.header_blocks
     }
 
-    /// How many blocks of pages a whole region has.
+    /// Returns the number of data blocks in a full region.
     pub(in crate::tables) fn page_blocks(&self) -> u64 {
         self.page_blocks
     }
 }
 
-/// What redb's header says of the newest durable commit.
+/// The newest durable commit, as redb's header describes it.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::tables) struct Commit {
     pub(in crate::tables) regions: Regions,
@@ -89,7 +89,7 @@ pub(in crate::tables) struct Commit {
 }
 
 impl Commit {
-    /// None if there are no tables, or if something is not as expected.
+    /// Reads the header of `file`. Returns `None` if there are no tables, or if the header cannot be parsed.
     pub(in crate::tables) fn newest_durable(file: &BlockFile) -> Result<Option<Self>, Fault> {
         let mut header = [0; HEADER_BYTES];
         file.read_commits(&mut header)?;
@@ -114,7 +114,7 @@ impl Commit {
     }
 }
 
-/// The root of the table `name`, by the leaf at `tables` that is the whole table of tables.
+/// Returns the root page of the table `name`. The table of tables must consist of the single leaf `tables`.
 pub(in crate::tables) fn root_of_table(
     file: &BlockFile,
     regions: Regions,
@@ -150,7 +150,7 @@ fn root_in_leaf(leaf: &[u8], name: &str) -> Option<PageNumber> {
     None
 }
 
-/// Entries of a leaf, or keys of a branch.
+/// Returns the number of entries in a leaf page, or of keys in a branch page.
 pub(in crate::tables) fn entries_of(page: &[u8]) -> Option<usize> {
     let (bytes, _) = page.get(2..)?.split_first_chunk()?;
     Some(u16::from_le_bytes(*bytes).into())

@@ -31,10 +31,13 @@ pub(super) const DICTIONARIES: TableDefinition<u8, &[u8]> = TableDefinition::new
 /// Key of the only record of [`META`].
 pub(super) const STATE: &str = "state";
 
-/// The engine keeps the pages of a transaction in half of its cache. What no longer fits goes to the file before its checksums
-/// are known, and is read back and written again when they are. Rows of half as many bytes fit with all that they change.
+/// The size of redb's cache divided by the bytes of rows in one write transaction.
+///
+/// redb keeps a transaction's pages in half of its cache. Pages that do not fit are written before their checksums are
+/// known, so redb reads and writes them a second time. Rows of 25% of the cache fit, together with the pages that they
+/// change.
 const CACHE_PER_TRANSACTION: usize = 4;
-/// However small the cache, a commit is for more than a row or two.
+/// The least bytes of rows in one write transaction, so that a tiny cache does not cause a commit for each row.
 const TRANSACTION_BYTES_MIN: usize = 32 * 1024;
 
 /// An open database and the file below it.
@@ -48,7 +51,7 @@ pub(super) struct Engine {
 }
 
 impl Engine {
-    /// Starts an empty database in a file of its own.
+    /// Creates an empty database in a new file. The file is not synced until [`BlockFile::keep`] is called.
     pub(super) fn create(disk: &dyn Disk, path: &Path) -> Result<Self, Fault> {
         let file = disk
             .open(path, true)
@@ -58,7 +61,7 @@ impl Engine {
         Self::over(Arc::new(file), CacheBudget::default().tables)
     }
 
-    /// Opens a database, of whose pages `cache_bytes` are kept in memory, and takes its lock.
+    /// Opens and locks a database, with a page cache of `cache_bytes`.
     pub(super) fn open(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Result<Self, Fault> {
         let file = open_locked(disk, path)?;
         let has_restored_head = repair::restore_head(&Head::read(Arc::clone(&file), path)?)?;
@@ -77,8 +80,8 @@ impl Engine {
     fn over(file: Arc<BlockFile>, cache_bytes: usize) -> Result<Self, Fault> {
         let opened = Builder::new()
             .set_cache_size(cache_bytes)
-            // Every durable commit is two-phase and carries the allocator's state, so a sound file never needs the
-            // full repair; what asks for it is damaged, and the repair could fall back to an older state in silence.
+            // Every durable commit is two-phase and stores the allocator's state, so an intact file never needs redb's
+            // full repair. A file that needs it is corrupt, and the repair could silently fall back to an older commit.
             .set_repair_callback(|repair| repair.abort())
             .create_with_backend(Backend(file.clone()));
         match opened {
@@ -107,9 +110,10 @@ fn open_locked(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn DiskFile>, Fault>
     Ok(file)
 }
 
-/// What an error of redb means for the member.
+/// Converts an error of redb to the fault that stops the member.
 ///
-/// The file below knows better what happened: redb says "previous I/O error" from the second call on.
+/// The failure that `file` has recorded takes precedence, because redb reports only "previous I/O error" after the
+/// first call.
 pub(super) fn fault(file: &BlockFile, error: impl Into<redb::Error>) -> Fault {
     let path = file.path();
     if let Some(fault) = file.failure() {
@@ -118,7 +122,7 @@ pub(super) fn fault(file: &BlockFile, error: impl Into<redb::Error>) -> Fault {
     match error.into() {
         redb::Error::Io(error) => Fault::io("access", path, error),
         redb::Error::Corrupted(what) => Fault::damaged(path, 0, format!("{what}; {RESCUE}")),
-        // Of our own files no other version of redb's format is ever written.
+        // Kelson writes only one version of redb's format, so any other version is corruption.
         redb::Error::UpgradeRequired(version) => Fault::damaged(
             path,
             0,

@@ -40,32 +40,36 @@ const TRANSACTION_KEY: u8 = 5;
 /// A page number has 20 bits for the place of a page in its region.
 const ORDERS_MAX: usize = 21;
 
-/// Free blocks that stay, as a part of those in use, and so many beside: 256 KiB.
+/// One free block is kept for upcoming writes for every this many blocks in use.
 const KEPT_PART: u64 = 16;
+/// Number of free blocks that are kept in addition to those of [`KEPT_PART`]: 256 KiB.
 const KEPT_BLOCKS: u64 = 64;
 
-/// Nothing is done before there are so many times as many free blocks as those that stay.
+/// Punching begins when the free blocks exceed the kept ones by this factor. It then continues down to the kept ones.
 const BEGINS_AT: u64 = 2;
 
-/// Shorter runs stay: 64 KiB. A file of many small holes is slow to read.
+/// Length of the shortest free run that is punched, in blocks: 64 KiB. A file with many small holes is slow to read.
 const RUN_BLOCKS_MIN: u64 = 16;
 
-/// Blocks of one hole: 256 KiB. While the file system makes one nobody syncs anything, and the device may be told of it: holes
-/// of 4 MiB, one after the other, made syncs of the log take 2.4 ms instead of 0.2. Fewer: space comes back later.
+/// Size of the largest hole that one call punches, in blocks: 256 KiB.
+///
+/// The file system delays all fsyncs while it punches a hole, and may send a discard to the device. Consecutive holes of 4 MiB
+/// raise the WAL's fsync from 0.2 ms to 2.4 ms. With smaller holes, space is reclaimed more slowly.
 const HOLE_BLOCKS_MAX: u64 = 64;
 
 /// The plan and progress of hole punching since the last durable commit. Owned by the writer.
 #[derive(Debug, Default)]
 pub(in crate::tables) struct FreeSpace {
-    under_way: bool,
-    /// Whether `due` is of the newest durable commit.
+    /// Whether the last plan had holes to punch.
+    is_punching: bool,
+    /// Whether `due` was planned from the newest durable commit.
     is_planned: bool,
-    /// Holes to make, the next one last.
+    /// The holes to punch, in reverse order.
     due: Vec<Range<u64>>,
 }
 
 impl FreeSpace {
-    /// There is a new durable commit, which has other blocks free.
+    /// Discards the plan, because a new durable commit may use the blocks in it.
     pub(in crate::tables) fn plan_anew(&mut self) {
         self.is_planned = false;
         self.due.clear();
@@ -75,44 +79,49 @@ impl FreeSpace {
         self.is_planned
     }
 
-    /// Looks what the newest commit, which must be durable, has free and can do without. Returns how many blocks it uses, if it
-    /// tells.
+    /// Plans the holes for the newest commit, which must be durable. Returns the number of blocks that the commit uses,
+    /// or `None` if its allocator state cannot be read.
     pub(in crate::tables) fn plan(&mut self, file: &BlockFile) -> Result<Option<u64>, Fault> {
         self.is_planned = true;
         let Some(Free {
             blocks: mut spare,
-            of,
+            total,
         }) = Free::in_newest_commit(file)?
         else {
             return Ok(None);
         };
-        let used = of.saturating_sub(spare.len());
+        let used = total.saturating_sub(spare.len());
         if !file.makes_holes() {
             return Ok(Some(used));
         }
+        // Existing holes need no work, and blocks that were written after the commit are no longer free.
         file.keep_idle(&mut spare)?;
         let kept = used / KEPT_PART + KEPT_BLOCKS;
-        let too_many = if self.under_way { kept } else { kept * BEGINS_AT };
-        self.under_way = spare.len() > too_many;
-        if self.under_way {
+        // The two thresholds keep a file near the limit from being punched and refilled at every commit.
+        let too_many = if self.is_punching { kept } else { kept * BEGINS_AT };
+        self.is_punching = spare.len() > too_many;
+        if self.is_punching {
             self.due = longest(&spare, spare.len() - kept);
         }
         Ok(Some(used))
     }
 
-    /// Makes the next hole, if there is one to make. No transaction may be under way. Whether there are more.
+    /// Punches the next planned hole, if any, and returns whether more are planned. No write transaction may be in
+    /// progress.
     pub(in crate::tables) fn give_back(&mut self, file: &BlockFile) -> Result<bool, Fault> {
         let Some(hole) = self.due.pop() else {
             return Ok(false);
         };
         if !file.punch_unwritten(hole)? {
+            // The file system cannot punch holes at present. The next durable commit makes a new plan.
             self.due.clear();
         }
         Ok(!self.due.is_empty())
     }
 }
 
-/// So many blocks of the longest runs of `spare`, at the end of the file first, in holes to make; the first one last.
+/// Returns holes that cover up to `wanted` blocks of `spare`, in reverse order of punching. The longest runs are chosen
+/// first, and among equal ones those nearest to the end of the file.
 fn longest(spare: &BlockSet, mut wanted: u64) -> Vec<Range<u64>> {
     let mut runs: Vec<_> = spare
         .runs()
@@ -133,14 +142,15 @@ fn longest(spare: &BlockSet, mut wanted: u64) -> Vec<Range<u64>> {
     holes
 }
 
-/// Blocks that no page of a commit is in.
+/// The blocks that a commit does not use.
 struct Free {
     blocks: BlockSet,
-    /// How many blocks there are.
-    of: u64,
+    /// The number of all blocks, free or used.
+    total: u64,
 }
 
 impl Free {
+    /// Reads redb's allocator state. Returns `None` if the newest durable commit has none, or if it cannot be parsed.
     fn in_newest_commit(file: &BlockFile) -> Result<Option<Self>, Fault> {
         let Some(commit) = Commit::newest_durable(file)? else {
             return Ok(None);
@@ -150,8 +160,9 @@ impl Free {
         };
         let mut free = Self {
             blocks: BlockSet::default(),
-            of: 0,
+            total: 0,
         };
+        // Walk the whole table. It has one record for each region, and one that names the transaction which wrote it.
         let mut transaction = None;
         let mut pages = vec![root];
         while let Some(page) = pages.pop() {
@@ -174,11 +185,12 @@ impl Free {
                 return Ok(None);
             }
         }
-        // Else it is the state of an older commit.
+        // The state of an older commit lists blocks as free that may be in use now.
         Ok((transaction == Some(commit.transaction)).then_some(free))
     }
 
-    /// Adds what is free of region `number`, by the allocator's record of it.
+    /// Adds the free blocks of region `number`, from the allocator's `record` of that region. Returns `None` if it is
+    /// malformed.
     fn add_region(&mut self, number: u64, record: &[u8], regions: Regions) -> Option<()> {
         const BLOCKS_AT: usize = 4;
         const ENDS_AT: usize = 8;
@@ -198,12 +210,13 @@ impl Free {
             }
             start = end;
         }
-        self.of += blocks;
+        self.total += blocks;
         Some(())
     }
 }
 
-/// The level that counts of one of the allocator's sets: how many bits it has, and its words.
+/// Returns the bottom level of one of the allocator's bitmaps: its number of bits, and its words. The levels above only
+/// summarize it.
 fn last_level(set: &[u8]) -> Option<(u64, &[[u8; 8]])> {
     const ENDS_AT: usize = 4;
     let levels = u32_at(set, 0)? as usize;
@@ -218,7 +231,7 @@ fn last_level(set: &[u8]) -> Option<(u64, &[[u8; 8]])> {
     (words.len() as u64 * 64 >= bits).then_some((bits, words))
 }
 
-/// The bits that are not set, of the first `bits` ones.
+/// Returns the positions of the clear bits among the first `bits` bits of `words`.
 fn zeros(bits: u64, words: &[[u8; 8]]) -> impl Iterator<Item = u64> {
     let words = (0..)
         .zip(words)
@@ -232,7 +245,8 @@ fn zeros(bits: u64, words: &[[u8; 8]]) -> impl Iterator<Item = u64> {
         .take_while(move |bit| *bit < bits)
 }
 
-/// Hands each key and value of a leaf of the allocator's table to `with`. None if `with` returns none, or if it is none.
+/// Calls `with` for each key and value in a leaf of the allocator's table. Returns `None` if `with` does, or if the
+/// leaf is malformed.
 fn for_each_entry(leaf: &[u8], mut with: impl FnMut(&[u8; KEY_BYTES], &[u8]) -> Option<()>) -> Option<()> {
     let entries = entries_of(leaf)?;
     let keys_start = LEAF_HEAD_BYTES + 4 * entries;
@@ -246,7 +260,7 @@ fn for_each_entry(leaf: &[u8], mut with: impl FnMut(&[u8; KEY_BYTES], &[u8]) -> 
     Some(())
 }
 
-/// The pages below a branch.
+/// Returns the child pages of a branch page.
 fn children_of(branch: &[u8]) -> Option<Vec<PageNumber>> {
     let children = entries_of(branch)? + 1;
     let start = BRANCH_HEAD_BYTES + CHECKSUM_BYTES * children;

@@ -59,30 +59,34 @@ pub(in crate::tables) const GOD_BYTE_AT: usize = 9;
 const HEADER_PREFIX_BYTES: usize = 64;
 /// The unit that a disk writes or loses as a whole, in bytes.
 const SECTOR_BYTES: usize = 512;
-/// Scattered blocks come by one call if no more than so many that nobody asked for lie between two of them.
+/// The largest gap between two wanted blocks that one read covers, in blocks. Reading the gap is cheaper than another
+/// call.
 const SKIPPED_BLOCKS_MAX: u64 = 3;
-/// Blocks that come by one call at most.
+/// The most blocks that one read of scattered blocks covers.
 const RUN_BLOCKS_MAX: u64 = 32;
-/// A sync of more blocks than this sends so many at a time before it, see [`DiskFile::write_back_in_parts`]: a device takes
-/// some milliseconds for them if they are scattered.
+/// The number of dirty blocks that are written back at a time before an fsync, by [`DiskFile::write_back_in_parts`]. A
+/// device takes some milliseconds for this many scattered blocks, which bounds the delay of the WAL's fsyncs on the
+/// same device.
 const PART_BLOCKS: u64 = 16;
-/// More parts than so many cost more than they bring: they become larger, up to 1 MiB where large values are put without a pause.
+/// The most parts of one write-back. With more dirty blocks the parts grow, up to about 1 MiB under continuous large
+/// puts.
 const PARTS_MAX: u64 = 64;
-/// How long all rests between the parts take at most.
+/// The longest total time of the pauses between the parts of one write-back.
 const RESTS_MAX: Duration = Duration::from_millis(250);
-/// Between the parts of more blocks than this there are no rests: who has so much to write would fall behind, and apply would
-/// wait for the database. With rests the longest puts of 64 KiB took 2.5 s.
+/// The number of dirty blocks above which a write-back does not pause. With pauses the storage thread would fall
+/// behind, and apply would wait for the database: puts of 64 KiB then take up to 2.5 s.
 const RESTED_BLOCKS_MAX: u64 = 4096;
 
-/// A file of checked blocks, as redb's storage.
+/// The database file, as checksummed blocks.
 ///
-/// The first failure is the last thing that happens to it: everything after it fails too, so that no write or sync is
-/// ever repeated, and the failure is kept, because redb reports it as "previous I/O error" from then on.
+/// After the first failure every operation fails, so that no failed write or fsync is ever retried. That failure is
+/// recorded, because redb reports only "previous I/O error" from then on.
 #[derive(Debug)]
 pub(in crate::tables) struct BlockFile {
     file: Arc<dyn DiskFile>,
     path: PathBuf,
-    /// Bytes the engine may address: whole blocks, the header's included. 0 until the engine has initialised itself.
+    /// The file's length as redb sees it, in bytes: whole blocks, including the header's. It is 0 until redb has
+    /// initialized it.
     length: AtomicU64,
     checksums: Checksums,
     run: BlockRun,
@@ -98,11 +102,11 @@ pub(in crate::tables) struct BlockFile {
 /// Which blocks can become holes.
 #[derive(Debug, Default)]
 struct Space {
-    /// Those that take no space.
+    /// The blocks that are holes.
     holes: BlockSet,
-    /// Whether those are in it that there were when the file was opened.
+    /// Whether `holes` includes the holes that the file had when it was opened.
     holes_are_found: bool,
-    /// Those written since the sync of the newest durable commit.
+    /// The blocks that were written since the fsync of the newest durable commit.
     uncommitted: BlockSet,
     /// Whether the header has been written since the last sync. redb does that for a commit; it also syncs in the middle of a
     /// write, to make a longer file durable.
@@ -138,7 +142,7 @@ enum Failure {
 }
 
 impl BlockFile {
-    /// Starts a file: writes the superblock into an empty one. Durable with the engine's first sync.
+    /// Empties `file` and writes the superblock, which becomes durable with redb's first sync.
     pub(in crate::tables) fn create(file: Arc<dyn DiskFile>, path: &Path) -> Result<Self, Fault> {
         file.set_length(0)
             .and_then(|()| file.write_all_at(&head::superblock(), 0))
@@ -146,7 +150,7 @@ impl BlockFile {
         Ok(Self::over(file, path, 0))
     }
 
-    /// Opens a file that the engine has initialised, and checks its superblock.
+    /// Opens a file that redb has initialized, and checks its superblock and its length.
     ///
     /// # Errors
     /// [`Fault::Unusable`] for a newer format, [`Fault::Damaged`] for anything else that is not such a file.
@@ -158,8 +162,9 @@ impl BlockFile {
         Ok(opened)
     }
 
-    /// Refuses a file that has been cut. redb makes a longer file durable before its header says so, and a shorter
-    /// one after; but after a crash it takes whatever length it finds for the right one.
+    /// Refuses a truncated file. redb extends the file before it updates the header, and shrinks the file afterwards,
+    /// so an intact file is never shorter than its header specifies. redb does not check that: after a crash it accepts
+    /// any length.
     ///
     /// Syncs a file that is longer than its header specifies. A process that was killed while it extended the file leaves a
     /// length that is not durable, and redb's recovery writes that length into the header without a sync in between.
@@ -222,7 +227,7 @@ impl BlockFile {
         (self.file.sync()).map_err(|error| self.fault(self.failed("sync", error)))
     }
 
-    /// Where the file is.
+    /// Returns the file's path.
     pub(in crate::tables) fn path(&self) -> &Path {
         &self.path
     }
@@ -232,7 +237,7 @@ impl BlockFile {
         Arc::clone(&self.file)
     }
 
-    /// Bytes that the engine may address.
+    /// Returns the file's length as redb sees it, in bytes.
     pub(in crate::tables) fn length(&self) -> u64 {
         self.length.load(Ordering::Acquire)
     }
@@ -242,7 +247,7 @@ impl BlockFile {
         self.file.disk_bytes()
     }
 
-    /// Fails if something has failed before.
+    /// Fails if any earlier operation on the file has failed.
     fn check(&self) -> io::Result<()> {
         match &*self.failure.lock() {
             None => Ok(()),
@@ -250,7 +255,7 @@ impl BlockFile {
         }
     }
 
-    /// The first failure, as the fault that stops the member.
+    /// Returns the first failure, as the fault that stops the member.
     pub(in crate::tables) fn failure(&self) -> Option<Fault> {
         Some(match self.failure.lock().clone()? {
             Failure::Io {
@@ -271,7 +276,7 @@ impl BlockFile {
         })
     }
 
-    /// Notes a failed system call and hands the error on.
+    /// Records a failed system call, and returns its error.
     fn failed(&self, operation: &'static str, error: io::Error) -> io::Error {
         self.failure.lock().get_or_insert_with(|| Failure::Io {
             operation,
@@ -317,7 +322,7 @@ impl BlockFile {
         self.check_blocks(first, out)
     }
 
-    /// Whether this is what was written to the blocks from `first` on.
+    /// Verifies the checksums of `content`, which holds consecutive blocks from `first` on.
     fn check_blocks(&self, first: u64, content: &[u8]) -> io::Result<()> {
         for (number, block) in (first..).zip(content.chunks_exact(BLOCK_BYTES)) {
             if self.group(number)?.get(place_in_group(number)) != block_crc(number, block) {
@@ -327,13 +332,13 @@ impl BlockFile {
         Ok(())
     }
 
-    /// redb's header, whose commit slots only redb can check.
+    /// Reads redb's header. Its commit slots are not verified, because only redb can do that.
     pub(in crate::tables) fn read_commits(&self, header: &mut [u8; HEADER_BYTES]) -> Result<(), Fault> {
         let read = self.check().and_then(|()| self.read_header(0, header));
         read.map_err(|error| self.fault(error))
     }
 
-    /// The content of these blocks; none if there are not so many.
+    /// Returns the verified content of `blocks`, or `None` if they are not all in the file.
     pub(in crate::tables) fn read_range(&self, blocks: Range<u64>) -> Result<Option<Vec<u8>>, Fault> {
         let mut content = None;
         self.read_checked(&[blocks], &mut Vec::new(), |_, read| {
@@ -342,7 +347,8 @@ impl BlockFile {
         Ok(content)
     }
 
-    /// As [`BlockFile::read_scattered`], but fails for a damaged block, and hands on none from there on.
+    /// Reads like [`BlockFile::read_scattered`], and verifies each block. It fails at the first corrupt one, and visits
+    /// no later range.
     pub(in crate::tables) fn read_checked(
         &self,
         wanted: &[Range<u64>],
@@ -360,9 +366,11 @@ impl BlockFile {
         checked.map_err(|error| self.fault(error))
     }
 
-    /// Hands each of `wanted`, which must ascend, to `visit` with its place among them; none that is not in the file.
-    /// What lies close together comes by one call, by way of `buffer`. It may be damaged: to check blocks for a part of each that has
-    /// a checksum of its own was a tenth of a long list's CPU.
+    /// Calls `visit` with the index and the content of each range in `wanted`, which must be ascending. Ranges beyond
+    /// the end of the file are skipped. Nearby ranges are read into `buffer` with one system call.
+    ///
+    /// **The content is not verified.** The caller must verify what it uses, such as a row by the row's own checksum.
+    /// Verifying whole blocks in addition would cost 10% of a long list's CPU time.
     pub(in crate::tables) fn read_scattered(
         &self,
         wanted: &[Range<u64>],
@@ -372,6 +380,7 @@ impl BlockFile {
         self.check().map_err(|error| self.fault(error))?;
         let mut at = 0;
         while let Some(first) = wanted.get(at) {
+            // Extend the read over the following ranges while they are near. It cannot cross a checksum page.
             let mut run = first.clone();
             let mut next = at + 1;
             while let Some(blocks) = wanted.get(next)
@@ -398,7 +407,7 @@ impl BlockFile {
         Ok(())
     }
 
-    /// Fills `out` with the blocks from `first` on, as they are.
+    /// Fills `out` with the blocks from `first` on, without verifying them.
     fn read_run(&self, first: u64, out: &mut [u8]) -> io::Result<()> {
         throttle::yield_if_due();
         let all = first..first + (out.len() / BLOCK_BYTES) as u64;
@@ -413,12 +422,12 @@ impl BlockFile {
         Ok(())
     }
 
-    /// Bytes of the blocks written since the newest durable commit.
+    /// Returns the bytes of the blocks that were written since the newest durable commit.
     pub(in crate::tables) fn unsynced_bytes(&self) -> u64 {
         self.space.lock().uncommitted.len() * BLOCK_BYTES as u64
     }
 
-    /// Whether the file system takes blocks back.
+    /// Whether the file system can punch holes, as far as is known.
     pub(in crate::tables) fn makes_holes(&self) -> bool {
         !self.space.lock().holes_unsupported
     }
@@ -438,7 +447,7 @@ impl BlockFile {
         Ok(())
     }
 
-    /// The blocks that take no space, by the file system.
+    /// Asks the file system which blocks are holes.
     fn find_holes(&self) -> io::Result<BlockSet> {
         let mut holes = BlockSet::default();
         holes.insert(1..self.length() / BLOCK_BYTES as u64);
@@ -472,7 +481,7 @@ impl BlockFile {
                 .try_for_each(|(number, run)| self.file.make_hole(block_offset(number), run.len() as u64));
             if let Err(error) = punched {
                 return match error.kind() {
-                    // To note what is free takes space, too.
+                    // Punching a hole can need space for the file system's own metadata. A later attempt may succeed.
                     io::ErrorKind::StorageFull
                     | io::ErrorKind::QuotaExceeded
                     | io::ErrorKind::Interrupted => Ok(false),
@@ -486,7 +495,7 @@ impl BlockFile {
             space.holes.insert(blocks);
             crate::cover!("free_space_given_back");
         }
-        // A reader that waits to write goes before the next punch.
+        // A fair unlock lets a waiting write go before the next punch.
         MutexGuard::unlock_fair(space);
         Ok(true)
     }
@@ -497,6 +506,11 @@ impl BlockFile {
     }
 
     fn write_blocks(&self, first: u64, data: &[u8]) -> io::Result<()> {
+        // Block 0 is the header. A partial block would get no checksum, and could never be read again.
+        assert!(
+            first >= 1 && data.len().is_multiple_of(BLOCK_BYTES),
+            "a write consists of whole data blocks"
+        );
         throttle::yield_if_due();
         {
             // Waits for a punch in progress; later ones skip these blocks.
@@ -519,14 +533,14 @@ impl BlockFile {
         Ok(())
     }
 
-    /// Brings into the file what has been written.
+    /// Writes the blocks that are buffered in `run` to the file.
     fn settle(&self) -> io::Result<()> {
         self.run
             .settle_all(&*self.file)
             .map_err(|error| self.failed("write", error))
     }
 
-    /// The checksums of the group of block `number`.
+    /// Returns the checksums of the group that has block `number`, and reads them if they are not cached.
     fn group(&self, number: u64) -> io::Result<Arc<Group>> {
         let group = group_of(number);
         if let Some(group) = self.checksums.get(group) {
@@ -547,7 +561,7 @@ impl BlockFile {
             .map_err(|error| self.failed("resize", error))?;
         self.checksums.cut(groups_for(blocks));
         let before = self.length.swap(length, Ordering::AcqRel) / BLOCK_BYTES as u64;
-        // What a file grows by takes no space before it is written.
+        // The blocks that the file has gained are holes until they are written.
         self.space.lock().holes.insert(before.min(blocks)..blocks);
         Ok(())
     }
@@ -580,37 +594,54 @@ impl BlockFile {
     /// Makes all writes durable, unless the file is disposable.
     pub(in crate::tables) fn sync(&self) -> io::Result<()> {
         self.settle()?;
-        for (group, page) in self.checksums.take_changed() {
-            self.file
-                .write_all_at(&page, group_offset(group))
-                .map_err(|error| self.failed("write", error))?;
-        }
-        let (parts, rests_max) = {
-            let space = self.space.lock();
-            // A caller waits for an unthrottled thread.
-            let rests = throttle::is_enabled() && space.uncommitted.len() <= RESTED_BLOCKS_MAX;
-            (
-                parts(&space.uncommitted),
-                if rests { RESTS_MAX } else { Duration::ZERO },
-            )
-        };
-        let sync = || match self.is_disposable.load(Ordering::Relaxed) {
-            true => Ok(()),
-            false => self.file.sync(),
-        };
-        self.file
-            .write_back_in_parts(&parts, rests_max)
-            .and_then(|()| sync())
+        self.write_changed_checksums()?;
+        self.write_back()
+            .and_then(|()| self.fsync())
             .map_err(|error| self.failed("sync", error))?;
-        let copied = self.header_copy.lock().store(&*self.file);
-        copied
-            .and_then(|is_copied| if is_copied { sync() } else { Ok(()) })
+        // The copy is written only after the header is durable, so that one crash cannot tear both.
+        self.store_header_copy()
             .map_err(|error| self.failed("write", error))?;
+
+        // Only a sync that follows a write of the header completes a commit. After any other, the written blocks still count
+        // as free in the newest durable commit, and must stay protected from hole punching.
         let mut space = self.space.lock();
         if std::mem::take(&mut space.commits) {
             space.uncommitted = BlockSet::default();
         }
         Ok(())
+    }
+
+    fn write_changed_checksums(&self) -> io::Result<()> {
+        for (group, page) in self.checksums.take_changed() {
+            self.file
+                .write_all_at(&page, group_offset(group))
+                .map_err(|error| self.failed("write", error))?;
+        }
+        Ok(())
+    }
+
+    /// Sends the dirty blocks to the device in parts, so that the WAL's fsyncs need not wait behind all of them.
+    fn write_back(&self) -> io::Result<()> {
+        let space = self.space.lock();
+        let parts = parts(&space.uncommitted);
+        // Throttling is off while a caller waits for this thread, and a pause would delay that caller.
+        let may_pause = throttle::is_enabled() && space.uncommitted.len() <= RESTED_BLOCKS_MAX;
+        drop(space);
+        let pauses_max = if may_pause { RESTS_MAX } else { Duration::ZERO };
+        self.file.write_back_in_parts(&parts, pauses_max)
+    }
+
+    fn fsync(&self) -> io::Result<()> {
+        if self.is_disposable.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        self.file.sync()
+    }
+
+    /// Durably updates the copy of the header, if a commit has changed the header.
+    fn store_header_copy(&self) -> io::Result<()> {
+        let is_copied = self.header_copy.lock().store(&*self.file)?;
+        if is_copied { self.fsync() } else { Ok(()) }
     }
 
     /// Whether `offset..offset + length` is whole blocks behind the header and inside the file.
@@ -622,8 +653,8 @@ impl BlockFile {
     }
 }
 
-/// The file in parts with as many of `blocks` in each, at least [`PART_BLOCKS`], as far as they go; what is left of them makes
-/// no part.
+/// Divides the file into byte ranges that each have the same number of the dirty `blocks`, at least [`PART_BLOCKS`].
+/// Blocks that do not fill a last range are left to the fsync.
 fn parts(blocks: &BlockSet) -> Vec<Range<u64>> {
     let mut parts = Vec::new();
     let all = blocks.len();
@@ -645,7 +676,8 @@ fn parts(blocks: &BlockSet) -> Vec<Range<u64>> {
     parts
 }
 
-/// What redb owns of a [`BlockFile`]; [`crate::tables::Tables`] keeps the other handle, to learn what went wrong.
+/// redb's handle of a [`BlockFile`]. [`crate::tables::Tables`] keeps another one, from which it reads the cause of a
+/// failure.
 #[derive(Debug)]
 pub(in crate::tables) struct Backend(pub(in crate::tables) Arc<BlockFile>);
 
@@ -662,7 +694,7 @@ impl StorageBackend for Backend {
         } else if self.0.covers_blocks(offset, out.len()) {
             self.0.read_blocks(offset / BLOCK_BYTES as u64, out)
         } else {
-            // A page number from a sound block that points behind the end: the file has been cut.
+            // An intact block refers to a page beyond the end, so the file was truncated.
             Err(self
                 .0
                 .damaged(block_offset(offset / BLOCK_BYTES as u64), "a page is missing"))

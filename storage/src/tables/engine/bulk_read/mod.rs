@@ -30,19 +30,20 @@ use crate::tables::codec::Decoder;
 use crate::tables::schema::overflow;
 use crate::tables::schema::row::{self, Entry, Row, Stored, Unfinished};
 
-/// The rows as one durable commit left them.
+/// A reader of the rows of one durable commit.
 ///
 /// Its user must hold a read transaction that keeps their pages from being reused: of that commit, or of a later one if rows
 /// have only been appended in between. An append replaces no page but those on a tree's right edge, of which the reader has
 /// copies.
 pub(crate) struct BulkReader {
     rows: Arc<Tree<{ Revision::ENCODED_BYTES }>>,
-    /// None if no row has any.
+    /// The table of overflow pages, or `None` if no row has any.
     pieces: Option<Arc<Tree<{ overflow::KEY_BYTES }>>>,
 }
 
 impl BulkReader {
-    /// Returns the reader of the newest commit, which must be durable. None if the table is empty, or not as expected.
+    /// Returns a reader of the newest commit, which must be durable, or `None` if the table is empty or cannot be
+    /// parsed.
     pub(in crate::tables) fn of(file: &Arc<BlockFile>) -> Result<Option<Self>, Fault> {
         let Some(commit) = Commit::newest_durable(file)? else {
             return Ok(None);
@@ -56,8 +57,8 @@ impl BulkReader {
         }))
     }
 
-    /// Looks up the rows of `revisions`, which must ascend, and hands those that it finds to `found`, with their place
-    /// among `revisions`, in any order.
+    /// Looks up the rows of `revisions`, which must be ascending. Calls `found`, in any order, with each row that
+    /// exists and its index in `revisions`.
     pub(in crate::tables) fn rows(
         &self,
         decoder: &Decoder,
@@ -90,7 +91,7 @@ impl BulkReader {
         Ok(())
     }
 
-    /// Gives those rows, which have these places among `keys`, their pieces.
+    /// Reads the overflow pages of the given rows, each of which comes with its index in `keys`.
     fn put_together(
         &self,
         keys: &[[u8; Revision::ENCODED_BYTES]],
@@ -111,7 +112,7 @@ impl BulkReader {
         }
         pieces.look_up(&piece_keys, blocks, |place, content| {
             let (at, number) = pieces_of[place];
-            // One that is not the row's own leaves it without, and to the engine.
+            // If an overflow page does not fit the row, the row stays incomplete, and the caller reads it through redb.
             let _ = rows[at].1.put(number, content);
         })
     }

@@ -10,7 +10,7 @@ use crate::tables::engine::format::{
     Regions, VALUE_END_BYTES, entries_of, root_of_table, u32_at, u64_at,
 };
 
-/// No tree of a file that fits a disk is as high.
+/// A depth that no real tree reaches. It ends the descent if corrupt pages form a cycle.
 const LEVELS_MAX: usize = 16;
 
 /// A table with keys of `KEY_BYTES` bytes, as one durable commit left it. Its user must keep its pages from being reused,
@@ -23,7 +23,7 @@ pub(super) struct Tree<const KEY_BYTES: usize> {
 }
 
 impl<const KEY_BYTES: usize> Tree<KEY_BYTES> {
-    /// None if there is no such table, or it is empty or not as expected.
+    /// Opens a table. Returns `None` if it is missing, is empty, or cannot be parsed.
     pub(super) fn of(file: &Arc<BlockFile>, commit: Commit, name: &str) -> Result<Option<Self>, Fault> {
         let Some(mut page) = root_of_table(file, commit.regions, commit.tables, name)? else {
             return Ok(None);
@@ -58,9 +58,9 @@ impl<const KEY_BYTES: usize> Tree<KEY_BYTES> {
         self.right_edge.len() - 1
     }
 
-    /// Hands the content of each of `pages`, which are at `depth` below the root, to `visit` with its place among them.
-    /// Pages that are not in the file are left out. The last page of the level must be last, if it is among them.
-    /// `blocks` is memory that is used again.
+    /// Calls `visit` with the index and the content of each of `pages`, which are at `depth` below the root. Pages
+    /// beyond the end of the file are skipped. If the last page of the level is among `pages`, it must come last.
+    /// `blocks` is a reused buffer.
     pub(super) fn read(
         &self,
         (depth, pages): (usize, impl Iterator<Item = PageNumber>),
@@ -85,8 +85,8 @@ impl<const KEY_BYTES: usize> Tree<KEY_BYTES> {
         Ok(())
     }
 
-    /// Hands the values of `keys`, which must ascend, to `found`, with their place among `keys`, in any order; none of
-    /// those that it doesn't find. `blocks` is memory that is used again.
+    /// Looks up `keys`, which must be ascending. Calls `found`, in any order, with the index and the value of each key
+    /// that exists. `blocks` is a reused buffer.
     pub(super) fn look_up(
         &self,
         keys: &[[u8; KEY_BYTES]],
@@ -119,20 +119,21 @@ impl<const KEY_BYTES: usize> Tree<KEY_BYTES> {
         })
     }
 
-    /// Sorts the pages of the level at `depth` as they lie in the file, but the level's last page behind the others.
+    /// Sorts pages of the level at `depth` by their position in the file, except that the level's last page comes last.
     fn sort_for_reading(&self, depth: usize, level: &mut [WantedPage]) {
         let last = self.right_edge[depth].0;
         level.sort_by_key(|(page, _)| (*page == last, self.regions.blocks(*page).start));
     }
 }
 
-/// A page, and the places of the keys that are looked for in or below it.
+/// A page, with the indexes of the wanted keys that can be in it or below it.
 type WantedPage = (PageNumber, Range<usize>);
 
 /// A branch of a table with keys of `KEY_BYTES` bytes.
 pub(super) struct Branch<'a, const KEY_BYTES: usize> {
     children: &'a [u8],
-    /// Each is at or above all keys of the child at its place, and below those of the next.
+    /// The separator keys. Key `i` is at least as great as all keys of child `i`, and less than all keys of child `i +
+    /// 1`.
     separators: &'a [u8],
 }
 
@@ -164,13 +165,13 @@ impl<'a, const KEY_BYTES: usize> Branch<'a, KEY_BYTES> {
         u64_at(self.children, PAGE_NUMBER_BYTES * place).expect("there are as many children")
     }
 
-    /// Adds those to `children` that have any of the keys at the places `wanted`.
+    /// Appends to `children` each child page that can hold one of the keys with the indexes `wanted`.
     fn split(&self, keys: &[[u8; KEY_BYTES]], mut wanted: Range<usize>, children: &mut Vec<WantedPage>) {
         let (separators, _) = self.separators.as_chunks::<KEY_BYTES>();
         while let [first, others @ ..] = &keys[wanted.clone()] {
             let place = self.place_of(first);
             let last = separators.get(place).map_or(u128::MAX, number);
-            // One after the other: most children have one of them.
+            // A linear search is fastest here, because most children hold only one wanted key.
             let end = wanted.start + 1 + others.iter().take_while(|key| number(key) <= last).count();
             children.push((self.child(place), wanted.start..end));
             wanted.start = end;
@@ -178,7 +179,7 @@ impl<'a, const KEY_BYTES: usize> Branch<'a, KEY_BYTES> {
     }
 }
 
-/// A number that sorts as `key` does, and is compared without a branch.
+/// Returns a number that sorts like `key`, and that the CPU compares without branching.
 fn number<const KEY_BYTES: usize>(key: &[u8; KEY_BYTES]) -> u128 {
     const {
         assert!(
@@ -225,7 +226,8 @@ impl<'a, const KEY_BYTES: usize> Leaf<'a, KEY_BYTES> {
     }
 }
 
-/// Finds the values of `wanted` in a leaf: their places and they. None if it is no leaf.
+/// Returns the index and the value of each of the `wanted` keys that a leaf page has, or `None` if the page is not a
+/// leaf.
 fn values_of_leaf<const KEY_BYTES: usize>(
     page: &[u8],
     wanted: &[[u8; KEY_BYTES]],
