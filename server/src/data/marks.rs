@@ -19,8 +19,8 @@ use crate::config::Config;
 
 const KNOWN: &str = "known";
 const INSTANCE: &str = "instance";
-pub(super) const REMOVED: &str = "removed";
-pub(super) const WAS_REMOVED: &str = "was-removed";
+pub(crate) const REMOVED: &str = "removed";
+pub(crate) const WAS_REMOVED: &str = "was-removed";
 const RESTORED: &str = "restored";
 
 /// The first word of `restored` if the member resumed with the token that follows.

@@ -238,7 +238,7 @@ impl ShadowDir {
 mod tests {
     use super::*;
 
-    const VERSION_1: &str = include_str!("../../../tests/released/level-3/shadow-state");
+    const VERSION_1: &str = include_str!("../../tests/released/level-3/shadow-state");
 
     #[test]
     fn version_1_is_read_and_every_changed_bit_is_noticed() {

@@ -15,7 +15,6 @@ pub use self::queries::*;
 #[doc(hidden)]
 pub use self::released::{is_method, not_offered};
 use super::ServiceContext;
-use crate::rpc::errors::ClientError;
 use crate::security::auth::wall_time;
 
 /// Notes when the removal of a member has retired a key of simple tokens, which starts that key's grace period. It runs for as long
