@@ -40,7 +40,9 @@ impl AmnesiaGuard {
         };
         // The sighting must be durable before the peer can vote or acknowledge an entry here. Otherwise a restart of this
         // member would lose the only evidence that the peer has done so.
-        self.save(required_version, Some).await?;
+        let every_error_is_fatal = Some;
+        self.save(required_version, every_error_is_fatal).await?;
+        // From here on the peer counts toward the quorum that admits this member.
         self.contacts.send_if_modified(|contacts| {
             let has_room = contacts.len() < SIGHTINGS_MAX || contacts.contains_key(&peer);
             has_room && contacts.insert(peer, true) != Some(true)
@@ -48,8 +50,11 @@ impl AmnesiaGuard {
         Ok(())
     }
 
-    /// Repeats [`Self::check_peer`] on a connection that has passed it. It waits at most `timeout` for the disk, so that a
-    /// member whose disk hangs can still report that to its peers.
+    /// Repeats [`Self::check_peer`] on a connection that has passed it. It waits at most `timeout` for the disk, so
+    /// that a member whose disk hangs can still report that to its peers.
+    ///
+    /// A timeout counts as success. That is safe because the verdict is reached before the wait, and because the peer's
+    /// own incarnation was made durable when the connection was opened.
     pub(crate) async fn check_peer_again(
         &self,
         exchange: Exchange<'_>,
@@ -162,8 +167,8 @@ impl AmnesiaGuard {
 
     /// Whether an intact `peer` can have sent `report` before the sighting that contradicts it was made.
     ///
-    /// A peer that has really lost state stops when it reads this member's report. So a wrong answer here only decides
-    /// whether this member logs the loss too.
+    /// The connection is closed in either case. A wrong `true` only omits the log line and this exchange's verdict. The
+    /// peer still reaches its own verdict from this member's report.
     fn may_be_delayed(&self, peer: u64, report: &peer::IncarnationReport, since: Instant) -> bool {
         let records = self.records.lock();
         let (Some(running), Some(sighting)) = (report.own.last(), records.sightings.of(peer)) else {
@@ -173,7 +178,8 @@ impl AmnesiaGuard {
         // The peer has restarted since it sent the report, and its next process has reached this member first.
         let is_overtaken =
             running.number < sighting.number && records.sighted_at.get(&peer).is_some_and(is_recent);
-        // The reports of one process can arrive out of order, because they travel on several connections.
+        // The reports of one process can arrive out of order, because they travel on several connections. A report from
+        // before the peer's first vote makes it look wiped.
         let is_same_process = (running.number, running.nonce) == (sighting.number, sighting.nonce);
         is_overtaken || is_same_process
     }
@@ -210,8 +216,8 @@ fn is_malformed(report: &peer::IncarnationReport) -> bool {
 
 /// Whether a restore of the `other` member can void the sightings that `informant` has of it.
 ///
-/// It cannot if the informant has a history id that the other member lacks. The other member is then of another history,
-/// whatever its term.
+/// A restore shows as a jump in the member's term, which [`is_void`] looks for. But if the informant has a history id
+/// that the other member lacks, the other member belongs to another history, and the informant's sightings stay valid.
 fn restore_voids_records(informant: HistoryReport, other: HistoryReport) -> bool {
     informant.id == 0 || informant.id == other.id
 }

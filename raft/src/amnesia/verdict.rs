@@ -1,7 +1,13 @@
 //! [`verdict`]: what a member does when it meets a peer. No I/O.
 //!
-//! Both ends reach their verdict from the same two reports. A quorum decides between them: without one, neither stops
-//! the other, except that a member which has lost state must not vote.
+//! Each end of a connection reaches its own verdict, from the two members' reports and a few local facts. There are two
+//! rules:
+//!
+//! A member that has lost state stops, because it must not vote. The exception is a member that has a quorum or was
+//! just restored, and whose informant has no quorum.
+//!
+//! If two members have different histories, a member stops only if the other has a quorum that lists it, or if its own
+//! cluster was bootstrapped empty by accident.
 
 /// What a member tells a peer about its history. It is part of every hello and of every incarnation report. Releases
 /// before 0.4.0 send none.
@@ -76,7 +82,7 @@ pub(super) fn verdict(meeting: &Meeting) -> Verdict {
     let Meeting {
         own, peer, differs, ..
     } = *meeting;
-    // Only a quorum that counts this member as its own can make it stop.
+    // Whether the peer's side wins if the two have different data. For that it must be a quorum that lists this member.
     let peer_prevails =
         peer.history.has_quorum && peer.history.lists_receiver && !is_recreated(peer, own, differs);
 
@@ -87,7 +93,7 @@ pub(super) fn verdict(meeting: &Meeting) -> Verdict {
     if is_recreated(own, peer, differs) {
         return Verdict::Stop(Cause::Recreated);
     }
-    // Log positions of different histories cannot be compared, so the sightings do not matter.
+    // Log positions of different histories cannot be compared, so neither member counts as outdated.
     if differs {
         return if peer_prevails {
             Verdict::Stop(Cause::OtherHistory)

@@ -36,8 +36,8 @@ use crate::vote_state::VoteState;
 /// throughput.
 const ENTRIES_IN_FLIGHT_MAX: usize = 8;
 
-/// Time for which committed entries may fill the window before it grows. Followers apply on their own, so a slow apply
-/// here must not stop the writes that they forward.
+/// Time without an applied entry after which a window that is full of committed entries grows. Followers apply on their
+/// own, so one long apply on the leader must not stop the writes that they forward.
 const APPLY_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Number of entries to which the window can grow, which takes 32 s.
@@ -56,7 +56,7 @@ pub(crate) struct Batcher {
     /// lost while that vote stands, so a second copy can be dropped.
     accepted: Mutex<Option<(Vote, Accepted)>>,
     arrived: Notify,
-    /// Number of [`Pause`]s that exist. Nothing is proposed while it is above 0.
+    /// Number of [`Pause`]s that exist. No new batch leaves the queue while it is above 0.
     pauses: AtomicUsize,
     store: StoreReader,
     executor: Executor,
@@ -107,7 +107,8 @@ impl Batcher {
         }
         let is_new = |proposal: &Bytes| match (accepted.as_mut(), kinds(proposal).next()) {
             (Some((_, accepted)), Some((id, _))) => accepted.insert(id),
-            // This member does not lead, or the command has no id. Apply drops any copy that gets through.
+            // This member does not lead, or the bytes are no command. Apply recognizes a copy by its id, so letting one
+            // through is safe.
             _ => true,
         };
         self.queue.lock().extend(proposals.into_iter().filter(is_new));
@@ -153,8 +154,9 @@ impl Batcher {
 
     /// Returns the encoded time for the next entry, if the archive needs entries to be dated.
     ///
-    /// Entries must be dated from the command that starts the archive's timeline. That command may be in the log and not yet
-    /// applied, so a member that is configured to archive dates its entries in any case.
+    /// Entries must be dated from the command that starts the archive's timeline, which is the cluster's history in the
+    /// archive. That command may be in the log and not yet applied. So a member whose feed of changes to the archive is
+    /// enabled dates its entries as soon as the feature level allows it.
     fn stamp(&self) -> Option<Bytes> {
         let store = &self.store;
         let is_dated = store.has_timeline() || (store.feed().is_enabled() && store.allows_archive());

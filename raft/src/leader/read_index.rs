@@ -78,8 +78,9 @@ impl LeaderReads {
 
     /// Opens a round for the reads that have arrived before this call.
     ///
-    /// The future resolves with `None` if the leadership was not confirmed. Otherwise it has the read index, which is the
-    /// entry that a member must have applied before it serves those reads.
+    /// The future resolves with `None` if the leadership was not confirmed. Otherwise it has the read index, which is
+    /// the entry that a member must have applied before it serves those reads. The index is optional like openraft's
+    /// log ids, but is always present here, because a confirmed leader has committed an entry.
     pub(crate) fn confirm(&self) -> impl Future<Output = Option<Option<LogId>>> + Send + use<> {
         let (confirmed, wait) = oneshot::channel();
         let mut rounds = self.rounds.lock();
@@ -128,7 +129,7 @@ impl LeaderReads {
     }
 
     /// Records that `peer` had `vote` when it handled a request that was sent after round `number` began.
-    pub(crate) fn has_vote(&self, peer: u64, number: u64, vote: Vote) {
+    pub(crate) fn record_vote(&self, peer: u64, number: u64, vote: Vote) {
         let mut rounds = self.rounds.lock();
         // Heartbeat responses can lag behind vote checks.
         if rounds.votes.get(&peer).is_none_or(|(known, _)| *known <= number) {
@@ -255,12 +256,12 @@ mod tests {
         vote_state.commits(LogId::new_term_index(7, 41));
         let mut late = std::pin::pin!(reads.confirm());
         assert!(watch_rounds.has_changed().unwrap(), "it is asked for again");
-        reads.has_vote(2, asked, VOTE);
+        reads.record_vote(2, asked, VOTE);
         let index = LogId::new_term_index(7, 41);
         assert_eq!(early.as_mut().now_or_never(), Some(Some(Some(index))));
         assert_eq!(late.as_mut().now_or_never(), None);
         // One answer is enough for all that it was asked for after.
-        reads.has_vote(3, *watch_rounds.borrow_and_update(), VOTE);
+        reads.record_vote(3, *watch_rounds.borrow_and_update(), VOTE);
         assert_eq!(late.as_mut().now_or_never(), Some(Some(Some(index))));
     }
 
@@ -269,12 +270,12 @@ mod tests {
         let (reads, _) = reads(5);
         let stale = reads.newest_round();
         let mut read = std::pin::pin!(reads.confirm());
-        reads.has_vote(2, reads.newest_round(), VOTE);
+        reads.record_vote(2, reads.newest_round(), VOTE);
         for peer in 2..=5 {
-            reads.has_vote(peer, stale, VOTE);
+            reads.record_vote(peer, stale, VOTE);
         }
         assert_eq!(read.as_mut().now_or_never(), None);
-        reads.has_vote(3, reads.newest_round(), VOTE);
+        reads.record_vote(3, reads.newest_round(), VOTE);
         assert!(matches!(read.as_mut().now_or_never(), Some(Some(_))));
     }
 
@@ -310,12 +311,12 @@ mod tests {
         let mut first = std::pin::pin!(reads.confirm());
         let old = *watch_rounds.borrow();
         let mut second = std::pin::pin!(reads.confirm());
-        reads.has_vote(2, old, VOTE);
+        reads.record_vote(2, old, VOTE);
         assert_eq!(first.as_mut().now_or_never(), None);
-        reads.has_vote(3, *watch_rounds.borrow(), VOTE);
+        reads.record_vote(3, *watch_rounds.borrow(), VOTE);
         assert!(first.as_mut().now_or_never().is_some());
         assert_eq!(second.as_mut().now_or_never(), None, "2 was not asked again");
-        reads.has_vote(4, *watch_rounds.borrow(), VOTE);
+        reads.record_vote(4, *watch_rounds.borrow(), VOTE);
         assert!(second.as_mut().now_or_never().is_some());
     }
 
@@ -325,13 +326,13 @@ mod tests {
         let watch_rounds = reads.watch_rounds();
         let mut read = std::pin::pin!(reads.confirm());
         let later = Vote::new_committed(8, 3);
-        reads.has_vote(2, *watch_rounds.borrow(), later);
+        reads.record_vote(2, *watch_rounds.borrow(), later);
         assert_eq!(read.as_mut().now_or_never(), None);
         // This member has voted for another itself.
         vote_state.votes(later);
-        reads.has_vote(3, *watch_rounds.borrow(), VOTE);
+        reads.record_vote(3, *watch_rounds.borrow(), VOTE);
         assert_eq!(read.as_mut().now_or_never(), None);
-        reads.has_vote(2, *watch_rounds.borrow(), later);
+        reads.record_vote(2, *watch_rounds.borrow(), later);
         assert_eq!(read.as_mut().now_or_never(), None);
     }
 }

@@ -60,7 +60,7 @@ impl PeerService {
                         Kind::VoteCheckReply => {
                             let message: peer::VoteCheckReply = frame.message()?;
                             if let Some(vote) = &message.vote {
-                                self.reads.has_vote(peer, message.round, vote_of(Some(vote))?);
+                                self.reads.record_vote(peer, message.round, vote_of(Some(vote))?);
                             }
                         }
                         Kind::LeaderRequest => {

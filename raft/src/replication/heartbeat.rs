@@ -227,7 +227,7 @@ impl Heartbeats {
                 } else {
                     sent.read_round
                 };
-                reads.has_vote(sent.peer, round, *vote);
+                reads.record_vote(sent.peer, round, *vote);
                 tenure.accepted(sent.peer, sent.at);
                 return true;
             }

@@ -198,9 +198,13 @@ fn entry_delivery(report: &Report, member: &Member, name: &str) -> Vec<Problem> 
     });
     let lost = member.cannot_send_entries.then(|| {
         let text = format!(
-            "Member {name} has stepped down, because heartbeats passed between it and a quorum, and writes did not.");
-let remedy = "Check the MTU between it and its followers, and any firewall or proxy that limits the size of packets.";
-warning_about("cannot_send_entries", &member.id, text).with_remedy(remedy).critical_if(true)
+            "Member {name} has stepped down, because heartbeats passed between it and a quorum, and writes did not."
+        );
+        let remedy = "Check the MTU between it and its followers, and any firewall or proxy that limits the size of \
+                      packets.";
+        warning_about("cannot_send_entries", &member.id, text)
+            .with_remedy(remedy)
+            .critical_if(true)
     });
     let unforwarded = member.cannot_forward_to.iter().map(|id| {
         let text = format!(

@@ -125,7 +125,7 @@ pub(crate) struct Problem {
 pub(crate) struct ProblemParts {
     /// What is wrong.
     pub symptom: String,
-    /// What to do about it. Without one, the doctor gives its own advice for the problem's kind.
+    /// What to do about it. It is `None` for the kinds for which the doctor has advice of its own.
     pub remedy: Option<String>,
     /// Whether `symptom` names the member at fault.
     pub names_member: bool,

@@ -15,6 +15,10 @@
 //!
 //! `docs/internals/file-format.md` lists what this module assumes of redb.
 //!
+//! redb uses a buddy allocator for each region of the file. A page of *order* `n` has 2^n blocks, and the allocator keeps one
+//! bitmap, or *set*, of the free pages of each order. In this layout, `3 u8` is a byte with the value 3, and `-` marks a field
+//! that is skipped.
+//!
 //! ```text
 //! table   "allocator_state", with 5-byte keys: 3 u8 | region u32;
 //!         or 5 u8 | - u32, whose value is the transaction u64
@@ -60,7 +64,7 @@ const HOLE_BLOCKS_MAX: u64 = 64;
 /// The plan and progress of hole punching since the last durable commit. Owned by the writer.
 #[derive(Debug, Default)]
 pub(in crate::tables) struct FreeSpace {
-    /// Whether the last plan had holes to punch.
+    /// Whether the last plan found too many free blocks. The lower of the two thresholds then applies to the next plan.
     is_punching: bool,
     /// Whether `due` was planned from the newest durable commit.
     is_planned: bool,

@@ -1,8 +1,9 @@
 //! [`BlockFile`]: redb's storage backend, with a checksum on every block.
 //!
-//! redb trusts the pages that it reads: a flipped bit yields a wrong value, loses rows or fails an assertion.
-//! This layer keeps a CRC-32 over the number and content of each 4,096-byte block and verifies it on every
-//! read. Corruption becomes an error with a byte offset before redb sees the data.
+//! redb trusts the pages that it reads: a flipped bit yields a wrong value, loses rows or fails an assertion. This
+//! layer keeps a CRC-32 over the number and content of each 4,096-byte block, and verifies it whenever redb reads the
+//! block. Corruption becomes an error with a byte offset before redb sees the data. Only [`BlockFile::read_scattered`]
+//! leaves the verification to its caller.
 //!
 //! ```text
 //! 0      superblock, written once:
@@ -79,8 +80,8 @@ const RESTED_BLOCKS_MAX: u64 = 4096;
 
 /// The database file, as checksummed blocks.
 ///
-/// After the first failure every operation fails, so that no failed write or fsync is ever retried. That failure is
-/// recorded, because redb reports only "previous I/O error" from then on.
+/// The first failure is recorded. After it, every call through [`Backend`] fails, so that redb never retries a failed
+/// write or fsync. The record also keeps the cause, for which redb reports only "previous I/O error" from then on.
 #[derive(Debug)]
 pub(in crate::tables) struct BlockFile {
     file: Arc<dyn DiskFile>,
@@ -366,8 +367,8 @@ impl BlockFile {
         checked.map_err(|error| self.fault(error))
     }
 
-    /// Calls `visit` with the index and the content of each range in `wanted`, which must be ascending. Ranges beyond
-    /// the end of the file are skipped. Nearby ranges are read into `buffer` with one system call.
+    /// Calls `visit` with the index and the content of each range in `wanted`, which must be ascending. A read that
+    /// would pass the end of the file is skipped with all of its ranges. Nearby ranges are read into `buffer` with one system call.
     ///
     /// **The content is not verified.** The caller must verify what it uses, such as a row by the row's own checksum.
     /// Verifying whole blocks in addition would cost 10% of a long list's CPU time.
@@ -602,8 +603,11 @@ impl BlockFile {
         self.store_header_copy()
             .map_err(|error| self.failed("write", error))?;
 
-        // Only a sync that follows a write of the header completes a commit. After any other, the written blocks still count
-        // as free in the newest durable commit, and must stay protected from hole punching.
+        // A sync without a write of the header, as when the file grows, is no part of a commit. The written blocks then
+        // still count as free in the newest durable commit, and must stay protected from hole punching.
+        //
+        // The first phase of a commit already clears them. That is safe because `Tables::write_with` discards the plan
+        // of holes before the commit, and holds the write lock until the commit has ended.
         let mut space = self.space.lock();
         if std::mem::take(&mut space.commits) {
             space.uncommitted = BlockSet::default();
