@@ -14,7 +14,8 @@
 //! Outside of it: HTTP/2 and TLS, the server's side of joining, corruption of what a disk holds. Other suites have those. A clock of
 //! another rate is one of election and heartbeat timers only.
 
-#[cfg(not(tokio_unstable))]
+// rustdoc does not get the compiler's flags.
+#[cfg(not(any(tokio_unstable, doc, doctest)))]
 compile_error!(
     "the simulation needs `--cfg tokio_unstable`; add it to RUSTFLAGS, which overrides .cargo/config.toml"
 );
