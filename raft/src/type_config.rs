@@ -1,6 +1,7 @@
 //! openraft's type parameters, the payload type of a log entry, and conversions of log positions.
 
 use std::fmt;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -36,6 +37,22 @@ pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfi
 pub(crate) type MembershipNow = Arc<dyn Fn() -> Arc<StoredMembership> + Send + Sync>;
 /// The last log id and the membership of a snapshot.
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
+
+/// Returns the ids of the voters in ascending order, without allocating.
+///
+/// openraft's own `voter_ids` builds several sets for each call. That is too slow for code that runs at every append.
+pub(crate) fn voters_of(membership: &StoredMembership) -> impl Iterator<Item = u64> {
+    let configs = membership.get_joint_config();
+    let lowest_from = move |from: Bound<u64>| {
+        let lowest_of_each = configs
+            .iter()
+            .filter_map(|voters| voters.range((from, Bound::Unbounded)).next());
+        lowest_of_each.min().copied()
+    };
+    std::iter::successors(lowest_from(Bound::Unbounded), move |id| {
+        lowest_from(Bound::Excluded(*id))
+    })
+}
 
 /// The data that openraft's membership keeps for a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -115,4 +132,21 @@ pub(crate) fn position(id: &LogId) -> LogPosition {
 /// Converts a log position to openraft's log id.
 pub(crate) fn log_id(position: LogPosition) -> LogId {
     LogId::new_term_index(position.term, position.index)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_voters_are_those_that_openraft_lists() {
+        let cases: [&[&[u64]]; 3] = [&[&[7]], &[&[0, 5, u64::MAX]], &[&[1, 2, 3], &[2, 3, 4]]];
+        for configs in cases {
+            let configs = configs.iter().map(|voters| voters.iter().copied().collect());
+            let membership = Membership::new_with_defaults(configs.collect(), [9]);
+            let stored = StoredMembership::new(None, membership);
+            assert!(voters_of(&stored).eq(stored.voter_ids()), "{stored}");
+        }
+        assert_eq!(voters_of(&StoredMembership::default()).count(), 0);
+    }
 }

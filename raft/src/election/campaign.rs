@@ -17,7 +17,7 @@ use super::vote_lease::release_openraft_lease;
 use crate::health::ElectionReason;
 use crate::network::connection::PeerContext;
 use crate::state_machine::Raft;
-use crate::type_config::{TypeConfig, Vote, position};
+use crate::type_config::{TypeConfig, Vote, position, voters_of};
 use crate::vote_state::{VoteSave, VoteState};
 
 /// The task that starts this member's campaigns.
@@ -71,10 +71,10 @@ impl Campaign {
     }
 
     fn situation(&self, server: &RaftServerMetrics<TypeConfig>, save: &VoteSave) -> Situation {
-        let voters = || server.membership_config.voter_ids();
+        let voters = || voters_of(&server.membership_config);
         // A voter whose removal is not committed may have the longest log, so that no other can win. It then
         // leads until the removal is committed (Raft thesis 4.2.2).
-        let committed = server.committed_membership_config.voter_ids();
+        let committed = voters_of(&server.committed_membership_config);
         let is_voter = voters().chain(committed).any(|id| id == server.id);
         let leader = save.vote.filter(Vote::is_committed);
         let leader = leader.map(|vote| vote.leader_id.voted_for);

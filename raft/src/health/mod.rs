@@ -35,7 +35,7 @@ pub use self::links::OneWayLink;
 use self::links::{Links, has_clique};
 pub(crate) use self::report::{Report, ReportExtension};
 use crate::config::LeaderPriority;
-use crate::type_config::MembershipNow;
+use crate::type_config::{MembershipNow, voters_of};
 
 /// What is known of the health of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -125,7 +125,7 @@ impl Health {
     }
 
     fn voters(&self) -> BTreeSet<u64> {
-        (self.members)().voter_ids().collect()
+        voters_of(&(self.members)()).collect()
     }
 
     /// Records a response of `peer` on a connection that this member dialed. Release 0.2.0 sends no report.
@@ -276,15 +276,13 @@ impl Health {
             let report = links.report_of(*voter, now);
             report.is_some_and(|(report, _)| report.cannot_forward_to.contains(&self.id))
         };
-        2 * members.voter_ids().filter(is_cut_off).count() > members.voter_ids().count()
+        2 * voters_of(&members).filter(is_cut_off).count() > voters_of(&members).count()
     }
 
     /// Returns the longest round trip to a voter that responds.
     pub(crate) fn longest_round_trip(&self) -> Duration {
         let (members, links, now) = ((self.members)(), self.links.lock(), Instant::now());
-        let round_trips = members
-            .voter_ids()
-            .filter_map(|peer| links.report_of(peer, now)?.1);
+        let round_trips = voters_of(&members).filter_map(|peer| links.report_of(peer, now)?.1);
         round_trips.max().unwrap_or_default()
     }
 

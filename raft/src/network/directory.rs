@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::peer_status::PeerStatuses;
 use crate::codec::{decode_membership, encode_membership, log_id_message, log_id_of};
 use crate::config::MembershipOptions;
-use crate::type_config::{MembershipNow, StoredMembership};
+use crate::type_config::{MembershipNow, StoredMembership, voters_of};
 
 /// Maximum number of URLs that are kept of those that a peer advertises.
 const ADVERTISED_URLS_MAX: usize = 8;
@@ -206,7 +206,7 @@ impl Directory {
 
     /// Whether this member is the only voter, or has a leader and is connected to a quorum that does not need `peer`.
     pub(crate) fn has_quorum_without(&self, peer: u64) -> bool {
-        let voters: Vec<u64> = self.members().voter_ids().collect();
+        let voters: Vec<u64> = voters_of(&self.members()).collect();
         let contacts = self.contacts.borrow();
         let present = voters
             .iter()

@@ -21,6 +21,7 @@ use crate::network::keeper::Keeper;
 use crate::network::session::{Session, ended};
 use crate::runtime::executor::Tasks;
 use crate::state_machine::Raft;
+use crate::type_config::StoredMembership;
 
 /// Keeps this member and its peers informed of each other.
 pub(crate) struct Gossip {
@@ -41,33 +42,44 @@ impl Gossip {
         let directory = &self.context.directory;
         let (mut server, mut heard) = (self.raft.server_metrics(), directory.watch_heard());
         let mut running = BTreeMap::<u64, Vec<AbortHandle>>::new();
+        let mut followed = None;
         loop {
             server.borrow_and_update();
             heard.mark_unchanged();
             let members = directory.members();
-            running.retain(|id, tasks| {
-                let stays = members.get_node(id).is_some();
-                if !stays {
-                    tasks.iter().for_each(AbortHandle::abort);
-                    directory.disconnected(*id);
-                    directory.statuses.discard(*id);
-                    self.context.health.forget(*id);
-                }
-                stays
-            });
-            let others = || members.nodes().filter(|(id, _)| **id != self.context.id);
-            if members.nodes().next().is_some() {
-                let urls = others().flat_map(|(_, node)| node.urls.iter().cloned());
-                self.context.amnesia.set_peer_urls(urls.collect());
-            }
-            for (&id, _) in others() {
-                running.entry(id).or_insert_with(|| self.connect(id));
+            // openraft's server metrics also change at every append from the leader.
+            if followed.as_ref() != Some(&members) {
+                self.match_tasks_to(&members, &mut running);
+                followed = Some(members);
             }
             tokio::select! {
                 biased;
                 changed = server.changed() => if changed.is_err() { return },
                 _ = heard.changed() => {}
             }
+        }
+    }
+
+    /// Stops the `running` tasks of the peers that are not in `members`, and starts those of the new peers.
+    fn match_tasks_to(&self, members: &StoredMembership, running: &mut BTreeMap<u64, Vec<AbortHandle>>) {
+        let directory = &self.context.directory;
+        running.retain(|id, tasks| {
+            let stays = members.get_node(id).is_some();
+            if !stays {
+                tasks.iter().for_each(AbortHandle::abort);
+                directory.disconnected(*id);
+                directory.statuses.discard(*id);
+                self.context.health.forget(*id);
+            }
+            stays
+        });
+        let others = || members.nodes().filter(|(id, _)| **id != self.context.id);
+        if members.nodes().next().is_some() {
+            let urls = others().flat_map(|(_, node)| node.urls.iter().cloned());
+            self.context.amnesia.set_peer_urls(urls.collect());
+        }
+        for (&id, _) in others() {
+            running.entry(id).or_insert_with(|| self.connect(id));
         }
     }
 

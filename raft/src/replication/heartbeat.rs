@@ -27,7 +27,7 @@ use crate::election::tenure::StepDown;
 use crate::network::frame::{Frame, Kind};
 use crate::network::session::Response;
 use crate::state_machine::Raft;
-use crate::type_config::{StoredMembership, Vote, log_id};
+use crate::type_config::{StoredMembership, Vote, log_id, voters_of};
 
 /// Time without a quorum after which a leader steps down, in election timeouts. It must not keep the followers that it
 /// still reaches from voting (Raft thesis 6.2).
@@ -140,7 +140,7 @@ impl Heartbeats {
                 delivery.tick(self.progress(&vote, &members));
             }
             // M56: a leader without a quorum keeps sending heartbeats.
-            if let Some(successor) = support.successor(context.id, members.voter_ids())
+            if let Some(successor) = support.successor(context.id, voters_of(&members))
                 && !mutant!("M56")
             {
                 cover!("leader_lost_quorum");
@@ -149,10 +149,10 @@ impl Heartbeats {
                 return self.network.tenure.step_down(term, successor);
             }
             // A leader whose own disk has stalled gives way only if another voter's works.
-            let loses_entries = !delivery.reaches_quorum(members.voter_ids());
+            let loses_entries = !delivery.reaches_quorum(voters_of(&members));
             if (loses_entries || (is_tick && context.health.misses_commands_of_quorum()))
                 && !context.health.has_stalled()
-                && let Some(successor) = support.successor_among_others(context.id, members.voter_ids())
+                && let Some(successor) = support.successor_among_others(context.id, voters_of(&members))
             {
                 let term = vote.leader_id.term;
                 let cause = match loses_entries {
