@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -116,6 +117,7 @@ impl Disk for RealDisk {
             syncs: self.syncs,
             punches_holes: self.punches_holes,
             direct: Mutex::default(),
+            is_locked: AtomicBool::new(false),
         }))
     }
 
@@ -178,6 +180,17 @@ struct RealFile {
     punches_holes: bool,
     /// None unless the last change was a write past the cache.
     direct: Mutex<Option<Direct>>,
+    is_locked: AtomicBool,
+}
+
+impl Drop for RealFile {
+    /// Closing the file would not always release its lock. A child process that another thread is starting shares the lock until it
+    /// has executed its program.
+    fn drop(&mut self) {
+        if *self.is_locked.get_mut() {
+            let _ = rustix::fs::flock(&self.file, FlockOperation::Unlock);
+        }
+    }
 }
 
 impl RealFile {
@@ -293,7 +306,9 @@ impl DiskFile for RealFile {
     }
 
     fn try_lock(&self) -> io::Result<()> {
-        lock_exclusively(&self.file)
+        lock_exclusively(&self.file)?;
+        self.is_locked.store(true, Ordering::Relaxed);
+        Ok(())
     }
 }
 
@@ -342,6 +357,23 @@ mod tests {
         reader.unlock().unwrap();
         lock_exclusively(file.as_file()).unwrap();
         assert_eq!(as_on_nfs(&reader).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    }
+
+    #[test]
+    fn a_lock_ends_with_its_file_although_a_child_has_inherited_the_descriptor() {
+        let path = tempfile::NamedTempFile::new().unwrap();
+        let locked = RealFile {
+            file: path.reopen().unwrap(),
+            syncs: false,
+            punches_holes: false,
+            direct: Mutex::default(),
+            is_locked: AtomicBool::new(false),
+        };
+        locked.try_lock().unwrap();
+        let _inherited = locked.file.try_clone().unwrap();
+        lock_exclusively(path.as_file()).unwrap_err();
+        drop(locked);
+        lock_exclusively(path.as_file()).unwrap();
     }
 
     #[test]
