@@ -148,8 +148,8 @@ enum Ending {
 
 /// Logs etcd's lines for a member that was removed. That is no failure: the process exits with code 0.
 fn log_removal(config: &Config) {
-    warn!(error = %Fault::Removed, "data-dir" = %config.data_dir.display(), "server error");
-    warn!("data-dir used by this member must be removed");
+    warn!(error = %Fault::Removed, "server error");
+    warn!("data-dir" = %config.data_dir.display(), "data-dir used by this member must be removed");
 }
 
 fn failed(cause: &ServerError) -> Exit {
