@@ -3,12 +3,17 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use http::uri::PathAndQuery;
 use kelson_launcher::client::{between, delete_between, put, single};
 use kelson_launcher::http::get;
 use kelson_launcher::watching::on_key;
 use kelson_launcher::{Client, eventually};
 use kelson_proto::etcdserverpb as pb;
 use tokio::time::{Instant, sleep};
+use tonic::client::Grpc;
+use tonic::transport::Endpoint;
+use tonic::{Request, Streaming};
+use tonic_prost::ProstCodec;
 
 use crate::cluster::members::Members;
 use crate::cluster::settings::{MEMBERS, kelson};
@@ -187,30 +192,29 @@ async fn the_alarm_clears_although_the_last_write_has_left_a_quota_of_tombstones
 async fn a_slow_list_causes_no_run_of_compactions_and_does_not_keep_the_cluster_read_only() {
     let cluster = Members::start_light(&kelson(), &["--quota-backend-bytes=67108864", FLAGS[1]]).await;
     let (leader, large) = (cluster.leader(0).await, "v".repeat(1 << 20));
-    let (client, reader) = (cluster.client(leader), cluster.client(leader));
+    let client = cluster.client(leader);
     for number in 0..24 {
         client.put(&format!("k/{number}"), &large).await;
     }
-    let _unread = reader.kv().range_stream(between("k/", "k0")).await.unwrap();
-    while client.put_request(put("k/0", &large)).await.is_ok() {}
-    let compacted = async || {
-        cluster[leader]
-            .metric("etcd_debugging_mvcc_compact_revision")
-            .await
-    };
-    let waiting = eventually("a compaction beyond the list", async || {
-        Some(compacted().await).filter(|at| *at > 25)
-    })
-    .await;
-    sleep(Duration::from_secs(2)).await;
-    assert_eq!(
-        compacted().await,
-        waiting,
-        "the next compaction must wait for this one"
-    );
-    assert!(
-        client.put_request(put("small", "")).await.is_err(),
-        "the list holds up the deletion"
-    );
+    // The generated client would read the whole response of Range at once. A RangeStream holds up no compaction.
+    let endpoint = Endpoint::from_shared(format!("http://{}", cluster.endpoints()[leader])).unwrap();
+    let mut grpc = Grpc::new(endpoint.connect_lazy()).max_decoding_message_size(usize::MAX);
+    grpc.ready().await.unwrap();
+    let path = PathAndQuery::from_static("/etcdserverpb.KV/Range");
+    let list = grpc.server_streaming(Request::new(between("k/", "k0")), path, ProstCodec::default());
+    let mut unread: Streaming<pb::RangeResponse> = list.await.unwrap().into_inner();
+    // This key is the last of the list, so the list still needs its old value.
+    let mut newest = 0;
+    while let Ok(response) = client.put_request(put("k/9", &large)).await {
+        newest = response.header.unwrap().revision;
+    }
+
     wait_until_writable(&client).await;
+    let compacted = cluster[leader]
+        .metric("etcd_debugging_mvcc_compact_revision")
+        .await;
+    // Compactions that did not wait for each other would have reached the newest revision by now.
+    assert!(compacted + 4 < newest.cast_unsigned(), "{compacted} of {newest}");
+    let error = unread.message().await.map(drop).unwrap_err();
+    assert!(error.message().contains("compacted"), "{error}");
 }

@@ -100,6 +100,9 @@ async fn a_removal_ends_the_key_for_good_also_if_all_members_crash_right_after_i
 async fn a_member_that_heals_itself_ends_the_key() {
     let scratch = tempfile::tempdir().unwrap();
     let mut members = cluster::<3>(scratch.path(), "m");
+    for member in &mut members {
+        member.flags.push("--auth-token-ttl=6".to_owned());
+    }
     start_all(&mut members, KELSON, NEWEST_LEVEL).await;
     members[0].client().enable_auth(FIRST).await;
     let token = members[2].log_in(FIRST).await.unwrap();
@@ -110,6 +113,17 @@ async fn a_member_that_heals_itself_ends_the_key() {
     for member in &members {
         member.put(&new).await.unwrap();
     }
-    // The others accept the old key for one more TTL.
-    assert_invalid(members[2].put(&token).await);
+    // Each member accepts the old key for one more TTL. Both tokens stay in use meanwhile, so neither expires for being idle.
+    let refusals = kelson_launcher::eventually("the end of the key on every member", async || {
+        let mut refusals = Vec::new();
+        for member in &members {
+            member.put(&new).await.unwrap();
+            refusals.extend(member.put(&token).await.err());
+        }
+        (refusals.len() == members.len()).then_some(refusals)
+    })
+    .await;
+    for refusal in refusals {
+        assert_invalid(Err::<(), _>(refusal));
+    }
 }
