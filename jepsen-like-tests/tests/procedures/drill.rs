@@ -271,8 +271,13 @@ impl Drill {
             .unwrap_or_default();
         let is_of_etcd = last.starts_with("panic: ") || last.contains(".go:");
         let directory = self.cluster.data(member).display().to_string();
+        // As in etcd, a removed member reports its removal in two lines, and the second is about the directory.
+        let removal_names_directory = last.contains("permanently removed")
+            && log
+                .lines()
+                .any(|line| line.contains("data-dir used by this member") && line.contains(&directory));
         assert!(
-            last.contains(&directory) || is_of_etcd,
+            last.contains(&directory) || removal_names_directory || is_of_etcd,
             "the refusal does not name {directory}: {last}"
         );
         self.assert_doctor_spares_the_quorum().await;
