@@ -19,6 +19,7 @@
 //! | [`config`], [`error`], [`metrics`], `progress` | settings, errors, metrics and progress reports |
 //! | [`runtime`] | tasks, threads, wake-ups between them and fatal errors, real or simulated |
 //! | `type_config`, `codec` | openraft's type parameters; the encoding of entries and votes |
+//! | `server_watch` | openraft's role, vote and membership, for tasks that wait for a change |
 //! | `vote_state` | the current vote and commit index, readable without openraft's core |
 //! | `pending` | this member's proposals that await their outcome |
 //! | `amnesia` | detection of a member that has lost durable state; the restore of all members from copies |
@@ -117,6 +118,7 @@ mod quarantine;
 mod released;
 mod replication;
 pub mod runtime;
+mod server_watch;
 mod state_machine;
 pub mod stopwatch;
 #[cfg(feature = "testing")]

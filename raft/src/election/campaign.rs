@@ -16,6 +16,7 @@ use super::timer::{Situation, Timer};
 use super::vote_lease::release_openraft_lease;
 use crate::health::ElectionReason;
 use crate::network::connection::PeerContext;
+use crate::server_watch::ServerWatch;
 use crate::state_machine::Raft;
 use crate::type_config::{TypeConfig, Vote, position, voters_of};
 use crate::vote_state::{VoteSave, VoteState};
@@ -23,6 +24,7 @@ use crate::vote_state::{VoteSave, VoteState};
 /// The task that starts this member's campaigns.
 pub(crate) struct Campaign {
     pub(crate) raft: Raft,
+    pub(crate) server: ServerWatch,
     pub(crate) context: Arc<PeerContext>,
     pub(crate) evidence: Arc<LeaderEvidence>,
     pub(crate) vote_state: Arc<VoteState>,
@@ -34,11 +36,11 @@ pub(crate) struct Campaign {
 impl Campaign {
     /// Campaigns whenever the timer is due, from the admission of this member until the node stops.
     pub(crate) async fn run(self) {
-        let mut metrics = self.raft.server_metrics();
+        let mut metrics = self.server.clone();
         let mut votes = self.vote_state.watch_vote();
         self.context.amnesia.admitted().await;
         // The members of a new cluster start together, so all but the one with the lowest id wait.
-        let lowest = metrics.borrow_watched().membership_config.voter_ids().min();
+        let lowest = metrics.borrow_and_update().membership_config.voter_ids().min();
         let is_first = votes.borrow().vote.is_none() && lowest == Some(self.context.id);
         let rng = StdRng::seed_from_u64(self.seed);
         let mut timer = Timer::new(self.election_timeout, rng, is_first, Instant::now());

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ServerState;
-use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -18,7 +17,7 @@ use super::evidence::LeaderEvidence;
 use super::tenure::Tenure;
 use crate::error::ProposeError;
 use crate::network::connection::PeerContext;
-use crate::state_machine::Raft;
+use crate::server_watch::ServerWatch;
 use crate::type_config::TypeConfig;
 
 /// The current leader and term. `leader` is 0 if none is known.
@@ -80,7 +79,7 @@ impl LeadershipHistory {
 
 /// Keeps `leadership` and `history` up to date until the node stops.
 pub(crate) async fn watch_leadership(
-    raft: Raft,
+    mut metrics: ServerWatch,
     evidence: Arc<LeaderEvidence>,
     tenure: Arc<Tenure>,
     history: Arc<Mutex<LeadershipHistory>>,
@@ -88,7 +87,6 @@ pub(crate) async fn watch_leadership(
     context: Arc<PeerContext>,
     election_timeout: Duration,
 ) {
-    let mut metrics = raft.server_metrics();
     let mut step_downs = tenure.watch();
     let mut tick = tokio::time::interval(election_timeout / 4);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

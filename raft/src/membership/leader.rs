@@ -21,6 +21,7 @@ use crate::health::ElectionReason;
 use crate::leader::read_index::LeaderReads;
 use crate::leader::transfer::Transfer;
 use crate::network::connection::PeerContext;
+use crate::server_watch::ServerWatch;
 use crate::state_machine::Raft;
 use crate::type_config::{Membership, StoredMembership};
 
@@ -267,8 +268,7 @@ impl MemberChanges {
     }
 
     /// Promotes each joining voter that has caught up while this member leads, until the node stops.
-    pub(crate) async fn promote_joining_voters(self: Arc<Self>) {
-        let mut server = self.raft.server_metrics();
+    pub(crate) async fn promote_joining_voters(self: Arc<Self>, mut server: ServerWatch) {
         loop {
             let membership = server.borrow_and_update().membership_config.clone();
             let joining = if self.raft.is_leader() {

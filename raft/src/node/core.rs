@@ -9,6 +9,7 @@ use openraft::{Config, SnapshotPolicy};
 use super::recovery::unusable;
 use crate::config::NodeConfig;
 use crate::runtime::fault::FaultSignal;
+use crate::server_watch::ServerRelay;
 use crate::state_machine::Raft;
 
 /// Time for which the target of a leadership transfer waits for the leader's log (`ensure_log_flushed_for_transfer_leader` in
@@ -49,12 +50,15 @@ pub(super) fn raft_config(config: &NodeConfig) -> Result<Config, Fault> {
         .map_err(|error| unusable(&config.data_dir, format!("consensus settings: {error}")))
 }
 
-/// Raises a fault when openraft's core stops. A member without it must exit rather than keep accepting
-/// requests that it cannot serve.
-pub(super) async fn watch_core(raft: Raft, fault: FaultSignal, data_dir: std::path::PathBuf) {
-    // The full metrics change with every message, whereas these rarely do. Their channel closes with the core.
-    let mut server = raft.server_metrics();
-    while server.changed().await.is_ok() {}
+/// Runs `relay` until openraft's core stops, and then raises a fault. A member without the core must exit rather than
+/// keep accepting requests that it cannot serve.
+pub(super) async fn watch_core(
+    raft: Raft,
+    relay: ServerRelay,
+    fault: FaultSignal,
+    data_dir: std::path::PathBuf,
+) {
+    relay.run().await;
     let state = raft.metrics().borrow_watched().running_state.clone();
     let cause = state.err().map(|fatal| format!(": {fatal}")).unwrap_or_default();
     fault.raise(unusable(&data_dir, format!("consensus has stopped{cause}")));

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kelson_proto::peer;
-use openraft::async_runtime::WatchReceiver;
 use prost::Message;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
@@ -20,13 +19,13 @@ use crate::network::frame::Kind;
 use crate::network::keeper::Keeper;
 use crate::network::session::{Session, ended};
 use crate::runtime::executor::Tasks;
-use crate::state_machine::Raft;
+use crate::server_watch::ServerWatch;
 use crate::type_config::StoredMembership;
 
 /// Keeps this member and its peers informed of each other.
 pub(crate) struct Gossip {
     pub(crate) context: Arc<PeerContext>,
-    pub(crate) raft: Raft,
+    pub(crate) server: ServerWatch,
     pub(crate) tasks: Tasks,
     pub(crate) election_timeout: Duration,
 }
@@ -40,14 +39,14 @@ impl Gossip {
     /// Runs the tasks of each peer, as peers are added and removed.
     async fn follow_membership(&self) {
         let directory = &self.context.directory;
-        let (mut server, mut heard) = (self.raft.server_metrics(), directory.watch_heard());
+        let (mut server, mut heard) = (self.server.clone(), directory.watch_heard());
         let mut running = BTreeMap::<u64, Vec<AbortHandle>>::new();
         let mut followed = None;
         loop {
             server.borrow_and_update();
             heard.mark_unchanged();
             let members = directory.members();
-            // openraft's server metrics also change at every append from the leader.
+            // Most wake-ups are for a message from the leader or a new vote, and leave the peers as they are.
             if followed.as_ref() != Some(&members) {
                 self.match_tasks_to(&members, &mut running);
                 followed = Some(members);
@@ -104,7 +103,7 @@ impl Gossip {
     /// needs as many as a voter would, because it may have been promoted before it lost its data.
     async fn admit(&self) {
         let (guard, directory) = (&self.context.amnesia, &self.context.directory);
-        let (mut server, mut heard) = (self.raft.server_metrics(), directory.watch_heard());
+        let (mut server, mut heard) = (self.server.clone(), directory.watch_heard());
         let mut contacts = guard.contacts();
         let needs_quorum = !guard.is_admitted();
         let mut deadline = (!needs_quorum).then(|| Instant::now() + self.election_timeout);

@@ -14,9 +14,7 @@ use kelson_storage::revision::LogPosition;
 use kelson_storage::snapshot::ImageWriter;
 use kelson_storage::store::{Store, StoreReader};
 use kelson_storage::wal::{Recovered, Wal};
-use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::WatchReceiver;
-use openraft::metrics::RaftServerMetrics;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
@@ -65,11 +63,12 @@ use crate::replication::waiting_peers::WaitingPeers;
 use crate::runtime::executor::{Blocked, Running, Tasks};
 use crate::runtime::fault::FaultSignal;
 use crate::runtime::wakeups::batched;
+use crate::server_watch::{ServerMetrics, ServerWatch};
 use crate::state_machine::hashes::StateHashes;
 use crate::state_machine::snapshot::SnapshotSource;
 use crate::state_machine::storage_thread::StorageThread;
 use crate::state_machine::{Feeds, LeaseChange, Raft, StateMachine, StateMachineParts};
-use crate::type_config::{MembershipNow, StoredMembership, TypeConfig, log_id};
+use crate::type_config::{MembershipNow, StoredMembership, log_id};
 use crate::vote_state::VoteState;
 
 /// Time added to the dial and hello timeouts, beyond their multiple of the election timeout. Source: etcd's
@@ -109,6 +108,7 @@ struct StateLayer {
 /// The running openraft core, and the state that it shares with the layers above it.
 struct ConsensusLayer {
     raft: Raft,
+    server: ServerWatch,
     context: Arc<PeerContext>,
     vote_state: Arc<VoteState>,
     network: Network,
@@ -401,8 +401,8 @@ fn peer_context(
     })
 }
 
-/// Starts openraft over the log, the state machine and the outbound RPCs. It replays the committed entries
-/// first.
+/// Starts openraft over the log, the state machine and the outbound RPCs, and the task that supervises its core.
+/// openraft replays the committed entries first.
 async fn start_consensus(
     base: &Base,
     log: &LogLayer,
@@ -458,8 +458,12 @@ async fn start_consensus(
     if let Some(applied) = state.applied.borrow().0 {
         vote_state.commits(log_id(applied));
     }
+    let (server, relay) = ServerWatch::new(raft.server_metrics(), config.election_timeout / 4);
+    let (fault, data_dir) = (base.fault.clone(), config.data_dir.clone());
+    base.tasks.spawn(watch_core(raft.clone(), relay, fault, data_dir));
     Ok(ConsensusLayer {
         raft,
+        server,
         context,
         batcher: Arc::new(Batcher::new(
             config.id,
@@ -540,7 +544,7 @@ fn start_election(base: &Base, consensus: &ConsensusLayer) -> ElectionLayer {
     let history = Arc::new(Mutex::new(LeadershipHistory::default()));
     let (leadership_sender, leadership) = watch::channel(Leadership::default());
     tasks.spawn(watch_leadership(
-        raft.clone(),
+        consensus.server.clone(),
         consensus.evidence.clone(),
         consensus.network.tenure.clone(),
         history.clone(),
@@ -550,6 +554,7 @@ fn start_election(base: &Base, consensus: &ConsensusLayer) -> ElectionLayer {
     ));
     let campaign = Campaign {
         raft: raft.clone(),
+        server: consensus.server.clone(),
         evidence: consensus.evidence.clone(),
         vote_state: consensus.vote_state.clone(),
         context: context.clone(),
@@ -558,12 +563,13 @@ fn start_election(base: &Base, consensus: &ConsensusLayer) -> ElectionLayer {
     };
     let gossip = Gossip {
         context: context.clone(),
-        raft: raft.clone(),
+        server: consensus.server.clone(),
         tasks: tasks.clone(),
         election_timeout: config.election_timeout,
     };
     let heartbeats = Heartbeats {
         raft: raft.clone(),
+        server: consensus.server.clone(),
         network: consensus.network.clone(),
         interval: config.heartbeat,
     };
@@ -574,8 +580,8 @@ fn start_election(base: &Base, consensus: &ConsensusLayer) -> ElectionLayer {
     ElectionLayer { leadership, history }
 }
 
-/// Starts log purging, the consistency check, the supervision of openraft's core, and the preparation for a
-/// downgrade. Returns the flag that the last one sets.
+/// Starts log purging, the consistency check, and the preparation for a downgrade. Returns the flag that the last one
+/// sets.
 fn start_maintenance(
     base: &Base,
     log: &LogLayer,
@@ -611,7 +617,6 @@ fn start_maintenance(
         retention,
     ));
     tasks.spawn(check.run());
-    tasks.spawn(watch_core(raft.clone(), fault.clone(), config.data_dir.clone()));
     let is_ready = Arc::<AtomicBool>::default();
     let level = LevelWatch {
         raft: raft.clone(),
@@ -678,7 +683,7 @@ fn start_membership(
         transfer: local.transfer.clone(),
     };
     tasks.spawn(give_way.run());
-    tasks.spawn(local.clone().promote_joining_voters());
+    tasks.spawn(local.clone().promote_joining_voters(consensus.server.clone()));
     tasks.spawn(level.run());
     tasks.spawn(roster.run(state.membership.clone()));
     if base.options.joined && !context.amnesia.has_run(config.id) {
@@ -747,8 +752,6 @@ fn fault_of(blocked: Blocked, config: &NodeConfig) -> Fault {
         Blocked::Interrupted(_) => unusable(&config.data_dir, format!("opening: {blocked}")),
     }
 }
-
-type ServerMetrics = WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>;
 
 /// Returns a function that reads the effective membership, which is empty until `metrics` is set.
 fn membership_of(metrics: Arc<OnceLock<ServerMetrics>>) -> MembershipNow {

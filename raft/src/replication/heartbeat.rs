@@ -26,6 +26,7 @@ use crate::codec::{log_id_message, vote_message};
 use crate::election::tenure::StepDown;
 use crate::network::frame::{Frame, Kind};
 use crate::network::session::Response;
+use crate::server_watch::ServerWatch;
 use crate::state_machine::Raft;
 use crate::type_config::{StoredMembership, Vote, log_id, voters_of};
 
@@ -40,6 +41,7 @@ const DELIVERY_TIMEOUTS: u32 = 7;
 /// Sends heartbeats whenever this member leads.
 pub(crate) struct Heartbeats {
     pub(crate) raft: Raft,
+    pub(crate) server: ServerWatch,
     pub(crate) network: Network,
     pub(crate) interval: Duration,
 }
@@ -55,7 +57,7 @@ struct Sent {
 impl Heartbeats {
     /// Runs until the node stops.
     pub(crate) async fn run(self) {
-        let mut metrics = self.raft.server_metrics();
+        let mut metrics = self.server.clone();
         let mut votes = self.network.vote_state.watch_vote();
         let mut step_downs = self.network.tenure.watch();
         loop {
