@@ -78,7 +78,7 @@ impl LeaderEvidence {
     }
 
     /// Whether the last message from `leader` is so recent that this member must not vote for another.
-    pub(super) fn lease_holds(&self, leader: u64, election_timeout: Duration) -> bool {
+    pub(crate) fn lease_holds(&self, leader: u64, election_timeout: Duration) -> bool {
         self.heard().is_some_and(|heard| {
             let percent = if heard.is_lost {
                 LEASE_PERCENT

@@ -9,6 +9,7 @@
 //! lease calls in [`calls`].
 
 mod calls;
+mod losses;
 mod reads;
 
 use std::io;
@@ -30,8 +31,10 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use self::calls::LeaderCalls;
+use self::losses::Losses;
 use self::reads::ReadQueue;
 use crate::codec::vote_message;
+use crate::election::evidence::LeaderEvidence;
 use crate::election::leadership::{Leadership, LeadershipHistory};
 use crate::error::{LeaderCallError, ProposeError, ReadIndexError};
 use crate::leader::batcher::Batcher;
@@ -64,6 +67,7 @@ pub(crate) struct Forwarder {
     pending: Arc<Mutex<PendingProposals>>,
     reads: Mutex<ReadQueue>,
     calls: Mutex<LeaderCalls>,
+    losses: Mutex<Losses>,
     wake: Notify,
     vote_state: Arc<VoteState>,
     context: Arc<PeerContext>,
@@ -103,6 +107,7 @@ pub(crate) struct Watched {
     pub(crate) history: Arc<Mutex<LeadershipHistory>>,
     pub(crate) applied: watch::Receiver<(Option<LogPosition>, u64)>,
     pub(crate) log: LogStorage,
+    pub(crate) evidence: Arc<LeaderEvidence>,
 }
 
 impl Forwarder {
@@ -112,6 +117,7 @@ impl Forwarder {
             pending: parts.pending,
             reads: Mutex::new(ReadQueue::default()),
             calls: Mutex::new(LeaderCalls::default()),
+            losses: Mutex::default(),
             wake: Notify::new(),
             vote_state: parts.vote_state,
             context: parts.context,
@@ -231,6 +237,7 @@ impl Forwarder {
         while watched.leadership.has_changed().is_ok() {
             let leadership = *watched.leadership.borrow_and_update();
             self.begin_again();
+            self.report_losses(&watched, false);
             if leadership.leader == 0 {
                 self.wait_for_leader(&mut watched, &mut sweep).await;
             } else if leadership.leader == self.context.id {
@@ -311,6 +318,7 @@ impl Forwarder {
                 _ = watched.applied.changed(), if self.reads.lock().waits_for_apply() => self.on_applied(watched),
                 _ = sweep.tick() => {
                     watched.history.lock().connection_lost(Instant::now());
+                    self.report_losses(watched, false);
                     self.sweep(watched);
                 }
             }
@@ -333,6 +341,7 @@ impl Forwarder {
                         if link.session().is_none() {
                             watched.history.lock().connection_lost(Instant::now());
                         }
+                        self.report_losses(watched, session.has_outlasted_silence());
                         if self.sweep(watched) {
                             self.pending.lock().resend_all();
                         }
@@ -340,8 +349,21 @@ impl Forwarder {
                 }
             }
         };
-        // The next attempt must wait for another connection.
-        forwarding.await.inspect_err(|_| session.close())
+        forwarding.await.inspect_err(|_| {
+            // The next attempt must wait for another connection.
+            session.close();
+            if session.has_ended_silent() {
+                self.losses.lock().connection_fell_silent();
+            }
+        })
+    }
+
+    /// Updates the part of this member's health report that says whether its forwarded writes are being lost.
+    fn report_losses(&self, watched: &Watched, connection_works: bool) {
+        let now @ Leadership { leader, term } = *watched.leadership.borrow();
+        let hears_leader = watched.evidence.lease_holds(leader, self.election_timeout);
+        let are_lost = self.losses.lock().update(now, hears_leader, connection_works);
+        *self.context.health.delivery.cannot_forward.lock() = are_lost.then_some((leader, term));
     }
 
     /// This member's vote, if it is that of the leader that it follows.

@@ -17,8 +17,8 @@ pub(crate) struct DeliveryFaults {
     failed: Mutex<Option<Instant>>,
     /// By peer: when its link last held back an append for seconds.
     narrow: Mutex<BTreeMap<u64, Instant>>,
-    /// By peer: when the last two forwarding connections to it were replaced because they were silent, oldest first.
-    replaced: Mutex<BTreeMap<u64, (Option<Instant>, Instant)>>,
+    /// The leader that this member's forwarded writes do not reach, and its term.
+    pub(crate) cannot_forward: Mutex<Option<(u64, u64)>>,
 }
 
 impl DeliveryFaults {
@@ -35,27 +35,6 @@ impl DeliveryFaults {
     /// Whether this member has just stepped down because its entries reached no quorum.
     pub(crate) fn cannot_send_entries(&self) -> bool {
         self.failed.lock().is_some_and(|at| at.elapsed() < REPORTED_FOR)
-    }
-
-    /// Records that the forwarding connection to `peer` has fallen silent, although a new one could be dialed.
-    pub(crate) fn record_replaced_forwarding(&self, peer: u64) {
-        let mut replaced = self.replaced.lock();
-        let previous = replaced.get(&peer).map(|(_, last)| *last);
-        replaced.insert(peer, (previous, Instant::now()));
-    }
-
-    /// Returns the peers that this member can dial, but that its forwarded commands do not reach.
-    ///
-    /// One silent connection proves nothing, because a firewall may have forgotten it. If its replacement falls silent too, the
-    /// network passes the small handshake and loses what follows.
-    pub(super) fn cannot_forward_to(&self) -> Vec<u64> {
-        let is_recent = |at: &Instant| at.elapsed() < REPORTED_FOR;
-        let mut replaced = self.replaced.lock();
-        replaced.retain(|_, (_, last)| is_recent(last));
-        let repeated = replaced
-            .iter()
-            .filter(|(_, (previous, _))| previous.as_ref().is_some_and(is_recent));
-        repeated.map(|(peer, _)| *peer).collect()
     }
 
     pub(super) fn record_narrow_link(&self, peer: u64) {

@@ -58,7 +58,7 @@ pub struct MemberHealth {
     pub cannot_send_entries: bool,
     /// The members whose links have delayed its entries by seconds, in the last 30 s.
     pub narrow_links: Vec<u64>,
-    /// The members that it could dial in the last 30 s, but that its forwarded commands did not reach.
+    /// The leader, while its heartbeats arrive and the commands that this member forwards do not reach it.
     pub cannot_forward_to: Vec<u64>,
     /// How strongly it is preferred as the leader.
     pub leader_priority: LeaderPriority,
@@ -194,7 +194,9 @@ impl Health {
         report.is_in_doubt = admission.is_in_doubt;
         report.cannot_send_entries = self.delivery.cannot_send_entries();
         report.narrow_links = self.delivery.narrow_links();
-        report.cannot_forward_to = self.delivery.cannot_forward_to();
+        if let Some((leader, term)) = *self.delivery.cannot_forward.lock() {
+            (report.cannot_forward_to, report.cannot_forward_in) = (vec![leader], term);
+        }
 
         let links = self.links.lock();
         (report.dials_only, report.dialed_only_by) = links.one_way(now);
@@ -270,11 +272,11 @@ impl Health {
 
     /// Whether a quorum of the voters reports that its commands do not reach this member. Fewer reports do not count against a
     /// leader, because the fault may be that of the followers which send them.
-    pub(crate) fn misses_commands_of_quorum(&self) -> bool {
+    pub(crate) fn misses_commands_of_quorum(&self, term: u64) -> bool {
         let (members, links, now) = ((self.members)(), self.links.lock(), Instant::now());
         let is_cut_off = |voter: &u64| {
             let report = links.report_of(*voter, now);
-            report.is_some_and(|(report, _)| report.cannot_forward_to.contains(&self.id))
+            report.is_some_and(|(report, _)| report.cannot_forward_in == term)
         };
         2 * voters_of(&members).filter(is_cut_off).count() > voters_of(&members).count()
     }

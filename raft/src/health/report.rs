@@ -73,12 +73,16 @@ pub(crate) struct Report {
     /// The peers whose links have just delayed its entries by seconds.
     #[prost(fixed64, repeated, tag = "20")]
     pub(crate) narrow_links: Vec<u64>,
-    /// The peers that it can dial, but that its forwarded commands do not reach.
+    /// The leader, if its heartbeats arrive and the commands that the sender forwards do not reach it.
     #[prost(fixed64, repeated, tag = "21")]
     pub(crate) cannot_forward_to: Vec<u64>,
     /// The number of its [`LeaderPriority`]. An older release sends none, which reads as the default.
     #[prost(sint32, tag = "22")]
     pub(crate) leader_priority: i32,
+    /// The term to which `cannot_forward_to` applies. Release 0.5.0 sends none. A leader ignores that release's list, because the list
+    /// also names peers after ordinary outages.
+    #[prost(uint64, tag = "23")]
+    pub(crate) cannot_forward_in: u64,
 }
 
 impl Report {

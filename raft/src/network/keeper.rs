@@ -27,8 +27,6 @@ pub(crate) enum Event<'a> {
     Up(&'a Session),
     /// The connection has ended or fallen silent.
     Down(&'a io::Error),
-    /// The connection is still silent, and a new one has been dialed in its place.
-    Replaced,
     DialFailed(&'a io::Error),
 }
 
@@ -123,7 +121,6 @@ impl<O: FnMut(Event<'_>)> Keeper<O> {
                 () = session.until(Status::Open) => kelson_storage::cover!("silent_connection_recovered"),
                 replacement = self.dial() => {
                     kelson_storage::cover!("silent_connection_replaced");
-                    (self.observe)(Event::Replaced);
                     return replacement;
                 }
             }

@@ -72,6 +72,7 @@ struct Queue {
     /// The receiver of the frames on a forwarding connection, which come in any order.
     subscriber: Option<mpsc::Sender<Frame>>,
     has_received: bool,
+    has_ended_silent: bool,
     /// Number of keepalive ticks so far.
     ticks: u64,
     /// The newest of those ticks before which bytes had arrived.
@@ -221,10 +222,11 @@ impl Session {
 
     /// Ends the connection, and fails the requests in flight.
     pub(crate) fn close(&self) {
-        self.status.send_replace(Status::Closed);
+        let was_silent = self.status.send_replace(Status::Closed) == Status::Silent;
         let mut queue = self.queue.lock();
         *queue = Queue {
             has_received: queue.has_received,
+            has_ended_silent: queue.has_ended_silent || was_silent,
             ..Queue::default()
         };
         self.freed.notify_waiters();
@@ -233,6 +235,16 @@ impl Session {
     /// Whether the connection has ended.
     pub(crate) fn is_closed(&self) -> bool {
         *self.status.borrow() == Status::Closed
+    }
+
+    /// Whether the connection was silent when it ended.
+    pub(crate) fn has_ended_silent(&self) -> bool {
+        self.queue.lock().has_ended_silent
+    }
+
+    /// Whether the peer was still responding at the age at which a connection falls silent if its first frames are lost.
+    pub(crate) fn has_outlasted_silence(&self) -> bool {
+        self.queue.lock().heard_at >= u64::from(SILENT_TICKS)
     }
 
     /// Resolves when the connection has ended.

@@ -59,11 +59,6 @@ impl ContactLog {
                     self.disconnected(error);
                 }
             }
-            Event::Replaced => {
-                if self.purpose == Purpose::Forward {
-                    self.context.health.delivery.record_replaced_forwarding(self.peer);
-                }
-            }
             Event::DialFailed(error) => {
                 if carries_reports {
                     self.disconnected(error);

@@ -730,6 +730,7 @@ fn start_forwarder(
         history: election.history.clone(),
         applied: state.applied.clone(),
         log: log.log.clone(),
+        evidence: consensus.evidence.clone(),
     };
     let running = forwarder.clone();
     base.tasks

@@ -152,7 +152,7 @@ impl Heartbeats {
             }
             // A leader whose own disk has stalled gives way only if another voter's works.
             let loses_entries = !delivery.reaches_quorum(voters_of(&members));
-            if (loses_entries || (is_tick && context.health.misses_commands_of_quorum()))
+            if (loses_entries || (is_tick && context.health.misses_commands_of_quorum(vote.leader_id.term)))
                 && !context.health.has_stalled()
                 && let Some(successor) = support.successor_among_others(context.id, voters_of(&members))
             {
