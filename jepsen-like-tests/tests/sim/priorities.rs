@@ -217,7 +217,7 @@ fn a_preferred_member_that_crashes_whenever_it_leads_waits_longer_each_time() {
             }
             sleep(SECOND).await;
         }
-        assert_eq!(crashes, 2, "at the start, and 40 s later");
+        assert_eq!(crashes, 3, "at the start, and after waits of 12 s and 36 s");
     });
 }
 

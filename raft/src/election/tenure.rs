@@ -13,9 +13,27 @@ use crate::type_config::Vote;
 /// By peer: when its newest accepted heartbeat was sent, and when the response arrived.
 pub(crate) type Accepted = BTreeMap<u64, (Instant, Instant)>;
 
+/// Which of a leader's messages reach a follower, from the worst case to the best.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Contact {
+    Silent,
+    HeartbeatsOnly,
+    #[default]
+    Working,
+}
+
+/// The contact with each follower in one term.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Contacts {
+    pub(crate) term: u64,
+    pub(crate) followers: BTreeMap<u64, Contact>,
+}
+
 /// The state of this member's newest term as the leader.
 #[derive(Default)]
 pub(crate) struct Tenure {
+    /// `None` while this member sends no heartbeats.
+    pub(crate) contacts: watch::Sender<Option<Contacts>>,
     accepted: watch::Sender<Accepted>,
     heartbeat_wanted: Notify,
     stepped_down: watch::Sender<Option<StepDown>>,

@@ -25,11 +25,8 @@ const FSYNC_SAMPLES: usize = 9;
 /// Median fsync latency from which a disk is slow. etcd recommends a p99 below 10 ms.
 pub(crate) const SLOW_FSYNC: Duration = Duration::from_millis(100);
 
-/// Age up to which an fsync says something about the next one. An idle member has none.
-const FSYNC_MEMORY: Duration = Duration::from_secs(10);
-
-/// Age up to which the longest step of the storage thread says something about the next ones.
-const STEP_MEMORY: Duration = Duration::from_secs(60);
+/// Age up to which an fsync, or a long step of the storage thread, says something about the next one. An idle member has none.
+const MEMORY: Duration = Duration::from_secs(10);
 
 /// A part of a member's storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +61,7 @@ struct ActivityState {
     /// Whether work has arrived since the current step began.
     has_work: bool,
     is_suspended: bool,
-    /// The end and length of the longest recent step.
+    /// The end and length of the longest recent step, or of a later one that was at least half as long.
     longest: Option<(Instant, Duration)>,
 }
 
@@ -95,7 +92,7 @@ impl Activity {
         let took = state.due.map_or(Duration::ZERO, |due| now - due);
         if state
             .longest
-            .is_none_or(|(at, longest)| took >= longest || now - at > STEP_MEMORY)
+            .is_none_or(|(at, longest)| took >= longest / 2 || now - at > MEMORY)
         {
             state.longest = Some((now, took));
         }
@@ -131,7 +128,7 @@ impl Activity {
 
     fn longest_step(&self, now: Instant) -> Duration {
         let longest = self.state.lock().longest;
-        let recent = longest.filter(|(at, _)| now - *at <= STEP_MEMORY);
+        let recent = longest.filter(|(at, _)| now - *at <= MEMORY);
         recent.map_or(Duration::ZERO, |(_, took)| took)
     }
 }
@@ -188,7 +185,10 @@ impl DiskMonitor {
             fsyncs.newest.pop_front();
         }
         fsyncs.newest.push_back((now, took));
-        if fsyncs.median() < Some(SLOW_FSYNC) {
+        // The median lags behind a repair. Two fast fsyncs in a row show one, and so does the first fsync after an idle time.
+        let mut last_two = fsyncs.newest.iter().rev().take(2);
+        let is_repaired = last_two.all(|(at, took)| *took < SLOW_FSYNC || now - *at > MEMORY);
+        if is_repaired || fsyncs.median() < Some(SLOW_FSYNC) {
             fsyncs.slow_since = None;
         } else {
             fsyncs.slow_since.get_or_insert(now);
@@ -204,10 +204,7 @@ impl DiskMonitor {
     /// Unlike the median, it shows a disk that has only just become slow.
     pub(super) fn newest_fsync(&self) -> Duration {
         let fsyncs = self.fsyncs.lock();
-        let recent = fsyncs
-            .newest
-            .back()
-            .filter(|(at, _)| at.elapsed() <= FSYNC_MEMORY);
+        let recent = fsyncs.newest.back().filter(|(at, _)| at.elapsed() <= MEMORY);
         recent.map_or(Duration::ZERO, |(_, took)| *took)
     }
 
@@ -223,7 +220,7 @@ impl DiskMonitor {
             .into_iter()
             .find(|(_, overdue, limit)| *overdue >= unit * *limit);
         let fsyncs = self.fsyncs.lock();
-        let newest = fsyncs.newest.back().filter(|(at, _)| now - *at <= FSYNC_MEMORY);
+        let newest = fsyncs.newest.back().filter(|(at, _)| now - *at <= MEMORY);
         let just_now = newest
             .filter(|(at, _)| now - *at <= 2 * unit)
             .map(|(_, took)| *took);

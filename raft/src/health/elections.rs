@@ -4,12 +4,19 @@
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Number of elections that are kept.
 const ELECTIONS_MAX: usize = 16;
+
+/// Time for which a change of the leader delays voluntary moves.
+const RECENT_FOR: Duration = Duration::from_secs(10 * 60);
+
+/// Time for which a leader that an operator has chosen stays, so that maintenance on the preferred member can finish.
+const CHOSEN_FOR: Duration = Duration::from_secs(10 * 60);
 
 /// Why a member became the leader. The discriminants are sent to peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -89,14 +96,6 @@ impl ElectionReason {
         REASONS[self as usize].1
     }
 
-    /// Whether the election shows that the former leader itself has failed. A link that is cut has two ends, so it blames neither.
-    pub(crate) fn blames_former_leader(self) -> bool {
-        matches!(
-            self,
-            Self::Unknown | Self::LeaderSilent | Self::ConnectionLost | Self::DiskStalled | Self::DiskSlow
-        )
-    }
-
     /// Returns the reason with this discriminant. One that only a later release knows is `Unknown`.
     pub(crate) fn of(number: u32) -> Self {
         REASONS
@@ -138,6 +137,10 @@ struct State {
     seen: VecDeque<Election>,
     /// Why this member campaigns or hands over. It is reset by the next election.
     cause: ElectionReason,
+    /// When an operator last chose the current leader.
+    chosen_at: Option<Instant>,
+    /// The times of the recent transfers to a preferred member that have failed.
+    failed_transfers: Vec<Instant>,
 }
 
 impl Elections {
@@ -170,6 +173,7 @@ impl Elections {
             return;
         }
         let cause = std::mem::take(&mut state.cause);
+        state.chosen_at = (cause == ElectionReason::Requested).then(Instant::now);
         if state.seen.len() == ELECTIONS_MAX {
             state.seen.pop_front();
         }
@@ -196,6 +200,34 @@ impl Elections {
         let state = self.state.lock();
         let won = state.seen.iter().rev().find(|seen| seen.leader == member);
         won.map_or((0, 0), |won| (won.term, won.reason as u32))
+    }
+
+    /// Records that an operator has asked this leader to keep the leadership.
+    pub(crate) fn confirm_leader(&self) {
+        self.state.lock().chosen_at = Some(Instant::now());
+    }
+
+    /// Whether an operator has recently chosen this member, which leads.
+    pub(crate) fn is_chosen(&self) -> bool {
+        let chosen_at = self.state.lock().chosen_at;
+        chosen_at.is_some_and(|at| at.elapsed() < CHOSEN_FOR)
+    }
+
+    /// Records a transfer that has paused the writes in vain. It counts like a change of the leader.
+    pub(crate) fn transfer_failed(&self) {
+        self.state.lock().failed_transfers.push(Instant::now());
+    }
+
+    /// Returns the number of recent changes of the leader, apart from the first election and those that an operator asked for.
+    pub(crate) fn recent_changes(&self) -> u32 {
+        use ElectionReason::{Removal, Requested, Shutdown};
+        let mut state = self.state.lock();
+        state.failed_transfers.retain(|at| at.elapsed() < RECENT_FOR);
+        let changes = state.seen.iter().filter(|seen| {
+            let is_planned = seen.former_leader == 0 || matches!(seen.reason, Requested | Shutdown | Removal);
+            !is_planned && seen.at.elapsed() < RECENT_FOR
+        });
+        (changes.count() + state.failed_transfers.len()) as u32
     }
 
     /// Returns the elections, oldest first.

@@ -3,13 +3,11 @@
 //! A leader uses it to give way to a member that can serve better (`leader/give_way.rs`), and the server shows it to
 //! operators. Safety never depends on it.
 //!
-//! * `delivery` keeps what a member has observed about the links that carry its entries and its commands.
 //! * `disk` tracks whether the log thread and the storage thread make progress.
 //! * `links` tracks which peers this member exchanges reports with, and finds the connected quorums.
 //! * `elections` keeps the recent leader changes with their reasons.
 //! * `report` is what the members send each other.
 
-mod delivery;
 mod disk;
 mod elections;
 mod links;
@@ -25,7 +23,6 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use self::delivery::DeliveryFaults;
 pub(crate) use self::disk::{Activity, DiskMonitor, SLOW_FSYNC};
 pub use self::disk::{DiskPart, Stall};
 pub(crate) use self::elections::Elections;
@@ -53,10 +50,10 @@ pub struct MemberHealth {
     pub one_way_links: Vec<OneWayLink>,
     /// When its first certificate expires, in seconds since the Unix epoch.
     pub certificate_expiry: Option<i64>,
-    /// Whether it has stepped down in the last 30 s, because its heartbeats reached a quorum and larger messages did not.
-    /// It is cleared early if the member leads again.
+    /// Whether it has stepped down because its heartbeats reached a quorum and larger messages did not. This ends when large messages
+    /// pass again, when the member leads again, or after 30 s.
     pub cannot_send_entries: bool,
-    /// The members whose links have delayed its entries by seconds, in the last 30 s.
+    /// The followers whose links delay its entries by seconds.
     pub narrow_links: Vec<u64>,
     /// The leader, while its heartbeats arrive and the commands that this member forwards do not reach it.
     pub cannot_forward_to: Vec<u64>,
@@ -69,6 +66,17 @@ pub struct MemberHealth {
 pub(crate) struct Admission {
     pub(crate) is_admitted: bool,
     pub(crate) is_in_doubt: bool,
+}
+
+/// The present faults of the links that carry this member's writes.
+#[derive(Default)]
+pub(crate) struct DeliveryFaults {
+    /// The term in which this member stepped down because writes were lost. `node/delivery_probe.rs` clears it.
+    pub(crate) failed_in: watch::Sender<Option<u64>>,
+    /// The followers whose links delay this leader's entries by seconds.
+    pub(crate) narrow_links: Mutex<Vec<u64>>,
+    /// The leader that this member's forwarded writes do not reach, and its term.
+    pub(crate) cannot_forward: Mutex<Option<(u64, u64)>>,
 }
 
 /// The facts in a report that peers need without delay.
@@ -192,8 +200,8 @@ impl Health {
         report.is_healthy = admission.is_admitted && report.stall().is_none();
         report.leader_priority = self.priority_of(self.id).number();
         report.is_in_doubt = admission.is_in_doubt;
-        report.cannot_send_entries = self.delivery.cannot_send_entries();
-        report.narrow_links = self.delivery.narrow_links();
+        report.cannot_send_entries = self.delivery.failed_in.borrow().is_some();
+        report.narrow_links = self.delivery.narrow_links.lock().clone();
         if let Some((leader, term)) = *self.delivery.cannot_forward.lock() {
             (report.cannot_forward_to, report.cannot_forward_in) = (vec![leader], term);
         }
@@ -223,7 +231,11 @@ impl Health {
         let served = neighbors.iter().filter(|(peer, report)| {
             !links.is_closed(*peer) && report.is_none_or(|report| report.is_in_quorum)
         });
-        report.reach = served.fold(u32::from(report.is_in_quorum), |reach, _| reach + 1);
+        let priorities = served.map(|(_, report)| report.map(Report::priority).unwrap_or_default());
+        let priorities = priorities.chain(report.is_in_quorum.then(|| report.priority()));
+        report.reach = priorities.clone().count() as u32;
+        let with_clients = priorities.filter(|priority| *priority > LeaderPriority::WITNESS);
+        report.client_reach = Some(with_clients.count() as u32);
         report
     }
 
@@ -270,15 +282,10 @@ impl Health {
         stalled.first().map(|(peer, _)| *peer)
     }
 
-    /// Whether a quorum of the voters reports that its commands do not reach this member. Fewer reports do not count against a
-    /// leader, because the fault may be that of the followers which send them.
-    pub(crate) fn misses_commands_of_quorum(&self, term: u64) -> bool {
-        let (members, links, now) = ((self.members)(), self.links.lock(), Instant::now());
-        let is_cut_off = |voter: &u64| {
-            let report = links.report_of(*voter, now);
-            report.is_some_and(|(report, _)| report.cannot_forward_in == term)
-        };
-        2 * voters_of(&members).filter(is_cut_off).count() > voters_of(&members).count()
+    /// Whether this member has stepped down because writes were lost, and nobody has been elected since.
+    pub(crate) fn has_just_failed(&self) -> bool {
+        let failed_in = *self.delivery.failed_in.borrow();
+        failed_in.is_some_and(|term| self.elections.list().iter().all(|seen| seen.term <= term))
     }
 
     /// Returns the longest round trip to a voter that responds.
@@ -311,17 +318,13 @@ impl Health {
             .is_some()
     }
 
-    /// Records that an append to `peer` has been in flight for seconds. That is the fault of its link, unless its own report shows
-    /// a disk that could explain it, or the round trip does.
-    pub(crate) fn appends_are_slow(&self, peer: u64) {
-        let links = self.links.lock();
-        let Some((report, round_trip)) = links.report_of(peer, Instant::now()) else {
-            return;
-        };
-        let disk = Duration::from_micros(report.wal_delay.max(report.fsync.unwrap_or(0)));
-        if report.is_healthy && disk + round_trip.unwrap_or_default() < self.election_timeout / 2 {
-            self.delivery.record_narrow_link(peer);
-        }
+    /// Whether neither the disk of `peer` nor its distance can explain an append that takes seconds.
+    pub(crate) fn is_fast_and_near(&self, peer: u64) -> bool {
+        let (links, now) = (self.links.lock(), Instant::now());
+        links.report_of(peer, now).is_some_and(|(report, round_trip)| {
+            let disk = Duration::from_micros(report.wal_delay.max(report.fsync.unwrap_or(0)));
+            report.is_healthy && disk + round_trip.unwrap_or_default() < self.election_timeout / 2
+        })
     }
 
     /// Records whether this leader is about to give way.

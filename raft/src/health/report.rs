@@ -70,7 +70,7 @@ pub(crate) struct Report {
     /// Whether it has just stepped down because its entries reached no quorum.
     #[prost(bool, tag = "19")]
     pub(crate) cannot_send_entries: bool,
-    /// The peers whose links have just delayed its entries by seconds.
+    /// The peers whose links delay its entries by seconds.
     #[prost(fixed64, repeated, tag = "20")]
     pub(crate) narrow_links: Vec<u64>,
     /// The leader, if its heartbeats arrive and the commands that the sender forwards do not reach it.
@@ -83,9 +83,20 @@ pub(crate) struct Report {
     /// also names peers after ordinary outages.
     #[prost(uint64, tag = "23")]
     pub(crate) cannot_forward_in: u64,
+    /// Its reach without witnesses and stopping members, which have no clients. Releases before 0.6.0 send none.
+    #[prost(uint32, optional, tag = "24")]
+    pub(crate) client_reach: Option<u32>,
 }
 
 impl Report {
+    /// Returns what is assumed of a voter whose release sends no report: it is good enough only to succeed a stalled leader.
+    pub(crate) fn assumed() -> Self {
+        Self {
+            is_in_quorum: true,
+            ..Self::default()
+        }
+    }
+
     /// Returns a report in which only the fields about the disk are set.
     pub(super) fn of_disk(disk: &DiskState) -> Self {
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);

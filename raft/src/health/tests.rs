@@ -185,3 +185,32 @@ async fn the_winner_tells_the_others_why_it_was_elected() {
     assert_eq!(seen, Vec::from_iter((5..=20).map(|term| (term, term % 10))));
     assert_eq!(ElectionReason::of(u32::MAX), ElectionReason::Unknown);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_witness_adds_to_no_reach_for_clients() {
+    let three = Members::new(3);
+    three.0[2].set_priority(LeaderPriority::WITNESS);
+    let reaches = || Vec::from_iter(three.0.iter().flat_map(|member| member.report().client_reach));
+    three.run(6, without(&[(1, 3)])).await;
+    assert_eq!(reaches(), [2, 2, 1]);
+    three.run(6, without(&[(1, 2)])).await;
+    assert_eq!(reaches(), [1, 1, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn unplanned_changes_of_the_leader_count_for_ten_minutes() {
+    use ElectionReason::{LeaderSilent, Priority, Removal, Requested, Shutdown, Startup};
+    let elections = Elections::default();
+    let counts = (1..)
+        .zip([Startup, Shutdown, LeaderSilent, Removal, Priority, Requested])
+        .map(|(term, reason)| {
+            elections.set_cause(reason);
+            elections.elected(term % 2 + 1, term, true);
+            elections.recent_changes()
+        });
+    assert_eq!(Vec::from_iter(counts), [0, 0, 1, 1, 2, 2]);
+    elections.transfer_failed();
+    assert_eq!((elections.recent_changes(), elections.is_chosen()), (3, true));
+    advance(600 * SECOND).await;
+    assert_eq!((elections.recent_changes(), elections.is_chosen()), (0, false));
+}

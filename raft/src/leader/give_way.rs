@@ -1,21 +1,23 @@
-//! [`GiveWay`]: the task that transfers the leadership when another voter would serve the cluster better.
+//! [`GiveWay`]: the task that gathers the facts for [`decide`], and carries out the decision.
 //!
 //! Raft replaces only a leader that falls silent. One whose disk hangs, or that some members cannot reach, keeps
-//! sending heartbeats, and so has to go by itself. A healthy leader also hands over to a voter with a higher priority.
+//! sending heartbeats, and so has to go by itself.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
-use kelson_storage::mutant;
+use kelson_storage::cover;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::priority::{Voters, Waiting};
-use super::successor::{Candidate, Choice, choose};
+use super::decision::{Decision, Facts, Failure, Voter, decide};
 use super::transfer::Transfer;
-use crate::health::{EXCHANGE_EVERY, ElectionReason, Report};
+use crate::election::tenure::Contacts;
+use crate::health::ElectionReason::{self, DiskStalled, PartialPartition, Priority};
+use crate::health::{EXCHANGE_EVERY, Report};
 
 /// The commit index of between one and two periods ago.
 struct PastCommit {
@@ -41,7 +43,7 @@ impl PastCommit {
     }
 }
 
-/// Publishes this member's health and, while it leads, compares it with its peers'. Also ends a failed transfer.
+/// Publishes this member's health and, while it leads, decides whether it should go on leading.
 pub(crate) struct GiveWay {
     pub(crate) transfer: Transfer,
 }
@@ -50,136 +52,136 @@ impl GiveWay {
     /// Runs until the node stops.
     pub(crate) async fn run(self) {
         let health = &self.transfer.context.health;
+        let mut contacts = self.transfer.tenure.contacts.subscribe();
         let mut ticks = tokio::time::interval(self.transfer.election_timeout / 4);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // The reason to give way that has held at every tick, and since when.
-        let mut wanted: Option<(ElectionReason, Instant)> = None;
         // A successor must have logged the first. A preferred voter must also have applied the second, which is older because
         // the voter reports what it has applied only once in each exchange.
         let mut logged = PastCommit::new(self.transfer.election_timeout);
         let mut applied = PastCommit::new(self.transfer.election_timeout + EXCHANGE_EVERY);
+        // By term, voter and advantage: since when that voter has had that advantage over this leader.
+        let mut advantages = BTreeMap::new();
         // The stalled peer that the last warning has named.
         let mut awaited = None;
-        let mut waiting = Waiting::default();
-        // A transfer to a preferred voter runs beside the ticks, because they publish the health and end a transfer that fails.
-        let mut preferring: Option<BoxFuture<'_, (u64, bool)>> = None;
+        // A transfer runs concurrently with the ticks, because they publish the health and end a transfer that fails.
+        let mut transferring: Option<BoxFuture<'_, ()>> = None;
         loop {
-            let now = tokio::select! {
+            tokio::select! {
                 biased;
-                Some((target, has_won)) = OptionFuture::from(preferring.as_mut()) => {
-                    if !has_won {
-                        waiting.transfer_failed(target, Instant::now());
-                    }
-                    preferring = None;
-                    continue;
-                }
-                due = ticks.tick() => due.max(Instant::now()),
-            };
-
-            // Step 1, on every member: publish its health, and note the commit index.
-            self.transfer.step_down_if_failed();
-            let own = health.publish();
+                Some(()) = OptionFuture::from(transferring.as_mut()) => transferring = None,
+                _ = contacts.changed() => {}
+                _ = ticks.tick() => {}
+            }
+            let (own, committed, now) = (health.publish(), self.committed(), Instant::now());
             awaited = self.log_stalled_quorum(awaited);
-            let committed = self.committed();
             logged.update(committed, now);
             applied.update(committed, now);
             self.transfer.recent_commit.store(logged.index, Ordering::Relaxed);
-
-            // Step 2, on a leader that has not begun a transfer: look for a healthier voter.
-            let is_active = self.transfer.leads() && self.transfer.attempt.lock().is_none();
-            let (mut candidates, mut choice) = (Vec::new(), None);
-            if is_active {
-                candidates = self.candidates(logged.index);
-                choice = choose(&own, &candidates, self.transfer.voters().len());
-            }
-            health.set_giving_way(choice.is_some_and(|choice| choice.reason != ElectionReason::DiskSlow));
-
-            // Step 3, if there is none: look for a voter with a higher priority.
-            if !is_active || choice.is_some() || preferring.is_some() {
-                waiting.restart();
-            } else if let Some(target) = self.due_preferred(&mut waiting, &own, &candidates, applied.index) {
-                preferring = Some(self.prefer(target).map(move |has_won| (target, has_won)).boxed());
-            }
-
-            // Step 4: give way to the healthier voter once the same reason has held for long enough.
-            let Some(choice @ Choice { reason, .. }) = choice else {
-                wanted = None;
+            let Some(led @ Contacts { term, .. }) = contacts.borrow_and_update().clone() else {
+                health.set_giving_way(false);
                 continue;
             };
-            // Health outranks priority. This member is still active, so the transfer has not begun and can be abandoned.
-            preferring = None;
-            let since = wanted
-                .filter(|(same, _)| *same == reason)
-                .map_or(now, |(_, since)| since);
-            wanted = Some((reason, since));
-            if now - since >= self.patience(reason) {
-                wanted = None;
-                self.give_way(choice).await;
+
+            let mut facts = self.facts(own, &led, logged.index, applied.index);
+            let earlier = std::mem::take(&mut advantages);
+            for place in 0..facts.voters.len() {
+                if let Some(reason) = facts.advantage_of(&facts.voters[place]) {
+                    let key = (term, facts.voters[place].id, reason as u32);
+                    let since = earlier.get(&key).copied().unwrap_or(now);
+                    advantages.insert(key, since);
+                    facts.voters[place].better_for = now - since;
+                }
+            }
+            health.set_giving_way(matches!(
+                facts.best_successor(),
+                Some((_, DiskStalled | PartialPartition))
+            ));
+            match decide(&facts) {
+                Decision::Transfer(successor, reason) if self.transfer.leads() => {
+                    advantages.clear();
+                    transferring = Some(self.transfer_to(successor, reason).boxed());
+                }
+                Decision::StepDown(successor, failure) => self.step_down(term, successor, failure),
+                Decision::Stay | Decision::Transfer(..) => {}
             }
         }
     }
 
-    /// Returns the voter with a higher priority that should lead now. It must have applied the entry at `applied`.
-    fn due_preferred(
-        &self,
-        waiting: &mut Waiting,
-        own: &Report,
-        candidates: &[Candidate],
-        applied: u64,
-    ) -> Option<u64> {
+    /// Returns the facts about the term of `led`. `logged` and `applied` are the indexes that a successor must have logged and applied.
+    fn facts(&self, own: Report, led: &Contacts, logged: u64, applied: u64) -> Facts {
         let context = &self.transfer.context;
-        let voters = Voters {
-            leader: self.transfer.id,
+        let mut reports = BTreeMap::from_iter(context.health.responsive_voters());
+        let replication = self
+            .transfer
+            .raft
+            .data_metrics()
+            .borrow_watched()
+            .replication
+            .clone();
+        let matched = |id: u64| Some(replication.as_ref()?.get(&id)?.as_ref()?.index());
+        let others = self.transfer.voters().into_iter().filter(|id| *id != context.id);
+        let voters = others.map(|id| {
+            let report = reports
+                .remove(&id)
+                .map(|sent| sent.unwrap_or_else(Report::assumed));
+            let status = context.directory.statuses.get(id);
+            Voter {
+                id,
+                contact: led.followers.get(&id).copied().unwrap_or_default(),
+                cannot_forward: report.as_ref().map(|report| report.cannot_forward_in) == Some(led.term),
+                report,
+                has_caught_up: matched(id) >= Some(logged),
+                has_applied: status.is_some_and(|status| status.applied >= applied),
+                better_for: Duration::ZERO,
+            }
+        });
+        Facts {
             own,
-            candidates,
-            count: self.transfer.voters().len(),
+            voters: voters.collect(),
+            is_removed: !self.transfer.voters().contains(&context.id),
             election_timeout: self.transfer.election_timeout,
-        };
-        // M72: a member with a backlog to apply is chosen.
-        let has_applied = |id: u64| {
-            context
-                .directory
-                .statuses
-                .get(id)
-                .is_some_and(|status| status.applied >= applied)
-                || mutant!("M72")
-        };
-        let preferred = candidates
-            .iter()
-            .filter_map(|candidate| Some((candidate.id, voters.preferred(candidate)?)));
-        let preferred: Vec<_> = preferred.filter(|(id, _)| has_applied(*id)).collect();
-        if preferred.is_empty() {
-            waiting.restart();
-            return None;
+            transfer: self.transfer.begun_in(led.term),
+            recent_changes: context.health.elections.recent_changes(),
+            is_chosen: context.health.elections.is_chosen(),
         }
-        let (term, confirmed) = (
-            self.transfer.leadership.borrow().term,
-            *self.transfer.confirmed.lock(),
-        );
-        waiting.confirmed_at = confirmed.and_then(|(confirmed_in, at)| (confirmed_in == term).then_some(at));
-        waiting.due(&preferred, &context.health.elections.list(), Instant::now())
     }
 
-    /// Transfers the leadership to the preferred voter `target`, and returns whether it has become the leader.
-    async fn prefer(&self, target: u64) -> bool {
-        let (transferee_member_id, transferee) = (
-            format!("{target:x}"),
-            self.transfer.context.directory.label(target),
-        );
-        tracing::info!(
-            transferee_member_id,
-            transferee,
-            "transferring the leadership to a member with a higher priority"
-        );
-        let has_won = self.transfer.to_preferred(target).await;
-        if !has_won {
-            tracing::warn!(
-                transferee_member_id,
-                transferee,
-                "the member with a higher priority has not become the leader"
-            );
+    async fn transfer_to(&self, successor: u64, reason: ElectionReason) {
+        let context = &self.transfer.context;
+        let (transferee_member_id, transferee) =
+            (format!("{successor:x}"), context.directory.label(successor));
+        if reason != Priority {
+            tracing::warn!(transferee_member_id, transferee, %reason, "giving up the leadership");
+            return self.transfer.begin(successor, reason).await;
         }
-        has_won
+        let message = "transferring the leadership to a member with a higher priority";
+        tracing::info!(transferee_member_id, transferee, "{message}");
+        if !self.transfer.to_preferred(successor).await {
+            let message = "the member with a higher priority has not become the leader";
+            tracing::warn!(transferee_member_id, transferee, "{message}");
+            context.health.elections.transfer_failed();
+        }
+    }
+
+    fn step_down(&self, term: u64, successor: u64, failure: Failure) {
+        let cause = match failure {
+            Failure::NoQuorum => {
+                cover!("leader_lost_quorum");
+                "quorum is not active"
+            }
+            Failure::WritesLost => {
+                let delivery = &self.transfer.context.health.delivery;
+                delivery.failed_in.send_replace(Some(term));
+                "heartbeats pass between it and a quorum, and writes do not; check the MTU of the network"
+            }
+            Failure::WalStalled => "the leader's disk stalled",
+            Failure::TransferFailed => {
+                cover!("transfer_failed");
+                "the leadership transfer failed"
+            }
+        };
+        tracing::warn!(term, "stepped down since {cause}");
+        self.transfer.tenure.step_down(term, successor);
     }
 
     /// Returns the stalled peer that this leader's commits wait for, and logs it unless that is `logged`.
@@ -199,49 +201,8 @@ impl GiveWay {
         Some(peer)
     }
 
-    /// Returns for how long `reason` must hold. A stall has lasted already, and needs only a fresh report from the
-    /// successor. Links come and go one at a time, up to an exchange apart, when a member starts or stops.
-    fn patience(&self, reason: ElectionReason) -> Duration {
-        match reason {
-            ElectionReason::DiskStalled => self.transfer.election_timeout / 2,
-            _ => EXCHANGE_EVERY + self.transfer.election_timeout.max(EXCHANGE_EVERY),
-        }
-    }
-
     fn committed(&self) -> u64 {
         let data = self.transfer.raft.data_metrics();
         data.borrow_watched().local_committed.map_or(0, |id| id.index())
-    }
-
-    /// Returns the responsive voters. They have caught up if they have the log up to `required`.
-    fn candidates(&self, required: u64) -> Vec<Candidate> {
-        let responsive = self.transfer.context.health.responsive_voters();
-        let data = self.transfer.raft.data_metrics();
-        let data = data.borrow_watched();
-        let matched = |id: &u64| Some(data.replication.as_ref()?.get(id)?.as_ref()?.index());
-        let candidates = responsive.into_iter().map(|(id, report)| Candidate {
-            id,
-            report,
-            has_caught_up: matched(&id) >= Some(required),
-        });
-        candidates.collect()
-    }
-
-    async fn give_way(&self, choice: Choice) {
-        let Choice {
-            reason, successor, ..
-        } = choice;
-        tracing::warn!(
-            transferee_member_id = format!("{successor:x}"),
-            transferee = self.transfer.context.directory.label(successor),
-            %reason,
-            "giving up the leadership"
-        );
-        if choice.has_caught_up {
-            self.transfer.begin(successor, reason).await;
-        } else {
-            let term = self.transfer.leadership.borrow().term;
-            self.transfer.tenure.step_down(term, successor);
-        }
     }
 }

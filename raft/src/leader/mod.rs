@@ -1,8 +1,7 @@
 //! The work that only the leader does.
 //!
 //! * [`batcher`] packs commands into log entries, except the copies that [`accepted`] recognizes.
-//! * [`give_way`] transfers leadership when [`successor`] finds a voter that would serve better.
-//! * [`priority`] decides when a preferred voter gets the leadership.
+//! * [`give_way`] gives up the leadership when [`decision`] says so.
 //! * [`read_index`] confirms leadership for linearizable reads.
 //! * [`service`] is the server's hook for calls that only the leader can serve.
 //! * [`transfer`] passes leadership to another voter.
@@ -12,9 +11,8 @@
 
 mod accepted;
 pub(crate) mod batcher;
+mod decision;
 pub(crate) mod give_way;
-mod priority;
 pub(crate) mod read_index;
 pub(crate) mod service;
-mod successor;
 pub(crate) mod transfer;

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures::future::select_all;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::batcher::{Batcher, Pause};
-use super::successor::priority_if_fit;
+use super::decision::priority_if_fit;
 use crate::config::LeaderPriority;
 use crate::election::leadership::Leadership;
 use crate::election::tenure::Tenure;
@@ -23,9 +24,6 @@ use crate::state_machine::Raft;
 /// Time for which a handover waits for the leadership transfer. Source: etcd bounds its attempt by its
 /// request timeout.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Time after which a transfer has failed, in election timeouts.
-const FAILED_AFTER_TIMEOUTS: f32 = 2.25;
 
 /// The newest attempt at a transfer.
 #[derive(Clone, Copy)]
@@ -49,8 +47,6 @@ pub(crate) struct Transfer {
     pub(crate) attempt: Arc<Mutex<Option<Attempt>>>,
     /// The commit index of about an election timeout ago. A voter that has this entry has nearly the whole log.
     pub(crate) recent_commit: Arc<AtomicU64>,
-    /// The term and the time at which an operator last asked this leader to transfer the leadership to itself.
-    pub(crate) confirmed: Arc<Mutex<Option<(u64, Instant)>>>,
 }
 
 impl Transfer {
@@ -67,7 +63,7 @@ impl Transfer {
         }
         if target == self.id {
             // The operator wants the leadership here, so a voter with a higher priority must not take it for a while.
-            *self.confirmed.lock() = Some((self.leadership.borrow().term, Instant::now()));
+            self.context.health.elections.confirm_leader();
             return Ok(());
         }
         let transferring = async {
@@ -94,7 +90,7 @@ impl Transfer {
             self.catch_up(target).await;
             let pause = self.pause_for(target).await?;
             // A shutdown or an operator may have begun another transfer meanwhile.
-            if self.attempt.lock().is_some() {
+            if self.begun_in(self.leadership.borrow().term).is_some() {
                 return None;
             }
             self.begin(target, ElectionReason::Priority).await;
@@ -169,33 +165,10 @@ impl Transfer {
         drop(self.raft.trigger().transfer_leader(target).await);
     }
 
-    /// Steps down if a transfer has failed and no election has followed.
-    ///
-    /// openraft never resumes after a transfer has begun, and never lets a leader campaign. If only this member can win,
-    /// for example because the target's disk hangs, nobody would lead.
-    pub(super) fn step_down_if_failed(&self) {
-        let limit = self.election_timeout.mul_f32(FAILED_AFTER_TIMEOUTS);
-        let failed = self
-            .attempt
-            .lock()
-            .take_if(|attempt| attempt.began.elapsed() >= limit);
-        let Some(Attempt { term, target, .. }) = failed else {
-            return;
-        };
-        let unchanged = Leadership {
-            leader: self.id,
-            term,
-        };
-        if *self.leadership.borrow() != unchanged {
-            return;
-        }
-        kelson_storage::cover!("transfer_failed");
-        tracing::warn!(
-            transferee_member_id = format!("{target:x}"),
-            term,
-            "leadership transfer failed; stepping down"
-        );
-        self.tenure.step_down(term, target);
+    /// Returns the target and the age of the newest transfer, if it began in `term`.
+    pub(super) fn begun_in(&self, term: u64) -> Option<(u64, Duration)> {
+        let attempt = self.attempt.lock().filter(|attempt| attempt.term == term)?;
+        Some((attempt.target, attempt.began.elapsed()))
     }
 
     /// Transfers leadership to the best other voter, if this member leads and there is one. It gives up after
@@ -218,45 +191,50 @@ impl Transfer {
                 target = tokio::select! {
                     biased;
                     leader = self.successor() => return leader,
-                    other = self.replacement_of(target) => other,
+                    other = self.replacement_of(target) => other?,
                 };
             }
         };
         let leader = tokio::time::timeout(HANDOVER_TIMEOUT, transferring).await;
         let (transferee_member_id, transferee) = label(target);
-        match leader {
+        let cause = match leader {
             Ok(Some(leader)) if leader == target => {
-                tracing::info!(transferee_member_id, transferee, "leadership transfer finished")
+                return tracing::info!(transferee_member_id, transferee, "leadership transfer finished");
             }
-            Ok(_) => tracing::warn!(
-                transferee_member_id,
-                transferee,
-                "leadership transfer failed: another member was elected"
-            ),
-            Err(_) => tracing::warn!(
-                transferee_member_id,
-                transferee,
-                "leadership transfer failed: timed out"
-            ),
-        }
+            Ok(Some(_)) => "another member was elected",
+            Ok(None) => "too few members are running",
+            Err(_) => "timed out",
+        };
+        tracing::warn!(
+            transferee_member_id,
+            transferee,
+            "leadership transfer failed: {cause}"
+        );
     }
 
-    /// Waits until `target` has gone away and another voter can take its place, and returns that voter.
+    /// Waits until `target` has gone away, and returns the voter that takes its place. Returns `None` as soon as the connected voters
+    /// are too few to elect anyone.
     ///
-    /// When a whole site is shut down, the leader chooses its neighbor just before that neighbor stops too.
-    async fn replacement_of(&self, target: u64) -> u64 {
-        let mut replacement = target;
-        self.wait_for_followers(|| {
-            if self.leads() && !self.context.links.to(target).can_lead() {
-                replacement = self
-                    .transferee()
-                    .filter(|other| self.responds(*other))
-                    .unwrap_or(target);
+    /// When a whole site or cluster is shut down, the leader chooses its neighbor just before that neighbor stops too.
+    async fn replacement_of(&self, target: u64) -> Option<u64> {
+        let session_to = |id: u64| self.context.links.to(id).heartbeat.session();
+        loop {
+            let voters = self.voters();
+            let others = voters.iter().filter(|id| **id != self.id);
+            let sessions: Vec<_> = others.filter_map(|id| session_to(*id)).collect();
+            if sessions.len() < (voters.len() / 2).max(1) {
+                return None;
             }
-            replacement != target
-        })
-        .await;
-        replacement
+            let replacement = || {
+                let is_gone = self.leads() && !self.context.links.to(target).can_lead();
+                self.transferee().filter(|other| is_gone && self.responds(*other))
+            };
+            tokio::select! {
+                biased;
+                () = self.wait_for_followers(|| replacement().is_some()) => return replacement(),
+                _ = select_all(sessions.iter().map(|session| Box::pin(session.closed()))) => {}
+            }
+        }
     }
 
     /// Whether this member is the leader and is not stepping down.

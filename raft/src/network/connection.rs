@@ -24,6 +24,10 @@ use crate::quarantine::Quarantine;
 /// hung receiver from holding back the sender's log.
 pub(crate) const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
 
+/// The body of a `SnapshotProgress` frame whose sender waits for bytes, and has received none since its last such frame. The body is
+/// otherwise empty. Releases before 0.6.0 neither send nor read it.
+pub(crate) const SNAPSHOT_STARVED: &[u8] = &[1];
+
 /// What every peer connection needs: this member's ids, the transport, the directory, the amnesia guard, the
 /// quarantine, the members' health and the timeouts.
 pub(crate) struct PeerContext {

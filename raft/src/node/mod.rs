@@ -2,7 +2,7 @@
 //!
 //! `recovery/` opens the data directory, and `start.rs` builds the layers on it, with `core.rs` and `relay.rs`. This folder also holds the
 //! tasks that use several layers: log purging (`purge.rs`), the state hash comparison (`consistency.rs`), the
-//! contact with every peer (`gossip.rs`, `contact.rs`), the effects of applied membership changes (`roster.rs`) and of the
+//! contact with every peer (`gossip.rs`, `contact.rs`, `delivery_probe.rs`), the effects of applied membership changes (`roster.rs`) and of the
 //! feature level (`downgrade.rs`), a joiner's progress reports (`catch_up.rs`), the free space (`space.rs`), and the choice of the session in
 //! command ids (`session.rs`).
 
@@ -11,6 +11,7 @@ mod consistency;
 mod contact;
 mod conversion;
 mod core;
+mod delivery_probe;
 mod downgrade;
 mod gossip;
 mod leases;
@@ -491,7 +492,7 @@ impl Node {
     }
 
     /// Transfers leadership to the responsive voter with the highest priority and the longest replicated log, if this node leads a
-    /// cluster of several voters. It gives up after 5 s, and only logs a failure.
+    /// cluster of several voters. It gives up after 5 s, or when too few voters are connected, and only logs a failure.
     pub async fn hand_over(&self) {
         self.inner
             .changes

@@ -22,6 +22,7 @@ use super::catch_up::CatchUp;
 use super::consistency::ConsistencyCheck;
 use super::conversion::Conversion;
 use super::core::{raft_config, watch_core};
+use super::delivery_probe::DeliveryProbe;
 use super::downgrade::LevelWatch;
 use super::gossip::Gossip;
 use super::purge::{Retention, purge_log};
@@ -438,6 +439,7 @@ async fn start_consensus(
         snapshot_receivers: Arc::default(),
         overdue_purge: Arc::default(),
         acknowledged: Arc::default(),
+        advanced_snapshots: Arc::default(),
         waiting_peers: waiting_peers.clone(),
         tenure: Arc::default(),
         vote_state: vote_state.clone(),
@@ -659,7 +661,6 @@ fn start_membership(
             request_timeout,
             attempt: Arc::default(),
             recent_commit: Arc::default(),
-            confirmed: Arc::default(),
         },
         applied: state.applied.clone(),
         election_timeout,
@@ -703,8 +704,8 @@ fn start_membership(
     })
 }
 
-/// Starts the task that takes the requests of this member's clients to the leader, and the one that begins their
-/// session.
+/// Starts the task that takes the requests of this member's clients to the leader, the one that begins their
+/// session, and the one that probes the link to the leader.
 fn start_forwarder(
     base: &Base,
     log: &LogLayer,
@@ -744,6 +745,13 @@ fn start_forwarder(
         leadership: election.leadership.clone(),
     };
     base.tasks.spawn(session.run());
+    let probe = DeliveryProbe {
+        context: consensus.context.clone(),
+        leadership: election.leadership.clone(),
+        evidence: consensus.evidence.clone(),
+        log: log.log.clone(),
+    };
+    base.tasks.spawn(probe.run());
     forwarder
 }
 

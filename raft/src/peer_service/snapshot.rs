@@ -3,7 +3,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kelson_proto::peer;
 use kelson_storage::disk::Disk;
@@ -17,7 +17,7 @@ use super::PeerService;
 use super::validate::vote_of_another;
 use crate::codec::{decode_membership, invalid, log_id_of, vote_message};
 use crate::metrics::{InFlight, PeerMetrics};
-use crate::network::connection::SNAPSHOT_STALL_MAX;
+use crate::network::connection::{SNAPSHOT_STALL_MAX, SNAPSHOT_STARVED};
 use crate::network::frame::{Frame, FrameReader, FrameWriter, Kind};
 use crate::progress::Progress;
 use crate::state_machine::snapshot::SnapshotData;
@@ -73,7 +73,8 @@ impl PeerService {
         reader: &mut FrameReader,
         writer: &mut FrameWriter,
     ) -> io::Result<peer::Vote> {
-        let mut receiving = std::pin::pin!(self.receive_snapshot(begin, total_bytes, reader));
+        let (is_waiting, arrived, mut arrived_before) = (AtomicBool::new(false), reader.received_bytes(), 0);
+        let mut receiving = std::pin::pin!(self.receive_snapshot(begin, total_bytes, reader, &is_waiting));
         let mut ticks = tokio::time::interval(self.context.redial_after);
         let mut is_heard = true;
         loop {
@@ -81,7 +82,9 @@ impl PeerService {
                 biased;
                 received = &mut receiving => return received,
                 _ = ticks.tick(), if is_heard => {
-                    writer.put_bytes(Kind::SnapshotProgress, b"");
+                    let is_quiet = std::mem::replace(&mut arrived_before, arrived.get()) == arrived_before;
+                    let is_starved = is_quiet && is_waiting.load(Ordering::Relaxed);
+                    writer.put_bytes(Kind::SnapshotProgress, if is_starved { SNAPSHOT_STARVED } else { b"" });
                     // What has come in whole is installed all the same.
                     is_heard = writer.flush_within(self.context.reply_timeout).await.is_ok();
                 }
@@ -89,11 +92,13 @@ impl PeerService {
         }
     }
 
+    /// Receives and installs one snapshot. `is_waiting` is set while this member waits for the next frame.
     async fn receive_snapshot(
         &self,
         begin: &peer::SnapshotBegin,
         total_bytes: u64,
         reader: &mut FrameReader,
+        is_waiting: &AtomicBool,
     ) -> io::Result<peer::Vote> {
         let vote = vote_of_another(begin.vote.as_ref(), self.context.id)?;
         let membership = decode_membership(begin.membership.clone())?;
@@ -104,7 +109,7 @@ impl PeerService {
         self.check_history(&vote, meta.last_log_id)?;
         let path = snapshot_path(&*self.disk, &self.snapshot_directory);
         let installed = self
-            .install_snapshot(vote, meta, &path, total_bytes, reader)
+            .install_snapshot(vote, meta, &path, total_bytes, reader, is_waiting)
             .await;
         if self.disk.try_exists(&path)? {
             // It broke off, or openraft did not want it: it came from a leader of the past, or too late.
@@ -120,6 +125,7 @@ impl PeerService {
         path: &Path,
         total_bytes: u64,
         reader: &mut FrameReader,
+        is_waiting: &AtomicBool,
     ) -> io::Result<peer::Vote> {
         let (disk, target) = (self.disk.clone(), path.to_owned());
         let began = Instant::now();
@@ -131,7 +137,9 @@ impl PeerService {
             .blocking(move || ImageReader::create(disk, &target))
             .await?;
         loop {
+            is_waiting.store(true, Ordering::Relaxed);
             let frame = self.next_frame(reader, transfer).await?;
+            is_waiting.store(false, Ordering::Relaxed);
             match frame.kind {
                 Kind::SnapshotData => {
                     received_bytes += frame.body.len() as u64;

@@ -2,7 +2,7 @@
 //!
 //! openraft creates a [`PeerClient`] for each peer and term, and for each vote request. [`append`] pipelines appends, and
 //! [`hint`] tells where to begin. [`vote`] sends votes and transfers, and [`snapshot`] streams snapshots.
-//! [`heartbeat`] bypasses openraft, and asks [`delivery`] whether entries arrive too.
+//! [`heartbeat`] bypasses openraft, and asks [`followers`] whether entries arrive too.
 //! [`acked`] detects a peer that has lost acknowledged entries, and [`waiting_peers`]
 //! tracks which peers need commit notifications without delay. [`receivers`] keeps the log for followers that catch up
 //! from a snapshot. [`reported_vote`] reads the vote in every response.
@@ -10,7 +10,7 @@
 
 mod acked;
 pub(crate) mod append;
-mod delivery;
+mod followers;
 pub(crate) mod heartbeat;
 mod hint;
 pub(crate) mod receivers;
@@ -19,7 +19,7 @@ mod snapshot;
 mod vote;
 pub(crate) mod waiting_peers;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
@@ -63,6 +63,8 @@ pub(crate) struct Network {
     /// The index up to which the log must be purged even if a follower still needs it; 0 if there is none.
     pub(crate) overdue_purge: Arc<AtomicU64>,
     pub(crate) acknowledged: Arc<Acknowledged>,
+    /// The peers that have reported progress with a snapshot since the last heartbeat.
+    pub(crate) advanced_snapshots: Arc<Mutex<BTreeSet<u64>>>,
     pub(crate) waiting_peers: Arc<WaitingPeers>,
     pub(crate) tenure: Arc<Tenure>,
     pub(crate) vote_state: Arc<VoteState>,

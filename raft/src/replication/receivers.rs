@@ -61,11 +61,6 @@ impl SnapshotReceivers {
         }
     }
 
-    /// Whether a snapshot is being sent to `peer`, or installed there.
-    pub(super) fn is_receiving(&self, peer: u64) -> bool {
-        (self.peers.lock().get(&peer)).is_some_and(|receiver| receiver.advanced.is_none())
-    }
-
     /// Returns how much of a purge up to `wanted` spares the entries that receivers need, and forgets those that
     /// have caught up or do not gain. `matched` gives a follower's last index, or `None` if this member does not lead it.
     /// `is_oversized` says that the log exceeds what is kept for an ordinary follower.

@@ -12,7 +12,7 @@ use super::PeerClient;
 use super::reported_vote::Exchange;
 use crate::codec::{invalid, vote_message};
 use crate::metrics::InFlight;
-use crate::network::connection::{Connection, SNAPSHOT_STALL_MAX};
+use crate::network::connection::{Connection, SNAPSHOT_STALL_MAX, SNAPSHOT_STARVED};
 use crate::network::frame::{FrameReader, FrameWriter, Kind, Purpose};
 use crate::type_config::Vote;
 
@@ -51,9 +51,12 @@ impl PeerClient {
             .writer
             .put_extended(Kind::SnapshotBegin, &begin_message(vote, &image)?, &size);
         connection.writer.flush_within(bound).await?;
+        let advanced = || {
+            self.network.advanced_snapshots.lock().insert(self.target);
+        };
         let reply = tokio::select! {
             biased;
-            reply = snapshot_reply(&mut connection.reader, bound) => reply?,
+            reply = snapshot_reply(&mut connection.reader, bound, advanced) => reply?,
             Err(error) = self.write_image(image, &mut connection.writer) => return Err(error),
         };
         if !reply.error.is_empty() {
@@ -81,12 +84,20 @@ impl PeerClient {
 }
 
 /// Waits for a snapshot to be received and installed, which includes rebuilding the index and has no time limit. The receiver sends
-/// progress frames meanwhile, because TCP does not detect a dead peer while no data is in flight.
-async fn snapshot_reply(reader: &mut FrameReader, bound: Duration) -> io::Result<peer::SnapshotReply> {
+/// progress frames meanwhile, because TCP does not detect a dead peer while no data is in flight. Each frame calls `advanced`,
+/// unless it says that the receiver is waiting for bytes in vain.
+async fn snapshot_reply(
+    reader: &mut FrameReader,
+    bound: Duration,
+    advanced: impl Fn(),
+) -> io::Result<peer::SnapshotReply> {
     loop {
         let frame = reader.require_within(bound).await?;
         if frame.kind != Kind::SnapshotProgress {
             return frame.expect(Kind::SnapshotReply);
+        }
+        if frame.body != SNAPSHOT_STARVED {
+            advanced();
         }
     }
 }
@@ -129,10 +140,10 @@ mod tests {
             writer.put(Kind::SnapshotReply, &peer::SnapshotReply::default());
             writer.flush().await.unwrap();
         };
-        let (reply, ()) = tokio::join!(snapshot_reply(&mut reader, bound), receiver);
+        let (reply, ()) = tokio::join!(snapshot_reply(&mut reader, bound, || ()), receiver);
         assert_eq!(reply.unwrap(), peer::SnapshotReply::default());
 
-        let silence = snapshot_reply(&mut reader, bound).await;
+        let silence = snapshot_reply(&mut reader, bound, || ()).await;
         assert_eq!(silence.unwrap_err().kind(), io::ErrorKind::TimedOut);
         drop(writer);
     }

@@ -145,8 +145,8 @@ fn disk_progress(node: &Node) -> Result<(), String> {
     ))
 }
 
-/// Fails for a while after the member has stepped down because large messages between it and a quorum were lost. The large writes that it forwards
-/// are likely to vanish too, although a read succeeds.
+/// Fails while the member reports that it has stepped down because large messages between it and a quorum are lost. The large writes that
+/// it forwards are likely to vanish too, although a read succeeds.
 fn entry_delivery(node: &Node) -> Result<(), String> {
     match node
         .health(node.id())
