@@ -74,15 +74,19 @@ class Member:
 class Cluster:
     """Starts on a fast network and fast disks. `prepare` and `slow_down_disks` bring the environment about."""
 
-    def __init__(self, binary: Path, environment: Environment, certificate_seconds: int = DAY_SECONDS) -> None:
+    def __init__(
+        self, binary: Path, environment: Environment, certificate_seconds: int = DAY_SECONDS, *, may_stall: bool = False
+    ) -> None:
         self.environment = environment
-        self._is_kelson = "kelson" in subprocess.check_output([binary, "--version"], text=True).lower()
+        self.is_kelson = "kelson" in subprocess.check_output([binary, "--version"], text=True).lower()
         Path("data").mkdir()
         command("mount", "-t", "tmpfs", "data", "data")
         self.hosts = [Host(number) for number in range(environment.size)]
         self.router = Router(self.hosts)
         self.name_server = NameServer(self.hosts)
         self.disks = [SlowDisk(self.hosts[number]) for number in environment.slow]
+        # By member, if steps may stall the disks.
+        self.stallable_disks = [SlowDisk(host) for host in self.hosts] if may_stall else []
         self.certificates = Certificates(self.hosts, certificate_seconds) if environment.has_tls else None
         self.members = [
             Member(f"m{number}", host, [str(binary), *self._flags(number)]) for number, host in enumerate(self.hosts)
@@ -107,7 +111,7 @@ class Cluster:
     def _role(self, number: int) -> list[str]:
         """Returns the flags that say whether clients find the member, and whether it should lead. etcd has only the first kind."""
         advertised = f"--advertise-client-urls=http://{self.hosts[number].client_address}:2379"
-        if not (self.environment.has_sites and self._is_kelson):
+        if not (self.environment.has_sites and self.is_kelson):
             return [advertised]
         first, _, third = self.environment.sites.values()
         return ["--witness"] if number in third else [advertised, f"--leader-priority={2 if number in first else 1}"]
@@ -155,6 +159,10 @@ class Cluster:
 
     def leader(self) -> int | None:
         """Returns the member that claims to lead in the highest term, if any does."""
+        return self.leadership()[1]
+
+    def leadership(self) -> tuple[int, int | None]:
+        """Returns the highest term in which a member claims to lead, and that member. Without a leader, the term is 0."""
         claims = []
         for number, member in enumerate(self.members):
             if member.should_run and not member.is_paused:
@@ -162,7 +170,7 @@ class Cluster:
                     status = member.status()
                     if status.get("leader") == self._ids[number]:
                         claims.append((int(status["raftTerm"]), number))
-        return max(claims)[1] if claims else None
+        return max(claims) if claims else (0, None)
 
     def move_leader(self, target: int) -> None:
         """Asks once. Raises `CallError` if there is no leader, or it does not report success."""

@@ -34,9 +34,9 @@ def at_fault(cluster: Cluster, step: Step | None) -> tuple[set[int], set[int]]:
 def misdiagnoses(binary: Path, cluster: Cluster, situation: Situation, step: Step | None) -> list[str]:
     """Asks the doctor through one member, adds its findings to `doctor.log`, and returns what is wrong with them."""
     must, may = at_fault(cluster, step)
-    # Members report these faults for some time after their end.
     hindered = {(cause.members[0], CHECKS[cause.action]) for cause in situation.event.steps if cause.action in CHECKS}
-    may |= {number for number, _ in hindered}
+    if step:
+        may |= {number for number, _ in hindered}
     endpoint = f"{cluster.hosts[situation.observers[0]].client_address}:2379"
     command = [str(binary), "doctor", "-w", "json", f"--endpoints={endpoint}", f"--command-timeout={TIMEOUT_SECONDS}s"]
     output = subprocess.run(command, capture_output=True, text=True, check=False).stdout

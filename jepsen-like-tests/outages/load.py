@@ -12,7 +12,7 @@ from functools import partial
 
 from gateway import CallError, Endpoint
 from sandbox import background
-from situations import LEASE_TTL_SECONDS
+from situations import ABANDONED_TTL_SECONDS, LEASE_TTL_SECONDS
 
 # The shortest gap that can be measured.
 WRITE_INTERVAL_SECONDS = 0.2
@@ -22,6 +22,9 @@ TIMEOUT_SECONDS = 10
 PREFIX, PREFIX_END = "outages/", "outages0"
 LARGE_VALUE_BYTES = 1_000_000
 LEASE_ID, LEASE_KEY = 1, PREFIX + "lease"
+ABANDONED_ID, ABANDONED_KEY = 2, "abandoned"
+# A shorter gap does not count towards the sum of the gaps.
+NOTABLE_GAP_SECONDS = 1
 
 
 def repeat(call: Callable[[int], object], interval_seconds: float, stopped: threading.Event) -> None:
@@ -67,10 +70,20 @@ class Writer:
         return any(write.sent > sent_after and write.acknowledged > acknowledged_after for write in self.writes)
 
 
-def longest_gap(writers: list[Writer], start: float, end: float) -> tuple[float, float]:
-    """Returns the length and the beginning of the longest part of a period in which no writer got an acknowledgment."""
+def gaps(writers: list[Writer], start: float, end: float) -> list[tuple[float, float]]:
+    """Returns the length and the beginning of each part of a period in which no writer got an acknowledgment."""
     times = sorted(write.acknowledged for writer in writers for write in writer.writes if start < write.acknowledged < end)
-    return max((later - earlier, earlier) for earlier, later in itertools.pairwise([start, *times, end]))
+    return [(later - earlier, earlier) for earlier, later in itertools.pairwise([start, *times, end])]
+
+
+def longest_gap(writers: list[Writer], start: float, end: float) -> tuple[float, float]:
+    """Returns the length and the beginning of the longest gap."""
+    return max(gaps(writers, start, end))
+
+
+def sum_of_gaps(writers: list[Writer], start: float, end: float) -> float:
+    """Returns the total length of the gaps above `NOTABLE_GAP_SECONDS`."""
+    return sum(length for length, _ in gaps(writers, start, end) if length > NOTABLE_GAP_SECONDS)
 
 
 def encode(text: str) -> str:
@@ -104,3 +117,26 @@ def hold_lease(endpoints: list[Endpoint]) -> None:
     for endpoint in endpoints:
         repeat(partial(renew, endpoint), RENEWAL_INTERVAL_SECONDS, threading.Event())
     put(endpoints[0], LEASE_KEY, LEASE_ID)
+
+
+class AbandonedLease:
+    """A lease that nobody renews, like that of a lock whose holder has died."""
+
+    def __init__(self, endpoints: list[Endpoint]) -> None:
+        self._endpoints, self._granted = endpoints, time.monotonic()
+        self._expired: float | None = None
+        self._is_gone = threading.Event()
+        endpoints[0].call("/v3/lease/grant", {"ID": ABANDONED_ID, "TTL": ABANDONED_TTL_SECONDS}, TIMEOUT_SECONDS)
+        put(endpoints[0], ABANDONED_KEY, ABANDONED_ID)
+        repeat(self._check, 0.5, self._is_gone)
+
+    def _check(self, number: int) -> None:
+        endpoint = self._endpoints[number % len(self._endpoints)]
+        if not endpoint.call("/v3/kv/range", {"key": encode(ABANDONED_KEY)}, 2).get("kvs"):
+            self._expired = self._expired or time.monotonic()
+            self._is_gone.set()
+
+    def lifetime_seconds(self) -> float:
+        """Waits up to three TTLs for the lease to expire, and returns for how long it has lived."""
+        self._is_gone.wait(3 * ABANDONED_TTL_SECONDS)
+        return (self._expired or time.monotonic()) - self._granted

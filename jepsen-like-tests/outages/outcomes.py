@@ -5,9 +5,10 @@ import threading
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from situations import Situation
+from situations import ABANDONED_TTL_SECONDS, Situation
 
 GAP_FACTOR, GAP_SLACK_SECONDS = 1.5, 1.0
+SUM_FACTOR, SUM_SLACK_SECONDS = 1.25, 3.0
 
 
 @dataclass(frozen=True)
@@ -24,10 +25,16 @@ class Outcome:
     violations: list[str]
     # What a reader needs to know to trust the comparison.
     notes: list[str]
+    # Under repeated faults: the sum of the cluster's gaps above 1 s, and the lifetime of a lease that nobody renews.
+    gap_sum_seconds: float = 0
+    abandoned_seconds: float = 0
 
     @property
     def gaps(self) -> str:
-        return f"{self.cluster_gap_seconds:.1f} / {'' if self.has_resumed else '>'}{self.member_gap_seconds:.1f} s"
+        longest = f"{self.cluster_gap_seconds:.1f} / {'' if self.has_resumed else '>'}{self.member_gap_seconds:.1f} s"
+        if not self.abandoned_seconds:
+            return longest
+        return f"{longest} (sum {self.gap_sum_seconds:.1f} s, abandoned lease {self.abandoned_seconds:.0f} s)"
 
 
 def limit_seconds(etcd_gap_seconds: float) -> float:
@@ -43,6 +50,10 @@ def failures(kelson: Outcome, etcd: Outcome) -> list[str]:
 
 def is_too_slow(kelson: Outcome, etcd: Outcome) -> bool:
     """Whether this try counts against Kelson. Two such tries fail a situation."""
+    if kelson.gap_sum_seconds > SUM_FACTOR * etcd.gap_sum_seconds + SUM_SLACK_SECONDS:
+        return True
+    if kelson.abandoned_seconds > etcd.abandoned_seconds + 2 * ABANDONED_TTL_SECONDS:
+        return True
     if kelson.cluster_gap_seconds > limit_seconds(etcd.cluster_gap_seconds):
         return True
     return etcd.has_resumed and kelson.member_gap_seconds > limit_seconds(etcd.member_gap_seconds)

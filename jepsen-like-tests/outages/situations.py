@@ -10,6 +10,12 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 LEASE_TTL_SECONDS = 5
+# The TTL of the lease that nobody renews. It is longer than the period of a repeated fault, so repeated elections keep it alive.
+ABANDONED_TTL_SECONDS = 15
+# In a step, this stands for the member that leads at that moment.
+LEADER = -1
+# The kind of the events in which a fault comes several times.
+REPEATED = "repeated faults"
 
 Action = Literal[
     "kill",
@@ -20,11 +26,14 @@ Action = Literal[
     "move-leader",
     "isolate",
     "drop-sent",
+    "drop-received",
     "cut-link",
     "wrong-mtu",
     "narrow-link",
     "write-large",
     "restore-links",
+    "stall-disk",
+    "restore-disk",
     "block-dials",
     "dns-times-out",
     "dns-fails",
@@ -99,6 +108,10 @@ class Event:
 class Situation:
     environment: Environment
     event: Event
+
+    @property
+    def is_repeated(self) -> bool:
+        return self.event.kind == REPEATED
 
     @property
     def observers(self) -> list[int]:

@@ -6,6 +6,9 @@ etcd keeps or an acknowledged write, if a member exits unasked or does not recov
 data, or if `kelson doctor` misses a member with a lasting fault or blames another. Gaps are compared and printed in pairs:
 that of the whole cluster, and the longest through a single member.
 
+Under repeated faults, Kelson also fails if its gaps above 1 s add up to more than 1.25 times etcd's plus 3 s, if an abandoned lease
+outlives etcd's by more than two TTLs, or if the term rises after the faults have ended.
+
 It needs root, ip, unshare and openssl. The logs of failed situations are kept.
 """
 
@@ -17,12 +20,13 @@ import tempfile
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from pathlib import Path
 
+import repeats
 import report
+import situations
 import trial
 from outcomes import Outcome, Results, failures, is_too_slow, limit_seconds
 from report import Verdict
 from sandbox import RunError, Sandboxes
-from situations import draw
 
 TARGET = Path(__file__).resolve().parents[2] / "target"
 TRIES = 2
@@ -30,6 +34,10 @@ TRIES = 2
 PATIENCE_SECONDS = 25
 # How far past its limit a gap of Kelson is followed.
 OVERTIME_SECONDS = 10
+
+
+def draw(seed: int) -> situations.Situation:
+    return repeats.draw(seed) or situations.draw(seed)
 
 
 class Suite:
@@ -53,7 +61,7 @@ class Suite:
                 if verdict.failures or not is_too_slow(kelson, etcd):
                     break
             else:
-                verdict.failures.append("the gap is too long in both tries")
+                verdict.failures.append("a gap, the sum of the gaps or the abandoned lease is too long in both tries")
         except RunError as error:
             verdict.failures.append(str(error))
         return verdict
@@ -96,7 +104,7 @@ def positive(text: str) -> int:
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
-    add("--seeds", type=seeds, default="1..68", metavar="A..B,C", help="both ends count (default: 1..68)")
+    add("--seeds", type=seeds, default=f"1..{repeats.SEEDS[-1]}", metavar="A..B,C", help="both ends count (default: %(default)s)")
     add("--jobs", type=positive, default=5, metavar="N", help="situations at a time (default: 5)")
     add("--kelson", type=Path, default=TARGET / "release/kelson", metavar="PATH", help="default: target/release/kelson")
     add("--etcd", type=Path, default=TARGET / "peers/etcd", metavar="PATH", help="default: target/peers/etcd")

@@ -3,7 +3,7 @@
 import signal
 import sys
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -16,16 +16,18 @@ from gateway import CallError, retry
 from load import (
     LEASE_KEY,
     PREFIX,
+    AbandonedLease,
     Writer,
     hold_lease,
     longest_gap,
     put,
     put_large,
     read_keys,
+    sum_of_gaps,
 )
 from outcomes import Outcome
 from sandbox import RunError, background
-from situations import Situation, Step
+from situations import LEADER, Situation, Step
 
 # The measurement lasts from this long before the first step until at least this long after the last.
 BEFORE_SECONDS, AFTER_SECONDS = 3, 10
@@ -37,6 +39,8 @@ RECOVERY_SECONDS = 30
 NOTABLE_LAG_SECONDS = 0.3
 # A step whose wait has this length is a lasting fault, in which the doctor is run.
 LASTING_SECONDS = 7
+# Time after the last of repeated faults in which an election may still begin. Source: docs/guarantees.md.
+SETTLE_SECONDS = 5
 
 
 @dataclass(frozen=True)
@@ -76,6 +80,8 @@ def perform(step: Step, cluster: Cluster) -> None:
             router.cut = outgoing | {(receiver, sender) for sender, receiver in outgoing}
         case "drop-sent":
             router.cut = outgoing
+        case "drop-received":
+            router.cut = {(receiver, sender) for sender, receiver in outgoing}
         case "cut-link":
             router.cut = {(sender, receiver) for sender, receiver in outgoing if receiver in step.members}
         case "wrong-mtu":
@@ -86,6 +92,9 @@ def perform(step: Step, cluster: Cluster) -> None:
             background(partial(put_large, members[0].endpoint))
         case "restore-links":
             router.cut, router.wrong_mtu, router.narrow = set(), set(), {}
+        case "stall-disk" | "restore-disk":
+            for number in step.members:
+                cluster.stallable_disks[number].delay_seconds = step.wait_seconds if step.action == "stall-disk" else 0
         case "block-dials":
             router.undialable = set(step.members)
         case "dns-fails":
@@ -104,7 +113,8 @@ def play(trial: Trial, cluster: Cluster) -> tuple[list[str], list[str]]:
     steps, notes, misdiagnoses = trial.situation.event.steps, [], []
     if steps and (leader := cluster.leader()) != 0:
         notes.append(f"{'nobody' if leader is None else f'm{leader}'} led before the event")
-    for step in steps:
+    for planned in steps:
+        step = replace(planned, members=(cluster.leader() or 0,)) if planned.members == (LEADER,) else planned
         log(f"{step.action} {list(step.members)}")
         try:
             perform(step, cluster)
@@ -112,11 +122,24 @@ def play(trial: Trial, cluster: Cluster) -> tuple[list[str], list[str]]:
             log(str(error))
             notes.append(f"{step.action} failed")
         end = time.monotonic() + step.wait_seconds
-        if step.wait_seconds >= LASTING_SECONDS:
+        if step.wait_seconds >= LASTING_SECONDS and not trial.situation.is_repeated:
             time.sleep(step.wait_seconds - doctor.TIMEOUT_SECONDS)
             misdiagnoses += trial.misdiagnoses(cluster, step)
         time.sleep(max(0, end - time.monotonic()))
     return notes, misdiagnoses
+
+
+def instability(cluster: Cluster, last_step: Step) -> list[str]:
+    """Observes a cluster whose faults have ended. Its term must not rise, except for one move to a preferred member."""
+    time.sleep(max(0, SETTLE_SECONDS - last_step.wait_seconds))
+    before, former = cluster.leadership()
+    time.sleep(AFTER_SECONDS)
+    after, leader = cluster.leadership()
+    if former is None or leader is None:
+        return ["nobody led after all faults had ended"]
+    # The members are numbered in the order of their priorities.
+    is_preferred = cluster.environment.has_sites and leader < former
+    return [f"the term went from {before} to {after} after all faults had ended"] if after > before + is_preferred else []
 
 
 def await_writes(writers: list[Writer], start: float, sent_after: float, patience_seconds: float) -> bool:
@@ -153,7 +176,8 @@ def run(trial: Trial) -> Outcome:
     """Raises an exception if the situation could not be brought about."""
     is_expiring = any(step.action == "await-expiry" for step in trial.situation.event.steps)
     lifetime_seconds = SHORT_CERTIFICATE_SECONDS if is_expiring else DAY_SECONDS
-    cluster = Cluster(trial.binary, trial.situation.environment, lifetime_seconds)
+    may_stall = any(step.action == "stall-disk" for step in trial.situation.event.steps)
+    cluster = Cluster(trial.binary, trial.situation.environment, lifetime_seconds, may_stall=may_stall)
     try:
         return measure(trial, cluster)
     except (CallError, RunError) as error:
@@ -178,13 +202,19 @@ def measure(trial: Trial, cluster: Cluster) -> Outcome:
     if not await_writes(observers, time.monotonic(), 0, RECOVERY_SECONDS):
         raise RunError("no write succeeded before the measurement")
 
+    abandoned = AbandonedLease([member.endpoint for member in cluster.members]) if situation.is_repeated else None
     log(f"measuring: {situation}")
     start, cluster.router.lag_seconds = time.monotonic(), 0
     cluster.slow_down_disks()
     time.sleep(BEFORE_SECONDS)
     notes, misdiagnoses = play(trial, cluster)
     last_step = time.monotonic()
-    time.sleep(AFTER_SECONDS if steps else UNEVENTFUL_SECONDS - BEFORE_SECONDS)
+    unstable = []
+    # The bound on the recovery is Kelson's own, so etcd is not held to it.
+    if situation.is_repeated and cluster.is_kelson:
+        unstable = instability(cluster, steps[-1])
+    else:
+        time.sleep(AFTER_SECONDS if steps else UNEVENTFUL_SECONDS - BEFORE_SECONDS)
     has_resumed = await_writes(observers, start, last_step, trial.patience_seconds)
     end = time.monotonic()
 
@@ -206,6 +236,8 @@ def measure(trial: Trial, cluster: Cluster) -> Outcome:
         member_gap_seconds=round(max(gaps[number][0] for number in situation.observers), 3),
         has_resumed=has_resumed,
         has_kept_lease=has_kept_lease,
-        violations=cluster.violations() + violations + misdiagnoses,
+        violations=cluster.violations() + violations + misdiagnoses + unstable,
         notes=notes,
+        gap_sum_seconds=round(sum_of_gaps(observers, start, end), 3) if situation.is_repeated else 0,
+        abandoned_seconds=round(abandoned.lifetime_seconds(), 3) if abandoned else 0,
     )

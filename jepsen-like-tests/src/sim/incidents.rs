@@ -18,12 +18,13 @@ use tokio::time::{Instant, interval, sleep, timeout};
 use super::blocking::Stalls;
 use super::clients::ask;
 use super::cluster::{Cluster, Death};
-use super::elections;
 use super::lasting::{HOLD_MILLIS, pairs, record_condition, sleep_within};
 use super::nemesis::{millis, transfer};
 use super::network::{DialBlock, LinkQuality};
 use super::operator::on_member;
 use super::plan::{FaultKind, Plan};
+use super::stability::term;
+use super::{elections, repeated};
 use crate::check::availability;
 use crate::history::{Outcome, Put, Request};
 
@@ -66,6 +67,7 @@ pub(super) async fn run(cluster: &Cluster, kind: FaultKind, random: &mut Random)
         FaultKind::LeaderKill => kill_leader(cluster, leader).await,
         FaultKind::PauseThenRestart => pause_then_restart(cluster, leader, random).await,
         FaultKind::DuringElection => elections::disturb(cluster, leader, random).await,
+        FaultKind::Repeated => repeated::run(cluster, leader, random).await,
         _ => unreachable!("{kind} is not an incident"),
     }
 }
@@ -75,12 +77,6 @@ fn followers(cluster: &Cluster, leader: u64, random: &mut Random) -> Vec<u64> {
     let mut followers: Vec<u64> = cluster.members().filter(|member| *member != leader).collect();
     followers.sort_by_cached_key(|_| random.number());
     followers
-}
-
-/// Returns the highest term of a running member.
-fn term(cluster: &Cluster) -> u64 {
-    let nodes = cluster.members().filter_map(|member| cluster.node(member));
-    nodes.map(|node| node.status().term).max().unwrap_or(0)
 }
 
 /// Returns the highest term once it is above `allowed`, or `None` after `duration`. A transfer to a preferred member may add a term.
@@ -328,7 +324,7 @@ async fn kill_leader(cluster: &Cluster, leader: u64) {
 }
 
 /// Sends puts to every running member, without waiting for the earlier ones, until one succeeds.
-async fn first_write(cluster: &Cluster) {
+pub(super) async fn first_write(cluster: &Cluster) {
     let mut due = interval(PUT_EVERY.max(cluster.inner.plan.round_trip() / 2));
     let mut puts = FuturesUnordered::new();
     loop {

@@ -43,7 +43,9 @@ mod permissions;
 pub mod plan;
 mod probes;
 mod record;
+mod repeated;
 pub mod script;
+mod stability;
 mod stream;
 mod trace;
 mod watchers;
@@ -80,6 +82,8 @@ pub const CONVERGENCE: Duration = Duration::from_secs(30);
 const LAST_CHANGE: Duration = Duration::from_secs(90);
 /// How long streams are watched after the last change. Source: the checkers' bound on it, and a little.
 const LAST_EVENTS: Duration = Duration::from_millis(5_500);
+/// Time for which the term must not rise at the end of a run. Runs that are no longer than this skip the check, to stay cheap.
+const STABLE_FOR: Duration = Duration::from_secs(15);
 /// How often agreement is looked for.
 const AGREEMENT_EVERY: Duration = Duration::from_millis(100);
 /// The first of the clients that watch.
@@ -248,6 +252,9 @@ async fn simulate(plan: Plan, print: bool) -> Report {
         }
         // Streams have as long to show everything.
         tokio::time::sleep(LAST_EVENTS).await;
+        if violation.is_none() && plan.duration > STABLE_FOR {
+            violation = stability::check(&cluster, STABLE_FOR).await.err();
+        }
         accusations.check(&cluster);
         violation = violation.or_else(|| invariants.violation());
     }

@@ -139,7 +139,8 @@ async fn fault(cluster: &Cluster, kind: FaultKind, mut random: Random) {
         | FaultKind::ListenerStuck
         | FaultKind::LeaderKill
         | FaultKind::PauseThenRestart
-        | FaultKind::DuringElection => unreachable!("a plan with lasting faults has its own nemesis"),
+        | FaultKind::DuringElection
+        | FaultKind::Repeated => unreachable!("a plan with lasting faults has its own nemesis"),
     }
 }
 

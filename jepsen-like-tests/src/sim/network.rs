@@ -76,6 +76,8 @@ pub(super) struct Net {
     pub(super) hosts: BTreeMap<u64, Host>,
     pipes: Vec<Weak<Mutex<Pipe>>>,
     next_connection: u64,
+    /// Whether the pauses between retransmissions keep doubling during a cut.
+    backs_off: bool,
     /// By (server, client): the newest life of the client whose requests the server has responded to.
     served: BTreeMap<(u64, u64), u64>,
 }
@@ -115,6 +117,8 @@ pub(super) struct Pipe {
     pub(super) segments: VecDeque<(Option<Instant>, Segment)>,
     pub(super) bytes: usize,
     last_arrival: Option<Instant>,
+    /// When the oldest segment that a cut holds was sent.
+    held_since: Option<Instant>,
     pub(super) reader: Option<Waker>,
     pub(super) writer: Option<Waker>,
     /// Nobody reads any more.
@@ -157,6 +161,7 @@ impl SimNetwork {
                 hosts: BTreeMap::new(),
                 pipes: Vec::new(),
                 next_connection: 0,
+                backs_off: false,
                 served: BTreeMap::new(),
             })),
             trace,
@@ -186,6 +191,12 @@ impl SimNetwork {
     /// Cuts `from -> to`. Cuts add up; each needs its own [`SimNetwork::mend`].
     pub fn cut(&self, from: u64, to: u64) {
         *self.net.lock().cut.entry((from, to)).or_default() += 1;
+    }
+
+    /// Makes the pauses between retransmissions double for as long as a cut lasts, as in TCP. A connection then stays silent for
+    /// seconds after a long cut, so a member replaces it. Otherwise every connection recovers within 0.8 s.
+    pub fn back_off_retransmissions(&self) {
+        self.net.lock().backs_off = true;
     }
 
     /// Takes back one cut.
@@ -394,6 +405,9 @@ impl SimNetwork {
                 .get(&(from, to))
                 .is_some_and(|limit| bytes > *limit)
             || pipe.segments.back().is_some_and(|(arrival, _)| arrival.is_none());
+        if held {
+            pipe.held_since.get_or_insert_with(Instant::now);
+        }
         let arrival = if held { None } else { Some(net.arrival(pipe)) };
         pipe.writes += u64::from(matches!(segment, Segment::Data(_)));
         if pipe.carries_responses && pipe.writes > 1 {
@@ -472,6 +486,10 @@ impl Net {
             if (pipe.from.member, pipe.to.member) != (from, to) {
                 continue;
             }
+            let again = match pipe.held_since {
+                Some(since) if self.backs_off => until_retransmission(since.elapsed()),
+                _ => again,
+            };
             let at = self.arrival(&mut pipe) + again;
             pipe.deliver_held(at);
         }
@@ -492,6 +510,7 @@ impl Pipe {
             segments: VecDeque::new(),
             bytes: 0,
             last_arrival: None,
+            held_since: None,
             reader: None,
             writer: None,
             abandoned: false,
@@ -503,7 +522,7 @@ impl Pipe {
     }
 
     fn deliver_held(&mut self, at: Instant) {
-        self.last_arrival = Some(at);
+        (self.last_arrival, self.held_since) = (Some(at), None);
         for (arrival, _) in &mut self.segments {
             arrival.get_or_insert(at);
         }
@@ -525,6 +544,15 @@ impl Pipe {
             waker.wake();
         }
     }
+}
+
+/// Returns the time until the next retransmission of a segment that was first sent `age` ago.
+fn until_retransmission(age: Duration) -> Duration {
+    let mut due = RETRANSMIT;
+    while due < age {
+        due = 2 * due + RETRANSMIT;
+    }
+    due - age
 }
 
 pub(super) fn reset_error() -> io::Error {

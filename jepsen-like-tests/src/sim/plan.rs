@@ -105,11 +105,13 @@ pub enum FaultKind {
     NarrowLink,
     /// Segments above a size vanish on the links from or to one member, as after a wrong MTU.
     WrongMtu,
+    /// Incident: a fault of a few seconds comes several times in a row, and the cluster must then keep its leader.
+    Repeated,
 }
 
 impl FaultKind {
     /// All of them.
-    pub const ALL: [Self; 37] = [
+    pub const ALL: [Self; 38] = [
         Self::PowerCut,
         Self::PowerCutInCall,
         Self::PowerCutAll,
@@ -147,6 +149,7 @@ impl FaultKind {
         Self::DuringElection,
         Self::NarrowLink,
         Self::WrongMtu,
+        Self::Repeated,
     ];
 
     /// Whether this lasts so long that availability is checked during it.
@@ -175,6 +178,7 @@ impl FaultKind {
                 | Self::LeaderKill
                 | Self::PauseThenRestart
                 | Self::DuringElection
+                | Self::Repeated
         )
     }
 
@@ -284,6 +288,7 @@ impl Plan {
             0 => Self::with_short_faults(seed, duration).with_slow_disks(),
             1 => Self::with_short_faults(seed, duration).with_long_links(),
             2..7 => Self::lasting(seed, duration),
+            12 => Self::with_only(FaultKind::Repeated, seed, duration),
             13.. => Self::with_incidents(seed, duration),
             _ => Self::with_short_faults(seed, duration),
         };
@@ -322,7 +327,8 @@ impl Plan {
         let mut random = chance(seed, "incidents");
         let kinds: Vec<_> = FaultKind::ALL
             .into_iter()
-            .filter(|kind| kind.is_incident())
+            // Repeated faults fill a whole run, so they have seeds of their own.
+            .filter(|kind| kind.is_incident() && *kind != FaultKind::Repeated)
             .collect();
         plan.faults.retain(|kind| !kind.is_lasting());
         plan.faults

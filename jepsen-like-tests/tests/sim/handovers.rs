@@ -127,3 +127,29 @@ fn a_removal_is_refused_if_the_remaining_quorum_needs_a_disk_that_has_just_hung(
         cluster.put(leader, "later").await;
     });
 }
+
+/// The other members end before the last one begins to stop, or while its request to take over is in flight.
+#[test]
+fn the_last_member_to_stop_waits_for_no_successor() {
+    for (followers_end_ms, leader_stops_ms) in [(0, 50), (0, 0), (2, 0), (8, 0)] {
+        Script::run(async |cluster| {
+            let (leader, began) = (cluster.leader().await, Instant::now());
+            let followers_end = async {
+                sleep(Duration::from_millis(followers_end_ms)).await;
+                (1..=3)
+                    .filter(|member| *member != leader)
+                    .for_each(|member| cluster.kill(member));
+            };
+            let leader_stops = async {
+                sleep(Duration::from_millis(leader_stops_ms)).await;
+                cluster.begin_shutdown(leader).await;
+            };
+            tokio::join!(biased; followers_end, leader_stops);
+            assert!(
+                began.elapsed() < Duration::from_millis(200),
+                "{:?}",
+                began.elapsed()
+            );
+        });
+    }
+}

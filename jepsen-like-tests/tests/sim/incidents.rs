@@ -19,7 +19,11 @@ const FIRST_SEED: u64 = 500_000;
 
 /// Runs `fault` alone for `seconds`, with little load besides the probes, and requires that every checker passes.
 fn run(fault: FaultKind, seconds: u64, adjust: fn(Plan) -> Plan) -> Vec<Report> {
-    let count = setting("KELSON_SIM_LASTING_SEEDS", SEEDS.get());
+    run_seeds(SEEDS, fault, seconds, adjust)
+}
+
+fn run_seeds(seeds: Count, fault: FaultKind, seconds: u64, adjust: fn(Plan) -> Plan) -> Vec<Report> {
+    let count = setting("KELSON_SIM_LASTING_SEEDS", seeds.get());
     let reports = play(FIRST_SEED..FIRST_SEED + count, |seed| {
         let plan = Plan {
             clients: 2,
@@ -116,4 +120,19 @@ fn a_member_that_is_paused_and_then_restarted_is_not_accused() {
 #[test]
 fn a_bare_quorum_elects_a_leader_after_faults_in_the_midst_of_an_election() {
     assert_service_was_required(&run(FaultKind::DuringElection, 40, |plan| plan));
+}
+
+/// The thorough form has one seed for each fault, and three mixtures.
+#[test]
+fn repeated_faults_leave_the_cluster_available_and_stable() {
+    let seeds = Count {
+        quick: 3,
+        thorough: 14,
+    };
+    assert_leaders_changed(&run_seeds(
+        seeds,
+        FaultKind::Repeated,
+        60,
+        Plan::with_drawn_priorities,
+    ));
 }

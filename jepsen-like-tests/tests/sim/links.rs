@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 const KIB: u64 = 1024;
 
 /// Returns a value that compresses by a quarter at most.
-fn value(bytes: u64, seed: u64) -> String {
+pub(super) fn value(bytes: u64, seed: u64) -> String {
     let mut random = Random::new(seed);
     (0..bytes)
         .map(|_| char::from(b'0' + random.below(64) as u8))
@@ -38,7 +38,7 @@ fn a_leader_whose_large_segments_vanish_gives_way_and_says_so() {
 }
 
 /// Retries a large put through `member` until it succeeds.
-async fn put_large(cluster: &Script, member: u64) {
+pub(super) async fn put_large(cluster: &Script, member: u64) {
     while cluster.try_put(member, &value(4 * KIB, member)).await.is_err() {}
 }
 
@@ -160,4 +160,47 @@ fn a_follower_behind_a_narrow_link_leaves_the_log_bounded_and_catches_up() {
         sleep(Duration::from_secs(120)).await;
         assert!(cluster.status(slow).applied >= committed);
     });
+}
+
+/// Of five members, the leader's entries reach one follower. The quorum also needs a follower that is being sent a snapshot.
+#[test]
+fn a_leader_gives_way_if_the_quorum_needs_a_stuck_snapshot_and_stays_for_a_slow_one() {
+    for is_stuck in [true, false] {
+        let adjust = |plan| Plan {
+            members: 5,
+            snapshot_count: 10,
+            catchup_entries: 1,
+            ..plan
+        };
+        Script::run_with(adjust, async |cluster| {
+            let leader = cluster.leader().await;
+            let followers: Vec<u64> = (1..=5).filter(|member| *member != leader).collect();
+            let (term, behind) = (cluster.status(leader).term, followers[0]);
+            cluster.kill(behind);
+            for number in 0..30 {
+                cluster.put(leader, &value(16 * KIB, number)).await;
+            }
+            // The leader purges its log.
+            sleep(Duration::from_secs(15)).await;
+            cluster.drop_large_segments(leader, followers[1], 1400);
+            cluster.drop_large_segments(leader, followers[2], 1400);
+            if is_stuck {
+                cluster.drop_large_segments(leader, behind, 1400);
+            } else {
+                cluster.narrow_links_to(behind, 16 * KIB);
+            }
+            cluster.start(behind).await;
+            let began = Instant::now();
+            timeout(Duration::from_secs(50), put_large(cluster, followers[3]))
+                .await
+                .unwrap();
+            assert_eq!(cluster.status(leader).term > term, is_stuck);
+            assert_eq!(
+                began.elapsed() < Duration::from_secs(15),
+                is_stuck,
+                "{:?}",
+                began.elapsed()
+            );
+        });
+    }
 }

@@ -18,6 +18,7 @@ mod archive;
 mod availability;
 mod flood;
 mod handovers;
+mod healed;
 mod incidents;
 mod links;
 mod priorities;

@@ -363,3 +363,33 @@ fn a_leader_that_shuts_down_chooses_again_if_its_successor_ends() {
         assert!(start.elapsed() < SECOND / 2, "{:?}", start.elapsed());
     });
 }
+
+/// Cuts the link between two members for 8 s in every 26 s, five times. Returns by how much the term rises.
+async fn flap(cluster: &Script, one: u64, other: u64) -> u64 {
+    let term = cluster.status(one).term;
+    for _ in 0..5 {
+        cluster.network().cut(one, other);
+        cluster.network().cut(other, one);
+        sleep(8 * SECOND).await;
+        cluster.heal();
+        sleep(18 * SECOND).await;
+    }
+    cluster.status(one).term - term
+}
+
+#[test]
+fn a_flapping_link_to_the_witness_moves_nothing() {
+    run(3, async |cluster, sites| {
+        assert_eq!(flap(cluster, sites.preferred, sites.witness).await, 0);
+    });
+}
+
+#[test]
+fn a_flapping_link_between_the_sites_moves_the_leadership_away_and_back_only_once() {
+    run(3, async |cluster, sites| {
+        assert_eq!(flap(cluster, sites.preferred, sites.second).await, 2);
+        // A cut that lasts still moves the leadership.
+        cluster.network().cut(sites.preferred, sites.second);
+        leads_within(cluster, sites.witness, 20 * SECOND).await;
+    });
+}

@@ -134,7 +134,7 @@ impl Runner {
         let mut fetch = Command::new("bash");
         fetch.args([".ci/fetch-etcd", "reference"]);
         let mut suite = Command::new("python3");
-        suite.args(["jepsen-like-tests/outages/suite.py", "--seeds", "1..68"]);
+        suite.arg("jepsen-like-tests/outages/suite.py");
         suite.arg("--kelson").arg(self.xtask.with_file_name("kelson"));
         vec![fetch, build_server(), suite]
     }

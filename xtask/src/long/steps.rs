@@ -24,7 +24,7 @@ pub(super) enum Action {
     OldEtcd,
     /// The move from etcd 3.5 and 3.7 and back, under kube-apiserver.
     Kubernetes,
-    /// `jepsen-like-tests/outages/suite.py` on seeds 1 to 68.
+    /// `jepsen-like-tests/outages/suite.py` on its default seeds.
     Outages,
     /// `cargo xtask upgrade` from the newest release, and the tests that need the binary of release 0.2.0.
     Upgrade,
@@ -235,7 +235,7 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "outages",
-        help: "write gaps and leases in 68 situations, compared with etcd (needs root and Go)",
+        help: "write gaps and leases in 92 situations, compared with etcd (needs root and Go)",
         action: Action::Outages,
     },
     Step {
