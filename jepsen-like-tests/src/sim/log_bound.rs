@@ -13,7 +13,7 @@ use super::blocking::Stalls;
 use super::cluster::Cluster;
 
 /// Time for which an oversized log may stay unpurged. It covers a snapshot transfer over a link that is cut meanwhile, the
-/// receiver's 10 s to gain on the writes, and a checkpoint.
+/// receiver's 20 s to acknowledge an entry, and a checkpoint.
 const OVERSIZED_MAX: Duration = Duration::from_secs(30);
 
 /// Segments beside the bound: the one that is being written, the one that is only partly purged, and prepared ones.

@@ -176,6 +176,11 @@ impl LogStorage {
         self.shared.reader.newest_beyond_bytes(bytes)
     }
 
+    /// Returns the bytes of the flushed entries after `index`.
+    pub(crate) fn bytes_after(&self, index: u64) -> u64 {
+        self.shared.reader.bytes_after(index)
+    }
+
     /// Returns the index up to which the log must be purged so that all its files have the active key, or `None` once they
     /// have.
     pub(crate) fn stale_until(&self) -> Option<u64> {

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use super::space::SpaceProbe;
 use crate::log::LogStorage;
 use crate::replication::Network;
+use crate::replication::receivers::Replicated;
 use crate::state_machine::Raft;
 use crate::state_machine::storage_thread::StorageThread;
 
@@ -203,8 +204,14 @@ pub(super) async fn purge_log(
         };
         let mut by_bytes = beyond_bytes(slowest);
         let usual = by_count.max(beyond_bytes(None));
-        let spared =
-            usual.map(|usual| receivers.limit(usual, is_oversized, |peer| matched.get(&peer).copied()));
+        let replicated = |peer| {
+            let index = *matched.get(&peer)?;
+            let lag_bytes = log.bytes_after(index);
+            Some(Replicated { index, lag_bytes })
+        };
+        // A follower that has lost more ground than the size of a snapshot is better served by another snapshot.
+        let setback_bytes_max = database_bytes.max(retention.segment_bytes);
+        let spared = usual.map(|usual| receivers.limit(usual, setback_bytes_max, replicated));
         // The purge by count always yields to snapshot receivers, and the purge by size while the disk has room.
         if by_bytes > spared {
             if has_room().await {

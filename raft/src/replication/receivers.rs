@@ -10,12 +10,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Time without gaining on the log after which a follower that has installed its snapshot no longer holds back purging.
-const STALL_MAX: Duration = Duration::from_secs(10);
-
-/// The least that [`STALL_MAX`] shrinks to once the log has outgrown its limit. The follower then gets as long as its snapshot took,
-/// because a quick snapshot is cheap to repeat.
-const STALL_MIN: Duration = Duration::from_secs(2);
+/// Time without an acknowledgement after which a follower that has installed its snapshot no longer holds back purging. An append
+/// of 1 MiB takes this long at 420 kbit/s.
+const STALL_MAX: Duration = Duration::from_secs(20);
 
 /// Written by snapshot transfers and read by log purging. It has at most one entry per peer.
 #[derive(Default)]
@@ -27,12 +24,19 @@ pub(crate) struct SnapshotReceivers {
 struct Receiver {
     /// The follower needs the entries after this index.
     index: u64,
-    /// The fewest entries by which it has been behind the purge so far.
-    lag: u64,
-    /// When `lag` last fell; `None` during the transfer, which has its own timeouts.
+    /// The fewest bytes by which it has been behind the end of the log since the installation.
+    least_lag_bytes: u64,
+    /// When `index` last rose; `None` during the transfer, which has its own timeouts.
     advanced: Option<Instant>,
-    /// How long the snapshot took to send and install; zero during the transfer.
-    snapshot_time: Duration,
+}
+
+/// How much of the leader's log a follower has.
+#[derive(Clone, Copy)]
+pub(crate) struct Replicated {
+    /// The index of its last entry.
+    pub(crate) index: u64,
+    /// The bytes of the entries that it lacks.
+    pub(crate) lag_bytes: u64,
 }
 
 /// A snapshot in flight. Dropping it without [`Transfer::installed`] releases the log.
@@ -40,7 +44,6 @@ pub(super) struct Transfer<'a> {
     receivers: &'a SnapshotReceivers,
     peer: u64,
     sending: Receiver,
-    began: Instant,
 }
 
 impl SnapshotReceivers {
@@ -48,42 +51,41 @@ impl SnapshotReceivers {
     pub(super) fn begin(&self, peer: u64, index: u64) -> Transfer<'_> {
         let sending = Receiver {
             index,
-            lag: u64::MAX,
+            least_lag_bytes: u64::MAX,
             advanced: None,
-            snapshot_time: Duration::ZERO,
         };
         self.peers.lock().insert(peer, sending);
         Transfer {
             receivers: self,
             peer,
             sending,
-            began: Instant::now(),
         }
     }
 
     /// Returns how much of a purge up to `wanted` spares the entries that receivers need, and forgets those that
-    /// have caught up or do not gain. `matched` gives a follower's last index, or `None` if this member does not lead it.
-    /// `is_oversized` says that the log exceeds what is kept for an ordinary follower.
-    pub(crate) fn limit(&self, wanted: u64, is_oversized: bool, matched: impl Fn(u64) -> Option<u64>) -> u64 {
+    /// have caught up, have stalled, or have lost more than `setback_bytes_max` against the writes. `replicated` returns `None`
+    /// for a peer that this member does not lead.
+    pub(crate) fn limit(
+        &self,
+        wanted: u64,
+        setback_bytes_max: u64,
+        replicated: impl Fn(u64) -> Option<Replicated>,
+    ) -> u64 {
         let now = Instant::now();
         let mut peers = self.peers.lock();
         peers.retain(|peer, receiver| {
             let Some(advanced) = &mut receiver.advanced else {
                 return true;
             };
-            let Some(matched) = matched(*peer) else {
+            let Some(Replicated { index, lag_bytes }) = replicated(*peer) else {
                 return false;
             };
-            let lag = wanted.saturating_sub(matched);
-            if matched > receiver.index && lag < receiver.lag {
-                (receiver.lag, *advanced) = (lag, now);
+            if index > receiver.index {
+                (receiver.index, *advanced) = (index, now);
             }
-            receiver.index = receiver.index.max(matched);
-            let patience = match is_oversized {
-                true => receiver.snapshot_time.clamp(STALL_MIN, STALL_MAX),
-                false => STALL_MAX,
-            };
-            matched < wanted && now - *advanced < patience
+            receiver.least_lag_bytes = receiver.least_lag_bytes.min(lag_bytes);
+            let keeps_up = lag_bytes - receiver.least_lag_bytes <= setback_bytes_max;
+            index < wanted && keeps_up && now - *advanced < STALL_MAX
         });
         peers
             .values()
@@ -97,7 +99,6 @@ impl Transfer<'_> {
     pub(super) fn installed(self) {
         if let Some(receiver) = self.receivers.peers.lock().get_mut(&self.peer) {
             receiver.advanced = Some(Instant::now());
-            receiver.snapshot_time = self.began.elapsed();
         }
     }
 }
@@ -117,44 +118,50 @@ mod tests {
 
     use super::*;
 
+    const SETBACK: u64 = 64;
+
+    fn at(index: u64, lag_bytes: u64) -> impl Fn(u64) -> Option<Replicated> {
+        move |_| Some(Replicated { index, lag_bytes })
+    }
+
     #[tokio::test(start_paused = true)]
     async fn the_log_is_kept_from_the_transfer_until_the_follower_has_caught_up() {
         let receivers = SnapshotReceivers::default();
         let transfer = receivers.begin(2, 100);
         advance(10 * STALL_MAX).await;
-        assert_eq!(receivers.limit(90, false, |_| Some(7)), 90);
-        assert_eq!(receivers.limit(500, false, |_| Some(7)), 100);
+        assert_eq!(receivers.limit(90, SETBACK, at(7, 0)), 90);
+        assert_eq!(receivers.limit(500, SETBACK, at(7, 0)), 100);
         transfer.installed();
-        assert_eq!(receivers.limit(500, false, |_| Some(7)), 100);
+        assert_eq!(receivers.limit(500, SETBACK, at(7, 0)), 100);
         for matched in [200, 300, 400] {
             advance(STALL_MAX).await;
-            assert_eq!(receivers.limit(500, false, |_| Some(matched)), matched);
+            assert_eq!(receivers.limit(500, SETBACK, at(matched, 0)), matched);
         }
-        assert_eq!(receivers.limit(500, false, |_| Some(520)), 500);
-        assert_eq!(receivers.limit(900, false, |_| Some(520)), 900);
+        assert_eq!(receivers.limit(500, SETBACK, at(520, 0)), 500);
+        assert_eq!(receivers.limit(900, SETBACK, at(520, 0)), 900);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_follower_that_is_slower_than_the_writes_releases_the_log() {
         let receivers = SnapshotReceivers::default();
         receivers.begin(2, 100).installed();
-        assert_eq!(receivers.limit(500, false, |_| Some(200)), 200);
-        advance(STALL_MAX / 2).await;
-        assert_eq!(receivers.limit(700, false, |_| Some(300)), 300);
-        advance(STALL_MAX / 2).await;
-        assert_eq!(receivers.limit(900, false, |_| Some(400)), 900);
+        assert_eq!(receivers.limit(500, SETBACK, at(200, 1000)), 200);
+        assert_eq!(receivers.limit(700, SETBACK, at(300, 1000 + SETBACK)), 300);
+        assert_eq!(receivers.limit(900, SETBACK, at(400, 1001 + SETBACK)), 900);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_oversized_log_waits_only_as_long_as_the_snapshot_took() {
-        for (snapshot_time, expected) in [(STALL_MIN, 500), (STALL_MAX, 100)] {
-            let receivers = SnapshotReceivers::default();
-            let transfer = receivers.begin(2, 100);
-            advance(snapshot_time).await;
-            transfer.installed();
-            advance(STALL_MAX / 2).await;
-            assert_eq!(receivers.limit(500, false, |_| Some(100)), 100);
-            assert_eq!(receivers.limit(500, true, |_| Some(100)), expected);
+    async fn a_follower_that_gains_keeps_the_log_although_the_purge_point_jumps_and_writes_come_in_bursts() {
+        let receivers = SnapshotReceivers::default();
+        receivers.begin(2, 100).installed();
+        for second in 0..200 {
+            advance(Duration::from_secs(1)).await;
+            let wanted = 500 + second / 60 * 128;
+            let lag_bytes = 1000 - 3 * second + second / 50 * SETBACK;
+            assert_eq!(
+                receivers.limit(wanted, SETBACK, at(100 + second, lag_bytes)),
+                100 + second
+            );
         }
     }
 
@@ -162,13 +169,13 @@ mod tests {
     async fn a_failed_transfer_a_stall_and_a_lost_leadership_release_the_log() {
         let receivers = SnapshotReceivers::default();
         drop(receivers.begin(2, 100));
-        assert_eq!(receivers.limit(500, false, |_| Some(7)), 500);
+        assert_eq!(receivers.limit(500, SETBACK, at(7, 0)), 500);
 
         receivers.begin(2, 100).installed();
         advance(STALL_MAX).await;
-        assert_eq!(receivers.limit(500, false, |_| Some(100)), 500);
+        assert_eq!(receivers.limit(500, SETBACK, at(100, 0)), 500);
 
         receivers.begin(2, 100).installed();
-        assert_eq!(receivers.limit(500, false, |_| None), 500);
+        assert_eq!(receivers.limit(500, SETBACK, |_| None), 500);
     }
 }

@@ -100,6 +100,18 @@ impl Table {
         self.newest_up_to_segment(too_old.number)
     }
 
+    fn bytes_after(&self, index: u64) -> u64 {
+        let skipped = index.saturating_add(1).saturating_sub(self.first());
+        let (mut place, mut bytes) = (usize::try_from(skipped).unwrap_or(usize::MAX), 0);
+        while let Some(first) = self.entries.get(place) {
+            place = self
+                .entries
+                .partition_point(|entry| entry.segment <= first.segment);
+            bytes += self.entries[place - 1].end() - first.offset;
+        }
+        bytes
+    }
+
     /// Returns the newest entry in the segments up to `too_old`, but never the last entry of the log.
     fn newest_up_to_segment(&self, too_old: u64) -> Option<u64> {
         let count = self.entries.partition_point(|entry| entry.segment <= too_old);
@@ -164,6 +176,11 @@ impl WalReader {
     /// `None` if they do. The newest entry is always kept.
     pub fn newest_beyond_bytes(&self, bytes: u64) -> Option<u64> {
         self.table.lock().newest_beyond_bytes(bytes)
+    }
+
+    /// Returns the bytes that the flushed entries after `index` take, without the unused parts of their segments.
+    pub fn bytes_after(&self, index: u64) -> u64 {
+        self.table.lock().bytes_after(index)
     }
 
     /// Returns consecutive flushed entries from index `from` up to `to_exclusive`, with at most `max_bytes`
