@@ -15,7 +15,7 @@ use prost::Message;
 
 use super::PREFIX_BYTES;
 use super::metrics::CallMeter;
-use super::repeated::{CHUNK_BYTES, FIELD_PREFIX_BYTES_MAX, RepeatedField};
+use super::repeated::{RepeatedField, SHARED_BYTES_MIN};
 use super::slices::Slicer;
 use crate::base::blocking::spawn_blocking;
 use crate::rpc::errors::{ClientError, Code};
@@ -142,12 +142,8 @@ struct Long {
 
 /// A stream of messages, encoded on demand.
 trait FrameSource: Send {
-    /// Appends ready messages to `frame` and says how many. `Ready(None)`: the stream has ended well.
-    fn poll_fill(
-        &mut self,
-        cx: &mut Context<'_>,
-        frame: &mut BytesMut,
-    ) -> Poll<Option<Result<usize, ClientError>>>;
+    /// Returns the next frame, and the number of messages that begin in it. `Ready(None)`: the stream has ended well.
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<(Bytes, usize), ClientError>>>;
 }
 
 /// The reply of a unary call: one encoded message from [`encode`].
@@ -188,6 +184,7 @@ pub(crate) fn chunked_stream_reply<M: Message + 'static>(
         messages: Some(messages),
         detach,
         detached: RepeatedField::default(),
+        shared: None,
         failed: None,
     };
     response(State::Stream(Box::new(source), None))
@@ -257,6 +254,8 @@ struct Encoded<M> {
     detach: fn(&mut M) -> RepeatedField,
     /// The part of the current message that has not been encoded.
     detached: RepeatedField,
+    /// A large element of `detached` that is the next frame. All streams that send this element share its buffer.
+    shared: Option<Bytes>,
     /// How it ended, if badly, and the client has not been told.
     failed: Option<ClientError>,
 }
@@ -265,7 +264,7 @@ impl<M: Message> Encoded<M> {
     /// Appends `message`, or its beginning if it is long.
     fn append(&mut self, mut message: M, frame: &mut BytesMut) -> Result<(), ClientError> {
         let length = message.encoded_len();
-        if length <= CHUNK_BYTES {
+        if length <= SHARED_BYTES_MIN {
             return append(&message, length, frame);
         }
         check_length(length)?;
@@ -283,23 +282,21 @@ impl<M: Message> Encoded<M> {
 }
 
 impl<M: Message> FrameSource for Encoded<M> {
-    fn poll_fill(
-        &mut self,
-        cx: &mut Context<'_>,
-        frame: &mut BytesMut,
-    ) -> Poll<Option<Result<usize, ClientError>>> {
-        let mut count = 0;
-        while frame.len() < STREAM_FRAME_BYTES {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<(Bytes, usize), ClientError>>> {
+        if let Some(shared) = self.shared.take() {
+            return Poll::Ready(Some(Ok((shared, 0))));
+        }
+        let (mut frame, mut count) = (BytesMut::new(), 0);
+        while frame.len() < STREAM_FRAME_BYTES && self.shared.is_none() {
             if !self.detached.is_empty() {
-                frame.reserve(CHUNK_BYTES + FIELD_PREFIX_BYTES_MAX - frame.len());
-                self.detached.fill(frame);
+                self.shared = self.detached.fill_or_share(&mut frame, STREAM_FRAME_BYTES);
                 continue;
             }
             let Some(messages) = &mut self.messages else {
                 break;
             };
             match messages.as_mut().poll_next(cx) {
-                Poll::Ready(Some(Ok(message))) => match self.append(message, frame) {
+                Poll::Ready(Some(Ok(message))) => match self.append(message, &mut frame) {
                     Ok(()) => count += 1,
                     Err(error) => self.end(Some(error)),
                 },
@@ -310,7 +307,7 @@ impl<M: Message> FrameSource for Encoded<M> {
             }
         }
         if !frame.is_empty() {
-            return Poll::Ready(Some(Ok(count)));
+            return Poll::Ready(Some(Ok((frame.freeze(), count))));
         }
         Poll::Ready(self.failed.take().map(Err))
     }
@@ -376,33 +373,30 @@ impl ReplyBody {
                     (Frame::trailers(trailers), State::End)
                 }
             },
-            State::Stream(mut source, meter) => {
-                let mut frame = BytesMut::new();
-                match source.poll_fill(cx, &mut frame) {
-                    Poll::Pending => {
-                        self.0 = State::Stream(source, meter);
-                        return Poll::Pending;
-                    }
-                    Poll::Ready(Some(Ok(count))) => {
-                        if let Some(meter) = &meter {
-                            meter.tally().sent(count, frame.len());
-                        }
-                        (Frame::data(frame.freeze()), State::Stream(source, meter))
-                    }
-                    Poll::Ready(None) => {
-                        if let Some(meter) = meter {
-                            meter.end(None);
-                        }
-                        (Frame::trailers(ok_trailers()), State::End)
-                    }
-                    Poll::Ready(Some(Err(error))) => {
-                        if let Some(meter) = meter {
-                            meter.end(Some(error.code()));
-                        }
-                        (Frame::trailers(error_trailers(&error)), State::End)
-                    }
+            State::Stream(mut source, meter) => match source.poll_frame(cx) {
+                Poll::Pending => {
+                    self.0 = State::Stream(source, meter);
+                    return Poll::Pending;
                 }
-            }
+                Poll::Ready(Some(Ok((frame, count)))) => {
+                    if let Some(meter) = &meter {
+                        meter.tally().sent(count, frame.len());
+                    }
+                    (Frame::data(frame), State::Stream(source, meter))
+                }
+                Poll::Ready(None) => {
+                    if let Some(meter) = meter {
+                        meter.end(None);
+                    }
+                    (Frame::trailers(ok_trailers()), State::End)
+                }
+                Poll::Ready(Some(Err(error))) => {
+                    if let Some(meter) = meter {
+                        meter.end(Some(error.code()));
+                    }
+                    (Frame::trailers(error_trailers(&error)), State::End)
+                }
+            },
         };
         self.0 = next;
         Poll::Ready(Some(frame))
@@ -476,5 +470,35 @@ mod tests {
     #[test]
     fn status_text_is_percent_encoded_outside_of_printable_ascii() {
         assert_eq!(percent_encoded("a%b\n\u{e9} c"), "a%25b%0A%C3%A9 c");
+    }
+
+    #[tokio::test]
+    async fn a_large_event_is_sent_from_the_buffer_that_all_watchers_share() {
+        use http_body_util::BodyExt;
+        use kelson_proto::etcdserverpb::WatchResponse;
+
+        for event_bytes in [SHARED_BYTES_MIN, 200_000, 1_000_000] {
+            let (large, small) = (Bytes::from(vec![7; event_bytes]), Bytes::from(vec![1; 5000]));
+            let response = WatchResponse {
+                watch_id: 3,
+                events: [vec![large.clone(); 2], vec![small; 20], vec![large.clone()]].concat(),
+                ..WatchResponse::default()
+            };
+            let mut expected = BytesMut::new();
+            append(&response, response.encoded_len(), &mut expected).unwrap();
+            let responses = futures::stream::iter([Ok(response.clone()), Ok(response)]).boxed();
+            let detach =
+                |response: &mut WatchResponse| RepeatedField::new(11, std::mem::take(&mut response.events));
+            let mut body = chunked_stream_reply(responses, detach).into_body();
+            let (mut sent, mut shared_bytes) = (Vec::new(), 0);
+            while let Ok(data) = body.frame().await.unwrap().unwrap().into_data() {
+                if large.as_ptr_range().contains(&data.as_ptr()) {
+                    shared_bytes += data.len();
+                }
+                sent.extend_from_slice(&data);
+            }
+            assert!(sent == expected.repeat(2));
+            assert_eq!(shared_bytes, 6 * event_bytes);
+        }
     }
 }

@@ -10,6 +10,10 @@ pub(crate) const CHUNK_BYTES: usize = 256 * 1024;
 /// The most bytes that a field's tag and length take.
 pub(crate) const FIELD_PREFIX_BYTES_MAX: usize = 16;
 
+/// Size from which an element is sent from its own buffer, in bytes: one HTTP/2 frame. A copy of a smaller element is cheaper than
+/// the extra frame.
+pub(super) const SHARED_BYTES_MIN: usize = 16 * 1024;
+
 /// The elements of a field that are still to be encoded.
 #[derive(Default)]
 pub(crate) struct RepeatedField {
@@ -44,7 +48,23 @@ impl RepeatedField {
 
     /// Appends to `chunk` until it has [`CHUNK_BYTES`] or the field ends.
     pub(crate) fn fill(&mut self, chunk: &mut BytesMut) {
-        while chunk.len() < CHUNK_BYTES {
+        self.fill_up_to(chunk, CHUNK_BYTES, usize::MAX);
+    }
+
+    /// Appends to `chunk` until it has `chunk_bytes`, the field ends, or a large element is next. That element's content is
+    /// returned without a copy, and must be sent right after `chunk`.
+    pub(super) fn fill_or_share(&mut self, chunk: &mut BytesMut, chunk_bytes: usize) -> Option<Bytes> {
+        self.fill_up_to(chunk, chunk_bytes, SHARED_BYTES_MIN)
+    }
+
+    fn fill_up_to(
+        &mut self,
+        chunk: &mut BytesMut,
+        chunk_bytes: usize,
+        shared_bytes_min: usize,
+    ) -> Option<Bytes> {
+        let mut shared = None;
+        while chunk.len() < chunk_bytes {
             if self.partial.is_empty() {
                 let Some(element) = self.elements.next() else {
                     break;
@@ -53,7 +73,11 @@ impl RepeatedField {
                 encode_varint(element.len() as u64, chunk);
                 self.partial = element;
             }
-            let taken = self.partial.len().min(CHUNK_BYTES.saturating_sub(chunk.len()));
+            if self.partial.len() >= shared_bytes_min {
+                shared = Some(std::mem::take(&mut self.partial));
+                break;
+            }
+            let taken = self.partial.len().min(chunk_bytes.saturating_sub(chunk.len()));
             chunk.put_slice(&self.partial[..taken]);
             self.partial.advance(taken);
         }
@@ -61,6 +85,7 @@ impl RepeatedField {
             // Frees the last element and the list's buffer.
             *self = Self::default();
         }
+        shared
     }
 }
 
