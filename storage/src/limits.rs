@@ -65,14 +65,11 @@ pub const COMPACTION_ROWS_PER_BATCH: usize = 500;
 #[doc(hidden)]
 pub const COMPACTION_ROWS_PER_BITE: usize = COMPACTION_ROWS_PER_BATCH;
 
-/// Steps for which a compaction waits for a long read that still needs the rows it would delete. A waiting
-/// compaction steps every 4 ms, so this is one minute. The count restarts whenever a cursor of such a read advances. A read
-/// for which the compaction has stopped waiting is rejected as compacted.
+/// Steps for which a compaction waits for a long read that still needs the rows it would delete. The count restarts whenever a
+/// cursor of such a read advances. A read for which the compaction has stopped waiting is rejected as compacted.
+///
+/// The store has no clock, so this is its only bound. A member steps at most every 4 ms, and ends the wait after one minute.
 pub const COMPACTION_DEFERRALS_MAX: u32 = 15_000;
-
-/// Steps for which a compaction waits for reads that do advance: ten minutes. Without it, one slow client could make the
-/// database outgrow its quota.
-pub(crate) const COMPACTION_DEFERRALS_IN_ALL_MAX: u32 = 10 * COMPACTION_DEFERRALS_MAX;
 
 /// Bytes of one frame of a snapshot image.
 pub const SNAPSHOT_FRAME_BYTES: usize = 1024 * 1024;

@@ -77,6 +77,7 @@ pub(crate) use builder::Builder;
 pub use checkpoint::{CheckpointStep, Checkpointer, IndexFileAge, RewriteStep};
 pub use history::SpanHistory;
 pub use lease_forecast::{LeaseForecast, UnappliedLeases};
+pub use pins::WaitingCompaction;
 pub use query::{RangeCursor, RangeQuery};
 pub use reader::{ReadView, StoreReader};
 pub use recovery::Opening;

@@ -1,5 +1,5 @@
-//! [`Pins`]: the revisions that long reads still need. A compaction waits for them, for a bounded time,
-//! before it deletes their records.
+//! [`Pins`]: the revisions that long reads still need. A compaction waits for them before it deletes their
+//! records, until they end or are expired.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,6 +15,18 @@ pub(super) struct Pins {
     expired_below: AtomicU64,
     /// The oldest revision whose read has advanced since a compaction last asked.
     advanced: Mutex<Option<u64>>,
+    /// The compaction that was waiting at its last step.
+    pub(super) waiting: Mutex<Option<WaitingCompaction>>,
+}
+
+/// A compaction that waits for long reads before it deletes its rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WaitingCompaction {
+    /// The compaction's revision. The reads are at older revisions.
+    pub revision: u64,
+    /// A number that grows whenever one of these reads advances.
+    pub advances: u64,
 }
 
 /// The pin of one long read, released on drop.
@@ -35,9 +47,14 @@ impl Pins {
         }
     }
 
-    /// The oldest revision that is pinned.
+    /// The oldest revision with a pin that has not expired.
     pub(crate) fn oldest(&self) -> Option<u64> {
-        self.at.lock().first_key_value().map(|(revision, _)| *revision)
+        let expired_below = self.expired_below.load(Ordering::SeqCst);
+        self.at
+            .lock()
+            .range(expired_below..)
+            .next()
+            .map(|(revision, _)| *revision)
     }
 
     /// Whether a read below `target` has advanced since the last call.
@@ -46,11 +63,6 @@ impl Pins {
             .lock()
             .take()
             .is_some_and(|revision| revision < target)
-    }
-
-    /// Whether the pins below `target` have stopped protecting anything.
-    pub(crate) fn has_expired_below(&self, target: u64) -> bool {
-        self.expired_below.load(Ordering::SeqCst) >= target
     }
 
     /// Records that a compaction at `target` proceeds despite older pins. To be called before it deletes
@@ -63,6 +75,9 @@ impl Pins {
 impl Pin {
     /// Records that the read has advanced, so that compactions keep waiting for it.
     pub(crate) fn advance(&self) {
+        if !self.holds() {
+            return;
+        }
         let mut advanced = self.pins.advanced.lock();
         *advanced = Some(advanced.map_or(self.revision, |other| other.min(self.revision)));
     }

@@ -10,7 +10,7 @@ use parking_lot::MutexGuard;
 use super::apply::compare::{self, Before, Undecided};
 use super::event_ring::EventRing;
 use super::outcome::{Applied, TxnApplied};
-use super::pins::Pin;
+use super::pins::{Pin, WaitingCompaction};
 use super::query::{Basis, RangeQuery, named_revision};
 use super::response::DeferredResponse;
 use super::state::row_missing;
@@ -92,6 +92,17 @@ impl StoreReader {
         if let Some(revision) = self.compacted() {
             self.shared.pins.expire_below(revision);
         }
+    }
+
+    /// Returns the compaction that waits for long reads, if one does.
+    pub fn waiting_compaction(&self) -> Option<WaitingCompaction> {
+        *self.shared.pins.waiting.lock()
+    }
+
+    /// Makes `compaction` stop waiting. Unlike [`Self::stop_waiting_for_reads`], it spares the reads that only a later
+    /// compaction would wait for.
+    pub fn expire_reads_before(&self, compaction: WaitingCompaction) {
+        self.shared.pins.expire_below(compaction.revision);
     }
 
     /// Granted TTL of a lease, in seconds.

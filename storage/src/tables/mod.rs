@@ -135,11 +135,27 @@ pub struct EncodingState {
     pub needs_rewrite: bool,
 }
 
+/// What the database file's space is used for, as of its newest durable write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FileUsage {
+    /// Differs between all database files that are open at the same time.
+    pub file_id: usize,
+    /// Bytes of the pages that are not free.
+    pub used_bytes: u64,
+    /// The part of `used_bytes` that holds no row: the trees' overhead, and replaced pages that are not free yet. It grows while
+    /// a reader pins an old checkpoint.
+    pub overhead_bytes: u64,
+    /// Bytes of free pages that take disk space. The database can fill them without growing.
+    pub reusable_bytes: u64,
+}
+
 /// The figures of the newest write.
 #[derive(Clone, Copy, Default)]
 struct Summary {
     size: DatabaseSize,
     encoding: EncodingState,
+    usage: FileUsage,
 }
 
 /// The newest durable commit, for bulk reads after a later commit has deleted rows. It keeps its pages from being reused, so
@@ -160,6 +176,8 @@ struct WriteState {
     /// Whether the newest commit is durable.
     is_durable: bool,
     free_space: FreeSpace,
+    /// The used bytes of the newest durable commit and their overhead, once they have been read from redb's allocator.
+    pages: Option<(u64, u64)>,
     engine: Arc<Engine>,
 }
 
@@ -167,7 +185,16 @@ impl WriteState {
     fn summary(&self) -> Summary {
         let Ledger { counts, encoder } = &self.ledger;
         let disk_bytes = self.engine.file.disk_bytes().unwrap_or(counts.stored_bytes());
+        let (used_bytes, overhead_bytes) = self
+            .pages
+            .unwrap_or((disk_bytes, disk_bytes.saturating_sub(counts.stored_bytes())));
         Summary {
+            usage: FileUsage {
+                file_id: Arc::as_ptr(&self.engine).addr(),
+                used_bytes,
+                overhead_bytes,
+                reusable_bytes: disk_bytes.saturating_sub(used_bytes + self.engine.file.unsynced_bytes()),
+            },
             size: counts.size(disk_bytes),
             encoding: EncodingState {
                 disk_bytes,
@@ -307,6 +334,7 @@ impl Tables {
             ledger,
             is_durable: false,
             free_space: FreeSpace::default(),
+            pages: None,
             engine,
         };
         Ok(Self {
@@ -511,7 +539,9 @@ impl Tables {
             && !writer.free_space.is_planned()
             && let Some(blocks) = writer.free_space.plan(file)?
         {
-            writer.ledger.counts.fit_into(blocks * BLOCK_BYTES as u64);
+            let (counts, used_bytes) = (&mut writer.ledger.counts, blocks * BLOCK_BYTES as u64);
+            counts.fit_into(used_bytes);
+            writer.pages = Some((used_bytes, used_bytes.saturating_sub(counts.stored_bytes())));
         }
         let has_more = writer.free_space.give_back(file)?;
         let summary = writer.summary();
@@ -542,6 +572,11 @@ impl Tables {
     /// Returns the sizes as of the newest write.
     pub fn size(&self) -> DatabaseSize {
         self.summary.lock().size
+    }
+
+    /// Returns what the file's space is used for. It never waits for a write.
+    pub fn file_usage(&self) -> FileUsage {
+        self.summary.lock().usage
     }
 
     /// Returns how the database is stored. It never waits for a write.

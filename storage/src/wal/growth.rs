@@ -37,6 +37,19 @@ impl Growth {
         }
     }
 
+    /// Returns this policy for a log whose files may take `limit_bytes` together. A segment then has at most an eighth of that, but
+    /// no less than an eighth of its usual minimum.
+    pub(super) fn within(self, limit_bytes: u64) -> Self {
+        let fitting = 1 << (limit_bytes / 8).checked_ilog2().unwrap_or(0);
+        let max_bytes = rounded(self.min_bytes >> DOUBLINGS)
+            .max(fitting)
+            .min(self.max_bytes);
+        Self {
+            min_bytes: self.min_bytes.min(max_bytes),
+            max_bytes,
+        }
+    }
+
     /// Returns the size of a new segment for a log of `log_bytes`.
     pub(super) fn next(self, log_bytes: u64) -> u64 {
         let doublings = (log_bytes / SEGMENTS_MIN / self.min_bytes)

@@ -17,6 +17,7 @@
 //! | `active`, `spares` | The segment being written; preallocated segments |
 //! | `encryption` | Encrypted entries, and the segments of an earlier key |
 //! | `growth` | The size of new segments |
+//! | `limit` | Returning space to a disk that is short of it |
 //! | `reader` | Entry lookup and reads |
 //! | `open`, `recovery` | Startup |
 //! | `salvage`, `resync` | What a corrupt log still holds, for offline tools |
@@ -26,6 +27,7 @@
 mod active;
 mod encryption;
 mod growth;
+mod limit;
 mod open;
 mod reader;
 mod record;

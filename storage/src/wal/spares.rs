@@ -50,6 +50,8 @@ pub(super) struct Spares {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
     growth: Growth,
+    /// Bytes that all files of the log may take.
+    pub(super) limit_bytes: u64,
     /// Size of the next new file.
     segment_bytes: u64,
     ready: Vec<Spare>,
@@ -79,6 +81,7 @@ impl Spares {
             disk,
             directory: options.directory.clone(),
             growth,
+            limit_bytes: u64::MAX,
             segment_bytes: growth.min_bytes,
             ready: Vec::new(),
             unfilled: Vec::new(),
@@ -152,12 +155,44 @@ impl Spares {
 
     /// Sets the size of new files for a log of `log_bytes`.
     pub(super) fn set_log_bytes(&mut self, log_bytes: u64) {
-        self.segment_bytes = self.growth.next(log_bytes);
+        self.segment_bytes = self.growth.within(self.limit_bytes).next(log_bytes);
+    }
+
+    /// Whether a file of `bytes` is larger than the limit allows a segment to be.
+    pub(super) fn is_oversized(&self, bytes: u64) -> bool {
+        bytes > self.growth.within(self.limit_bytes).max_bytes
+    }
+
+    /// Whether the next segment can begin without a new file.
+    pub(super) fn has_any(&self) -> bool {
+        self.ready.len() + self.unfilled.len() > 0
+    }
+
+    /// Returns the bytes of the spares and of the files that await deletion.
+    pub(super) fn bytes(&self) -> u64 {
+        let unfilled = self.unfilled.iter().map(|unfilled| &unfilled.spare);
+        let all = self.ready.iter().chain(&self.unneeded).chain(unfilled);
+        all.map(|spare| spare.bytes).sum()
+    }
+
+    /// Deletes the unneeded files and the oversized spares, without truncating them in steps.
+    pub(super) fn delete_surplus(&mut self) -> Result<(), Fault> {
+        let max_bytes = self.growth.within(self.limit_bytes).max_bytes;
+        let mut surplus = std::mem::take(&mut self.unneeded);
+        surplus.extend(self.ready.extract_if(.., |spare| spare.bytes > max_bytes));
+        let unfilled = self
+            .unfilled
+            .extract_if(.., |unfilled| unfilled.spare.bytes > max_bytes);
+        surplus.extend(unfilled.map(|unfilled| unfilled.spare));
+        self.out_of_space &= surplus.is_empty();
+        surplus.iter().try_for_each(|spare| self.remove(&spare.path))
     }
 
     /// Whether a file of `bytes` is of about the size that the log needs.
     pub(super) fn can_use(&self, bytes: u64) -> bool {
-        self.growth.is_close(bytes, self.segment_bytes)
+        self.growth
+            .within(self.limit_bytes)
+            .is_close(bytes, self.segment_bytes)
     }
 
     /// Returns the number of spares that are ready.
@@ -192,7 +227,10 @@ impl Spares {
             .or_else(|| unfilled.pop().map(|unfilled| unfilled.spare));
         let mut spare = match kept {
             Some(spare) => spare,
-            None => self.allocate()?,
+            None => match self.allocate_unless_full()? {
+                Some(unfilled) => unfilled.spare,
+                None => self.allocate(self.growth.within(0).max_bytes)?,
+            },
         };
         // The disk may have free space again, so retry for the next spare.
         self.out_of_space = false;
@@ -310,14 +348,13 @@ impl Spares {
     }
 
     /// Creates a file and allocates its blocks.
-    fn allocate(&mut self) -> Result<Spare, Fault> {
+    fn allocate(&mut self, bytes: u64) -> Result<Spare, Fault> {
         let path = Name::unfinished(&self.directory, self.next_name);
         self.next_name += 1;
         let file = self
             .disk
             .open(&path, true)
             .map_err(|error| Fault::io("create", &path, error))?;
-        let bytes = self.segment_bytes;
         if let Err(error) = file.allocate(bytes).and_then(|()| file.sync()) {
             self.remove(&path)?;
             return Err(Fault::io("allocate space for", &path, error));
@@ -326,7 +363,7 @@ impl Spares {
     }
 
     fn allocate_unless_full(&mut self) -> Result<Option<Unfilled>, Fault> {
-        let allocated = self.allocate();
+        let allocated = self.allocate(self.segment_bytes);
         let spare = self.unless_full(allocated)?;
         Ok(spare.map(|spare| Unfilled { spare, filled: 0 }))
     }

@@ -388,3 +388,50 @@ fn a_busy_log_grows_its_segments_and_reclaims_space_after_a_purge() {
     let (sizes, total) = file_sizes(scratch.path());
     assert!(total <= 3 * LARGEST, "{total} bytes, segments of {sizes:?}");
 }
+
+#[test]
+fn the_bytes_after_an_entry_fall_with_each_entry() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (mut wal, _) = open(scratch.path(), true).unwrap();
+    append(&mut wal, 1, 0..20, 1500);
+    let reader = wal.reader();
+    for index in 0..20 {
+        let (entries, bytes) = (19 - index, reader.bytes_after(index));
+        assert!(
+            (entries * 1500..=entries * 1600).contains(&bytes),
+            "{index}: {bytes}"
+        );
+    }
+}
+
+#[test]
+fn a_limit_frees_all_but_the_unpurged_entries_and_a_crash_meanwhile_loses_none() {
+    const LIMIT_BYTES: u64 = 64 * 1024;
+    let open = |disk: &FaultyDisk| {
+        let options = WalOptions {
+            segment_bytes: LIMIT_BYTES,
+            ..options(Path::new("/member"))
+        };
+        Wal::open(Arc::new(disk.clone()), options, true).unwrap().0
+    };
+    let disk = FaultyDisk::new();
+    let mut wal = open(&disk);
+    append(&mut wal, 1, 0..200, 1000);
+    while wal.tidy().unwrap() {}
+    let operations = disk.operations();
+    wal.limit_files(wal.file_bytes()).unwrap();
+    assert_eq!(disk.operations(), operations);
+
+    disk.record(crate::testing::Recording::All);
+    wal.purge(at(1, 149)).unwrap();
+    wal.limit_files(LIMIT_BYTES).unwrap();
+    for (seed, moment) in (0..).zip(disk.take_recorded()) {
+        let entries = open(&moment.crash(seed)).reader().read(150, 200, usize::MAX);
+        assert_eq!(entries.unwrap().len(), 50);
+    }
+    append(&mut wal, 1, 200..201, 1000);
+    wal.purge(at(1, 199)).unwrap();
+    wal.limit_files(LIMIT_BYTES).unwrap();
+    let bytes: u64 = disk.files().iter().map(|(_, bytes)| bytes).sum();
+    assert!(bytes == wal.file_bytes() && bytes < LIMIT_BYTES / 2, "{disk:?}");
+}

@@ -15,12 +15,12 @@ use parking_lot::MutexGuard;
 use super::dead_rows::DeadRows;
 use super::{Captured, Checkpointer};
 use crate::error::Fault;
-use crate::limits::{COMPACTION_DEFERRALS_IN_ALL_MAX, COMPACTION_DEFERRALS_MAX, COMPACTION_ROWS_PER_BATCH};
+use crate::limits::{COMPACTION_DEFERRALS_MAX, COMPACTION_ROWS_PER_BATCH};
 use crate::mvcc::history::History;
 use crate::revision::Revision;
-use crate::store::Shared;
 use crate::store::hash::compactions;
 use crate::store::recovery::FIRST_REVISION;
+use crate::store::{Shared, WaitingCompaction};
 use crate::tables::Tables;
 
 /// Bytes of rows that a compaction scans per step. A larger step occupies a core for longer than the latency
@@ -35,10 +35,10 @@ pub(super) struct Compaction {
     target: u64,
     /// The next revision to scan.
     next: Revision,
-    /// Steps deferred for long reads.
+    /// Steps deferred for long reads since one of them last advanced.
     deferred: u32,
-    /// The step up to which it waits for them.
-    deferred_max: u32,
+    /// Steps at which one of those reads had advanced.
+    advances: u64,
     /// Dead rows that the scan is still collecting.
     gathered: DeadRows,
     /// Dead rows that are sorted and ready for deletion.
@@ -53,8 +53,8 @@ pub(super) struct DeleteBatch {
     pub deletes: Vec<Revision>,
     /// Keys whose tombstone is among `deletes`, and that tombstone.
     pub dead_keys: Vec<(Bytes, Revision)>,
-    /// Whether the step was deferred for a long read.
-    pub waits: bool,
+    /// Set if the step was deferred for a long read.
+    pub waiting: Option<WaitingCompaction>,
 }
 
 impl Checkpointer {
@@ -75,17 +75,17 @@ impl Checkpointer {
             return Ok(dead);
         }
         let is_pinned = captured.pinned.is_some_and(|pinned| pinned < compaction.target);
-        let is_waiting = is_pinned
-            && compaction.deferred < compaction.deferred_max
-            && !self.shared.pins.has_expired_below(compaction.target);
-        if is_waiting && self.shared.pins.has_advanced_below(compaction.target) {
-            let extended = compaction.deferred + COMPACTION_DEFERRALS_MAX;
-            compaction.deferred_max = extended.min(COMPACTION_DEFERRALS_IN_ALL_MAX);
+        if is_pinned && self.shared.pins.has_advanced_below(compaction.target) {
+            compaction.deferred = 0;
+            compaction.advances += 1;
         }
-        if is_waiting {
+        if is_pinned && compaction.deferred < COMPACTION_DEFERRALS_MAX {
             crate::cover!("compaction_waited_for_read");
             compaction.deferred += 1;
-            dead.waits = true;
+            dead.waiting = Some(WaitingCompaction {
+                revision: compaction.target,
+                advances: compaction.advances,
+            });
             return Ok(dead);
         }
         if is_pinned {
@@ -114,7 +114,7 @@ impl Compaction {
             target,
             next: Revision::new(finished.unwrap_or(0).max(FIRST_REVISION + 1), 0),
             deferred: 0,
-            deferred_max: COMPACTION_DEFERRALS_MAX,
+            advances: 0,
             gathered: DeadRows::default(),
             dead_rows: DeadRows::default(),
             all_seen: false,

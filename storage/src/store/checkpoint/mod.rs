@@ -53,8 +53,8 @@ pub struct Checkpointer {
     index_file_wanted: bool,
     index_file: Option<IndexFileWriter>,
     index_file_failure: Option<Fault>,
-    /// A scan of the rows that remain to be verified after startup.
-    unchecked: Option<Rows>,
+    /// A scan of the rows that remain to be verified after startup, and the revision at which it continues.
+    unchecked: Option<(Rows, Revision)>,
     rewrite: Option<Rewrite>,
     /// The files that rewrites have replaced, and that are still open.
     replaced: Vec<Replaced>,
@@ -146,6 +146,19 @@ impl Checkpointer {
         self.index_file_wanted = true;
     }
 
+    /// Makes the next durable steps commit even if nothing is new, which frees the pages that finished readers have pinned.
+    ///
+    /// # Errors
+    /// As for [`Tables::scan`].
+    pub fn free_pages(&mut self) -> Result<(), Fault> {
+        self.space_steps = FREED_AFTER;
+        // The verification pins a commit too. On a newer one it still finds corrupt rows, but cannot count the missing ones.
+        if let Some((rows, next)) = &mut self.unchecked {
+            *rows = self.shared.tables.read().newest().rows(*next)?;
+        }
+        Ok(())
+    }
+
     /// Writes the remainder of the index file in progress. [`Checkpointer::take_index_file_failure`] reports
     /// a failure.
     pub fn finish_index_file(&mut self) {
@@ -212,7 +225,8 @@ impl Checkpointer {
             self.unsynced_bytes = 0;
         }
         self.space_is_free = captured.tables.give_back_space()?;
-        let compaction_waits = dead.waits;
+        let compaction_waits = dead.waiting.is_some();
+        *self.shared.pins.waiting.lock() = dead.waiting;
         let current = self.settle(&captured, dead, durable);
         let compaction_pending = self.finished < captured.batch.meta.compact_scheduled;
         if let Some(moment) = captured.moment.take()
@@ -391,6 +405,15 @@ impl Checkpointer {
         let shared = &self.shared;
         let generation = self.generation;
         let mut is_current = true;
+        let directory = shared.database.parent().unwrap_or(&shared.database);
+        if shared
+            .disk
+            .space(directory)
+            .is_ok_and(|space| space.free_bytes < space.reserve_bytes())
+        {
+            let full = std::io::ErrorKind::StorageFull.into();
+            return self.give_up_index_file(Fault::io("write an index file in", directory, full));
+        }
         let finished = writer.step(&mut |visit| {
             let state = shared.state.lock();
             is_current &= state.generation == generation;

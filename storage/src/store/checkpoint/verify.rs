@@ -18,22 +18,23 @@ impl Checkpointer {
     /// As for [`Tables::scan`](crate::tables::Tables::scan).
     pub fn check_rows(&mut self) -> Result<(), Fault> {
         let tables = Arc::clone(&self.shared.state.lock().tables);
-        self.unchecked = Some(tables.newest().rows(Revision::default())?);
+        self.unchecked = Some((tables.newest().rows(Revision::default())?, Revision::default()));
         Ok(())
     }
 
     /// Reads, and thereby verifies, the next [`VERIFY_BYTES_PER_STEP`] bytes of rows.
     pub(super) fn verify_step(&mut self) -> Result<(), Fault> {
-        let Some(rows) = &mut self.unchecked else {
+        let Some((rows, next)) = &mut self.unchecked else {
             return Ok(());
         };
         let mut bytes = 0;
         while bytes < VERIFY_BYTES_PER_STEP {
-            let Some((_, row)) = rows.next()? else {
+            let Some((revision, row)) = rows.next()? else {
                 crate::cover!("rows_checked_after_start");
                 self.unchecked = None;
                 break;
             };
+            *next = Revision::new(revision.main, revision.sub + 1);
             bytes += row.kv.len();
         }
         Ok(())

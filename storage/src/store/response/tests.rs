@@ -5,7 +5,7 @@ use super::*;
 use crate::command::codec::encode_batch;
 use crate::command::{CommandId, DeleteRange, Proposal, Put, Txn, TxnOp};
 use crate::error::Rejected;
-use crate::limits::{COMPACTION_DEFERRALS_IN_ALL_MAX, COMPACTION_DEFERRALS_MAX};
+use crate::limits::COMPACTION_DEFERRALS_MAX;
 use crate::mvcc::range::SortLimits;
 use crate::revision::{LogPosition, Revision};
 use crate::store::ApplySink;
@@ -138,18 +138,22 @@ fn a_deferred_read_delays_compaction_and_fails_once_compaction_stops_waiting() {
 }
 
 #[test]
-fn compaction_waits_longer_for_a_read_that_advances_but_not_for_ever() {
+fn compaction_waits_for_a_read_that_advances_and_no_compaction_waits_for_an_expired_one() {
     let (mut fixture, deferred) = compacted_after_a_deferred_read();
     let advance = || deferred.reads[0].1.cursor().next_batch(1, SortLimits::new(1, 1));
-    for step in 0..COMPACTION_DEFERRALS_IN_ALL_MAX {
+    for step in 0..2 * COMPACTION_DEFERRALS_MAX {
         if step % (COMPACTION_DEFERRALS_MAX / 2) == 0 {
             assert!(advance().unwrap()[0].ends_with(b"1"), "step {step}");
         }
         assert!(fixture.checkpointer.step(false).unwrap().compaction_pending);
     }
     advance().unwrap();
+    let reader = fixture.store.reader();
+    reader.expire_reads_before(reader.waiting_compaction().unwrap());
+    fixture.run(crate::store::tests::put("later", "1")).unwrap();
+    fixture.run(Command::Compact { revision: 5 }).unwrap();
     for _ in 0..100 {
-        fixture.checkpointer.step(true).unwrap();
+        assert!(!fixture.checkpointer.step(true).unwrap().compaction_waits);
     }
     assert_compacted(&deferred);
 }
