@@ -387,7 +387,7 @@ pub const MUTANTS: &[Mutant] = &[
     by(
         "M63",
         "a database of live keys is compacted near its quota",
-        tests("kelson_server", "near_quota::"),
+        tests("kelson_raft", "space::"),
         20,
     ),
     by(

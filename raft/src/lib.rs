@@ -24,6 +24,7 @@
 //! | `pending` | this member's proposals that await their outcome |
 //! | `amnesia` | detection of a member that has lost durable state; the restore of all members from copies |
 //! | `quarantine` | the durable verdict that this member's state has diverged |
+//! | [`space`] | the decision what to give up when space runs short, and the readers that pin a checkpoint |
 //! | [`health`] | the progress of the disk, the links between members, and the reasons of elections |
 //! | [`network`] | transport, frames, the directory of peers, the handshake and the standing connections |
 //! | [`environment`] | the disk, transport and executor that a node runs on |
@@ -119,6 +120,7 @@ mod released;
 mod replication;
 pub mod runtime;
 mod server_watch;
+pub mod space;
 mod state_machine;
 pub mod stopwatch;
 #[cfg(feature = "testing")]

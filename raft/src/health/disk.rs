@@ -10,6 +10,8 @@ use kelson_storage::disk::DiskSpace;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::space::decision::Room;
+
 use crate::runtime::executor::Next;
 
 /// Time without progress after which the WAL is stalled, in election timeouts of at least 1 s.
@@ -139,7 +141,7 @@ pub(crate) struct DiskMonitor {
     pub(crate) wal: Activity,
     pub(crate) database: Activity,
     fsyncs: Mutex<Fsyncs>,
-    space: Mutex<Option<DiskSpace>>,
+    space: Mutex<(Option<DiskSpace>, Room)>,
 }
 
 #[derive(Default)]
@@ -173,6 +175,7 @@ pub(crate) struct DiskState {
     pub(crate) database_delay: Duration,
     pub(crate) stall: Option<Stall>,
     pub(crate) space: Option<DiskSpace>,
+    pub(crate) room: Room,
 }
 
 impl DiskMonitor {
@@ -196,8 +199,8 @@ impl DiskMonitor {
     }
 
     /// Records the newest measurement of the free space.
-    pub(crate) fn set_space(&self, space: Option<DiskSpace>) {
-        *self.space.lock() = space;
+    pub(crate) fn set_space(&self, space: Option<DiskSpace>, room: Room) {
+        *self.space.lock() = (space, room);
     }
 
     /// Returns the length of the newest fsync of the WAL, or zero if it is not recent.
@@ -225,6 +228,7 @@ impl DiskMonitor {
             .filter(|(at, _)| now - *at <= 2 * unit)
             .map(|(_, took)| *took);
         let slow = newest.zip(fsyncs.slow_since);
+        let (space, room) = *self.space.lock();
         DiskState {
             fsync: fsyncs.median(),
             slow_for: slow.map_or(Duration::ZERO, |((at, _), since)| *at - since),
@@ -234,7 +238,8 @@ impl DiskMonitor {
                 .map_or(wal, |usual| usual.max(wal)),
             database_delay: database.max(self.database.longest_step(now)),
             stall: stall.map(|(part, duration, _)| Stall { part, duration }),
-            space: *self.space.lock(),
+            space,
+            room,
         }
     }
 }

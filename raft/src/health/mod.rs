@@ -12,6 +12,7 @@ mod disk;
 mod elections;
 mod links;
 mod report;
+mod rooms;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

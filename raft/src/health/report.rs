@@ -8,6 +8,7 @@ use super::disk::DiskState;
 use super::{DiskPart, MemberHealth, OneWayLink, Stall};
 use crate::amnesia::HistoryReport;
 use crate::config::{LeaderPriority, MEMBERS_MAX};
+use crate::space::decision::Pressure;
 
 /// Optional fields of an `IncarnationReport`, encoded behind it in the same frame. Older releases ignore them.
 #[derive(prost::Message)]
@@ -86,6 +87,12 @@ pub(crate) struct Report {
     /// Its reach without witnesses and stopping members, which have no clients. Releases before 0.6.0 send none.
     #[prost(uint32, optional, tag = "24")]
     pub(crate) client_reach: Option<u32>,
+    /// How close its database is to filling its volume. Releases before 0.6.0 send none.
+    #[prost(enumeration = "Pressure", tag = "30")]
+    pub(crate) space_pressure: i32,
+    /// The bytes that it can still write. Releases before 0.6.0 send none.
+    #[prost(uint64, optional, tag = "31")]
+    pub(crate) room_bytes: Option<u64>,
 }
 
 impl Report {
@@ -110,6 +117,8 @@ impl Report {
             database_stall: stall_of(DiskPart::Database),
             free_bytes: disk.space.map(|space| space.free_bytes),
             total_bytes: disk.space.map_or(0, |space| space.total_bytes),
+            space_pressure: disk.room.pressure.into(),
+            room_bytes: disk.room.bytes,
             ..Self::default()
         }
     }

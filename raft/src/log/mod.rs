@@ -13,6 +13,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
 
 use bytes::Bytes;
@@ -57,6 +58,10 @@ struct Shared {
     vote_state: Arc<VoteState>,
     watermarks: Watermarks,
     reader: WalReader,
+    /// Bytes of the WAL's files after the log thread's newest step.
+    file_bytes: AtomicU64,
+    /// Bytes that the WAL's files may take.
+    file_bytes_max: AtomicU64,
     queue: Arc<Queue>,
     executor: Executor,
 }
@@ -176,6 +181,19 @@ impl LogStorage {
         self.shared.reader.newest_beyond_bytes(bytes)
     }
 
+    /// Returns the bytes of all files of the WAL.
+    pub(crate) fn file_bytes(&self) -> u64 {
+        self.shared.file_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Makes the log thread keep the WAL's files within `bytes`, as far as their entries are purged.
+    pub(crate) fn limit_files(&self, bytes: u64) {
+        self.shared.file_bytes_max.store(bytes, Ordering::Relaxed);
+        if self.file_bytes() > bytes {
+            self.shared.queue.ready.notify();
+        }
+    }
+
     /// Returns the bytes of the flushed entries after `index`.
     pub(crate) fn bytes_after(&self, index: u64) -> u64 {
         self.shared.reader.bytes_after(index)
@@ -235,6 +253,8 @@ impl LogStorage {
             vote_state: Arc::new(VoteState::new(vote)),
             watermarks,
             reader: wal.reader(),
+            file_bytes: wal.file_bytes().into(),
+            file_bytes_max: wal.limit_bytes().into(),
             queue,
             executor: executor.clone(),
         });

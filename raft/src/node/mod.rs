@@ -56,6 +56,7 @@ use crate::metrics::{Metrics, PeerMetrics};
 use crate::pending::PendingProposals;
 use crate::runtime::executor::{Running, Tasks};
 use crate::runtime::fault::FaultSignal;
+use crate::space::holds::Holds;
 use crate::state_machine::Raft;
 use crate::state_machine::storage_thread::StorageThread;
 use crate::stopwatch::Stopwatch;
@@ -126,6 +127,8 @@ pub(crate) struct Inner {
     pub(crate) fault: FaultSignal,
     pub(crate) tasks: Tasks,
     pub(crate) storage: StorageThread,
+    space: Arc<space::SpaceState>,
+    holds: Arc<Holds>,
     pub(crate) threads: Mutex<Option<Threads>>,
     pub(crate) changes: Arc<ChangeOrigin>,
     pub(crate) is_ready_to_downgrade: Arc<AtomicBool>,

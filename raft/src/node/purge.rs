@@ -2,16 +2,14 @@
 //! covers are discarded. It also evicts those that every follower has from the log's cache.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kelson_storage::disk::DiskSpace;
-use kelson_storage::revision::LogPosition;
 use kelson_storage::store::StoreReader;
 use openraft::async_runtime::WatchReceiver;
-use tokio::sync::watch;
 
-use super::space::SpaceProbe;
+use super::space::SpaceState;
 use crate::log::LogStorage;
 use crate::replication::Network;
 use crate::replication::receivers::Replicated;
@@ -29,17 +27,6 @@ const DATABASES_FOR_FOLLOWERS: u64 = 2;
 /// Size of the database from which only the byte limits purge the log. The entries that are kept by count cover a few
 /// seconds of a large cluster, so each restart of a member would cost it a snapshot of gigabytes.
 const LARGE_DATABASE_BYTES: u64 = 512 * 1024 * 1024;
-
-/// Free space that is left when the log is kept for a snapshot transfer, in WAL segments. It covers what the log and
-/// the database grow between two checkpoints.
-const RESERVE_SEGMENTS: u64 = 16;
-
-/// Free share of the disk that is left then, in thousandths. Source: the kubelet evicts pods below 15%.
-const RESERVE_PERMILLE: u64 = 150;
-
-/// Below that share, the free space must be this multiple of the log. A large disk can be mostly full and still have room
-/// for many logs, and a follower that is denied one asks for snapshots without end.
-const FREE_PER_LOG: u64 = 10;
 
 /// Time after which a purge that waits for its checkpoint is left to the next one.
 const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -91,16 +78,9 @@ impl Retention {
         limits.is_some_and(|(_, for_followers)| log.newest_beyond_bytes(for_followers).is_some())
     }
 
-    /// Whether the byte limits alone purge the log. They keep more, so the count applies unless the disk `has_room`.
-    async fn ignores_count(&self, database_bytes: u64, has_room: impl Future<Output = bool>) -> bool {
-        database_bytes >= LARGE_DATABASE_BYTES && self.files_max > 0 && has_room.await
-    }
-
-    /// Whether a disk with this much space can keep more log for a follower. `log_exceeds` compares the log's size with a number
-    /// of bytes.
-    fn has_room(&self, space: DiskSpace, log_exceeds: impl FnOnce(u64) -> bool) -> bool {
-        space.free_bytes > RESERVE_SEGMENTS.saturating_mul(self.segment_bytes)
-            && (space.free_permille() > RESERVE_PERMILLE || !log_exceeds(space.free_bytes / FREE_PER_LOG))
+    /// Whether the byte limits alone purge the log.
+    fn ignores_count(&self, database_bytes: u64) -> bool {
+        database_bytes >= LARGE_DATABASE_BYTES && self.files_max > 0
     }
 
     /// Returns the newest entry that the byte limits purge. `needed_after` is what the slowest follower has, and
@@ -160,18 +140,28 @@ pub(super) async fn purge_log(
     raft: Raft,
     log: LogStorage,
     store: StoreReader,
-    mut durable: watch::Receiver<Option<LogPosition>>,
+    storage: StorageThread,
     network: Network,
-    space: SpaceProbe,
+    space: Arc<SpaceState>,
     retention: Retention,
 ) {
+    let mut durable = storage.durable();
     let mut last = durable.borrow_and_update().map_or(0, |at| at.index);
     let (mut purged, receivers) = (None, &network.snapshot_receivers);
     loop {
-        let is_idle = match tokio::time::timeout(IDLE_AFTER, durable.changed()).await {
-            Ok(Ok(())) => false,
-            Ok(Err(_)) => return,
-            Err(_) => true,
+        let is_idle = tokio::select! {
+            biased;
+            changed = tokio::time::timeout(IDLE_AFTER, durable.changed()) => match changed {
+                Ok(Ok(())) => false,
+                Ok(Err(_)) => return,
+                Err(_) => true,
+            },
+            () = space.log_is_too_large.notified() => {
+                if store.applied() > *durable.borrow() {
+                    storage.checkpoint().await;
+                }
+                false
+            }
         };
         let Some(at) = *durable.borrow_and_update() else {
             continue;
@@ -181,7 +171,9 @@ pub(super) async fn purge_log(
         log.evict_up_to(slowest.unwrap_or(at.index).min(at.index));
         let is_due = at.index >= last.saturating_add(retention.snapshot_count);
         let database_bytes = store.size().in_use;
-        let is_oversized = retention.exceeds_limit_for_followers(&log, database_bytes);
+        let retained_bytes = space.decision.borrow().log.retained_bytes;
+        let by_space = log.newest_beyond_bytes(retained_bytes);
+        let is_oversized = by_space.is_some() || retention.exceeds_limit_for_followers(&log, database_bytes);
         // openraft postpones a purge for as long as an open stream needs its entries, so that stream has to end.
         if let Some(upto) = purged
             && is_oversized
@@ -191,18 +183,11 @@ pub(super) async fn purge_log(
         let idle_bytes = is_idle.then(|| store.tables().encoding_state().disk_bytes);
         let beyond_bytes =
             |needed_after| retention.beyond_bytes(&log, database_bytes, idle_bytes, needed_after);
-        let has_room = || async {
-            let log_exceeds = |bytes| log.newest_beyond_bytes(bytes).is_some();
-            let space = space.of_log().await;
-            space.is_some_and(|space| retention.has_room(space, log_exceeds))
-        };
-        let ignores_count = retention.ignores_count(database_bytes, has_room()).await;
-        let by_count = if ignores_count {
+        let by_count = if retention.ignores_count(database_bytes) {
             None
         } else {
             at.index.checked_sub(retention.catchup_entries)
         };
-        let mut by_bytes = beyond_bytes(slowest);
         let usual = by_count.max(beyond_bytes(None));
         let replicated = |peer| {
             let index = *matched.get(&peer)?;
@@ -211,15 +196,16 @@ pub(super) async fn purge_log(
         };
         // A follower that has lost more ground than the size of a snapshot is better served by another snapshot.
         let setback_bytes_max = database_bytes.max(retention.segment_bytes);
-        let spared = usual.map(|usual| receivers.limit(usual, setback_bytes_max, replicated));
-        // The purge by count always yields to snapshot receivers, and the purge by size while the disk has room.
-        if by_bytes > spared {
-            if has_room().await {
-                let most = retention.segments_max.saturating_mul(retention.segment_bytes);
-                by_bytes = by_bytes.min(spared.max(log.newest_beyond_bytes(most)));
-            } else if by_bytes > purged {
-                tracing::warn!("the disk has no room for the log that a follower needs after its snapshot");
-            }
+        let spared = usual
+            .max(by_space)
+            .map(|usual| receivers.limit(usual, setback_bytes_max, replicated));
+        // The limits of the flags yield to snapshot receivers. Those of the file descriptors and of the disk do not.
+        let most = retention.segments_max.saturating_mul(retention.segment_bytes);
+        let by_bytes = beyond_bytes(slowest)
+            .min(spared.max(log.newest_beyond_bytes(most)))
+            .max(by_space);
+        if by_space.is_some_and(|index| receivers.release_below(index.min(at.index))) {
+            tracing::warn!("the disk has no room for the log that a follower needs after its snapshot");
         }
         let by_count = if is_due || is_idle {
             by_count.min(spared)
@@ -287,32 +273,10 @@ mod tests {
         assert_eq!(limits(0, 1), None);
     }
 
-    #[tokio::test]
-    async fn only_a_large_database_with_a_byte_limit_and_free_space_ignores_the_count() {
-        for (files_max, database_bytes, has_room, expected) in [
-            (5, LARGE_DATABASE_BYTES, true, true),
-            (5, LARGE_DATABASE_BYTES - 1, true, false),
-            (0, LARGE_DATABASE_BYTES, true, false),
-            (5, LARGE_DATABASE_BYTES, false, false),
-        ] {
-            let retention = retention(files_max);
-            let ignores = retention.ignores_count(database_bytes, std::future::ready(has_room));
-            assert_eq!(ignores.await, expected, "{files_max} {database_bytes} {has_room}");
-        }
-    }
-
     #[test]
-    fn a_transfer_leaves_a_reserve_in_bytes_and_as_a_share() {
-        assert!(has_room(1025, 2000, 1000) && !has_room(1024, 2000, 1));
-        assert!(has_room(16_000, 100_000, 10_000) && !has_room(15_000, 100_000, 10_000));
-    }
-
-    #[test]
-    fn a_mostly_full_disk_has_room_for_a_log_that_is_small_beside_its_free_space() {
-        assert!(has_room(12_000, 100_000, 1200) && !has_room(12_000, 100_000, 1201));
-    }
-
-    fn has_room(free: u64, total: u64, log_bytes: u64) -> bool {
-        retention(5).has_room(DiskSpace::new(free, total), |bytes| log_bytes > bytes)
+    fn only_a_large_database_with_a_byte_limit_ignores_the_count() {
+        assert!(retention(5).ignores_count(LARGE_DATABASE_BYTES));
+        assert!(!retention(5).ignores_count(LARGE_DATABASE_BYTES - 1));
+        assert!(!retention(0).ignores_count(LARGE_DATABASE_BYTES));
     }
 }

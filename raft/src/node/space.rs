@@ -1,59 +1,283 @@
-//! [`SpaceProbe`]: measures the free space of the file systems that hold the database and the WAL.
+//! [`SpaceKeeper`]: gathers the facts about this member's space, and carries out what [`decide`] makes of them.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kelson_storage::disk::{Disk, DiskSpace};
+use kelson_storage::store::{StoreReader, WaitingCompaction};
+use kelson_storage::tables::FileUsage;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::config::NodeConfig;
+use super::Node;
 use crate::environment::Environment;
-use crate::health::DiskMonitor;
-use crate::runtime::executor::Executor;
+use crate::health::Health;
+use crate::log::LogStorage;
+use crate::space::decision::{Data, Decision, Facts, LongReads, UNPACED_BYTES, decide};
+use crate::space::holds::Holds;
+use crate::space::{ClusterDecision, Hold};
+use crate::state_machine::storage_thread::StorageThread;
 
-/// Interval between two measurements for the health report.
-const MEASURE_EVERY: Duration = Duration::from_secs(5);
+/// Interval between two decisions while space is plentiful.
+const DECIDE_EVERY: Duration = Duration::from_secs(1);
 
-/// Reads the free space off the runtime, because a network file system may take long to tell.
-#[derive(Clone)]
-pub(super) struct SpaceProbe {
-    disk: Arc<dyn Disk>,
-    executor: Executor,
-    data_dir: PathBuf,
-    log_directory: PathBuf,
+/// Interval between two decisions while a few seconds of writes could use up the space.
+const DECIDE_URGENTLY_EVERY: Duration = Duration::from_millis(100);
+
+/// Time after which a hurried compaction returns to its usual pace, unless space is still short.
+const HURRY_MAX: Duration = Duration::from_secs(5);
+
+/// The newest decision, for the node's other tasks and for the server.
+#[derive(Default)]
+pub(crate) struct SpaceState {
+    /// What the decision was made from.
+    facts: Mutex<Facts>,
+    quota_bytes: Mutex<Option<u64>>,
+    pub(super) decision: watch::Sender<Decision>,
+    /// [`ClusterDecision::write_bytes_per_second`], or 0. Every write reads it.
+    write_rate: AtomicU64,
+    /// Wakes the purge of a log that exceeds its limit.
+    pub(super) log_is_too_large: Notify,
 }
 
-impl SpaceProbe {
-    pub(super) fn new(environment: &Environment, config: &NodeConfig) -> Self {
-        Self {
-            disk: environment.disk.clone(),
-            executor: environment.executor.clone(),
-            data_dir: config.data_dir.clone(),
-            log_directory: config.log_directory(),
+impl SpaceState {
+    /// Measures the database as the quota counts it.
+    fn data(&self, store: &StoreReader) -> Data {
+        let is_deleting = store
+            .compacted()
+            .is_some_and(|revision| !store.compaction_finished(revision));
+        // In this order, a put between the two reads counts as live, and not as history.
+        let (in_use_bytes, live_bytes) = (store.projected_in_use(), store.live_in_use().into_inner());
+        let has_alarm = !store.quota_alarms().is_empty();
+        Data {
+            quota_bytes: *self.quota_bytes.lock(),
+            in_use_bytes,
+            live_bytes,
+            has_alarm,
+            is_deleting,
         }
     }
+}
 
-    async fn measure(&self, directory: PathBuf) -> Option<DiskSpace> {
-        let disk = self.disk.clone();
-        let measuring = self.executor.blocking(move || Ok(disk.space(&directory).ok()));
-        measuring.await.ok().flatten()
+impl Node {
+    /// Sets the quota that this member's decisions about space assume, in bytes. There is none by default.
+    pub fn set_quota(&self, bytes: Option<u64>) {
+        *self.inner.space.quota_bytes.lock() = bytes;
     }
 
-    /// Returns the space of the WAL's file system, or `None` if that does not tell.
-    pub(super) async fn of_log(&self) -> Option<DiskSpace> {
-        self.measure(self.log_directory.clone()).await
+    /// Returns what the cluster must do about space, given the database's present size and the newest measurements of the disks.
+    pub fn space_decision(&self) -> ClusterDecision {
+        let mut facts = self.inner.space.facts.lock().clone();
+        facts.data = self.inner.space.data(self.reader());
+        decide(&facts).cluster
     }
 
-    /// Keeps `monitor` informed of the fuller file system, until the node stops.
-    pub(super) async fn run(self, monitor: Arc<DiskMonitor>) {
+    /// Waits for this member's next measurement of the space, and returns what the cluster must do about it.
+    pub async fn next_space_decision(&self) -> ClusterDecision {
+        let mut decisions = self.inner.space.decision.subscribe();
+        decisions.changed().await.expect("the node owns the sender");
+        decisions.borrow().cluster
+    }
+
+    /// Returns the newest [`ClusterDecision::write_bytes_per_second`]. It takes no lock.
+    pub fn write_bytes_per_second(&self) -> Option<u64> {
+        Some(self.inner.space.write_rate.load(Ordering::Relaxed)).filter(|rate| *rate > 0)
+    }
+
+    /// Returns the newest measurements of the file systems of the database and of the log, in that order.
+    pub fn volumes(&self) -> [Option<DiskSpace>; 2] {
+        let facts = self.inner.space.facts.lock();
+        [facts.data_volume, facts.log_volume]
+    }
+
+    /// Registers a reader that is about to pin the newest checkpoint. `name` describes it in the log.
+    pub fn hold_checkpoint(&self, name: &'static str) -> Hold {
+        self.inner.holds.register(name)
+    }
+}
+
+/// Returns the space of the file system of `directory`, or `None` if that reports no size, as some network file systems do.
+pub(super) fn volume_of(disk: &dyn Disk, directory: &Path) -> Option<DiskSpace> {
+    disk.space(directory).ok().filter(|space| space.total_bytes > 0)
+}
+
+/// The task that keeps a member within its space.
+pub(super) struct SpaceKeeper {
+    pub(super) environment: Environment,
+    /// The directories of the database and of the log.
+    pub(super) directories: [PathBuf; 2],
+    pub(super) store: StoreReader,
+    pub(super) storage: StorageThread,
+    pub(super) log: LogStorage,
+    pub(super) health: Arc<Health>,
+    pub(super) holds: Arc<Holds>,
+    pub(super) state: Arc<SpaceState>,
+}
+
+impl SpaceKeeper {
+    /// Runs until the node stops.
+    pub(super) async fn run(self) {
+        tokio::join!(biased; self.keep_deciding(), self.keep_hurrying());
+    }
+
+    async fn keep_deciding(&self) {
+        let mut read_wait = None;
         loop {
-            let both = [self.measure(self.data_dir.clone()).await, self.of_log().await];
-            monitor.set_space(
-                both.into_iter()
-                    .flatten()
-                    .min_by_key(|space| space.free_permille()),
-            );
-            tokio::time::sleep(MEASURE_EVERY).await;
+            let facts = self.gather(&mut read_wait).await;
+            let decision = decide(&facts);
+            self.give_up(&facts, &decision, read_wait.as_ref());
+            let is_urgent = facts.data.is_deleting
+                || decision.cluster.history_fills_quota
+                || decision.cluster.write_bytes_per_second.is_some()
+                || decision.room.bytes.is_some_and(|bytes| bytes < UNPACED_BYTES);
+            self.publish(facts, decision);
+            sleep(if is_urgent {
+                DECIDE_URGENTLY_EVERY
+            } else {
+                DECIDE_EVERY
+            })
+            .await;
         }
+    }
+
+    async fn gather(&self, read_wait: &mut Option<ReadWait>) -> Facts {
+        // What is released during the measurement must not seem to be neither free nor releasable.
+        let (was_rewriting, log_bytes) = (self.storage.is_rewriting(), self.log.file_bytes());
+        let (disk, directories) = (self.environment.disk.clone(), self.directories.clone());
+        // A network file system may take long to respond.
+        let measure = move || Ok(directories.map(|directory| volume_of(&*disk, &directory)));
+        let [data_volume, log_volume] = self
+            .environment
+            .executor
+            .blocking(measure)
+            .await
+            .unwrap_or_default();
+        let (usage, data) = (self.store.tables().file_usage(), self.state.data(&self.store));
+        let (is_voter, other_voters) = self.health.rooms_of_voters();
+        Facts {
+            data_volume,
+            log_volume,
+            log_bytes: log_bytes.max(self.log.file_bytes()),
+            segment_bytes: self.environment.wal_segment_bytes,
+            used_bytes: usage.used_bytes,
+            reusable_bytes: usage.reusable_bytes,
+            unwritten_bytes: self.store.unwritten_bytes() as u64,
+            is_rewriting: was_rewriting || self.storage.is_rewriting(),
+            data,
+            pinned_bytes: self.holds.pinned_bytes(usage),
+            long_reads: ReadWait::follow(read_wait, self.store.waiting_compaction(), usage, data),
+            is_voter,
+            other_voters,
+        }
+    }
+
+    fn give_up(&self, facts: &Facts, decision: &Decision, read_wait: Option<&ReadWait>) {
+        let free_bytes = decision.room.bytes;
+        self.log.limit_files(decision.log.file_bytes);
+        if self
+            .log
+            .newest_beyond_bytes(decision.log.retained_bytes)
+            .is_some()
+        {
+            self.state.log_is_too_large.notify_one();
+        }
+        if decision.gives_up_oldest_hold
+            && let Some(reader) = self.holds.give_up_oldest()
+        {
+            let pinned_bytes = facts.pinned_bytes;
+            tracing::warn!(
+                reader,
+                pinned_bytes,
+                free_bytes,
+                "giving up a snapshot, because the disk is short of space"
+            );
+        }
+        if decision.gives_up_long_reads
+            && let Some(wait) = read_wait
+        {
+            tracing::warn!(
+                revision = wait.compaction.revision,
+                idle = ?wait.advanced.elapsed(),
+                in_use_bytes = facts.data.in_use_bytes,
+                free_bytes,
+                "giving up the long reads that hold up a compaction"
+            );
+            self.store.expire_reads_before(wait.compaction);
+        }
+    }
+
+    fn publish(&self, facts: Facts, decision: Decision) {
+        let volumes = facts.data_volume.into_iter().chain(facts.log_volume);
+        let fuller = volumes.min_by_key(|space| space.free_permille());
+        self.log.disk().set_space(fuller, decision.room);
+        let rate = decision.cluster.write_bytes_per_second.unwrap_or(0);
+        self.state.write_rate.store(rate, Ordering::Relaxed);
+        *self.state.facts.lock() = facts;
+        self.state.decision.send_replace(decision);
+    }
+
+    /// Deletes compacted rows and frees their pages at full speed, whenever the decision asks for that and there may be some.
+    async fn keep_hurrying(&self) {
+        let (mut decisions, mut done) = (self.state.decision.subscribe(), None);
+        while decisions.changed().await.is_ok() {
+            if !decisions.borrow_and_update().hurries {
+                done = None;
+                continue;
+            }
+            let target = self
+                .store
+                .compacted()
+                .filter(|_| self.store.waiting_compaction().is_none());
+            let work = Some((target, self.holds.count()));
+            if work != done {
+                self.storage.free_pages();
+                if timeout(HURRY_MAX, self.storage.reclaim(target)).await.is_ok() {
+                    done = work;
+                }
+            }
+        }
+    }
+}
+
+/// One compaction's wait for long reads.
+struct ReadWait {
+    compaction: WaitingCompaction,
+    began: Instant,
+    advanced: Instant,
+    /// The bytes of the database's pages when the wait began.
+    used_bytes: u64,
+    /// The bytes that counted against the quota when the wait began.
+    in_use_bytes: u64,
+}
+
+impl ReadWait {
+    /// Updates `wait` with the `compaction` that is waiting now, and returns what that wait has cost so far.
+    fn follow(
+        wait: &mut Option<Self>,
+        compaction: Option<WaitingCompaction>,
+        usage: FileUsage,
+        data: Data,
+    ) -> Option<LongReads> {
+        wait.take_if(|wait| compaction.is_none_or(|waiting| waiting.revision != wait.compaction.revision));
+        let (compaction, now) = (compaction?, Instant::now());
+        let wait = wait.get_or_insert(Self {
+            compaction,
+            began: now,
+            advanced: now,
+            used_bytes: usage.used_bytes,
+            in_use_bytes: data.in_use_bytes,
+        });
+        if wait.compaction != compaction {
+            (wait.compaction, wait.advanced) = (compaction, now);
+        }
+        Some(LongReads {
+            waited: now - wait.began,
+            idle: now - wait.advanced,
+            disk_bytes: usage.used_bytes.saturating_sub(wait.used_bytes),
+            quota_bytes: data.in_use_bytes.saturating_sub(wait.in_use_bytes),
+        })
     }
 }

@@ -30,7 +30,7 @@ use super::recovery::{Opened, Replay, parent, recover, unusable};
 use super::relay::{derive, follow_revisions};
 use super::roster::RosterWatch;
 use super::session::SessionStart;
-use super::space::SpaceProbe;
+use super::space::{SpaceKeeper, SpaceState};
 use super::{Inner, Threads};
 use crate::amnesia::restore::NO_CANDIDATE;
 use crate::amnesia::{AmnesiaGuard, GuardParts};
@@ -65,6 +65,7 @@ use crate::runtime::executor::{Blocked, Running, Tasks};
 use crate::runtime::fault::FaultSignal;
 use crate::runtime::wakeups::batched;
 use crate::server_watch::{ServerMetrics, ServerWatch};
+use crate::space::holds::Holds;
 use crate::state_machine::hashes::StateHashes;
 use crate::state_machine::snapshot::SnapshotSource;
 use crate::state_machine::storage_thread::StorageThread;
@@ -98,6 +99,8 @@ struct LogLayer {
 struct StateLayer {
     reader: StoreReader,
     storage: StorageThread,
+    space: Arc<SpaceState>,
+    holds: Arc<Holds>,
     thread: Running,
     pending: Arc<Mutex<PendingProposals>>,
     applied: watch::Receiver<(Option<LogPosition>, u64)>,
@@ -223,6 +226,8 @@ async fn start(
         fault: base.fault,
         tasks: base.tasks,
         storage: state.storage,
+        space: state.space,
+        holds: state.holds,
         threads: Mutex::new(Some(Threads {
             log: log.thread,
             storage: state.thread,
@@ -350,6 +355,8 @@ fn start_state_machine(
         metrics: base.metrics.clone(),
     })?;
     let layer = StateLayer {
+        space: Arc::default(),
+        holds: Arc::new(Holds::new(reader.clone())),
         reader,
         storage,
         thread,
@@ -436,6 +443,7 @@ async fn start_consensus(
     let network = Network {
         context: context.clone(),
         snapshots,
+        holds: state.holds.clone(),
         snapshot_receivers: Arc::default(),
         overdue_purge: Arc::default(),
         acknowledged: Arc::default(),
@@ -607,15 +615,24 @@ fn start_maintenance(
         fault: fault.clone(),
         data_dir: config.data_dir.clone(),
     };
-    let space = SpaceProbe::new(&base.environment, config);
-    tasks.spawn(space.clone().run(log.log.disk().clone()));
+    let space = SpaceKeeper {
+        environment: base.environment.clone(),
+        directories: [parent(&config.database()).to_owned(), config.log_directory()],
+        store: state.reader.clone(),
+        storage: state.storage.clone(),
+        log: log.log.clone(),
+        health: consensus.context.health.clone(),
+        holds: state.holds.clone(),
+        state: state.space.clone(),
+    };
+    tasks.spawn(space.run());
     tasks.spawn(purge_log(
         raft.clone(),
         log.log.clone(),
         state.reader.clone(),
-        state.storage.durable(),
+        state.storage.clone(),
         consensus.network.clone(),
-        space,
+        state.space.clone(),
         retention,
     ));
     tasks.spawn(check.run());

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kelson_proto::peer;
 use kelson_storage::disk::Disk;
+use kelson_storage::error::Fault;
 use kelson_storage::mutant;
 use kelson_storage::snapshot::{ImageReader, temporary_beside};
 use kelson_storage::sys::throttle;
@@ -152,7 +153,9 @@ impl PeerService {
                             "receiving database snapshot"
                         );
                     }
+                    let (disk, directory) = (self.disk.clone(), self.snapshot_directory.clone());
                     let fed = self.executor.blocking(move || {
+                        check_space(&*disk, directory)?;
                         throttle::run_bulk(total_bytes, || image.feed(frame.body))?;
                         Ok(image)
                     });
@@ -191,6 +194,17 @@ impl PeerService {
                 result => return result,
             }
         }
+    }
+}
+
+/// Fails if a snapshot that is being written to `directory` is about to fill the disk, which would stop the member.
+fn check_space(disk: &dyn Disk, directory: PathBuf) -> Result<(), Fault> {
+    match disk.space(&directory) {
+        Ok(space) if space.free_bytes < space.reserve_bytes() => Err(Fault::Unusable {
+            path: directory,
+            what: "the disk has no space for the snapshot beside the database; enlarge it, or compact the cluster".to_owned(),
+        }),
+        _ => Ok(()),
     }
 }
 

@@ -50,6 +50,7 @@ use crate::network::frame::Kind;
 use crate::network::link::PeerLinks;
 use crate::network::session::Response;
 use crate::pending::PendingProposals;
+use crate::space::holds::Holds;
 use crate::state_machine::snapshot::{SnapshotData, SnapshotSource};
 use crate::type_config::{PeerNode, TypeConfig, Vote};
 use crate::vote_state::VoteState;
@@ -59,6 +60,7 @@ use crate::vote_state::VoteState;
 pub(crate) struct Network {
     pub(crate) context: Arc<PeerContext>,
     pub(crate) snapshots: SnapshotSource,
+    pub(crate) holds: Arc<Holds>,
     pub(crate) snapshot_receivers: Arc<SnapshotReceivers>,
     /// The index up to which the log must be purged even if a follower still needs it; 0 if there is none.
     pub(crate) overdue_purge: Arc<AtomicU64>,
@@ -81,6 +83,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             target,
             links: self.context.links.to(target),
             in_flight: VecDeque::new(),
+            retries: snapshot::Retries::default(),
         }
     }
 }
@@ -106,6 +109,7 @@ pub(crate) struct PeerClient {
     /// The appends without a response, oldest first. They outlive a stream that has stalled, so that the next one need not
     /// send them again.
     in_flight: VecDeque<Response>,
+    retries: snapshot::Retries,
 }
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;

@@ -22,7 +22,7 @@ pub(crate) struct SnapshotReceivers {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Receiver {
-    /// The follower needs the entries after this index.
+    /// The follower needs the entries after this index; `u64::MAX` once some of them are purged.
     index: u64,
     /// The fewest bytes by which it has been behind the end of the log since the installation.
     least_lag_bytes: u64,
@@ -60,6 +60,21 @@ impl SnapshotReceivers {
             peer,
             sending,
         }
+    }
+
+    /// Stops keeping the log for the receivers that need an entry up to `index`, which is being purged. Returns whether there
+    /// were any.
+    pub(crate) fn release_below(&self, index: u64) -> bool {
+        let mut has_released = false;
+        for receiver in self
+            .peers
+            .lock()
+            .values_mut()
+            .filter(|receiver| receiver.index < index)
+        {
+            (receiver.index, has_released) = (u64::MAX, true);
+        }
+        has_released
     }
 
     /// Returns how much of a purge up to `wanted` spares the entries that receivers need, and forgets those that
@@ -106,7 +121,14 @@ impl Transfer<'_> {
 impl Drop for Transfer<'_> {
     fn drop(&mut self) {
         let mut peers = self.receivers.peers.lock();
-        if peers.get(&self.peer) == Some(&self.sending) {
+        let released = Receiver {
+            index: u64::MAX,
+            ..self.sending
+        };
+        if peers
+            .get(&self.peer)
+            .is_some_and(|receiver| [self.sending, released].contains(receiver))
+        {
             peers.remove(&self.peer);
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kelson_proto::peer;
 use kelson_storage::snapshot::ImageWriter;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::PeerClient;
 use super::reported_vote::Exchange;
@@ -16,23 +16,63 @@ use crate::network::connection::{Connection, SNAPSHOT_STALL_MAX, SNAPSHOT_STARVE
 use crate::network::frame::{FrameReader, FrameWriter, Kind, Purpose};
 use crate::type_config::Vote;
 
+/// Pause after a transfer that was given up, and after repeated failures. Each attempt costs the leader a checkpoint and a pass
+/// over its database.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// Most pauses after a transfer that was given up, while the writes do not slow down.
+const PAUSES_UNDER_LOAD_MAX: u32 = 12;
+
+/// Number of transfers in a row that may fail without a pause, so that a broken connection costs no time.
+const IMMEDIATE_RETRIES: u32 = 2;
+
+/// The failed attempts to send one snapshot. openraft creates a new client for the next snapshot.
+#[derive(Default)]
+pub(super) struct Retries {
+    /// Number of attempts in a row that have reached the peer.
+    attempts: u32,
+    /// If the last attempt was given up for lack of space, the bytes that clients put per [`RETRY_PAUSE`] during it.
+    fatal_load: Option<f64>,
+}
+
 impl PeerClient {
     /// Sends a snapshot, records the transfer in the peer's metrics, and returns the peer's vote.
     pub(super) async fn send_counted(&mut self, vote: &Vote, named: u64) -> io::Result<Vote> {
         let peer = self.network.context.metrics.peer(self.target);
-        let _in_flight = InFlight::new(&peer.snapshots_on_the_way);
+        let in_flight = InFlight::new(&peer.snapshots_on_the_way);
         let began = Instant::now();
         let sent = self.send_snapshot(vote, named).await;
         match &sent {
             Ok(_) => peer.snapshots_sent.observe(began.elapsed()),
             Err(_) => peer.snapshot_failures.add(1),
         }
+        drop(in_flight);
+        if sent.is_err() {
+            self.pause_before_retry().await;
+        }
         sent
+    }
+
+    /// Waits until another attempt is worth its cost. openraft itself would retry within 200 ms.
+    async fn pause_before_retry(&mut self) {
+        if let Some(fatal_load) = self.retries.fatal_load.take() {
+            for _ in 0..PAUSES_UNDER_LOAD_MAX {
+                let before = self.network.holds.put_bytes();
+                sleep(RETRY_PAUSE).await;
+                if self.network.holds.put_bytes().saturating_sub(before) as f64 <= fatal_load / 2.0 {
+                    break;
+                }
+            }
+        } else if self.retries.attempts > IMMEDIATE_RETRIES {
+            sleep(RETRY_PAUSE).await;
+        }
     }
 
     /// Streams the current durable checkpoint, which is at or after the index that openraft `named`.
     /// openraft resumes replication from that index, so the log is kept from there.
     async fn send_snapshot(&mut self, vote: &Vote, named: u64) -> io::Result<Vote> {
+        // A peer that cannot be reached may be restarting with its fault repaired.
+        let attempts = std::mem::take(&mut self.retries.attempts);
         if self.network.context.quarantine.is_in_doubt() {
             return Err(io::Error::other(
                 "no quorum has confirmed this member's state yet",
@@ -40,10 +80,14 @@ impl PeerClient {
         }
         let mut connection =
             Connection::connect(&self.network.context, self.target, Purpose::Snapshot).await?;
+        self.retries.attempts = attempts.saturating_add(1);
         let bound = self.network.context.reply_timeout;
         // Opening the snapshot forces a checkpoint, which can start a purge.
         let transfer = self.network.snapshot_receivers.begin(self.target, named);
         let image = self.network.snapshots.open().await?;
+        let holds = &self.network.holds;
+        let hold = holds.register("snapshot for a peer");
+        let (began, put_bytes) = (Instant::now(), holds.put_bytes());
         let size = peer::SnapshotBeginExtension {
             bytes: image.estimated_bytes(),
         };
@@ -51,14 +95,30 @@ impl PeerClient {
             .writer
             .put_extended(Kind::SnapshotBegin, &begin_message(vote, &image)?, &size);
         connection.writer.flush_within(bound).await?;
+        let mut fatal_load = None;
+        let writing = async {
+            // The hold ends with the image, and not with the installation.
+            let hold = hold;
+            tokio::select! {
+                biased;
+                given_up = hold.given_up() => {
+                    let bytes = holds.put_bytes().saturating_sub(put_bytes);
+                    fatal_load = Some(bytes as f64 * RETRY_PAUSE.div_duration_f64(began.elapsed()));
+                    Err(given_up.into())
+                }
+                written = self.write_image(image, &mut connection.writer) => written,
+            }
+        };
         let advanced = || {
             self.network.advanced_snapshots.lock().insert(self.target);
         };
         let reply = tokio::select! {
             biased;
-            reply = snapshot_reply(&mut connection.reader, bound, advanced) => reply?,
-            Err(error) = self.write_image(image, &mut connection.writer) => return Err(error),
+            reply = snapshot_reply(&mut connection.reader, bound, advanced) => reply,
+            Err(error) = writing => Err(error),
         };
+        self.retries.fatal_load = fatal_load;
+        let reply = reply?;
         if !reply.error.is_empty() {
             return Err(invalid(format!(
                 "member {:x} did not install the snapshot: {}",

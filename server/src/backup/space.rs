@@ -4,13 +4,15 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use kelson_storage::disk::Disk;
+use kelson_storage::disk::os::RealDisk;
 use kelson_storage::error::Fault;
 
 use crate::config::Config;
 
-/// Space that backups leave free on a file system that also holds the member's data, in bytes. A member stops
+/// Most space that backups leave free on a file system that also holds the member's data, in bytes. A member stops
 /// when its disk is full.
-const RESERVE_BYTES: u64 = 1024 * 1024 * 1024;
+const MARGIN_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
 /// Returns the bytes that an unprivileged process may still write to the file system of `path`.
 pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
@@ -36,14 +38,15 @@ pub(crate) fn check_reserve(path: &Path, own: &[PathBuf], bytes: u64) -> Result<
     if !own.iter().any(is_shared) {
         return Ok(());
     }
-    let free = free_bytes(path).map_err(failed)?;
-    if free >= bytes.saturating_add(RESERVE_BYTES) {
+    let space = RealDisk::new().space(path).map_err(failed)?;
+    let (free, margin) = (space.free_bytes, space.margin_bytes().min(MARGIN_BYTES_MAX));
+    if free >= bytes.saturating_add(margin) {
         return Ok(());
     }
     Err(Fault::Unusable {
         path: path.to_owned(),
         what: format!(
-            "no space for a backup: {free} bytes are free, it needs {bytes}, and {RESERVE_BYTES} are reserved \
+            "no space for a backup: {free} bytes are free, it needs {bytes}, and {margin} are reserved \
              for the member's data on this file system"
         ),
     })

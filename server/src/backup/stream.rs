@@ -1,7 +1,8 @@
 //! [`SnapshotStream`]: a snapshot of a running member, produced block by block as its consumer takes it.
 //!
 //! A snapshot pins one checkpoint, which makes the database file grow by what is written meanwhile. The
-//! producing thread therefore gives up on a consumer that has taken nothing for [`STALL_TIMEOUT`].
+//! producing thread therefore gives up on a consumer that has taken nothing for [`STALL_TIMEOUT`], and on any consumer when
+//! the disk runs short of space.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kelson_raft::node::Node;
+use kelson_raft::space::{GivenUp, Hold};
 use kelson_storage::error::Fault;
 use kelson_storage::etcd::{DIGEST_BYTES, Export, ExportError};
 use kelson_storage::store::StoreReader;
@@ -25,8 +27,8 @@ pub(crate) const BLOCK_BYTES: usize = 512 * 1024;
 /// Most blocks that wait for the consumer.
 pub(crate) const BLOCKS_QUEUED_MAX: usize = 2;
 
-/// The parts in which the stall timeout is waited. It can end one part late.
-const STALL_CHECKS: u32 = 60;
+/// The parts in which the stall timeout is waited. After each part of 100 ms, the producer checks its hold.
+const STALL_CHECKS: u32 = 3000;
 
 /// Time within which the consumer must take the next block, or [a part](SnapshotStream::advance) of the one that it has.
 /// A client with a large flow-control window shows progress only once in several MiB.
@@ -38,6 +40,9 @@ pub(crate) enum SnapshotError {
     /// The consumer took nothing for [`STALL_TIMEOUT`].
     #[error("the snapshot was not read for {} s", STALL_TIMEOUT.as_secs())]
     Stalled,
+    /// The member needs the space that the snapshot's checkpoint pins.
+    #[error(transparent)]
+    NoSpace(#[from] GivenUp),
     /// The member is stopping or is installing a snapshot, or it cannot start a thread.
     #[error("the member cannot take a snapshot now")]
     Unavailable,
@@ -76,6 +81,7 @@ impl SnapshotStream {
             return Err(SnapshotError::Unavailable);
         }
         let (mut producer, mut stream) = channel(STALL_TIMEOUT);
+        producer.hold = node.hold_checkpoint("backup");
         let (measured, size) = oneshot::channel();
         let reader = node.reader().clone();
         let produce = move || {
@@ -90,7 +96,11 @@ impl SnapshotStream {
         };
         let thread = std::thread::Builder::new().name("kelson-snapshot".to_owned());
         thread.spawn(produce).map_err(|_| SnapshotError::Unavailable)?;
-        (stream.revision, stream.remaining_bytes) = size.await.map_err(|_| SnapshotError::Unavailable)?;
+        (stream.revision, stream.remaining_bytes) =
+            size.await.map_err(|_| match stream.blocks.try_recv() {
+                Ok(Err(error)) => error,
+                _ => SnapshotError::Unavailable,
+            })?;
         stream.freshness = freshness;
         Ok(stream)
     }
@@ -142,7 +152,7 @@ fn export(
         if measured.is_closed() {
             Err(cancelled())
         } else {
-            Ok(())
+            producer.check_hold()
         }
     })?;
     let size = (revision, export.bytes() + DIGEST_BYTES);
@@ -184,13 +194,24 @@ struct Producer {
     credits: Receiver<()>,
     has_advanced: Arc<AtomicBool>,
     stall_timeout: Duration,
+    hold: Hold,
 }
 
 impl Producer {
+    /// Fails, and passes the error to the consumer, if the member has given the snapshot up.
+    fn check_hold(&self) -> io::Result<()> {
+        self.hold.check().map_err(|given_up| {
+            // The consumer may be gone.
+            let _ = self.blocks.send(Err(given_up.into()));
+            given_up.into()
+        })
+    }
+
     /// Blocks until the consumer has room for `block`. Fails if it is gone or has stalled.
     fn send(&mut self, block: Bytes) -> io::Result<()> {
         let mut idle_checks = 0;
         let credit = loop {
+            self.check_hold()?;
             let credit = self.credits.recv_timeout(self.stall_timeout / STALL_CHECKS);
             let has_advanced = self.has_advanced.swap(false, Ordering::Relaxed);
             idle_checks = if has_advanced { 0 } else { idle_checks + 1 };
@@ -220,6 +241,7 @@ fn channel(stall_timeout: Duration) -> (Producer, SnapshotStream) {
         blocks: sender,
         credits: granted,
         stall_timeout,
+        hold: Hold::default(),
     };
     let stream = SnapshotStream {
         has_advanced,

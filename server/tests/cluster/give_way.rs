@@ -198,13 +198,8 @@ async fn the_log_outgrows_its_limit_for_a_snapshot_while_the_disk_has_room() {
     })
     .await;
     cluster.assert_equal_hashes(revision).await;
-    // The leader keeps 1 GiB free, and either 15% or ten times its log. Other tests change the free space meanwhile.
-    let has_room = space.free_bytes
-        > if space.free_permille() > 160 {
-            2 << 30
-        } else {
-            5 << 30
-        };
+    // The log may always take a quarter of the free space. Other tests change the free space meanwhile.
+    let has_room = space.free_bytes > 5 << 30;
     let has_purged = cluster.log(leader).contains("the disk has no room for the log");
     assert!(!(has_room && has_purged), "{space:?}");
     let snapshots = cluster.log(away).matches(INSTALLED).count();

@@ -205,7 +205,10 @@ async fn a_slow_list_causes_no_run_of_compactions_and_does_not_keep_the_cluster_
     let mut unread: Streaming<pb::RangeResponse> = list.await.unwrap().into_inner();
     // This key is the last of the list, so the list still needs its old value.
     let mut newest = 0;
-    while let Ok(response) = client.put_request(put("k/9", &large)).await {
+    // On a slow machine the list is given up before the quota is reached, and no put is refused.
+    while newest < 70
+        && let Ok(response) = client.put_request(put("k/9", &large)).await
+    {
         newest = response.header.unwrap().revision;
     }
 

@@ -5,6 +5,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kelson_storage::cover;
@@ -101,6 +102,8 @@ impl Writer {
     }
 
     fn next(&mut self) -> Result<Next, Fault> {
+        self.wal
+            .limit_files(self.shared.file_bytes_max.load(Ordering::Relaxed))?;
         self.take();
         if self.items.is_empty() {
             // By the clock: it can be woken for what it had taken already.
@@ -135,7 +138,11 @@ impl Worker for Writer {
     fn step(&mut self) -> Next {
         let disk = self.shared.queue.disk.clone();
         disk.wal.step(|| {
-            self.next().unwrap_or_else(|error| {
+            let next = self.next();
+            self.shared
+                .file_bytes
+                .store(self.wal.file_bytes(), Ordering::Relaxed);
+            next.unwrap_or_else(|error| {
                 self.fault.raise(error);
                 Next::End
             })

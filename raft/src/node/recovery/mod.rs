@@ -9,6 +9,7 @@
 
 mod copy;
 mod force;
+mod full_disk;
 mod opened;
 mod replay;
 mod survey;
@@ -130,6 +131,9 @@ fn open(environment: Environment, config: &NodeConfig, joined: bool) -> Result<O
         member_id: config.id,
         segment_bytes: environment.wal_segment_bytes,
     };
+    if has_log {
+        full_disk::delete_spares(&*disk, &log_directory)?;
+    }
     let open_log = || Wal::open_growing(disk.clone(), options.clone(), !has_log);
     let began = Instant::now();
     // An existing log is read meanwhile. A new one is created only once the database has been accepted.
@@ -172,6 +176,7 @@ fn open(environment: Environment, config: &NodeConfig, joined: bool) -> Result<O
     if recovered.last > store.applied() {
         kelson_storage::cover!("start_replays_entries");
     }
+    full_disk::shrink_log(&*disk, &options, &mut wal, &mut recovered, store.applied())?;
     let is_new = recovered.last.is_none() && recovered.vote.is_none() && store.applied().is_none();
     Ok(Opened {
         wal,

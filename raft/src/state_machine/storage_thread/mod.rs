@@ -14,6 +14,7 @@ mod rewrite;
 mod schedule;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kelson_storage::error::Fault;
@@ -51,6 +52,10 @@ struct Shared {
     checkpointer: Mutex<Checkpointer>,
     durable: watch::Sender<Option<LogPosition>>,
     disk: Arc<DiskMonitor>,
+    /// Whether the next commit calls [`Checkpointer::free_pages`].
+    frees_pages: AtomicBool,
+    /// Whether a rewrite takes disk space beside the database.
+    is_rewriting: AtomicBool,
 }
 
 impl Shared {
@@ -106,6 +111,8 @@ impl StorageThread {
             checkpointer: Mutex::new(checkpointer),
             durable: sender,
             disk: log.disk().clone(),
+            frees_pages: false.into(),
+            is_rewriting: false.into(),
         });
         let writer = Writer {
             shared: shared.clone(),
@@ -160,6 +167,16 @@ impl StorageThread {
         }
         self.shared.ready.notify();
         wait.await.ok().flatten()
+    }
+
+    /// Makes the next checkpoints free the pages that finished readers have pinned, even if nothing is written.
+    pub(crate) fn free_pages(&self) {
+        self.shared.frees_pages.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a rewrite takes disk space beside the database.
+    pub(crate) fn is_rewriting(&self) -> bool {
+        self.shared.is_rewriting.load(Ordering::Relaxed)
     }
 
     /// Returns a receiver of the newest durable position.
@@ -243,6 +260,9 @@ impl Writer {
         began: Instant,
     ) -> Result<CheckpointStep, Fault> {
         checkpointer.log_ends(self.log.flushed());
+        if self.shared.frees_pages.swap(false, Ordering::Relaxed) {
+            checkpointer.free_pages()?;
+        }
         if plan.starts_index_file {
             checkpointer.write_index_file();
         }
@@ -253,7 +273,8 @@ impl Writer {
         self.metrics
             .compaction
             .record_step(began, rows, has_finished, step.compaction_pending);
-        self.progress.send_replace(Progress::after(&step, checkpointer));
+        self.progress
+            .send_modify(|progress| progress.record(&step, checkpointer));
         Ok(step)
     }
 
@@ -271,7 +292,7 @@ impl Writer {
         if next == Next::End {
             return next;
         }
-        let finished = self.progress.borrow().finished;
+        let finished = self.progress.borrow().rewritable();
         if let Err(error) = self.rewrites.advance(&self.shared, finished) {
             self.fault.raise(error);
             return Next::End;
@@ -322,7 +343,7 @@ impl Worker for Writer {
         // Work that arrived since the last step has sent its notification already.
         let starts_rewrite = self
             .rewrites
-            .can_start(&inbox.rewrites, self.progress.borrow().finished);
+            .can_start(&inbox.rewrites, self.progress.borrow().rewritable());
         if !starts_rewrite
             && self
                 .pacer

@@ -1,5 +1,6 @@
 //! [`Rewrites`]: runs the rewrites of the database between the storage thread's other steps.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kelson_storage::error::Fault;
@@ -32,9 +33,9 @@ pub(super) struct Requests {
 }
 
 impl StorageThread {
-    /// Requests a rewrite, which starts once the compaction at revision `after` has deleted its rows, and runs even if the
-    /// future is dropped. The future's error says why it was abandoned, which leaves the database as it was. It yields
-    /// `None` if the thread ends first.
+    /// Requests a rewrite, which starts once the compaction at revision `after` has deleted its rows or is held up by a long read.
+    /// It runs even if the future is dropped. The future's error says why it was abandoned, which leaves the database as it was.
+    /// It yields `None` if the thread ends first.
     pub(crate) fn rewrite(&self, after: Option<u64>) -> impl Future<Output = Option<Result<(), String>>> {
         let (done, wait) = oneshot::channel();
         {
@@ -116,6 +117,9 @@ impl Rewrites {
                 let _ = done.send(result.clone());
             }
         }
+        shared
+            .is_rewriting
+            .store(self.is_running() || is_shrinking, Ordering::Relaxed);
         let pause = if is_awaited && self.is_running() {
             Some(Duration::ZERO)
         } else if is_shrinking {

@@ -4,11 +4,12 @@
 
 use std::sync::Arc;
 
+use futures::future::{BoxFuture, OptionFuture};
 use kelson_raft::node::Node;
 use kelson_storage::error::Fault;
 use tokio::sync::mpsc;
 
-use crate::api::services::{Limits, ServiceContext};
+use crate::api::services::{Limits, ServiceContext, near_quota, quota};
 use crate::config::auth::AuthSettings;
 use crate::lease::LeaseKeeper;
 use crate::security::auth::{Authenticator, Peer};
@@ -49,4 +50,12 @@ impl Link {
 /// Marks `request` as arriving on a connection of its own, whose verified certificate has `common_name`.
 pub fn present_certificate<B>(request: &mut http::Request<B>, common_name: &str) {
     Link::new(common_name).carry(request);
+}
+
+/// Runs the daemon's tasks for the NOSPACE alarm and, if `compacts_near_quota` is set, for that flag.
+pub fn keep_space(context: Arc<ServiceContext>, compacts_near_quota: bool) -> BoxFuture<'static, ()> {
+    let compacting = OptionFuture::from(compacts_near_quota.then(|| near_quota::run(context.clone())));
+    Box::pin(async move {
+        tokio::join!(biased; quota::watch(context), compacting);
+    })
 }

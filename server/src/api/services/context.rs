@@ -25,6 +25,7 @@ use super::near_quota::NearQuotaCompactions;
 use super::prefix_quota::PrefixQuotas;
 use super::quota::KeptTombstones;
 use super::snapshot::SNAPSHOTS_MAX;
+use super::write_pace::WritePace;
 use crate::api::activity::Activity;
 use crate::api::traces::Tracer;
 use crate::archive::member::ArchiveMetrics;
@@ -113,6 +114,8 @@ pub(crate) struct Shared {
     pub near_quota: Arc<NearQuotaCompactions>,
     /// Whether this member's quota has refused a request since its NOSPACE alarm was last cleared.
     pub(super) quota_used_up: AtomicBool,
+    /// Slows writes while the disks are nearly full.
+    pub(super) write_pace: WritePace,
     /// The tombstones that the quota does not count.
     pub(super) kept_tombstones: Mutex<Option<KeptTombstones>>,
     /// Bounds the number of concurrent snapshots.
@@ -163,6 +166,7 @@ impl ServiceContext {
                 prefix_quotas: OnceLock::new(),
                 near_quota: Arc::default(),
                 quota_used_up: AtomicBool::new(false),
+                write_pace: WritePace::default(),
                 kept_tombstones: Mutex::default(),
                 snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
                 ids: Mutex::new(StdRng::seed_from_u64(seed)),

@@ -22,7 +22,9 @@ pub(crate) mod prefix_quota;
 pub mod quota;
 pub(crate) mod reflection;
 pub(crate) mod snapshot;
+pub(crate) mod volumes;
 pub mod watch;
+mod write_pace;
 mod write_queue;
 
 pub use self::context::{Limits, ServiceContext};

@@ -6,6 +6,8 @@
 //! space again, the member clears the alarm that it raised; etcd leaves that to the operator. The leader does so, by its
 //! own quota, for a member that is down, stalled or removed.
 //!
+//! The leader raises the same alarm when the disk of a voter that the quorum needs is full.
+//!
 //! An alarm that was raised by hand stays. From feature level 3 on, the replicated state records which alarms a quota
 //! raised. Of an alarm that may predate that level, a member concludes it when it has refused a write or sees the
 //! database full.
@@ -16,10 +18,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kelson_proto::etcdserverpb as pb;
+use kelson_raft::space::QUOTA_ROOM_PERCENT;
 use kelson_storage::command::{AlarmAction, AlarmKind, Command};
 use kelson_storage::feature_level::FeatureLevel;
 
-use super::ServiceContext;
+use super::{ServiceContext, volumes};
 use crate::rpc::errors::ClientError;
 
 /// What a put costs besides key and value, in bytes. Source: etcd `kvOverhead`.
@@ -54,13 +57,16 @@ pub(super) async fn admit(context: &ServiceContext, cost: u64) -> Result<(), Cli
     if cost == 0 {
         return Ok(());
     }
+    if context.node.write_bytes_per_second().is_some() {
+        Box::pin(context.shared.write_pace.wait(context, cost)).await?;
+    }
     let Some(quota) = context.quota_bytes() else {
         return Ok(());
     };
     if context.reader().projected_in_use() + cost < quota || counted_bytes(context) + cost < quota {
         return Ok(());
     }
-    raise_alarm(context, quota).await;
+    raise_alarm(context, "database quota exceeded").await;
     Err(ClientError::NoSpace)
 }
 
@@ -97,8 +103,6 @@ fn counted_bytes(context: &ServiceContext) -> u64 {
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// Looks in a row at which there must be room before the alarm goes.
 const LOOKS: u32 = 2;
-/// Percent of the quota below which there is room: so much below it that the next put does not raise the alarm again.
-pub(super) const ROOM_PERCENT: u64 = 90;
 
 /// When the alarm that a quota raised may go.
 #[derive(Debug, Default)]
@@ -112,7 +116,7 @@ struct Easing {
 impl Easing {
     /// Takes note of a look at a database that stands under an alarm; true: it may go.
     fn look(&mut self, is_from_quota: bool, in_use: u64, quota: u64) -> bool {
-        let has_room = u128::from(in_use) * 100 < u128::from(quota) * u128::from(ROOM_PERCENT);
+        let has_room = u128::from(in_use) * 100 < u128::from(quota) * u128::from(QUOTA_ROOM_PERCENT);
         self.used_up |= is_from_quota || !has_room;
         self.looks = if has_room { self.looks + 1 } else { 0 };
         self.used_up && self.looks >= LOOKS
@@ -151,8 +155,25 @@ fn unrecorded_alarms(context: &ServiceContext) -> Option<BTreeSet<u64>> {
     records_causes(context).then(|| unrecorded.collect())
 }
 
-/// Clears the NOSPACE alarms that a quota has raised once there is room, for as long as it is run.
+/// Raises the NOSPACE alarm when the disks of a quorum are full, and clears the alarms that members have raised once there is
+/// room, for as long as it is run.
 pub async fn watch(context: Arc<ServiceContext>) {
+    context.node.set_quota(context.quota_bytes());
+    tokio::join!(biased; watch_disks(&context), clear_alarms(context.clone()));
+}
+
+async fn watch_disks(context: &ServiceContext) {
+    let mut warned = Vec::new();
+    loop {
+        volumes::log_new_warnings(context, &mut warned);
+        // Only the leader knows which voters a commit needs. A follower may merely be cut off from one of them.
+        if context.node.next_space_decision().await.disks_are_full && context.node.status().is_leader() {
+            raise_alarm(context, "the disk of a voter that the quorum needs is full").await;
+        }
+    }
+}
+
+async fn clear_alarms(context: Arc<ServiceContext>) {
     let mut easings = BTreeMap::<u64, Easing>::new();
     let mut manual = ManualAlarms::default();
     manual.update(unrecorded_alarms(&context));
@@ -197,7 +218,9 @@ async fn judge(context: &ServiceContext, member: u64, easing: &mut Easing) {
     let is_orphaned = reader.feature_level() < FeatureLevel::Three && reader.is_removed(member);
     let (in_use_bytes, quota) = (counted_bytes(context), context.quota_bytes());
     let is_from_quota = is_recorded || has_refused || is_orphaned;
-    if easing.look(is_from_quota, in_use_bytes, quota.unwrap_or(u64::MAX)) {
+    if context.node.space_decision().disks_are_full {
+        easing.looks = 0;
+    } else if easing.look(is_from_quota, in_use_bytes, quota.unwrap_or(u64::MAX)) {
         tracing::info!(
             in_use_bytes,
             quota_bytes = context.quota_flag_or_default(),
@@ -210,11 +233,11 @@ async fn judge(context: &ServiceContext, member: u64, easing: &mut Easing) {
     }
 }
 
-async fn raise_alarm(context: &ServiceContext, quota_bytes: u64) {
+async fn raise_alarm(context: &ServiceContext, cause: &str) {
     context.shared.quota_used_up.store(true, Ordering::Relaxed);
     let member = context.node.id();
     if !context.reader().alarms().contains(&(member, AlarmKind::NoSpace)) {
-        tracing::warn!(quota_bytes, "database quota exceeded, raising alarm");
+        tracing::warn!(quota_bytes = context.quota_bytes(), "{cause}, raising alarm");
         let command = match records_causes(context) {
             true => Command::QuotaExceeded { member },
             false => no_space(AlarmAction::Activate, member),

@@ -54,6 +54,9 @@ pub(crate) async fn snapshot(
             SnapshotError::Stalled => {
                 ClientError::other(Code::DeadlineExceeded, format!("etcdserver: {error}"))
             }
+            SnapshotError::NoSpace(_) => {
+                ClientError::other(Code::ResourceExhausted, format!("etcdserver: {error}"))
+            }
             SnapshotError::Unavailable | SnapshotError::Behind => {
                 ClientError::other(Code::Unavailable, format!("etcdserver: {error}"))
             }

@@ -1,14 +1,14 @@
 //! Streams a snapshot into the archive as a base.
 //!
 //! Its name comes from its own pinned checkpoint, and from the segment that this is in. The database file grows while the
-//! checkpoint is pinned, so a base is given up once clients have written too much meanwhile.
+//! checkpoint is pinned, so a base is given up if the disk runs short of space.
 
 use std::io::{self, Write};
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use kelson_raft::space::Hold;
 use kelson_storage::archive::Boundary;
 use kelson_storage::etcd::{Export, ExportError};
 use kelson_storage::store::StoreReader;
@@ -25,13 +25,7 @@ use crate::base::envelope::{Packer, Recipients};
 /// Size of each part of an upload but the last, in bytes. S3 takes 10,000 parts, so a base can have 78 GiB.
 const PART_BYTES: usize = 8 * 1024 * 1024;
 
-/// Time between two checks of the database's growth while a part waits for the bucket.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
-
-/// Bytes that clients may write during a base, unless the data is larger. The database file can grow by as much.
-const GROWTH_BYTES: u64 = 1 << 30;
-
-/// Bytes of the snapshot between two checks of the load and of that growth.
+/// Bytes of the snapshot between two checks of the load and of the space.
 const STEP_BYTES: usize = 512 * 1024;
 
 /// Seconds within which the segment of a base must be sealed.
@@ -43,6 +37,7 @@ impl Archiver {
         let store = self.node.reader().clone();
         let changed = || io::Error::other("the member's state was replaced meanwhile");
         self.node.checkpoint().await.then_some(()).ok_or_else(changed)?;
+        let hold = self.node.hold_checkpoint("base of the archive");
         let tables = store.tables();
         let export = spawn_blocking(move || Export::pin(tables)).await?;
         let export = export.map_err(|fault| self.export_failed(fault.into()))?;
@@ -61,6 +56,7 @@ impl Archiver {
                 {
                     return Ok::<_, io::Error>(end);
                 }
+                hold.check()?;
                 let start = store.timeline().ok_or_else(changed)?.start;
                 self.propose_seal(timeline, start.index, 0).await;
                 sleep(self.rules.tick()).await;
@@ -83,7 +79,7 @@ impl Archiver {
             part: Vec::new(),
             sender,
             runtime: Handle::current(),
-            growth: Growth::from_now(&store),
+            hold,
         };
         // Writes may have overtaken the last attempt because of its low priority.
         let is_polite = !self.has_base_failed.load(Ordering::Relaxed);
@@ -126,13 +122,13 @@ fn produce(
     parts: Parts,
 ) -> Result<Bytes, ExportError> {
     let mut pacer = Pacer::new(store, export.revision());
-    let (sender, growth) = (parts.sender.clone(), parts.growth.clone());
+    let (sender, hold) = (parts.sender.clone(), parts.hold.clone());
     let mut step = || {
         pacer.step();
         if sender.is_closed() {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
-        growth.check()
+        Ok(hold.check()?)
     };
     let export = export.measure(&mut |_| step())?;
     let mut output = Stepping {
@@ -142,29 +138,6 @@ fn produce(
     };
     export.write(&mut output)?;
     Ok(output.output.finish()?.part.into())
-}
-
-/// The bound on what clients write during a base.
-#[derive(Clone)]
-struct Growth {
-    store: StoreReader,
-    put_bytes_max: u64,
-}
-
-impl Growth {
-    fn from_now(store: &StoreReader) -> Self {
-        Self {
-            put_bytes_max: store.put_bytes() + GROWTH_BYTES.max(store.projected_in_use()),
-            store: store.clone(),
-        }
-    }
-
-    fn check(&self) -> io::Result<()> {
-        if self.store.put_bytes() > self.put_bytes_max {
-            return Err(io::Error::other("the upload is too slow for the rate of writes"));
-        }
-        Ok(())
-    }
 }
 
 /// Calls `step` after every [`STEP_BYTES`].
@@ -195,21 +168,19 @@ struct Parts {
     part: Vec<u8>,
     sender: mpsc::Sender<Bytes>,
     runtime: Handle,
-    growth: Growth,
+    hold: Hold,
 }
 
 impl Write for Parts {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.part.len() == PART_BYTES {
-            let room = loop {
-                match self
-                    .runtime
-                    .block_on(async { timeout(CHECK_EVERY, self.sender.reserve()).await })
-                {
-                    Ok(room) => break room.map_err(|_| io::ErrorKind::BrokenPipe)?,
-                    Err(_) => self.growth.check()?,
+            let room = self.runtime.block_on(async {
+                tokio::select! {
+                    biased;
+                    given_up = self.hold.given_up() => Err(io::Error::from(given_up)),
+                    room = self.sender.reserve() => room.map_err(|_| io::ErrorKind::BrokenPipe.into()),
                 }
-            };
+            })?;
             room.send(std::mem::take(&mut self.part).into_boxed_slice().into());
             self.part.reserve_exact(PART_BYTES);
         }

@@ -137,6 +137,9 @@ pub(super) async fn report(
     }
     report.problems = problems::find(&report, status.leader != 0);
     report
+        .problems
+        .extend(problems::of_volumes(context, &report.member_id));
+    report
 }
 
 /// Returns the listeners through which keys can be read or changed.

@@ -5,6 +5,7 @@ use kelson_storage::limits::WAL_SEGMENT_BYTES;
 
 use super::report::{Member, PrefixQuota, Problem, ProblemParts, Report};
 use super::units::{bytes, micros, percent, seconds};
+use crate::api::services::{ServiceContext, volumes};
 
 /// Share of the quota from which the size is a problem, in percent.
 const QUOTA_PERCENT: u128 = 80;
@@ -83,6 +84,14 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
     }
     problems.sort_by_key(|problem| !problem.is_critical);
     problems
+}
+
+/// Returns the warnings about the volumes of this member, whose id is `member_id`.
+pub(super) fn of_volumes(context: &ServiceContext, member_id: &str) -> Vec<Problem> {
+    let found = volumes::warnings(context.node.volumes(), context.quota_bytes()).into_iter();
+    found
+        .map(|it| warning(it.kind, Some(member_id), it.symptom).with_remedy(it.remedy))
+        .collect()
 }
 
 /// Returns a problem that is not critical and has no remedy yet. `member_id` is the member at fault.
@@ -281,7 +290,7 @@ fn quota(report: &Report) -> Option<Problem> {
 fn compaction_near_quota(report: &Report) -> Option<Problem> {
     let age = report.quotas.as_ref()?.compaction_age_seconds?;
     let text = format!(
-        "History was discarded {} ago, because the database was near its quota.",
+        "History was discarded {} ago, because the database was near its quota or short of disk space.",
         seconds(age)
     );
     let remedy = "Find the writer under \"Written most\" on the status page or with `kelson status`, or raise the quota.";

@@ -354,10 +354,8 @@ impl Server {
         is_new_member: bool,
     ) {
         self.spawn_until_drained(quota::watch(context.clone()));
-        if settings.quotas.compacts_near_quota
-            && let Some(quota_bytes) = context.quota_bytes()
-        {
-            self.spawn_until_drained(near_quota::run(context.clone(), quota_bytes));
+        if settings.quotas.compacts_near_quota {
+            self.spawn_until_drained(near_quota::run(context.clone()));
         }
         self.spawn_until_drained(crate::api::services::auth::watch_token_keys(
             context.clone(),

@@ -175,7 +175,7 @@ where
 }
 
 /// As [`stream_reply`], for messages that can be very long. `detach` removes the bulk of a long message, which is then
-/// encoded a chunk at a time. An unread stream thus holds no second copy of it.
+/// encoded a chunk at a time, with its large elements sent from their own buffers. A stream thus holds no copy of it.
 pub(crate) fn chunked_stream_reply<M: Message + 'static>(
     messages: BoxStream<'static, Result<M, ClientError>>,
     detach: fn(&mut M) -> RepeatedField,

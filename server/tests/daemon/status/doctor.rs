@@ -17,8 +17,15 @@ async fn diagnose(ports: Ports) -> (Option<i32>, usize, Vec<String>) {
         .expect("a list")
         .iter()
         .map(label);
-    let findings = findings
-        .filter(|label| !["advice disk_latency", "advice slow_link", "advice full_disk"].contains(&&**label));
+    let findings = findings.filter(|label| {
+        ![
+            "advice disk_latency",
+            "advice slow_link",
+            "advice full_disk",
+            "advice small_volume",
+        ]
+        .contains(&&**label)
+    });
     (
         ended.code,
         diagnosis["checked"].as_array().expect("a list").len(),

@@ -3,13 +3,20 @@
 //! The storage thread normally spreads a compaction and the hole punching after it over many seconds, to
 //! protect write latency. While a caller waits here, it does the same work without pauses.
 
+use std::time::Duration;
+
 use kelson_storage::store::{CheckpointStep, Checkpointer};
+use tokio::time::Instant;
 
 use super::{Shared, StorageThread};
 
 /// Most durable checkpoints that one call forces after the last delete. redb needs 3 to free the deleted
 /// pages; the bound keeps later compactions from prolonging the call.
 const FREEING_CHECKPOINTS_MAX: usize = 3;
+
+/// Time for which long reads may hold up a compaction before rewrites stop waiting for it, and copy the rows that the reads need.
+/// It is longer than reads are spared during a NOSPACE alarm, and shorter than etcdctl's timeout of 5 s.
+const READ_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// How far compaction and hole punching had come after the storage thread's last step.
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,16 +27,29 @@ pub(super) struct Progress {
     needs_checkpoints: bool,
     /// Whether there are holes left to punch.
     has_holes_to_punch: bool,
+    /// Since when the compaction has been waiting for long reads.
+    waits_since: Option<Instant>,
 }
 
 impl Progress {
-    /// The progress after `checkpointer` has made `step`.
-    pub(super) fn after(step: &CheckpointStep, checkpointer: &Checkpointer) -> Self {
-        Self {
+    /// Records that `checkpointer` has made `step`.
+    pub(super) fn record(&mut self, step: &CheckpointStep, checkpointer: &Checkpointer) {
+        *self = Self {
             finished: checkpointer.finished_compaction(),
             needs_checkpoints: step.space_pending,
             has_holes_to_punch: step.space_is_free,
-        }
+            waits_since: step
+                .compaction_waits
+                .then(|| self.waits_since.unwrap_or_else(Instant::now)),
+        };
+    }
+
+    /// Returns the revision of the newest compaction that a rewrite need not wait for.
+    pub(super) fn rewritable(&self) -> Option<u64> {
+        let is_held_up = self
+            .waits_since
+            .is_some_and(|since| since.elapsed() >= READ_WAIT_MAX);
+        if is_held_up { Some(u64::MAX) } else { self.finished }
     }
 }
 
@@ -71,7 +91,7 @@ impl StorageThread {
                 error,
                 "cannot rewrite the database; returning only its free pages"
             );
-            return self.reclaim(target).await;
+            return self.reclaim(None).await;
         }
         Some(())
     }

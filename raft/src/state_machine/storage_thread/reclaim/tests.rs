@@ -179,3 +179,19 @@ async fn a_call_returns_when_the_thread_ends_or_has_ended() {
         assert_eq!(timeout(MINUTE, fixture.thread.reclaim(target)).await, Ok(None));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn defragmentations_wait_briefly_and_once_for_a_long_read_which_keeps_its_rows() {
+    let mut fixture = Fixture::new().await;
+    let _view = fixture.store.reader().pinned_view();
+    fixture.apply(Command::Put(Put {
+        key: "key".into(),
+        ..Put::default()
+    }));
+    let (target, began) = (fixture.compact(), Instant::now());
+    for _ in 0..3 {
+        fixture.thread.defragment(target).await.unwrap();
+    }
+    assert_eq!(began.elapsed().as_secs(), 3);
+    assert_eq!(fixture.rows(), ROWS + 1);
+}

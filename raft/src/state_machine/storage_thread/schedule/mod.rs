@@ -103,7 +103,7 @@ impl Schedule {
 
     /// Returns the pause between the last step and the next one, or `None` to wait until there is work.
     pub(super) fn next_pause(&self, demand: Demand) -> Option<Duration> {
-        // A deferred compaction keeps its pauses: they add up to the time that a long read is granted.
+        // A deferred compaction keeps its pauses, because it only polls for the end of a long read.
         let is_reclaiming = self.has_background_work && demand.reclaim && !self.last.compaction_waits;
         let index_file_lags =
             self.index_file.in_progress && self.index_file.lags() && self.compaction_pause.is_none();

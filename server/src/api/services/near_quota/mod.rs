@@ -1,7 +1,8 @@
-//! `--compact-near-quota`: the leader discards the oldest history before it fills the database.
+//! `--compact-near-quota`: the leader discards the oldest history before it fills the quota, or the disks of a quorum.
 //!
 //! kube-apiserver writes a key before each of its compactions. The NOSPACE alarm refuses that write, so without this task a database
-//! that is full of history would stay read-only until an operator compacts it. `schedule.rs` decides, and this file acts.
+//! that is full of history would stay read-only until an operator compacts it. [`kelson_raft::space`] decides whether to
+//! compact, `schedule.rs` decides how far, and this file acts.
 
 mod schedule;
 
@@ -9,21 +10,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kelson_raft::space::ClusterDecision;
 use kelson_storage::command::{AlarmKind, Command};
 use kelson_storage::error::Rejected;
 use kelson_storage::store::StoreReader;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use self::schedule::{Database, Schedule};
 use super::ServiceContext;
 
-/// How often a member compares its database with the quota.
+/// How often a member checks whether history must go.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Time for which a long read may hold up a compaction while the alarm refuses all writes. With the time that the alarm then takes to
-/// clear, writes resume within a minute.
-const READ_GRACE: Duration = Duration::from_secs(15);
+/// Time after a deletion in which the voters free its pages and report that. Until then their disks look as full as before.
+const REPORT_DELAY: Duration = Duration::from_secs(2);
 
 /// The compactions that this member has proposed near the quota, for the metrics and the status page.
 #[derive(Debug, Default)]
@@ -44,47 +45,36 @@ impl NearQuotaCompactions {
     }
 }
 
-/// Keeps the database below `quota_bytes` as far as discarding history can, for as long as it is run.
-pub(crate) async fn run(context: Arc<ServiceContext>, quota_bytes: u64) {
-    let mut schedule = Schedule::default();
-    // Since when an alarm has refused writes while this member lacks room.
-    let mut refusing_since = None;
+/// Keeps the database within its quota and its disks as far as discarding history can, for as long as it is run.
+pub(crate) async fn run(context: Arc<ServiceContext>) {
+    let (mut schedule, mut last_deletion) = (Schedule::default(), Instant::now());
     loop {
-        let (database, now) = (measure(context.reader(), quota_bytes), Instant::now());
+        // Before the decision, so that a deletion which ends between the two cannot look as if it had freed nothing.
+        let (database, now) = (measure(context.reader()), Instant::now());
+        let decision = context.node.space_decision();
         schedule.sample(database.revision, now);
-        let is_refusing = database.has_quota_alarm && database.lacks_room();
-        refusing_since = is_refusing.then(|| refusing_since.unwrap_or(now));
-        if database.is_deleting && database.lacks_room() {
-            if refusing_since.is_some_and(|since| now - since >= READ_GRACE) {
-                context.reader().stop_waiting_for_reads();
+        let is_needed = decision.history_fills_quota
+            || (decision.history_fills_disks && now - last_deletion >= REPORT_DELAY);
+        if is_needed
+            && let Some(revision) = schedule.due(&database, now)
+            && may_compact(&context)
+            && compact(&context, decision, revision).await
+        {
+            while !context.reader().compaction_finished(revision) {
+                context.node.next_space_decision().await;
+                schedule.sample(context.reader().revision(), Instant::now());
             }
-            // Writes are refused, or soon will be, so the deletion must not pause. A long read can hold it up for minutes, and
-            // the time limit keeps the samples going meanwhile.
-            if timeout(LOOK_EVERY, context.node.finish_compaction()).await == Ok(false) {
-                return;
-            }
-            continue;
-        }
-        let has_compacted = match schedule.due(&database, now) {
-            Some(revision) if may_compact(&context) => compact(&context, &database, revision).await,
-            _ => false,
-        };
-        if !has_compacted {
+            last_deletion = Instant::now();
+        } else {
             sleep(LOOK_EVERY).await;
         }
     }
 }
 
-fn measure(reader: &StoreReader, quota_bytes: u64) -> Database {
+fn measure(reader: &StoreReader) -> Database {
     let compacted = reader.compacted();
     Database {
-        quota_bytes,
-        // Before the size, so that a deletion which ends between the two reads cannot look as if it had freed nothing.
         is_deleting: compacted.is_some_and(|revision| !reader.compaction_finished(revision)),
-        // In this order, a put between the two reads counts as live, and not as history.
-        in_use_bytes: reader.projected_in_use(),
-        live_bytes: reader.live_in_use(),
-        has_quota_alarm: !reader.quota_alarms().is_empty(),
         revision: reader.revision(),
         compacted: compacted.unwrap_or(0),
     }
@@ -101,19 +91,26 @@ fn may_compact(context: &ServiceContext) -> bool {
 }
 
 /// Proposes a compaction to `revision`, and returns whether it was applied.
-async fn compact(context: &ServiceContext, database: &Database, revision: u64) -> bool {
+async fn compact(context: &ServiceContext, decision: ClusterDecision, revision: u64) -> bool {
+    let reader = context.reader();
+    let in_use_bytes = reader.projected_in_use();
     let command = Command::Compact {
         revision: revision.cast_signed(),
     };
     let error = match context.node.propose(command).await.map(|outcome| outcome.result) {
         Ok(Ok(_)) => {
+            let cause = if decision.history_fills_quota {
+                "the database is near its quota"
+            } else {
+                "a quorum is short of disk space"
+            };
             tracing::warn!(
                 revision,
-                current_revision = database.revision,
-                in_use_bytes = database.in_use_bytes,
-                live_bytes = database.live_bytes.start(),
-                quota_bytes = database.quota_bytes,
-                "compacted history because the database is near its quota"
+                current_revision = reader.revision(),
+                in_use_bytes,
+                live_bytes = reader.live_in_use().start(),
+                quota_bytes = context.quota_bytes(),
+                "compacted history because {cause}"
             );
             let compactions = &context.shared.near_quota;
             compactions.count.fetch_add(1, Ordering::Relaxed);

@@ -1,0 +1,295 @@
+//! [`decide`]: the rules about space. They perform no I/O, read no clock and remember nothing.
+//!
+//! A member gives things up in this order:
+//!
+//! 1. Spare segments, and log that a checkpoint covers.
+//! 2. Readers that keep old pages alive, the oldest first.
+//! 3. History, if a quorum would otherwise run out of space.
+//! 4. Puts, on the same condition.
+//!
+//! Each step counts what the earlier steps can release as free, which puts them in that order.
+
+use std::time::Duration;
+
+use kelson_storage::disk::DiskSpace;
+use kelson_storage::mutant;
+
+/// Share of the quota below which there is room, in percent: so far below it that the next put does not raise the alarm again.
+pub const QUOTA_ROOM_PERCENT: u64 = 90;
+/// Share of the quota from which history is discarded, in percent. The rest is room for the writes that arrive meanwhile.
+const QUOTA_NEAR_PERCENT: u64 = 80;
+/// Share of the quota, or of a database that fills its disk, that history must take to be worth a compaction, in percent.
+const HISTORY_PERCENT: u64 = 10;
+
+/// Time for which a compaction waits for long reads of which none advances.
+const READ_IDLE_MAX: Duration = Duration::from_secs(60);
+/// Time for which a compaction waits for long reads while puts are refused. An ordinary list ends within it.
+const READ_GRACE: Duration = Duration::from_secs(2);
+
+/// Free inodes below which the log keeps few files. A member needs some for the files that it replaces atomically.
+const INODES_MIN: u64 = 16;
+/// Segments that the log has besides the retained ones: the active one, two spares, and one that is partly purged.
+const WORKING_SEGMENTS: u64 = 4;
+
+/// Least time in which clients may write a quorum's free space, in seconds. A peer's report is up to a second old, and a write
+/// can take three times its size in the log and the database.
+const FILL_SECONDS_MIN: u64 = 5;
+/// Free space from which writes are not paced, because no cluster is fast enough to need it.
+pub(crate) const UNPACED_BYTES: u64 = 2 << 30;
+
+/// How close the database itself is to filling its volume. Peers exchange the numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub(crate) enum Pressure {
+    /// There is enough space, or the member does not report any.
+    None = 0,
+    /// The database takes 80% of the space that it can get.
+    Short = 1,
+    /// Less than twice the reserve is left.
+    Critical = 2,
+    /// Less than the reserve is left.
+    Full = 3,
+}
+
+/// What a member reports to its peers about its space.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Room {
+    pub(crate) pressure: Pressure,
+    /// Bytes that it can write without giving up anything; `None` if that is unknown.
+    pub(crate) bytes: Option<u64>,
+}
+
+/// The long reads that a compaction waits for. They count as one reader, because no row is deleted while any of them remains.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LongReads {
+    pub(crate) waited: Duration,
+    /// Time since any of them advanced.
+    pub(crate) idle: Duration,
+    /// Growth of the rows on the disk during the wait.
+    pub(crate) disk_bytes: u64,
+    /// Growth of the rows during the wait, as the quota counts them.
+    pub(crate) quota_bytes: u64,
+}
+
+/// The database as the quota counts it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Data {
+    pub(crate) quota_bytes: Option<u64>,
+    pub(crate) in_use_bytes: u64,
+    /// A lower and an upper bound on the bytes that would be in use without any history.
+    pub(crate) live_bytes: (u64, u64),
+    /// Whether a member, and not an operator, has raised a NOSPACE alarm.
+    pub(crate) has_alarm: bool,
+    /// Whether a compaction has yet to delete rows.
+    pub(crate) is_deleting: bool,
+}
+
+/// All that the decision depends on.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Facts {
+    /// The file system of the database; `None` if it reports no size.
+    pub(crate) data_volume: Option<DiskSpace>,
+    /// The file system of the log; `None` if it reports no size.
+    pub(crate) log_volume: Option<DiskSpace>,
+    /// Bytes of all files of the log.
+    pub(crate) log_bytes: u64,
+    /// Maximum size of a WAL segment.
+    pub(crate) segment_bytes: u64,
+    /// Bytes of the database's pages that are not free.
+    pub(crate) used_bytes: u64,
+    /// Bytes of the database's free pages that take disk space.
+    pub(crate) reusable_bytes: u64,
+    /// Bytes of applied rows that the database does not hold yet.
+    pub(crate) unwritten_bytes: u64,
+    /// Whether a rewrite has a second copy of the database. It abandons the copy before the disk is full.
+    pub(crate) is_rewriting: bool,
+    pub(crate) data: Data,
+    /// Bytes that the oldest pinned checkpoint keeps alive. They include what newer ones keep.
+    pub(crate) pinned_bytes: u64,
+    pub(crate) long_reads: Option<LongReads>,
+    pub(crate) is_voter: bool,
+    /// The report of each other voter; `None` for one that is unreachable.
+    pub(crate) other_voters: Vec<Option<Room>>,
+}
+
+/// How large the log may be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LogLimit {
+    /// Bytes of all its files.
+    pub(crate) file_bytes: u64,
+    /// Bytes of the full segments that are retained although a checkpoint covers them.
+    pub(crate) retained_bytes: u64,
+}
+
+impl Default for LogLimit {
+    fn default() -> Self {
+        Self {
+            file_bytes: u64::MAX,
+            retained_bytes: u64::MAX,
+        }
+    }
+}
+
+/// What the cluster must do about space, as one member sees it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClusterDecision {
+    /// Whether history should be discarded, because it fills the quota.
+    pub history_fills_quota: bool,
+    /// Whether history should be discarded, because it fills the disk of a voter that the quorum needs.
+    pub history_fills_disks: bool,
+    /// Whether puts must be refused, because the disk of a voter that the quorum needs is full.
+    pub disks_are_full: bool,
+    /// The rate that writes must not exceed, so that the members can act before a disk is full.
+    pub write_bytes_per_second: Option<u64>,
+}
+
+/// What a member must do about space.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Decision {
+    pub(crate) log: LogLimit,
+    pub(crate) gives_up_oldest_hold: bool,
+    pub(crate) gives_up_long_reads: bool,
+    /// Whether deleting rows and freeing pages matters more than the latency of writes.
+    pub(crate) hurries: bool,
+    pub(crate) room: Room,
+    pub(crate) cluster: ClusterDecision,
+}
+
+/// Decides what to give up.
+pub(crate) fn decide(facts: &Facts) -> Decision {
+    let mut decision = Decision::default();
+    if let Some(volume) = facts.log_volume {
+        decision.log = log_limit(volume, facts.log_bytes, facts.segment_bytes);
+    }
+    if let Some(volume) = facts.data_volume {
+        judge_volume(facts, volume, &mut decision);
+    }
+    judge_quorum(facts, &mut decision);
+    if let Some(quota_bytes) = facts.data.quota_bytes {
+        judge_quota(facts, quota_bytes, &mut decision);
+    }
+    decision.gives_up_long_reads |= facts.long_reads.is_some_and(|reads| {
+        reads.idle >= READ_IDLE_MAX || (facts.data.has_alarm && reads.waited >= READ_GRACE)
+    });
+    decision
+}
+
+/// Returns how many bytes the log or a reader may keep, if `available_bytes` would be free without it. It may always keep a
+/// quarter of them, so that it is not given up for space that something else has taken.
+fn allowance(volume: DiskSpace, available_bytes: u64) -> u64 {
+    available_bytes
+        .saturating_sub(volume.margin_bytes())
+        .max(available_bytes / 4)
+}
+
+/// Returns the limit of a log whose files take `log_bytes` of `volume`.
+pub(crate) fn log_limit(volume: DiskSpace, log_bytes: u64, segment_bytes: u64) -> LogLimit {
+    let file_bytes = allowance(volume, volume.free_bytes.saturating_add(log_bytes));
+    let mut retained_bytes =
+        file_bytes - (file_bytes / 2).min(segment_bytes.saturating_mul(WORKING_SEGMENTS));
+    if volume.free_inodes.is_some_and(|free| free < INODES_MIN) {
+        retained_bytes = retained_bytes.min(segment_bytes / 4);
+    }
+    LogLimit {
+        file_bytes,
+        retained_bytes,
+    }
+}
+
+/// Adds what the database's `volume` demands to `decision`.
+fn judge_volume(facts: &Facts, volume: DiskSpace, decision: &mut Decision) {
+    // The log and the small files cannot use the database's free pages, so those count only beside some free space.
+    let reusable = facts.reusable_bytes.min(volume.free_bytes.saturating_mul(16));
+    let free = volume
+        .free_bytes
+        .saturating_add(reusable)
+        .saturating_sub(facts.unwritten_bytes);
+    let (shared_log, log_room) = match facts.log_volume {
+        Some(log) if log.device == volume.device => (facts.log_bytes, u64::MAX),
+        Some(log) => (0, log.free_bytes.saturating_add(facts.log_bytes / 2)),
+        None => (0, u64::MAX),
+    };
+    decision.room.bytes = Some(free.min(log_room));
+
+    let without_log = free.saturating_add(shared_log);
+    let keeps_too_much = |bytes| bytes > allowance(volume, without_log.saturating_add(bytes));
+    decision.gives_up_oldest_hold = keeps_too_much(facts.pinned_bytes);
+    decision.gives_up_long_reads = facts
+        .long_reads
+        .is_some_and(|reads| keeps_too_much(reads.disk_bytes));
+
+    let (left, reserve) = (
+        without_log.saturating_add(facts.pinned_bytes),
+        volume.reserve_bytes(),
+    );
+    decision.hurries = without_log < (facts.used_bytes / 2).max(2 * reserve);
+    decision.room.pressure = if facts.is_rewriting {
+        Pressure::None
+    } else if left < reserve {
+        Pressure::Full
+    } else if left < 2 * reserve {
+        Pressure::Critical
+    } else if left < facts.used_bytes / 4 {
+        Pressure::Short
+    } else {
+        Pressure::None
+    };
+}
+
+/// Adds to `decision` what the cluster must do so that a quorum of its voters keeps running.
+fn judge_quorum(facts: &Facts, decision: &mut Decision) {
+    let own = facts.is_voter.then_some(decision.room);
+    let reachable: Vec<Room> = facts.other_voters.iter().flatten().copied().chain(own).collect();
+    let voters = facts.other_voters.len() + usize::from(facts.is_voter);
+    let quorum = voters / 2 + 1;
+    let Some(dispensable) = reachable.len().checked_sub(quorum) else {
+        return;
+    };
+    let under = |pressure| reachable.iter().filter(|room| room.pressure >= pressure).count();
+    let mut free: Vec<u64> = reachable
+        .iter()
+        .map(|room| room.bytes.unwrap_or(u64::MAX))
+        .collect();
+    free.sort_unstable();
+    let free = free[dispensable];
+
+    // An unreachable voter may only be restarting, so it counts as lost only beside a disk that is about to be full.
+    let is_short = under(Pressure::Short) > voters - quorum || under(Pressure::Critical) > dispensable;
+    let history = facts.data.history_bytes();
+    let is_worth_it = history >= free / 4 && reaches(history, HISTORY_PERCENT, facts.data.in_use_bytes);
+    let cluster = &mut decision.cluster;
+    cluster.disks_are_full = under(Pressure::Full) > dispensable;
+    cluster.history_fills_disks = (is_short && is_worth_it) || (cluster.disks_are_full && history > 0);
+    cluster.write_bytes_per_second = (free < UNPACED_BYTES).then_some((free / FILL_SECONDS_MIN).max(1));
+}
+
+/// Adds what the quota demands to `decision`.
+fn judge_quota(facts: &Facts, quota_bytes: u64, decision: &mut Decision) {
+    let data = facts.data;
+    let reaches = |bytes, percent| reaches(bytes, percent, quota_bytes);
+    let lacks_room = reaches(data.in_use_bytes, QUOTA_ROOM_PERCENT);
+    let left = quota_bytes.saturating_sub(data.in_use_bytes);
+    decision.hurries |= lacks_room && data.is_deleting;
+    decision.gives_up_long_reads |=
+        lacks_room && facts.long_reads.is_some_and(|reads| reads.quota_bytes > left / 2);
+
+    let prevents_alarm =
+        reaches(data.in_use_bytes, QUOTA_NEAR_PERCENT) && reaches(data.history_bytes(), HISTORY_PERCENT);
+    // Under an alarm no put succeeds, so any history goes if that may be enough to clear it.
+    let may_clear_alarm = data.has_alarm && lacks_room && !reaches(data.live_bytes.0, QUOTA_ROOM_PERCENT);
+    decision.cluster.history_fills_quota = prevents_alarm || may_clear_alarm;
+}
+
+impl Data {
+    /// Returns the bytes that are certainly history, so that a database of live keys keeps its few old revisions.
+    fn history_bytes(self) -> u64 {
+        // M63: all data counts as history.
+        let live_bytes = if mutant!("M63") { 0 } else { self.live_bytes.1 };
+        self.in_use_bytes.saturating_sub(live_bytes)
+    }
+}
+
+fn reaches(bytes: u64, percent: u64, whole: u64) -> bool {
+    u128::from(bytes) * 100 >= u128::from(whole) * u128::from(percent)
+}

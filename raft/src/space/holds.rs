@@ -1,0 +1,119 @@
+//! [`Hold`]: the registration of a reader that pins a checkpoint, such as a snapshot for a peer, a backup or a base.
+//!
+//! While a checkpoint is pinned, the database reuses none of the pages that later writes replace.
+
+use std::io;
+use std::sync::{Arc, Weak};
+
+use kelson_storage::store::StoreReader;
+use kelson_storage::tables::FileUsage;
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+
+/// The error of a reader that had to release its checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the snapshot was given up, because the writes during it have left the member short of disk space")]
+#[non_exhaustive]
+pub struct GivenUp;
+
+impl From<GivenUp> for io::Error {
+    fn from(error: GivenUp) -> Self {
+        Self::other(error)
+    }
+}
+
+/// Lets the member ask one reader to release its checkpoint. The registration ends with the last clone. The default value is
+/// not registered, and is never given up.
+#[derive(Clone, Default)]
+pub struct Hold(Arc<CancellationToken>);
+
+impl Hold {
+    /// Checks that the reader may continue.
+    ///
+    /// # Errors
+    /// The reader must release its checkpoint.
+    pub fn check(&self) -> Result<(), GivenUp> {
+        if self.0.is_cancelled() {
+            Err(GivenUp)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Resolves when the reader must release its checkpoint.
+    pub async fn given_up(&self) -> GivenUp {
+        self.0.cancelled().await;
+        GivenUp
+    }
+}
+
+struct Holder {
+    name: &'static str,
+    token: Weak<CancellationToken>,
+    /// The pinned file, with the least overhead that it has had since.
+    baseline: FileUsage,
+}
+
+/// The holds of one member. There is at most one for each peer, each backup in flight, and the archive.
+pub(crate) struct Holds {
+    store: StoreReader,
+    /// Oldest first.
+    holders: Mutex<Vec<Holder>>,
+}
+
+impl Holds {
+    pub(crate) fn new(store: StoreReader) -> Self {
+        Self {
+            store,
+            holders: Mutex::default(),
+        }
+    }
+
+    /// Registers a reader that is about to pin the newest checkpoint. `name` describes it in the log.
+    pub(crate) fn register(&self, name: &'static str) -> Hold {
+        let (hold, baseline) = (Hold::default(), self.store.tables().file_usage());
+        let token = Arc::downgrade(&hold.0);
+        self.holders.lock().push(Holder {
+            name,
+            token,
+            baseline,
+        });
+        hold
+    }
+
+    /// Forgets the readers that have ended. Returns the bytes that the oldest remaining one keeps alive, given the database's
+    /// present `usage`.
+    pub(crate) fn pinned_bytes(&self, usage: FileUsage) -> u64 {
+        let mut holders = self.holders.lock();
+        holders.retain(|holder| holder.token.strong_count() > 0);
+        // After a rewrite or a received snapshot, a reader keeps the whole replaced file.
+        let mut replaced_bytes = 0;
+        for Holder { baseline, .. } in holders.iter_mut() {
+            if baseline.file_id == usage.file_id {
+                baseline.overhead_bytes = baseline.overhead_bytes.min(usage.overhead_bytes);
+                return replaced_bytes + usage.overhead_bytes - baseline.overhead_bytes;
+            }
+            replaced_bytes = replaced_bytes.max(baseline.used_bytes);
+        }
+        replaced_bytes
+    }
+
+    /// Returns the bytes that clients have put since the process started. The cost of a hold grows with them.
+    pub(crate) fn put_bytes(&self) -> u64 {
+        self.store.put_bytes()
+    }
+
+    /// Returns the number of registered readers.
+    pub(crate) fn count(&self) -> usize {
+        self.holders.lock().len()
+    }
+
+    /// Asks the oldest reader to release its checkpoint. Returns its name, unless it has ended or was asked before.
+    pub(crate) fn give_up_oldest(&self) -> Option<&'static str> {
+        let holders = self.holders.lock();
+        let oldest = holders.first()?;
+        let token = oldest.token.upgrade().filter(|token| !token.is_cancelled())?;
+        token.cancel();
+        Some(oldest.name)
+    }
+}

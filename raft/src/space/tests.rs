@@ -1,0 +1,203 @@
+//! The tables of the decision about space. The volume has 1,600 bytes, so its margin is 400 and its reserve 100.
+
+use std::time::Duration;
+
+use kelson_storage::disk::DiskSpace;
+
+use super::decision::{Data, Facts, LongReads, Pressure, Room, decide};
+
+/// Returns the facts of a single member whose volume holds these things. Other programs have filled the rest of it.
+fn member([free, log, pinned, history, live]: [u64; 5]) -> Facts {
+    let volume = Some(DiskSpace::new(free, 1600));
+    Facts {
+        data_volume: volume,
+        log_volume: volume,
+        log_bytes: log,
+        segment_bytes: 64,
+        used_bytes: pinned + history + live,
+        pinned_bytes: pinned,
+        data: Data {
+            in_use_bytes: history + live,
+            live_bytes: (live, live),
+            ..Data::default()
+        },
+        is_voter: true,
+        ..Facts::default()
+    }
+}
+
+fn given_up(facts: &Facts) -> String {
+    let decision = decide(facts);
+    let all = [
+        (decision.log.file_bytes < facts.log_bytes, "log"),
+        (decision.gives_up_oldest_hold, "hold"),
+        (decision.gives_up_long_reads, "reads"),
+        (
+            decision.cluster.history_fills_disks || decision.cluster.history_fills_quota,
+            "history",
+        ),
+        (decision.cluster.disks_are_full, "puts"),
+    ];
+    let names: Vec<_> = all
+        .into_iter()
+        .filter_map(|(goes, name)| goes.then_some(name))
+        .collect();
+    names.join(" ")
+}
+
+#[test]
+fn things_are_given_up_in_order_and_only_if_that_helps() {
+    // Free, log, pinned, history, live.
+    for (sizes, expected) in [
+        ([400, 400, 400, 300, 100], ""),
+        ([399, 401, 400, 300, 100], "log"),
+        ([10, 790, 400, 300, 100], "log"),
+        ([300, 100, 800, 300, 100], ""),
+        ([300, 99, 801, 300, 100], "hold"),
+        ([30, 10, 1160, 300, 100], "hold"),
+        ([240, 80, 0, 1180, 100], ""),
+        ([240, 70, 0, 1190, 100], "history"),
+        ([80, 19, 0, 1401, 100], "history puts"),
+        // Live data has filled the volume.
+        ([150, 40, 50, 60, 1300], ""),
+        ([80, 19, 0, 0, 1501], "puts"),
+        // Another program has filled the volume.
+        ([120, 30, 20, 20, 20], ""),
+        ([120, 30, 0, 200, 20], "history"),
+    ] {
+        assert_eq!(given_up(&member(sizes)), expected, "{sizes:?}");
+    }
+}
+
+#[test]
+fn space_that_comes_back_or_is_unknown_costs_nothing() {
+    let full = || member([60, 10, 0, 600, 100]);
+    assert_eq!(given_up(&full()), "history puts");
+    assert_eq!(
+        given_up(&Facts {
+            reusable_bytes: 800,
+            ..full()
+        }),
+        ""
+    );
+    assert_eq!(
+        given_up(&Facts {
+            is_rewriting: true,
+            ..full()
+        }),
+        ""
+    );
+    assert_eq!(
+        given_up(&Facts {
+            data_volume: None,
+            log_volume: None,
+            ..full()
+        }),
+        ""
+    );
+}
+
+#[test]
+fn a_log_on_another_volume_follows_that_volume_and_its_inodes() {
+    let mut facts = member([300, 900, 1000, 0, 100]);
+    let mut volume = DiskSpace::new(10_000, 16_000);
+    volume.device = Some(2);
+    for (free_inodes, keeps_log) in [(None, true), (Some(16), true), (Some(15), false)] {
+        volume.free_inodes = free_inodes;
+        facts.log_volume = Some(volume);
+        assert_eq!(given_up(&facts), "hold");
+        assert_eq!(decide(&facts).log.retained_bytes > 900, keeps_log);
+    }
+}
+
+#[test]
+fn the_cluster_pays_only_for_a_disk_that_its_quorum_needs() {
+    let room = |pressure, bytes| {
+        Some(Room {
+            pressure,
+            bytes: Some(bytes),
+        })
+    };
+    let (ample, short, full) = (
+        room(Pressure::None, 1 << 40),
+        room(Pressure::Short, 300),
+        room(Pressure::Full, 50),
+    );
+    let (old_release, down) = (Some(Room::default()), None);
+    for (own_free, is_voter, others, expected, rate) in [
+        (50, true, vec![ample, ample], "", None),
+        (50, true, vec![old_release, old_release], "", None),
+        (50, false, vec![ample], "", None),
+        (50, true, vec![down, down], "", None),
+        (50, true, vec![full, ample, ample, ample], "", None),
+        (1 << 40, true, vec![full, ample], "", None),
+        (1 << 40, true, vec![short, down], "", Some(60)),
+        (150, true, vec![ample, down], "history", Some(30)),
+        (1 << 40, true, vec![short, full], "history", Some(60)),
+        (1 << 40, true, vec![full, down], "history puts", Some(10)),
+        (50, true, vec![full, ample], "history puts", Some(10)),
+    ] {
+        let facts = Facts {
+            is_voter,
+            other_voters: others,
+            ..member([own_free, 0, 0, 1200, 100])
+        };
+        assert_eq!(given_up(&facts), expected, "{facts:?}");
+        assert_eq!(decide(&facts).cluster.write_bytes_per_second, rate, "{facts:?}");
+    }
+}
+
+fn with_quota(in_use_bytes: u64, live_bytes: (u64, u64), has_alarm: bool) -> Facts {
+    Facts {
+        data: Data {
+            quota_bytes: Some(100),
+            in_use_bytes,
+            live_bytes,
+            has_alarm,
+            is_deleting: false,
+        },
+        ..member([1000, 0, 0, 0, 0])
+    }
+}
+
+#[test]
+fn history_goes_near_the_quota_if_that_prevents_or_may_clear_the_alarm() {
+    for (in_use, live, has_alarm, expected) in [
+        (79, (1, 1), false, ""),
+        (80, (70, 70), false, "history"),
+        (80, (71, 71), false, ""),
+        (95, (70, 90), false, ""),
+        (92, (87, 87), false, ""),
+        (92, (87, 87), true, "history"),
+        (89, (87, 87), true, ""),
+        (99, (90, 90), true, ""),
+        (99, (85, 95), true, "history"),
+    ] {
+        let facts = with_quota(in_use, live, has_alarm);
+        assert_eq!(given_up(&facts), expected, "{facts:?}");
+    }
+}
+
+#[test]
+fn long_reads_go_when_they_are_frozen_or_do_harm() {
+    let at = |percent, has_alarm| with_quota(percent, (percent, percent), has_alarm);
+    // Seconds waited, seconds idle, growth.
+    for (mut facts, [waited, idle, growth], expected) in [
+        (at(89, false), [3600, 59, 80], ""),
+        (at(10, false), [60, 60, 0], "reads"),
+        (at(90, false), [1, 0, 6], "reads"),
+        (at(94, false), [600, 0, 3], ""),
+        (at(99, true), [1, 0, 0], ""),
+        (at(99, true), [2, 0, 0], "reads"),
+        (member([400, 0, 0, 1100, 100]), [9, 0, 900], ""),
+        (member([399, 0, 0, 1101, 100]), [9, 0, 900], "reads"),
+    ] {
+        facts.long_reads = Some(LongReads {
+            waited: Duration::from_secs(waited),
+            idle: Duration::from_secs(idle),
+            disk_bytes: growth,
+            quota_bytes: growth,
+        });
+        assert_eq!(given_up(&facts), expected, "{facts:?}");
+    }
+}

@@ -1,0 +1,90 @@
+//! Warnings about the member's volumes, for the log, the status page and the doctor.
+
+use kelson_storage::disk::DiskSpace;
+
+use super::ServiceContext;
+
+const MIB: u64 = 1 << 20;
+
+/// Free inodes below which a volume is reported. A member creates a few files at a time, and its log has some dozens.
+const INODES_MIN: u64 = 100;
+
+/// One thing that is wrong with a volume.
+pub(crate) struct Warning {
+    /// The kind of the problem in the status report.
+    pub(crate) kind: &'static str,
+    pub(crate) symptom: String,
+    pub(crate) remedy: &'static str,
+}
+
+/// Returns what is wrong with the `volumes` of the database and of the log.
+///
+/// The smallest volume holds two databases, as during a rewrite or the receipt of a snapshot, and the log.
+/// `deploy/helm/templates/_volume.tpl` has the same formula.
+pub(crate) fn warnings(volumes: [Option<DiskSpace>; 2], quota_bytes: Option<u64>) -> Vec<Warning> {
+    let mut warnings = Vec::new();
+    if let ([Some(data), log], Some(quota)) = (volumes, quota_bytes) {
+        let has_log = log.is_some_and(|log| log.device == data.device);
+        let log_bytes = if has_log {
+            quota.clamp(64 * MIB, 512 * MIB)
+        } else {
+            0
+        };
+        let needed = quota.saturating_mul(2).saturating_add(log_bytes);
+        // A file system keeps up to a tenth of its device for itself.
+        if data.total_bytes < needed / 10 * 9 {
+            let [size, quota, needed] = [data.total_bytes, quota, needed].map(|bytes| bytes.div_ceil(MIB));
+            warnings.push(Warning {
+                kind: "small_volume",
+                symptom: format!("The data volume has {size} MiB, but a quota of {quota} MiB needs {needed} MiB of disk space."),
+                remedy: "Enlarge the volume, or lower --quota-backend-bytes.",
+            });
+        }
+    }
+    let inodes = volumes
+        .into_iter()
+        .zip(["data", "log"])
+        .filter_map(|(volume, name)| Some((volume?.free_inodes?, name)));
+    if let Some((free, name)) = inodes.min().filter(|(free, _)| *free < INODES_MIN) {
+        warnings.push(Warning {
+            kind: "few_inodes",
+            symptom: format!(
+                "The {name} volume has {free} free inodes, and the member stops when it cannot create a file."
+            ),
+            remedy: "Delete other files on that volume.",
+        });
+    }
+    warnings
+}
+
+/// Logs the present warnings whose kinds are not in `logged`, and leaves the present kinds there.
+pub(super) fn log_new_warnings(context: &ServiceContext, logged: &mut Vec<&'static str>) {
+    let warnings = warnings(context.node.volumes(), context.quota_bytes());
+    for Warning { symptom, remedy, .. } in warnings.iter().filter(|warning| !logged.contains(&warning.kind)) {
+        tracing::warn!(symptom, remedy, "a volume may run out of space");
+    }
+    *logged = warnings.iter().map(|warning| warning.kind).collect();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_is_reported_if_it_is_too_small_for_the_quota_or_lacks_inodes() {
+        for (size_mib, quota_mib, log_device, log_inodes, expected) in [
+            (1024, Some(2048), None, None, "small_volume"),
+            (4096, Some(2048), None, None, "small_volume"),
+            (4096, Some(2048), Some(2), None, ""),
+            (4400, Some(2048), None, None, ""),
+            (200, Some(64), None, Some(100), ""),
+            (200, None, Some(2), Some(99), "few_inodes"),
+        ] {
+            let [data, mut log] = [DiskSpace::new(0, size_mib * MIB); 2];
+            (log.device, log.free_inodes) = (log_device, log_inodes);
+            let found = warnings([Some(data), Some(log)], quota_mib.map(|mib| mib * MIB));
+            let kinds: String = found.iter().map(|warning| warning.kind).collect();
+            assert_eq!(kinds, expected, "{size_mib} {quota_mib:?}");
+        }
+    }
+}

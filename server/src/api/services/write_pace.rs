@@ -1,0 +1,98 @@
+//! [`WritePace`]: holds writes to the rate that the disks of a quorum can take.
+//!
+//! Members need a second or two to learn of each other's space and to free some. Without a limit, a burst could fill a small
+//! volume in less time. The limit is a token bucket whose rate falls with the free space.
+
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep};
+
+use super::ServiceContext;
+use crate::rpc::errors::ClientError;
+
+/// The time's worth of writes that pass without a wait.
+const BURST: Duration = Duration::from_millis(500);
+
+/// Longest wait of one write in its turn. The rate is out of date after that.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// One member's token bucket. Writes take their turns in the order of their arrival.
+#[derive(Default)]
+pub(super) struct WritePace(Mutex<Option<Bucket>>);
+
+impl WritePace {
+    /// Waits until a write of `cost` bytes may proceed. It fails if the member's backlog of waiting requests is full.
+    pub(super) async fn wait(&self, context: &ServiceContext, cost: u64) -> Result<(), ClientError> {
+        let turn = async {
+            let (mut bucket, reader) = (self.0.lock().await, context.reader());
+            let Some(rate) = context.node.write_bytes_per_second() else {
+                return Ok(());
+            };
+            // Apply would refuse the write too, but only after it has taken space in the log.
+            if !reader.quota_alarms().is_empty() && context.node.space_decision().disks_are_full {
+                return Err(ClientError::NoSpace);
+            }
+            let (now, put_bytes) = (Instant::now(), reader.put_bytes());
+            let bucket = bucket.get_or_insert(Bucket {
+                paid_until: now,
+                put_bytes,
+                prepaid_bytes: 0,
+            });
+            let wait = bucket.charge(cost, put_bytes, rate, now);
+            if !wait.is_zero() {
+                sleep(wait).await;
+            }
+            Ok(())
+        };
+        context.waiter().wait_for(turn).await?
+    }
+}
+
+struct Bucket {
+    /// When the rate will have covered all bytes that were charged.
+    paid_until: Instant,
+    /// The bytes that the cluster had put at the last charge.
+    put_bytes: u64,
+    /// Bytes of this member's writes that were charged and are not applied yet.
+    prepaid_bytes: u64,
+}
+
+impl Bucket {
+    /// Charges a write of `cost` bytes and what the other members' clients have put meanwhile, at `rate` bytes per second.
+    /// Returns how long the write must wait.
+    fn charge(&mut self, cost: u64, put_bytes: u64, rate: u64, now: Instant) -> Duration {
+        let time_for = |bytes: u64| Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
+        let applied = put_bytes.saturating_sub(std::mem::replace(&mut self.put_bytes, put_bytes));
+        let of_others = applied.saturating_sub(self.prepaid_bytes);
+        // A write that fails is never applied, so the credit is bounded.
+        self.prepaid_bytes = self.prepaid_bytes.saturating_sub(applied).min(rate) + cost;
+        let paid_until = (self.paid_until + time_for(of_others)).max(now) + time_for(cost);
+        self.paid_until = paid_until.min(now + BURST + WAIT_MAX);
+        self.paid_until.saturating_duration_since(now + BURST)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn writes_wait_only_above_the_rate_which_all_members_share() {
+        // 1,000 writes of 100 bytes through each member, at 1,000 bytes per second.
+        for (members, pause_millis, seconds_waited) in [(1, 100, 0), (3, 400, 0), (1, 0, 99), (3, 0, 299)] {
+            let (mut now, mut waited) = (Instant::now(), Duration::ZERO);
+            let mut bucket = Bucket {
+                paid_until: now,
+                put_bytes: 0,
+                prepaid_bytes: 0,
+            };
+            for write in 0..1000 {
+                let wait = bucket.charge(100, write * members * 100, 1000, now);
+                waited += wait;
+                now += wait + Duration::from_millis(pause_millis);
+            }
+            assert_eq!(waited.as_secs(), seconds_waited, "{members} {pause_millis}");
+        }
+    }
+}
