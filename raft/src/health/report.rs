@@ -17,6 +17,8 @@ pub(crate) struct ReportExtension {
     pub(crate) health: Option<Report>,
     #[prost(message, optional, tag = "17")]
     pub(crate) history: Option<HistoryReport>,
+    #[prost(bytes = "bytes", optional, tag = "24")]
+    pub(crate) bulletin: Option<bytes::Bytes>,
 }
 
 /// The health of the sender. Times are in microseconds; [`DiskState`] explains them.

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::bulletin::BulletinSlot;
 use super::peer_status::PeerStatuses;
 use crate::codec::{decode_membership, encode_membership, log_id_message, log_id_of};
 use crate::config::MembershipOptions;
@@ -48,6 +49,7 @@ pub(crate) struct Directory {
     removed: watch::Sender<bool>,
     /// The versions and progress of the peers.
     pub(crate) statuses: PeerStatuses,
+    pub(crate) bulletin: BulletinSlot,
 }
 
 impl Directory {
@@ -66,6 +68,7 @@ impl Directory {
             effective,
             heard: watch::Sender::new(None),
             statuses: PeerStatuses::new(store.clone()),
+            bulletin: BulletinSlot::default(),
             store,
             contacts: watch::Sender::default(),
             failures: Mutex::default(),

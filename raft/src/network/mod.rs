@@ -7,6 +7,7 @@
 //! end. The RPCs are in `replication/`, `forward/` and `peer_service/`, and `docs/internals/peer-protocol.md` describes
 //! the protocol.
 
+pub(crate) mod bulletin;
 pub(crate) mod connection;
 pub(crate) mod directory;
 pub(crate) mod frame;

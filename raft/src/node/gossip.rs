@@ -148,6 +148,7 @@ async fn exchange_reports(context: Arc<PeerContext>, peer: u64) {
         }
         let session = links.reports.wait().await;
         changes.mark_unchanged();
+        let urgent = context.directory.bulletin.urgent.notified();
         // Release 0.1.0 closes the connection after the hello.
         if !session.is_of_first_release()
             && let Err(error) = exchange(&context, peer, &session).await
@@ -158,6 +159,7 @@ async fn exchange_reports(context: Arc<PeerContext>, peer: u64) {
         tokio::select! {
             biased;
             () = session.closed() => {}
+            () = urgent => {}
             _ = tokio::time::timeout(EXCHANGE_EVERY, changes.changed()) => {}
         }
     }
@@ -171,6 +173,7 @@ async fn exchange(context: &PeerContext, peer: u64, session: &Session) -> io::Re
     let own = ReportExtension {
         health: Some(health.report()),
         history: Some(context.history_for(peer)),
+        bulletin: context.directory.bulletin.compose(),
     };
     let bytes = report.encoded_len();
     let response = session.request_with(
@@ -185,5 +188,9 @@ async fn exchange(context: &PeerContext, peer: u64, session: &Session) -> io::Re
     let met = guard.check_peer_again(exchange, health.election_timeout / 10);
     met.await.map_err(invalid)?;
     statuses.record(peer, &report, expected);
+    context
+        .directory
+        .bulletin
+        .receive(peer, extension.bulletin, Some(began));
     Ok(())
 }

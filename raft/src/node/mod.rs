@@ -63,6 +63,7 @@ use crate::stopwatch::Stopwatch;
 
 pub use self::conversion::StorageStatus;
 pub use crate::leader::service::LeaderService;
+pub use crate::network::bulletin::Bulletin;
 pub use crate::network::peer_status::PeerStatus;
 pub use crate::state_machine::LeaseChange;
 
@@ -319,6 +320,17 @@ impl Node {
     /// sends none.
     pub fn peer_status(&self, peer: u64) -> Option<PeerStatus> {
         self.inner.changes.local.context.directory.statuses.get(peer)
+    }
+
+    /// Sets the message that this member exchanges with each peer once a second. A second call changes nothing.
+    pub fn set_bulletin(&self, bulletin: Arc<dyn Bulletin>) {
+        self.inner.changes.local.context.directory.bulletin.set(bulletin);
+    }
+
+    /// Exchanges the [`Bulletin`] with every connected peer immediately.
+    pub fn send_bulletin(&self) {
+        let directory = &self.inner.changes.local.context.directory;
+        directory.bulletin.urgent.notify_waiters();
     }
 
     /// Returns the health of this member, or the newest report of a peer. It is `None` if the peer is unreachable, or

@@ -292,9 +292,14 @@ impl PeerService {
                 .check_peer_again(exchange, health.election_timeout / 10)
                 .await;
             health.requested(peer, extension.health);
+            let bulletin = &self.context.directory.bulletin;
+            if met.is_ok() {
+                bulletin.receive(peer, extension.bulletin, None);
+            }
             let report = self.context.directory.statuses.describe(guard.report_for(peer));
             let own = ReportExtension {
                 health: Some(health.report()),
+                bulletin: bulletin.compose(),
                 history: Some(self.context.history_for(peer)),
             };
             inbound
