@@ -7,7 +7,7 @@ use super::finding::Severity::Fault;
 use super::network::Network;
 use super::sides::{self, Side};
 use super::survey::Survey;
-use super::{checks, problems};
+use super::{checks, clocks, problems};
 
 /// Returns all findings. Each fault is reported once, for the member that has it.
 pub(super) fn diagnose(survey: &Survey) -> Vec<Finding> {
@@ -94,6 +94,7 @@ fn within<'r>(side: &Side<'r>, survey: &'r Survey) -> Vec<Finding> {
     findings.extend(problems::merge(&side.reports, &cut_off));
     findings.extend(sides::views(&network.linked_reports()));
     findings.extend(sides::settings(side));
+    findings.extend(clocks::skew(&side.reports));
     findings.extend(checks::advice(side, survey));
     findings
 }

@@ -5,6 +5,7 @@
 
 mod cause;
 mod checks;
+mod clocks;
 mod diagnosis;
 mod finding;
 mod network;

@@ -71,7 +71,7 @@ pub(super) async fn report(
     let storage = context.node.storage_status();
     let (window, sample) = history.writes();
     let slow = context.shared.activity.slow_requests();
-    let (members, member_id) = (members(&context.node, &status), format!("{:x}", status.id));
+    let (members, member_id) = (members(context, &status), format!("{:x}", status.id));
     let own = members.iter().find(|member| member.id == member_id);
     let mut report = Report {
         time_ms: millis(wall_time()),
@@ -178,7 +178,8 @@ fn listeners(config: &Config) -> Vec<report::Listener> {
         .collect()
 }
 
-fn members(node: &Node, status: &NodeStatus) -> Vec<report::Member> {
+fn members(context: &ServiceContext, status: &NodeStatus) -> Vec<report::Member> {
+    let node = &context.node;
     let (records, joining) = (node.members(), node.joining_voters());
     let reported = records.iter().filter_map(|member| node.peer_status(member.id));
     let newest = reported.map(|peer| peer.applied).fold(status.applied, u64::max);
@@ -199,6 +200,7 @@ fn members(node: &Node, status: &NodeStatus) -> Vec<report::Member> {
             is_witness: !record.name.is_empty() && record.client_urls.is_empty(),
             client_urls: urls(&record.client_urls),
             peer_urls: urls(&record.peer_urls),
+            clock_offset_ms: context.shared.authenticator.time_exchange.offset_ms(record.id),
             ..report::Member::default()
         };
         if record.id == status.id {
@@ -206,6 +208,7 @@ fn members(node: &Node, status: &NodeStatus) -> Vec<report::Member> {
             member.applied_index = Some(status.applied);
             member.lag_entries = Some(newest.max(status.committed) - status.applied);
             member.report_age_seconds = Some(0);
+            member.clock_offset_ms = Some(0);
         } else if let Some(peer) = node.peer_status(record.id) {
             // A member that is down falls further behind with each entry.
             let lag = if member.is_connected {

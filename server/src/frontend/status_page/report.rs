@@ -156,6 +156,8 @@ pub(crate) struct Member {
     pub disk_total_bytes: Option<u64>,
     /// From the reporting member.
     pub round_trip_us: Option<u64>,
+    /// How far its wall clock is at least ahead of the reporting member's, or behind it if negative.
+    pub clock_offset_ms: Option<i64>,
     /// The earliest expiry among its certificates and CAs.
     pub certificate_expiry_ms: Option<u64>,
     /// Whether it has just stepped down because large messages between it and a quorum were lost. Releases before 0.5.0 do not send it.

@@ -221,7 +221,7 @@ impl Server {
             }
             Err(cause) => return Err(cause),
         };
-        let is_new_member = node.is_empty();
+        node.set_bulletin(bound.authenticator.time_exchange.clone());
         bound.endpoints.set_wait(waiting::of_node(settings, &node));
         let (mut server, context, clients) = Self::assemble(settings, bound, &transport, node, data_dir);
         if let Some(tracer) = tracer {
@@ -253,7 +253,7 @@ impl Server {
             .and(marks.record_acceptance())
             .and(instance.transpose());
         recorded.map_err(|fault| ServerError::Start(fault.to_string()))?;
-        server.start_member_tasks(settings, &context, is_new_member);
+        server.start_member_tasks(settings, &context);
         info!("ready to serve client requests");
         server.open(settings, &mut clients);
         server.start_cluster_tasks();
@@ -347,20 +347,12 @@ impl Server {
     }
 
     /// Starts the tasks that look after this member's quota, token keys, backups and archive.
-    fn start_member_tasks(
-        &mut self,
-        settings: &Settings,
-        context: &Arc<ServiceContext>,
-        is_new_member: bool,
-    ) {
+    fn start_member_tasks(&mut self, settings: &Settings, context: &Arc<ServiceContext>) {
         self.spawn_until_drained(quota::watch(context.clone()));
         if settings.quotas.compacts_near_quota {
             self.spawn_until_drained(near_quota::run(context.clone()));
         }
-        self.spawn_until_drained(crate::api::services::auth::watch_token_keys(
-            context.clone(),
-            is_new_member,
-        ));
+        self.spawn_until_drained(crate::api::services::auth::maintain_tokens(context.clone()));
         let (metrics, faults) = (context.shared.backups.clone(), context.faults.clone());
         if let Some(backups) = Schedule::new(settings, self.node.clone(), metrics, faults) {
             self.spawn_until_drained(backups.run());

@@ -3,27 +3,30 @@
 //!
 //! [`policy`] says what each RPC and HTTP route requires. `tokens/` issues and verifies tokens, `passwords.rs` hashes
 //! and verifies passwords off the runtime, and [`audit`] writes the audit log. [`startup`] makes the changes that a
-//! member's start calls for, among them a [`root_reset`].
+//! member's start calls for, among them a [`root_reset`]. `time_exchange.rs` compares the members' clocks.
 
 pub(crate) mod audit;
 pub(crate) mod enable;
+mod now;
 mod passwords;
 mod peer;
 pub(crate) mod policy;
 pub(crate) mod root_reset;
 pub(crate) mod startup;
+mod time_exchange;
 mod tokens;
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use kelson_storage::auth::{Actor, Auth};
 use kelson_storage::feature_level::FeatureLevel;
 
 use self::audit::AuditLog;
+pub(crate) use self::now::{Now, wall_time};
 pub(crate) use self::passwords::{Passwords, hash_password};
 pub(crate) use self::peer::Peer;
+pub(crate) use self::time_exchange::{CLOCK_SKEW_MS_MAX, TimeExchange};
 use self::tokens::Established;
 pub(crate) use self::tokens::{Tokens, new_token_key};
 use crate::config::LogRotation;
@@ -98,7 +101,9 @@ pub(crate) struct Identity {
 /// A member's means of identifying clients.
 pub(crate) struct Authenticator {
     /// Issues and verifies tokens.
-    pub tokens: Tokens,
+    pub tokens: Arc<Tokens>,
+    /// Compares this member's clocks with those of its peers.
+    pub time_exchange: Arc<TimeExchange>,
     /// Hashes and verifies passwords.
     pub passwords: Passwords,
     /// `None` unless `--audit-log` is set.
@@ -114,9 +119,12 @@ impl Authenticator {
             .as_ref()
             .map(|output| AuditLog::open(output, rotation))
             .transpose();
+        let tokens = Tokens::new(settings)
+            .map(Arc::new)
+            .map_err(|why| format!("auth: invalid auth options: --auth-token: {why}"))?;
         Ok(Self {
-            tokens: Tokens::new(settings)
-                .map_err(|why| format!("auth: invalid auth options: --auth-token: {why}"))?,
+            time_exchange: Arc::new(TimeExchange::new(tokens.clone())),
+            tokens,
             passwords: Passwords::new(settings.bcrypt_cost)?,
             audit: audit.map_err(|why| format!("--audit-log: {why}"))?.map(Arc::new),
             uses_common_name: settings.uses_common_name,
@@ -136,8 +144,8 @@ impl Authenticator {
             let identity = match &credentials.established {
                 Some(established) => self
                     .tokens
-                    .verify_again(auth, level, token, wall_time(), established),
-                None => self.tokens.verify(auth, level, token, wall_time()),
+                    .verify_again(auth, level, token, Now::read(), established),
+                None => self.tokens.verify(auth, level, token, Now::read()),
             };
             return identity.ok_or(ClientError::InvalidAuthToken);
         }
@@ -168,13 +176,4 @@ impl Default for Authenticator {
     fn default() -> Self {
         Self::new(&AuthSettings::default(), None).expect("the default settings name no file")
     }
-}
-
-/// Returns the time since the Unix epoch.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a token outlives the process and moves between members, so it expires by the wall clock"
-)]
-pub(crate) fn wall_time() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

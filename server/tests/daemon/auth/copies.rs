@@ -127,3 +127,39 @@ async fn a_member_that_heals_itself_ends_the_key() {
         assert_invalid(Err::<(), _>(refusal));
     }
 }
+
+#[tokio::test]
+async fn a_new_member_accepts_a_replaced_key_only_while_its_peers_do() {
+    for (ttl, has_ended) in [(300, false), (5, true)] {
+        let scratch = tempfile::tempdir().unwrap();
+        let mut members = cluster::<3>(scratch.path(), "m");
+        for member in &mut members[..2] {
+            member.flags.push(format!("--auth-token-ttl={ttl}"));
+        }
+        start_all(&mut members, KELSON, NEWEST_LEVEL).await;
+        members[0].client().enable_auth(FIRST).await;
+        // This token lasts for 5 minutes.
+        let token = members[2].log_in(FIRST).await.unwrap();
+        let removed = members[2].status(&token).await.header.unwrap().member_id;
+        members[0].must(&token, "Cluster/MemberRemove", removed).await;
+        members[2].kill();
+        members[2].wipe();
+        eventually("the verdict", async || {
+            members[0].put(&token).await.is_err() == has_ended
+        })
+        .await;
+
+        let new = members[0].log_in(FIRST).await.unwrap();
+        members[0]
+            .must(&new, "Cluster/MemberAdd", members[2].peer_url.clone())
+            .await;
+        members[2]
+            .start(KELSON, &["--initial-cluster-state=existing"])
+            .await;
+        members[2].log_in(FIRST).await.unwrap();
+        match has_ended {
+            true => assert_invalid(members[2].put(&token).await),
+            false => eventually("the old token", async || members[2].put(&token).await.is_ok()).await,
+        }
+    }
+}

@@ -1,5 +1,7 @@
 //! Auth across the life of a cluster: copies of its data, removed members, a lost root password, and two releases.
 
+#[cfg(target_os = "linux")]
+mod clocks;
 mod copies;
 mod releases;
 mod root_reset;

@@ -10,7 +10,7 @@ use kelson_storage::command::Command;
 use crate::api::services::ServiceContext;
 use crate::base::key_text::bounded;
 use crate::rpc::errors::ClientError;
-use crate::security::auth::{new_token_key, wall_time};
+use crate::security::auth::{Now, new_token_key};
 
 /// Most keys that one login draws. A key is discarded again only by a change of the members or of the feature level.
 const KEY_DRAWS_MAX: usize = 3;
@@ -78,7 +78,7 @@ pub async fn authenticate(
         if !authenticator.tokens.lacks_key(&auth) {
             return Ok(pb::AuthenticateResponse {
                 header: Some(context.header_now()),
-                token: authenticator.tokens.issue(&auth, level, &name, wall_time())?,
+                token: authenticator.tokens.issue(&auth, level, &name, Now::read())?,
             });
         }
         if draws == KEY_DRAWS_MAX {

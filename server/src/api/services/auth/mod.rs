@@ -15,17 +15,11 @@ pub use self::queries::*;
 #[doc(hidden)]
 pub use self::released::{is_method, not_offered};
 use super::ServiceContext;
-use crate::security::auth::wall_time;
 
-/// Notes when the removal of a member has retired a key of simple tokens, which starts that key's grace period. It runs for as long
-/// as the member serves. `is_new_member` says that the member has started without data.
-pub(crate) async fn watch_token_keys(context: Arc<ServiceContext>, is_new_member: bool) {
-    let tokens = &context.shared.authenticator.tokens;
-    if is_new_member {
-        tokens.inherit_retired_key(&context.reader().auth(), wall_time());
-    }
+/// Keeps the token clocks and the grace periods of retired keys current, for as long as the member serves.
+pub(crate) async fn maintain_tokens(context: Arc<ServiceContext>) {
     loop {
-        tokens.observe_retired_keys(&context.reader().auth(), wall_time());
+        context.shared.authenticator.time_exchange.tick(&context.node);
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }

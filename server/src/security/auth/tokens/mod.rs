@@ -1,7 +1,9 @@
 //! [`Tokens`]: issues and verifies tokens of the configured kind, and remembers those that were used on this member.
 //!
 //! A token is self-contained, so a login writes nothing to the log, and every member can verify it after any restart.
+//! A JWT expires by the wall clock, and a simple token by one of the token clocks in `clocks.rs`.
 
+mod clocks;
 mod jwt;
 mod jwt_keys;
 mod retired;
@@ -17,10 +19,11 @@ use kelson_storage::auth::{Actor, Auth, AuthChange, Secret};
 use kelson_storage::feature_level::FeatureLevel;
 use parking_lot::Mutex;
 
+use self::clocks::{ClockReport, TokenClocks};
 use self::jwt::Jwt;
-use self::retired::RetiredKeys;
+use self::retired::{GraceReport, RetiredKeys};
 pub(crate) use self::simple::new_token_key;
-use super::Identity;
+use super::{Identity, Now};
 use crate::config::auth::{AuthSettings, TokenKind};
 use crate::rpc::errors::{ClientError, Code};
 
@@ -41,6 +44,16 @@ pub(crate) struct Tokens {
     remembered: Mutex<Remembered>,
     local: Mutex<Option<LocalKey>>,
     retired: Mutex<RetiredKeys>,
+    clocks: Mutex<TokenClocks>,
+}
+
+/// What members report to each other, so that a simple token ends at the same moment on all of them.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub(super) struct TokenReport {
+    #[prost(message, repeated, tag = "1")]
+    clocks: Vec<ClockReport>,
+    #[prost(message, repeated, tag = "2")]
+    retired_keys: Vec<GraceReport>,
 }
 
 /// A key of simple tokens that only this process has, for logins while no quorum can replicate one. It ends with any
@@ -62,7 +75,7 @@ enum Kind {
 #[derive(Clone)]
 struct Verified {
     actor: Actor,
-    /// When it expires, as time since the Unix epoch.
+    /// When it expires: as the token states it, and from [`Tokens::check`] on by the clock of [`Tokens::time`].
     expires: Duration,
     /// The password hash that it was issued for; `None` for a JWT that is bound to none.
     hash: Option<Secret>,
@@ -102,6 +115,7 @@ impl Tokens {
             remembered: Mutex::default(),
             local: Mutex::default(),
             retired: Mutex::default(),
+            clocks: Mutex::new(TokenClocks::new(random_byte()?)),
         })
     }
 
@@ -141,19 +155,21 @@ impl Tokens {
         auth: &Auth,
         level: FeatureLevel,
         name: &str,
-        now: Duration,
+        now: Now,
     ) -> Result<String, ClientError> {
-        let expires = now + self.ttl;
         match (&self.kind, password_hash(auth, name)) {
-            (Kind::Simple, _) => simple::issue(auth, level, name, expires).ok_or(ClientError::AuthFailed),
-            (Kind::Jwt(jwt), Some(hash)) => {
-                jwt.issue(name, hash, auth.revision(), expires).ok_or_else(|| {
+            (Kind::Simple, _) => {
+                let expires = self.clocks.lock().expiry(self.ttl, now);
+                simple::issue(auth, level, name, expires).ok_or(ClientError::AuthFailed)
+            }
+            (Kind::Jwt(jwt), Some(hash)) => jwt
+                .issue(name, hash, auth.revision(), now.wall + self.ttl)
+                .ok_or_else(|| {
                     ClientError::other(
                         Code::Unknown,
                         "auth: token signing attempted with verify-only key",
                     )
-                })
-            }
+                }),
             _ => Err(ClientError::AuthFailed),
         }
     }
@@ -165,7 +181,7 @@ impl Tokens {
         auth: &Auth,
         level: FeatureLevel,
         token: &[u8],
-        now: Duration,
+        now: Now,
     ) -> Option<Identity> {
         Some(self.identity(auth, self.check(auth, level, token, now)?))
     }
@@ -178,7 +194,7 @@ impl Tokens {
         auth: &Auth,
         level: FeatureLevel,
         token: &[u8],
-        now: Duration,
+        now: Now,
         established: &Established,
     ) -> Option<Identity> {
         let mut established = established.0.lock();
@@ -197,7 +213,7 @@ impl Tokens {
     }
 
     /// Returns the content of a token that is authentic and valid.
-    fn check(&self, auth: &Auth, level: FeatureLevel, token: &[u8], now: Duration) -> Option<Verified> {
+    fn check(&self, auth: &Auth, level: FeatureLevel, token: &[u8], now: Now) -> Option<Verified> {
         let local = self.lacks_key(auth).then(|| self.local_key_of(auth)).flatten();
         let auth = local.as_deref().unwrap_or(auth);
         if let Some(verified) = self.remembered.lock().tokens.get_mut(token) {
@@ -210,36 +226,65 @@ impl Tokens {
             Kind::None => None,
             Kind::Simple => {
                 let mut keys = auth.token_key().into_iter().chain(self.retired_keys(auth, now));
-                keys.find_map(|key| simple::verify(auth, key, level, token))
+                let stated = keys.find_map(|key| simple::verify(auth, key, level, token))?;
+                let expires = self.clocks.lock().deadline(stated.expires, self.ttl, now)?;
+                Some(Verified { expires, ..stated })
             }
-            Kind::Jwt(jwt) => jwt.verify(auth, token, now),
+            Kind::Jwt(jwt) => jwt.verify(auth, token, now.wall),
         }?;
         self.accept(auth, &mut verified, now)?;
-        self.remembered.lock().insert(token, verified.clone(), now);
+        self.remembered
+            .lock()
+            .insert(token, verified.clone(), self.time(now));
         Some(verified)
     }
 
     /// Returns the keys that a member's removal has replaced, and whose tokens are still accepted.
-    fn retired_keys<'a>(&self, auth: &'a Auth, now: Duration) -> Vec<&'a Secret> {
-        self.retired.lock().accepted(auth.retired_token_keys(), now)
-    }
-
-    /// Starts the grace period of the key that `auth` has retired last. A member that has just joined calls it before the next function.
-    pub(crate) fn inherit_retired_key(&self, auth: &Auth, now: Duration) {
+    fn retired_keys<'a>(&self, auth: &'a Auth, now: Now) -> Vec<&'a Secret> {
         self.retired
             .lock()
-            .observe_as_new_member(auth.retired_token_keys(), now + self.ttl);
+            .accepted(auth.retired_token_keys(), now.monotonic)
     }
 
-    /// Starts the grace period of each key that `auth` has retired since the last call. It must be called every second or so.
-    pub(crate) fn observe_retired_keys(&self, auth: &Auth, now: Duration) {
+    /// Starts the grace period of each key that `auth` has retired since the last call, and follows a step of the wall clock. It must be
+    /// called every second or so. `hears_all_peers` says that every other member is sending its [`TokenReport`].
+    ///
+    /// Returns whether the peers should get a report immediately.
+    pub(super) fn tick(&self, auth: &Auth, hears_all_peers: bool, now: Now) -> bool {
         self.retired
             .lock()
-            .observe(auth.retired_token_keys(), now + self.ttl);
+            .observe(auth.retired_token_keys(), now.monotonic + self.ttl);
+        let mut clocks = self.clocks.lock();
+        clocks.set_complete(hears_all_peers, now);
+        clocks.follow_wall_clock(self.ttl, now)
+    }
+
+    /// Returns this member's report for a peer.
+    pub(super) fn report(&self, now: Now) -> TokenReport {
+        let clocks = self.clocks.lock().report(now);
+        TokenReport {
+            clocks,
+            retired_keys: self.retired.lock().report(now.monotonic),
+        }
+    }
+
+    /// Takes the report of a peer.
+    pub(super) fn merge(&self, report: &TokenReport, now: Now) {
+        self.clocks.lock().merge(&report.clocks, now);
+        self.retired.lock().merge(&report.retired_keys, now.monotonic);
+    }
+
+    /// Returns `now` by the clock on which verified tokens of this kind expire.
+    fn time(&self, now: Now) -> Duration {
+        match self.kind {
+            Kind::Jwt(_) => now.wall,
+            Kind::Simple | Kind::None => now.monotonic,
+        }
     }
 
     /// Uses an authentic token; `None` if it has expired or is void.
-    fn accept(&self, auth: &Auth, verified: &mut Verified, now: Duration) -> Option<()> {
+    fn accept(&self, auth: &Auth, verified: &mut Verified, now: Now) -> Option<()> {
+        let now = self.time(now);
         let is_simple = matches!(self.kind, Kind::Simple);
         let Actor { name, revision } = &verified.actor;
         let user = auth.user(name);
@@ -262,6 +307,12 @@ impl Tokens {
             Kind::Jwt(_) => jwt::claimed_revision(token),
         }
     }
+}
+
+fn random_byte() -> Result<u8, String> {
+    let mut byte = [0];
+    aws_lc_rs::rand::fill(&mut byte).map_err(|_| "cannot draw a random number")?;
+    Ok(byte[0])
 }
 
 /// Returns the password hash of user `name`; `None` if that user cannot log in, and so can have no token.

@@ -1,5 +1,5 @@
-//! The simple token: `revision u64 | expiry in ms since the Unix epoch u64 | user name | HMAC-SHA-256`, big-endian, in
-//! URL-safe base64. The revision is the user's `valid_from`.
+//! The simple token: `revision u64 | expiry in ms u64 | user name | HMAC-SHA-256`, big-endian, in
+//! URL-safe base64. The revision is the user's `valid_from`, and the expiry is a reading of a token clock (`clocks.rs`).
 //!
 //! From feature level 3 on, the MAC's key is the HMAC of the user's password hash under the replicated key. A copy of
 //! the state therefore cannot sign for a user whose password has changed since. Below that level it is the replicated
@@ -16,6 +16,7 @@ use kelson_storage::feature_level::FeatureLevel;
 
 use super::{Verified, password_hash};
 use crate::rpc::errors::{ClientError, Code};
+use crate::security::auth::now::millis;
 
 /// Bytes of the key, and of the MAC.
 const MAC_BYTES: usize = 32;
@@ -42,7 +43,7 @@ fn key_for(replicated: &Secret, level: FeatureLevel, hash: &Secret) -> hmac::Key
 pub(super) fn issue(auth: &Auth, level: FeatureLevel, name: &str, expires: Duration) -> Option<String> {
     let key = key_for(auth.token_key()?, level, password_hash(auth, name)?);
     let revision = auth.user(name)?.valid_from;
-    let expires = u64::try_from(expires.as_millis()).unwrap_or(u64::MAX);
+    let expires = millis(expires);
     let mut token = [&revision.to_be_bytes(), &expires.to_be_bytes(), name.as_bytes()].concat();
     let mac = hmac::sign(&key, &token);
     token.extend_from_slice(mac.as_ref());

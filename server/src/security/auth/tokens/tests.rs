@@ -12,8 +12,11 @@ use serde_json::json;
 
 use super::*;
 
-fn at(seconds: u64) -> Duration {
-    Duration::from_secs(1_000_000 + seconds)
+fn at(seconds: u64) -> Now {
+    Now {
+        wall: Duration::from_secs(1_000_000 + seconds),
+        monotonic: Duration::from_secs(seconds),
+    }
 }
 
 fn enabled() -> Auth {
@@ -123,7 +126,7 @@ fn a_token_of_a_copy_is_refused_once_the_passwords_differ() {
 /// Signs a token for `name` as release 0.2.0 does, which takes only the key.
 fn unbound(auth: &Auth, name: &str) -> String {
     use aws_lc_rs::hmac;
-    let numbers = [auth.user(name).unwrap().valid_from, at(300).as_secs() * 1000].map(u64::to_be_bytes);
+    let numbers = [auth.user(name).unwrap().valid_from, at(300).wall.as_secs() * 1000].map(u64::to_be_bytes);
     let content = [&numbers.concat(), name.as_bytes()].concat();
     let key = hmac::Key::new(hmac::HMAC_SHA256, auth.token_key().unwrap().expose());
     URL_SAFE_NO_PAD.encode([&content, hmac::sign(&key, &content).as_ref()].concat())
@@ -166,7 +169,7 @@ fn an_established_token_outlasts_the_key_but_not_its_user_or_its_lifetime() {
 fn the_token_of_release_0_2_0_is_issued_and_accepted_only_at_level_2() {
     let auth = enabled();
     let token = unbound(&auth, ROOT);
-    assert_eq!(simple().issue(&auth, Two, ROOT, at(0)).unwrap(), token);
+    assert_eq!(simple::issue(&auth, Two, ROOT, at(300).wall).unwrap(), token);
     assert!(simple().verify(&auth, Two, token.as_bytes(), at(0)).is_some());
     assert!(!accepts(&simple(), &auth, &token, 0));
 }
@@ -224,16 +227,16 @@ fn remembered_tokens_are_bounded_and_expired_ones_make_room() {
         Remembered::default(),
         Verified {
             actor: Actor::named("u"),
-            expires: at(1),
+            expires: at(1).wall,
             hash: None,
             key: None,
         },
     );
     for number in 0..200_u8 {
-        remembered.insert(&vec![number; 64 * 1024], verified.clone(), at(0));
+        remembered.insert(&vec![number; 64 * 1024], verified.clone(), at(0).wall);
     }
     assert_eq!(remembered.tokens.len(), 127);
-    remembered.insert(b"new", verified, at(10));
+    remembered.insert(b"new", verified, at(10).wall);
     assert_eq!(remembered.tokens.len(), 1);
 }
 
@@ -257,8 +260,8 @@ fn jwt_without_claims_or_of_another_algorithm_is_invalid() {
         json!({ "username": "root", "revision": "3" }),
         json!({ "username": "root", "revision": 3, "exp": "never" }),
         json!({ "username": "root", "revision": 3, "exp": -1 }),
-        json!({ "username": "root", "revision": 3, "exp": at(0).as_secs() }),
-        json!({ "username": "root", "revision": 3, "nbf": at(1).as_secs() }),
+        json!({ "username": "root", "revision": 3, "exp": at(0).wall.as_secs() }),
+        json!({ "username": "root", "revision": 3, "nbf": at(1).wall.as_secs() }),
     ];
     for claims in &claims {
         assert!(
