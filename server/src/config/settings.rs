@@ -11,7 +11,7 @@ use super::diagnostics::Note;
 use super::discovery::Discovery;
 use super::flags::merge::Values;
 use super::flags::redacted;
-use super::prefix_rules::PrefixRules;
+use super::prefix_rules::{Flaw, PrefixRules};
 use super::self_add::SelfAdd;
 use super::traces::TraceSettings;
 use super::{Config, Ending, validate};
@@ -77,6 +77,33 @@ pub(crate) struct QuotaSettings {
     pub(crate) compacts_near_quota: bool,
     /// `--quota-prefix-bytes`.
     pub(crate) prefix_rules: PrefixRules,
+    /// The rules of `--quota-prefix-bytes` that cannot work.
+    pub(crate) flawed_rules: Vec<Flaw>,
+}
+
+impl QuotaSettings {
+    /// Reads the flags. `notes` shows which rules of the configuration file are overridden.
+    fn of(values: &Values, config: &Config, notes: &[Note]) -> Result<Self, String> {
+        const FLAG: &str = "quota-prefix-bytes";
+        let (prefix_rules, mut flawed_rules) = PrefixRules::read(
+            values.earlier(FLAG),
+            &values.text(FLAG),
+            config.cluster.quota_backend_bytes,
+        )?;
+        for note in notes {
+            if let Note::WithoutEffect { setting, .. } = note
+                && let Some((FLAG, rules)) = setting.split_once(": ")
+            {
+                let cause = "is ignored: a later key, a flag or a variable overrides it";
+                flawed_rules.push(Flaw::new(rules, cause.to_owned()));
+            }
+        }
+        Ok(Self {
+            compacts_near_quota: values.bool("compact-near-quota"),
+            prefix_rules,
+            flawed_rules,
+        })
+    }
 }
 
 /// The settings of leases.
@@ -134,10 +161,7 @@ impl Settings {
             compresses: values.bool("compression"),
             keys: KeySource::of(|name| values.text(name)).map_err(Ending::Invalid)?,
         };
-        let quotas = QuotaSettings {
-            compacts_near_quota: values.bool("compact-near-quota"),
-            prefix_rules: PrefixRules::parse(&values.text("quota-prefix-bytes")).map_err(Ending::Invalid)?,
-        };
+        let quotas = QuotaSettings::of(&values, &config, &notes).map_err(Ending::Invalid)?;
         Ok((
             Self {
                 storage,

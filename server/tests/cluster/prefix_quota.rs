@@ -189,3 +189,39 @@ async fn a_caller_without_permission_learns_nothing_about_a_prefix() {
         assert_refused(client.kv().put(request).await, code, text);
     }
 }
+
+#[tokio::test]
+async fn the_manuals_rules_spare_each_tenants_leases_and_only_a_useless_rule_is_reported() {
+    let page = include_str!("../../../docs/kubernetes.md")
+        .replace("268435456", "1000")
+        .replace('\'', "");
+    let mut flags = Vec::from_iter(
+        page.lines()
+            .filter(|line| line.starts_with("--quota-prefix-bytes")),
+    );
+    flags.push("--quota-prefix-bytes=/one/pods/=-1");
+    let cluster = Members::start_light(&kelson(), &flags).await;
+    let (client, value) = (cluster.client(0), "v".repeat(2000));
+    for tenant in ["one", "two"] {
+        let refusal = client
+            .put_request(put(&format!("/{tenant}/pods/default/a"), &value))
+            .await;
+        assert_eq!(refusal.unwrap_err().code(), Code::ResourceExhausted);
+        for key in ["leases/kube-node-lease/a", "masterleases/10.0.0.1"] {
+            client.put(&format!("/{tenant}/{key}"), &value).await;
+        }
+    }
+    let doctor = command(kelson())
+        .args(["doctor", "--endpoints", cluster.endpoint(0)])
+        .output();
+    for text in [cluster.log(0), String::from_utf8(doctor.unwrap().stdout).unwrap()] {
+        let lines = Vec::from_iter(
+            text.lines()
+                .filter(|line| line.contains(" of --quota-prefix-bytes ")),
+        );
+        assert!(
+            matches!(lines[..], [line] if line.contains("/one/pods/=-1")),
+            "{text}"
+        );
+    }
+}

@@ -32,6 +32,8 @@ pub struct Values {
     from_file: BTreeSet<&'static str>,
     /// The items of the flags that the file gave as lists, which may contain commas.
     lists: BTreeMap<&'static str, Vec<String>>,
+    /// The values of text flags that a later occurrence of the flag has replaced, in their order.
+    earlier: BTreeMap<&'static str, Vec<String>>,
     gates_by_former_flag: Vec<(&'static str, bool)>,
     notes: Vec<Note>,
 }
@@ -195,7 +197,9 @@ impl Values {
     fn take(&mut self, meaning: Meaning, name: &str, text: &str) -> Result<(), String> {
         match meaning {
             Meaning::Flag(flag) => {
-                self.given.insert(flag.name, flag.read(text)?);
+                if let Some(Value::Text(earlier)) = self.given.insert(flag.name, flag.read(text)?) {
+                    self.earlier.entry(flag.name).or_default().push(earlier);
+                }
             }
             Meaning::Renamed(flag) => {
                 self.note_renamed(name, format!("--{}", flag.name));
@@ -276,6 +280,11 @@ impl Values {
     /// The items of a text flag that the file gave as a list, as they were written.
     pub(crate) fn items(&self, name: &str) -> Option<&[String]> {
         self.lists.get(name).map(Vec::as_slice)
+    }
+
+    /// Returns the values of a repeated text flag except the last, which [`Self::text`] returns.
+    pub(crate) fn earlier(&self, name: &str) -> &[String] {
+        self.earlier.get(name).map_or(&[], Vec::as_slice)
     }
 
     fn value(&self, name: &str) -> Value {

@@ -101,7 +101,7 @@ pub const TABLE: &[(&str, &[Flag])] = &[
         flag("quota-backend-bytes", Int, "0", Served,
             "Database bytes in use at which the NOSPACE alarm is raised; 0: 2 GiB; negative: no quota."),
         flag("quota-prefix-bytes", Text, "", Served,
-            "Limits on the live data below prefixes, as 'PREFIX=BYTES,...'; a final '*/' limits each child. Kelson only."),
+            "Limits on the live data below prefixes, as 'PREFIX=BYTES,...'; a final '*/' limits each child. Repeatable. Kelson only."),
         flag("compact-near-quota", Bool, "false", Served,
             "Discard the oldest history when the database nears --quota-backend-bytes. Kelson only."),
         flag("backend-bbolt-freelist-type", Text, "map", WithoutEffect("the storage engine is not bbolt"),

@@ -1,9 +1,12 @@
-//! [`PrefixRules`]: the rules of `--quota-prefix-bytes`, and which of them apply to a key.
+//! [`PrefixRules`]: the rules of `--quota-prefix-bytes`, and which of them apply to a key. `flaws.rs` finds the rules that cannot work.
+
+mod flaws;
 
 use std::fmt;
 
 use kelson_storage::mvcc::index::prefixes::child_of;
 
+pub(crate) use self::flaws::Flaw;
 use super::flags::go_value::parse_int;
 use super::validate::quota_bytes;
 use crate::base::key_text::{bounded, escape, unescape};
@@ -21,6 +24,8 @@ pub(crate) struct PrefixRule {
     /// The limited prefix. For a wildcard, it is the parent of the limited prefixes.
     pub prefix: Vec<u8>,
     pub is_wildcard: bool,
+    /// For an exemption such as `/*/leases/=-1`, what follows the star's segment. `prefix` is what precedes it.
+    below_child: Option<Vec<u8>>,
     /// Most bytes of live records; `None` if there is no limit.
     pub limit_bytes: Option<u64>,
 }
@@ -42,7 +47,7 @@ impl PrefixRules {
     /// Reads a list such as `/registry/*/=1000,/registry/pods/=-1`. The error names the rule that is malformed.
     pub(crate) fn parse(list: &str) -> Result<Self, String> {
         let mut rules: Vec<PrefixRule> = Vec::new();
-        for text in list.split(',').map(str::trim).filter(|text| !text.is_empty()) {
+        for text in items(list) {
             let invalid = |cause: &str| {
                 format!(
                     "--quota-prefix-bytes has an invalid rule \"{}\": {cause}",
@@ -61,6 +66,41 @@ impl PrefixRules {
         Ok(Self(rules))
     }
 
+    /// Reads all occurrences of the flag, of which `last` follows those in `earlier`. Also returns the rules that cannot work, in a database
+    /// that is limited to `quota_bytes`.
+    ///
+    /// Release 0.5.0 reads only `last`, and a member that starts with it must keep starting. So an earlier rule is never an error.
+    pub(crate) fn read(
+        earlier: &[String],
+        last: &str,
+        quota_bytes: Option<u64>,
+    ) -> Result<(Self, Vec<Flaw>), String> {
+        let (mut rules, mut texts) = (Self::parse(last)?, Vec::from_iter(items(last)));
+        let mut flaws = Vec::new();
+        for text in earlier.iter().flat_map(|list| items(list)).rev() {
+            match rules.prepend(text) {
+                Ok(()) => texts.insert(0, text),
+                Err(cause) => flaws.push(Flaw::new(text, format!("is ignored: {cause}"))),
+            }
+        }
+        flaws.truncate(RULES_MAX);
+        flaws.extend(flaws::find(&rules, &texts, quota_bytes));
+        Ok((rules, flaws))
+    }
+
+    fn prepend(&mut self, text: &str) -> Result<(), &'static str> {
+        let rule = PrefixRule::parse(text)?;
+        match self.0.len() {
+            0 => return Err("the last occurrence of the flag is empty, which turns all limits off"),
+            RULES_MAX => return Err("there are too many rules"),
+            _ if self.0.iter().any(|later| later.has_pattern_of(&rule)) => {
+                return Err("a later rule has the same prefix");
+            }
+            _ => self.0.insert(0, rule),
+        }
+        Ok(())
+    }
+
     pub(crate) fn all(&self) -> &[PrefixRule] {
         &self.0
     }
@@ -72,10 +112,16 @@ impl PrefixRules {
 
     /// Returns the limit that the rule at position `rule` sets for `key`, if it sets one.
     pub(crate) fn limit_of<'key>(&self, rule: usize, key: &'key [u8]) -> Option<Limit<'key>> {
+        let limit = self.limit_without_exemptions(rule, key)?;
+        (!self.0.iter().any(|exemption| exemption.lifts(limit, key))).then_some(limit)
+    }
+
+    fn limit_without_exemptions<'key>(&self, rule: usize, key: &'key [u8]) -> Option<Limit<'key>> {
         let PrefixRule {
             prefix,
             is_wildcard,
             limit_bytes,
+            ..
         } = &self.0[rule];
         if !key.starts_with(prefix) {
             return None;
@@ -85,7 +131,7 @@ impl PrefixRules {
             let has_own_rule = self
                 .0
                 .iter()
-                .any(|other| !other.is_wildcard && other.prefix == child);
+                .any(|other| other.is_literal() && other.prefix == child);
             if !is_prefix || has_own_rule {
                 return None;
             }
@@ -113,27 +159,60 @@ impl PrefixRule {
         if has_rule_inside(pattern) {
             return Err("separate rules by commas");
         }
-        let parent = pattern
-            .strip_suffix(WILDCARD)
-            .filter(|parent| parent.is_empty() || parent.ends_with('/'));
-        let prefix = parent.unwrap_or(pattern);
-        if prefix.contains('*') {
-            return Err(r"* can only be the last segment, as in /tenants/*/; write \x2a for a star in a key");
+        let at_star = pattern
+            .split_once(WILDCARD)
+            .filter(|(parent, _)| parent.is_empty() || parent.ends_with('/'));
+        let (prefix, rest) = at_star.unwrap_or((pattern, ""));
+        if prefix.contains('*') || rest.contains('*') {
+            return Err(
+                r"* can only be one whole segment, as in /tenants/*/; write \x2a for a star in a key",
+            );
         }
-        let prefix = unescape(prefix).ok_or(r"the only escapes are \\ and \xNN")?;
-        if prefix.len() > PREFIX_BYTES_MAX {
+        if !rest.is_empty() && size >= 0 {
+            return Err("* can only be the last segment, except in an exemption such as /*/leases/=-1");
+        }
+        let (prefix, rest) = unescape(prefix)
+            .zip(unescape(rest))
+            .ok_or(r"the only escapes are \\ and \xNN")?;
+        if prefix.len() + rest.len() > PREFIX_BYTES_MAX {
             return Err("the prefix is longer than 1024 bytes");
         }
         Ok(Self {
             prefix,
-            is_wildcard: parent.is_some(),
+            is_wildcard: at_star.is_some() && rest.is_empty(),
+            below_child: (!rest.is_empty()).then_some(rest),
             limit_bytes: quota_bytes(size),
         })
     }
 
     fn has_pattern_of(&self, other: &Self) -> bool {
-        (&self.prefix, self.is_wildcard) == (&other.prefix, other.is_wildcard)
+        self.prefix == other.prefix
+            && self.is_wildcard == other.is_wildcard
+            && self.below_child == other.below_child
     }
+
+    /// Whether the rule has no star.
+    fn is_literal(&self) -> bool {
+        !self.is_wildcard && self.below_child.is_none()
+    }
+
+    /// Whether this rule is an exemption with a star that frees `key` from `limit`. A limit on a longer prefix than the exempt one stays.
+    fn lifts(&self, limit: Limit<'_>, key: &[u8]) -> bool {
+        let Some(below) = self
+            .below_child
+            .as_ref()
+            .filter(|_| key.starts_with(&self.prefix))
+        else {
+            return false;
+        };
+        let (child, _) = child_of(self.prefix.len(), key);
+        key[child.len()..].starts_with(below) && limit.prefix.len() <= child.len() + below.len()
+    }
+}
+
+/// Returns the text of each rule in `list`.
+fn items(list: &str) -> impl DoubleEndedIterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|text| !text.is_empty())
 }
 
 /// Whether `pattern` looks like `/a/=100 /b/`: a whole rule, a separator other than a comma, and the next rule's prefix.
@@ -150,11 +229,13 @@ fn has_rule_inside(pattern: &str) -> bool {
 impl fmt::Display for PrefixRules {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = |rule: &PrefixRule| {
-            let prefix = escape(&rule.prefix).replace('*', r"\x2a").replace(',', r"\x2c");
+            let [prefix, rest] = [&rule.prefix, rule.below_child.as_deref().unwrap_or_default()]
+                .map(|part| escape(part).replace('*', r"\x2a").replace(',', r"\x2c"));
+            let star = if rule.is_literal() { "" } else { WILDCARD };
             let limit = rule
                 .limit_bytes
                 .map_or("-1".to_owned(), |bytes| bytes.to_string());
-            format!("{prefix}{}={limit}", if rule.is_wildcard { WILDCARD } else { "" })
+            format!("{prefix}{star}{rest}={limit}")
         };
         formatter.write_str(&self.0.iter().map(text).collect::<Vec<_>>().join(","))
     }
@@ -181,6 +262,41 @@ mod tests {
         assert_eq!(limits("/r/a/b/c"), "/r/a/=10 /r/=30 /r/a/b/=5");
         assert_eq!(limits("/r/health"), "/r/=30", "a single key is no prefix");
         assert_eq!(limits("/other/x"), "");
+    }
+
+    #[test]
+    fn an_exemption_with_a_star_frees_its_keys_in_every_child() {
+        let list = "/*/=10,/big/=20,/=99,/*/leases/=-1,/a/leases/few/=5";
+        let rules = PrefixRules::parse(list).unwrap();
+        assert_eq!(rules.to_string(), list);
+        for (key, expected) in [
+            ("/a/pods/x", &[10, 99][..]),
+            ("/a/pods/leases/x", &[10, 99]),
+            ("/leases/x", &[10, 99]),
+            ("/a/leases/x", &[]),
+            ("/big/leases/x", &[]),
+            ("/a/leases/few/x", &[5]),
+            ("/", &[99]),
+        ] {
+            assert_eq!(
+                Vec::from_iter(rules.limits_of(key.as_bytes()).map(|limit| limit.bytes)),
+                expected,
+                "{key}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_repeated_flag_adds_rules_and_is_never_an_error() {
+        let read = |earlier: &str, last| {
+            let (rules, flaws) = PrefixRules::read(&[earlier.to_owned()], last, None).unwrap();
+            (rules.to_string(), flaws.len())
+        };
+        assert_eq!(read("/a/=1,/b/=2", "/c/=3"), ("/a/=1,/b/=2,/c/=3".to_owned(), 0));
+        assert_eq!(read("/a/=1,/b/=1GiB", "/a/=3"), ("/a/=3".to_owned(), 2));
+        assert_eq!(read("/a/=1", ""), (String::new(), 1));
+        let many = Vec::from_iter((0..640).map(|number| format!("/{number}/=1")));
+        assert_eq!(read(&many.join(","), "/c/=3").0.split(',').count(), RULES_MAX);
     }
 
     #[test]

@@ -18,6 +18,7 @@ use crate::api::services::ServiceContext;
 use crate::archive::member::Task;
 use crate::base::key_text::{self, bounded};
 use crate::base::version::{KELSON_VERSION, SERVER_VERSION};
+use crate::config::prefix_rules::Flaw;
 use crate::config::urls::Url;
 use crate::config::{self, Config};
 use crate::rpc::fairness::ClientLoad;
@@ -43,14 +44,20 @@ pub(super) struct Settings {
     listeners: Vec<report::Listener>,
     unsafe_no_fsync: bool,
     compacts_near_quota: bool,
+    flawed_rules: Vec<report::FlawedRule>,
 }
 
 impl Settings {
     pub(super) fn of(settings: &config::Settings) -> Self {
+        let flawed = |flaw: &Flaw| report::FlawedRule {
+            rule: Some(flaw.rule.clone()),
+            cause: flaw.cause.clone(),
+        };
         Self {
             listeners: listeners(&settings.config),
             unsafe_no_fsync: settings.config.unsafe_no_fsync,
             compacts_near_quota: settings.quotas.compacts_near_quota,
+            flawed_rules: settings.quotas.flawed_rules.iter().map(flawed).collect(),
         }
     }
 }
@@ -339,6 +346,7 @@ fn quotas(context: &ServiceContext, settings: &Settings) -> report::Quotas {
                 .unwrap_or_default(),
         ),
         prefixes: prefixes.collect(),
+        flawed_rules: settings.flawed_rules.clone(),
     }
 }
 

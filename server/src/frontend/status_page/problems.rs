@@ -3,7 +3,7 @@
 
 use kelson_storage::limits::WAL_SEGMENT_BYTES;
 
-use super::report::{Member, PrefixQuota, Problem, ProblemParts, Report};
+use super::report::{FlawedRule, Member, PrefixQuota, Problem, ProblemParts, Report};
 use super::units::{bytes, micros, percent, seconds};
 use crate::api::services::{ServiceContext, volumes};
 
@@ -64,6 +64,8 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
     problems.extend(compaction_near_quota(report));
     let prefixes = report.quotas.iter().flat_map(|quotas| &quotas.prefixes);
     problems.extend(prefixes.filter_map(prefix_quota));
+    let flawed_rules = report.quotas.iter().flat_map(|quotas| &quotas.flawed_rules);
+    problems.extend(flawed_rules.map(prefix_rule));
     problems.extend(backup(report));
     problems.extend(archive(report));
     problems.extend(report.downgrade.as_ref().map(|version| {
@@ -319,6 +321,19 @@ fn prefix_quota(usage: &PrefixQuota) -> Option<Problem> {
         subject: Some(subject),
         ..problem
     })
+}
+
+/// Blames no member, so that the doctor reports a rule that all members have only once.
+fn prefix_rule(FlawedRule { rule, cause }: &FlawedRule) -> Problem {
+    let text = match rule {
+        Some(rule) => format!("The rule \"{rule}\" of --quota-prefix-bytes {cause}."),
+        None => format!("A rule of --quota-prefix-bytes {cause}."),
+    };
+    let remedy = "Correct or remove the rule; see docs/operations.md#limit-a-prefix.";
+    Problem {
+        subject: Some(text.clone()),
+        ..warning("prefix_rule", None, text).with_remedy(remedy)
+    }
 }
 
 fn backup(report: &Report) -> Option<Problem> {

@@ -91,6 +91,7 @@ impl Report {
         if let Some(quotas) = &mut self.quotas {
             (quotas.prefix_rules, quotas.is_used_by_kubernetes) = (None, false);
             quotas.prefixes.iter_mut().for_each(|usage| usage.prefix = None);
+            quotas.flawed_rules.iter_mut().for_each(|flaw| flaw.rule = None);
         }
         for watcher in &mut self.watchers.slowest {
             watcher.range.clear();
@@ -269,6 +270,17 @@ pub(crate) struct Quotas {
     pub prefix_rules: Option<String>,
     /// The fullest first.
     pub prefixes: Vec<PrefixQuota>,
+    #[serde(default)]
+    pub flawed_rules: Vec<FlawedRule>,
+}
+
+/// A rule of `--quota-prefix-bytes` that cannot work.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct FlawedRule {
+    /// The rule as it was written; `None` if keys are hidden.
+    pub rule: Option<String>,
+    /// The rest of a sentence whose subject is the rule.
+    pub cause: String,
 }
 
 /// A prefix with a limit.

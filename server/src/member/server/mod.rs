@@ -719,6 +719,9 @@ fn log_configuration(settings: &Settings) {
             "a rule of --quota-prefix-bytes covers compact_rev_key; kube-apiserver cannot compact while that key is refused"
         );
     }
+    for flaw in &settings.quotas.flawed_rules {
+        warn!(rule = flaw.rule, "a rule of --quota-prefix-bytes {}", flaw.cause);
+    }
     if config.unsafe_no_fsync {
         warn!("fsync is disabled (--unsafe-no-fsync): a crash of this machine can lose data");
     }
