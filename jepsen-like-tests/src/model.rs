@@ -309,9 +309,6 @@ impl Model {
         if range.keys_only {
             for pair in &mut kvs {
                 pair.value = Blob::default();
-                if range.sort_target != SortTarget::Value {
-                    pair.lease = 0;
-                }
             }
         }
         response.kvs = kvs;

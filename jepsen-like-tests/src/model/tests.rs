@@ -317,7 +317,7 @@ fn limit_count_and_more() {
 }
 
 #[test]
-fn keys_only_drops_values_and_leases() {
+fn keys_only_drops_values_and_keeps_leases() {
     let mut model = Model::default();
     ok(&mut model, Request::LeaseGrant(LeaseGrant { id: 7, ttl: 10 }));
     ok(&mut model, Request::Put(leased("a", 7)));
@@ -329,7 +329,7 @@ fn keys_only_drops_values_and_leases() {
         },
     )
     .kvs[0];
-    assert_eq!((pair.value.is_empty(), pair.lease), (true, 0)); // keys_only drops the lease too
+    assert_eq!((pair.value.is_empty(), pair.lease), (true, 7));
     let by_value = Range {
         keys_only: true,
         sort_target: SortTarget::Value,

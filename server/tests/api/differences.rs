@@ -16,6 +16,8 @@ pub enum Difference {
     WatchersFollowPermissions,
     /// `--audit-log`, which etcd lacks.
     AuditLog,
+    /// A range with `keys_only` has each key's lease, as in etcd 3.5. etcd 3.7 drops it.
+    KeysOnlyHasLeases,
     /// RangeStream with a sort target and no order. etcd sorts within each chunk, and Kelson sorts the whole result.
     RangeStreamSortsAll,
     /// MemberUpdate with a malformed peer URL. etcd commits it, and every member that applies it ends;

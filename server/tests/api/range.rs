@@ -11,6 +11,7 @@ use kelson_proto::etcdserverpb::{
 use tonic::{Code, Request, Streaming};
 use tonic_prost::ProstCodec;
 
+use crate::api::differences::Difference;
 use crate::api::harness::Cluster;
 
 async fn keys_of(client: &Client, request: pb::RangeRequest) -> Vec<String> {
@@ -96,7 +97,7 @@ async fn count_only_returns_no_pairs_whatever_else_is_asked() {
 }
 
 #[tokio::test]
-async fn keys_only_blanks_value_and_lease() {
+async fn keys_only_blanks_only_the_value() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let lease = client.grant(600).await;
@@ -122,7 +123,20 @@ async fn keys_only_blanks_value_and_lease() {
         (pair.create_revision, pair.mod_revision, pair.version),
         (revision, revision, 1)
     );
-    assert_eq!((pair.value.len(), pair.lease), (0, 0));
+    let expected = if Difference::KeysOnlyHasLeases.applies() {
+        lease
+    } else {
+        0
+    };
+    assert_eq!((pair.value.len(), pair.lease), (0, expected));
+
+    client.put("k", "without a lease").await;
+    let past = pb::RangeRequest {
+        keys_only: true,
+        revision,
+        ..everything()
+    };
+    assert_eq!(client.range(past).await.expect("range succeeds").kvs, reply.kvs);
 }
 
 /// Three keys whose orders by key, version, creation, modification and value all differ.

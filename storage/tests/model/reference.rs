@@ -454,9 +454,6 @@ impl Model {
             let mut version = version.clone();
             if range.keys_only {
                 version.value = None;
-                if range.sort_target != SortTarget::Value {
-                    version.lease = 0;
-                }
             }
             version.encode(key)
         };

@@ -155,7 +155,7 @@ impl Cursor {
         reading.load(&mut batch, read)?;
         let records = batch.iter_mut().filter_map(|found| found.kv.take());
         Ok(if range.keys_only {
-            records.map(|kv| blank(kv, range.sort_target)).collect()
+            records.map(blank).collect()
         } else {
             records.collect()
         })

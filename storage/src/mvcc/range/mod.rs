@@ -321,7 +321,7 @@ impl<R: Records> Reading<'_, R> {
         // Not `into_iter`: collecting that reuses the allocation of all candidates for the few that are returned.
         let reply = found.iter_mut().filter_map(|found| found.kv.take());
         read.result.kvs = if range.keys_only {
-            reply.map(|kv| blank(kv, range.sort_target)).collect()
+            reply.map(blank).collect()
         } else {
             reply.collect()
         };
@@ -393,22 +393,10 @@ impl<R: Records> Reading<'_, R> {
     }
 }
 
-/// Strips a record for `keys_only`. As in etcd 3.7, this drops the value, and also the lease unless the sort
-/// target is the value.
-fn blank(kv: Bytes, target: SortTarget) -> Bytes {
+/// Strips the value from a record, for `keys_only`. The lease stays, as in etcd 3.5: Vitess recognizes a held lock by it.
+fn blank(kv: Bytes) -> Bytes {
     match KeyValue::decode(&kv) {
-        Some(pair) if !pair.value.is_empty() || (pair.lease != 0 && target != SortTarget::Value) => {
-            KeyValue {
-                value: &[],
-                lease: if target == SortTarget::Value {
-                    pair.lease
-                } else {
-                    0
-                },
-                ..pair
-            }
-            .to_bytes()
-        }
+        Some(pair) if !pair.value.is_empty() => KeyValue { value: &[], ..pair }.to_bytes(),
         _ => kv,
     }
 }
@@ -419,8 +407,7 @@ struct Scan<'a, 'r, R> {
     span: Span<'r>,
     at: u64,
     backwards: bool,
-    /// The sort target if the result is `keys_only`, which decides whether it has leases.
-    keys_only: Option<SortTarget>,
+    keys_only: bool,
     encode_keys: bool,
     /// Bytes of past records that may still be kept, to save loading them again.
     keep_bytes: usize,
@@ -448,7 +435,7 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
             span,
             at,
             backwards,
-            keys_only: None,
+            keys_only: false,
             encode_keys: false,
             keep_bytes: 0,
             needs_fields: false,
@@ -467,7 +454,7 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
         };
         let backwards = range.sort_target == SortTarget::Key && range.sort_order == SortOrder::Descend;
         let mut scan = Self::new(reading, Span::of(&range.key, &range.range_end), at, backwards);
-        scan.keys_only = range.keys_only.then_some(range.sort_target);
+        scan.keys_only = range.keys_only;
         scan.needs_fields = range.keys_only
             || matches!(range.sort_target, SortTarget::Version | SortTarget::Create)
             || (range.min_create_revision, range.max_create_revision) != (0, 0);
@@ -528,7 +515,7 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
                     create: meta.create,
                 }));
             } else if meta.live {
-                let blanked = keys_only.map(|target| key_only(key, meta, target));
+                let blanked = keys_only.then(|| key_only(key, meta));
                 let kv = if encode_keys {
                     blanked.map(|pair| pair.to_bytes())
                 } else {
@@ -609,7 +596,7 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
     /// Describes a past record, and keeps it if `keep_bytes` allows.
     fn found_in(&mut self, modified: Revision, record: &Bytes) -> Found {
         let pair = KeyValue::decode(record).unwrap_or_default();
-        let blanked = self.keys_only.map(|target| blank(record.clone(), target));
+        let blanked = self.keys_only.then(|| blank(record.clone()));
         let returned_bytes = blanked.as_ref().unwrap_or(record).len() as u32;
         let kv = match blanked {
             Some(blanked) if self.encode_keys => blanked,
@@ -629,18 +616,14 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
 }
 
 /// Returns what [`blank`] makes of a key's newest record, from the index alone.
-fn key_only<'k>(key: &'k [u8], meta: &KeyMeta, target: SortTarget) -> KeyValue<'k> {
+fn key_only<'k>(key: &'k [u8], meta: &KeyMeta) -> KeyValue<'k> {
     KeyValue {
         key,
         create_revision: meta.create as i64,
         mod_revision: meta.modified.main as i64,
         version: meta.version as i64,
         value: &[],
-        lease: if target == SortTarget::Value {
-            meta.lease
-        } else {
-            0
-        },
+        lease: meta.lease,
     }
 }
 

@@ -182,11 +182,7 @@ fn values_order_the_answer_even_when_it_leaves_them_out() {
         })
         .result
         .kvs;
-    assert_eq!(
-        KeyValue::decode(&kvs[1]).unwrap().lease,
-        0,
-        "and goes with others"
-    );
+    assert_eq!(KeyValue::decode(&kvs[1]).unwrap().lease, 5, "and with others");
 }
 
 #[test]
