@@ -211,7 +211,9 @@ impl Hub {
             created: true,
             ..WatchResponse::default()
         };
-        let is_proxied = state.client.is_proxy(create.prev_kv, create.progress_notify);
+        // The proxy never chooses an id.
+        let is_proxied =
+            create.watch_id == 0 && state.client.is_proxy(create.prev_kv, create.progress_notify);
         let start = u64::try_from(create.start_revision)
             .ok()
             .filter(|start| *start > 0);

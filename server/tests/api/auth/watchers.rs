@@ -149,6 +149,16 @@ async fn only_a_watcher_of_the_proxy_is_denied_with_a_compact_revision() {
     assert_eq!(cancelled(&mut go).await, (created.watch_id, next_revision));
 
     assert!(direct.create(as_proxy.clone()).await.canceled);
+    let named = WatchCreateRequest {
+        watch_id: 42,
+        ..as_proxy.clone()
+    };
+    let refusal = go.create(named).await;
+    assert_eq!(
+        (refusal.canceled, refusal.watch_id),
+        (true, -1),
+        "the proxy names no id"
+    );
     let id = go.created(as_proxy).await;
     assert_eq!(cancelled(&mut go).await, (id, next_revision));
 }
