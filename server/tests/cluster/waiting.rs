@@ -222,3 +222,31 @@ async fn a_waiting_member_answers_a_probe_over_http2() {
         assert_eq!(response.unwrap().unwrap().status(), status, "{path}");
     }
 }
+
+#[tokio::test]
+async fn head_over_http2_has_the_status_of_http1_and_no_content() {
+    let check = async |address: &str, path: &str| {
+        let (status, ..) = kelson_launcher::http::request(address, "HEAD", path, "").await;
+        let stream = TcpStream::connect(address).await.unwrap();
+        let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
+        let mut connections = JoinSet::new();
+        connections.spawn(connection);
+        let request = http::Request::head(format!("http://{address}{path}"))
+            .body(())
+            .unwrap();
+        let response = client.send_request(request, true).unwrap().0.await.expect(path);
+        assert_eq!(response.status(), status, "{path}");
+        assert!(response.body().is_end_stream(), "{path}");
+    };
+    let mut cluster = Members::prepared(&kelson(), &[]);
+    cluster.spawn(0);
+    waits_with(&cluster, 0, "no_quorum").await;
+    for path in ["/readyz", "/metrics"] {
+        check(cluster.endpoint(0), path).await;
+    }
+    cluster.spawn_all();
+    cluster.wait_until_healthy().await;
+    for path in ["/metrics", "/version", "/status", "/v3/kv/range", "/missing"] {
+        check(cluster.endpoint(0), path).await;
+    }
+}

@@ -27,6 +27,7 @@ use tower::Service;
 
 use super::coalesce::CoalescingWriter;
 use super::hangup::HangupDetector;
+use super::head;
 use super::inbound::InboundFilter;
 use super::listener::{Accepted, Listener};
 use super::progress::ProgressWriter;
@@ -194,6 +195,23 @@ impl<G: Grpc> Site<G> {
 
     /// hyper moves this future several times for each request: that of a call that ends by itself is no larger than the service's.
     fn answer(
+        self: &Arc<Self>,
+        context: &Arc<HttpContext>,
+        request: Request<Incoming>,
+    ) -> impl Future<Output = Response<ResponseBody<G::ReplyBody>>> + use<G> {
+        if head::is_over_http2(&request) {
+            let response = self.dispatch(context, request).map(head::without_content);
+            return Either::Right(
+                response
+                    .map(|reply| reply.map(|body| EitherBody::Left(SiteBody::Plain(body))))
+                    .boxed(),
+            );
+        }
+        Either::Left(self.dispatch(context, request))
+    }
+
+    /// Passes `request` to the gRPC service or to the HTTP endpoints.
+    fn dispatch(
         self: &Arc<Self>,
         context: &Arc<HttpContext>,
         request: Request<Incoming>,

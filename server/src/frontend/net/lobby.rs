@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::connection::{Grpc, Site};
 use super::first_request::{self, HTTP2_PREFACE};
+use super::head;
 use super::listener::{Accepted, Listener};
 use super::stream::Stream;
 use super::web::Web;
@@ -152,12 +153,17 @@ impl<G: Grpc> Lobby<G> {
         request: Request<Incoming>,
         is_secure: bool,
     ) -> Result<Reply, Infallible> {
-        Ok(match access::refuse_host(&self.settings.hosts, &request) {
+        let reply = match access::refuse_host(&self.settings.hosts, &request) {
             Some(refusal) if !is_secure => refusal,
             _ if is_probe_path(request.uri().path()) => {
                 self.endpoints.answer(Surface::Client, &request).await
             }
             _ => self.endpoints.wait_or_starting().reply(),
+        };
+        Ok(if head::is_over_http2(&request) {
+            head::without_content(reply)
+        } else {
+            reply
         })
     }
 }

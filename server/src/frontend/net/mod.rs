@@ -10,6 +10,7 @@ mod coalesce;
 pub mod connection;
 mod first_request;
 mod hangup;
+mod head;
 mod inbound;
 pub mod listener;
 pub(crate) mod lobby;
