@@ -1,10 +1,10 @@
 //! The URLs that flags accept: `http`, `https`, `unix` and `unixs`, with etcd's error texts.
 
 use std::fmt;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use crate::base::list;
-use crate::base::socket::Address;
+use crate::base::socket::{self, Address};
 
 /// How a listener speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -125,6 +125,14 @@ impl Url {
         split_host_port(self.authority()).map_or("", |(host, _)| host)
     }
 
+    /// As [`Self::host`], without the zone of an IPv6 address such as `fe80::1%25eth0`. A certificate names no zone.
+    pub(crate) fn host_without_zone(&self) -> &str {
+        match self.host().split_once('%') {
+            Some((address, _)) if address.parse::<Ipv6Addr>().is_ok() => address,
+            _ => self.host(),
+        }
+    }
+
     /// Port as written; empty for Unix sockets.
     pub fn port(&self) -> &str {
         split_host_port(self.authority()).map_or("", |(_, port)| port)
@@ -144,6 +152,11 @@ impl Url {
     /// The address to bind, for TCP schemes: `localhost` is 127.0.0.1, as where Go listens; other names are refused,
     /// because a listener must not depend on a name service.
     pub fn bind_address(&self) -> Result<SocketAddr, String> {
+        if self.host_without_zone() != self.host() {
+            let address = self.resolve().ok().and_then(|found| found.first().copied());
+            return address
+                .ok_or_else(|| format!("unknown zone or invalid port in URL for binding ({self})"));
+        }
         let host = match self.host() {
             "localhost" => IpAddr::from([127, 0, 0, 1]),
             host => host
@@ -168,7 +181,7 @@ impl Url {
 
     /// Every address the host resolves to, sorted; asks the name service.
     pub fn resolve(&self) -> std::io::Result<Vec<SocketAddr>> {
-        let mut addresses: Vec<_> = self.authority().to_socket_addrs()?.collect();
+        let mut addresses = socket::resolve(self.authority())?;
         for address in &mut addresses {
             address.set_ip(address.ip().to_canonical());
         }

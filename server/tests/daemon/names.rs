@@ -258,3 +258,30 @@ async fn members_find_each_other_in_the_srv_records_of_a_real_name_server() {
     host.add_hosts("10.0.0.12 m2.etcd.test\n");
     start(2, "http").line(READY).await;
 }
+
+#[tokio::test]
+async fn members_dial_and_listen_on_link_local_addresses() {
+    let Some(host) = Host::new("").await else { return };
+    for address in ["fe80::1/64", "fe80::2/64"] {
+        let added = host
+            .command("ip")
+            .args(["address", "add", address, "dev", "lo", "nodad"])
+            .status()
+            .await;
+        if !added.unwrap().success() {
+            return skip("IPv6");
+        }
+    }
+    // A zone is the name or the index of an interface.
+    let names = ["fe80::1", "fe80::2"].map(|address| SanType::IpAddress(address.parse().unwrap()));
+    // On one host, a connection comes from the address that it goes to.
+    let flags = ["--peer-skip-client-san-verification"];
+    host.form_cluster(["[fe80::1%25lo]", "[fe80::2%251]"], names, &flags)
+        .await;
+
+    let flags = [
+        "--listen-peer-urls=https://[fe80::1%25lo]:2382",
+        "--peer-auto-tls",
+    ];
+    host.start(2, &flags.map(String::from)).line(READY).await;
+}

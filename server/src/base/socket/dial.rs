@@ -20,8 +20,7 @@ const ADDRESSES_MAX: usize = 16;
 /// Connects to `host:port`, from the address `source` if there is one, and sets `TCP_NODELAY`. The caller bounds
 /// the time.
 pub(crate) async fn dial(authority: &str, source: Option<IpAddr>) -> io::Result<TcpStream> {
-    // A URL writes the `%` before an IPv6 zone as `%25`.
-    let addresses = lookup(authority.replacen("%25", "%", 1)).await?;
+    let addresses = lookup(authority.to_owned()).await?;
     race(alternate_families(addresses), source).await
 }
 

@@ -23,13 +23,26 @@ static LOOKUPS: Mutex<BTreeMap<String, (Instant, Outcome)>> = Mutex::new(BTreeMa
 
 /// Returns the addresses of `host:port`. No result is cached, so a peer may return at another address.
 pub(super) async fn lookup(authority: String) -> io::Result<Vec<SocketAddr>> {
-    if let Ok(address) = authority.parse() {
+    if let Ok(address) = authority.replacen("%25", "%", 1).parse() {
         return Ok(vec![address]);
     }
-    shared(authority, |authority| {
-        authority.to_socket_addrs().map(Iterator::collect)
-    })
-    .await
+    shared(authority, resolve).await
+}
+
+/// Returns the addresses of a URL's `host:port`. It blocks on the name service, unless the host is an IP address.
+pub(crate) fn resolve(authority: &str) -> io::Result<Vec<SocketAddr>> {
+    let bracketed = authority.strip_prefix('[').and_then(|rest| rest.split_once("]:"));
+    let addresses = match bracketed {
+        // `getaddrinfo` finds the interface that an IPv6 zone names, but takes no brackets. A URL writes the zone's `%` as `%25`.
+        Some((host, port)) => {
+            let port: u16 = port
+                .parse()
+                .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+            (host.replacen("%25", "%", 1), port).to_socket_addrs()
+        }
+        None => authority.to_socket_addrs(),
+    };
+    addresses.map(Iterator::collect)
 }
 
 async fn shared(

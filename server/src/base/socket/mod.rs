@@ -20,6 +20,7 @@ use tokio::net::{TcpStream, UnixStream};
 
 pub(crate) use self::dial::dial;
 pub(crate) use self::listen::{Address, Listening};
+pub(crate) use self::lookup::resolve;
 pub(crate) use self::reverse::has_name;
 
 /// A connection's socket.

@@ -134,7 +134,7 @@ fn with_key_pair(
 fn hosts<'a>(urls: impl Iterator<Item = &'a Url>) -> Vec<String> {
     let mut hosts: Vec<String> = urls
         .filter(|url| url.is_tls())
-        .map(|url| url.host().to_owned())
+        .map(|url| url.host_without_zone().to_owned())
         .filter(|host| !host.is_empty())
         .collect();
     hosts.sort();

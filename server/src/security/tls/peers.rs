@@ -265,8 +265,7 @@ impl PeerSite {
 /// The name that the certificate of the peer at `url` must have. For a Unix socket whose path is not of the form
 /// `host:port`, that is `localhost`.
 fn server_name(url: &Url) -> io::Result<ServerName<'static>> {
-    let without_zone = url.host().split('%').next().unwrap_or_default();
-    match ServerName::try_from(without_zone.to_owned()) {
+    match ServerName::try_from(url.host_without_zone().to_owned()) {
         Err(_) if !url.is_tcp() => ServerName::try_from("localhost"),
         name => name,
     }
