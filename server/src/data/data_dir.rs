@@ -520,6 +520,12 @@ fn check_whole(recorded: Option<Recorded>, member: &Path, wal: &Path) -> Result<
             wal.display(),
             misplaced_log(member, wal)?.unwrap_or(format!("check --wal-dir, {remedy}"))
         )),
+        None if has_log && !has_database && !wal.starts_with(member) => Err(format!(
+            "--wal-dir {} has a write-ahead log, but {} has no data; check --data-dir and that its disk is mounted. If this member is \
+             being replaced, move the files of the old log out of --wal-dir too: see docs/recovery.md#replace-a-member",
+            wal.display(),
+            member.display()
+        )),
         None if has_database || has_log => Err(format!(
             "{} is missing although the directory contains data; {remedy}",
             member.join("identity").display()

@@ -188,3 +188,34 @@ async fn without_a_history_id_a_snapshot_must_continue_the_members_keys() {
     }
     tool(&member, "", "leave newer.db").unwrap();
 }
+
+#[tokio::test]
+async fn the_refusal_of_an_emptied_member_names_its_leftover_wal_directory() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (mut member, _) = killed(scratch.path(), true).await;
+    member.wipe();
+    let refusal = member.refusal(&kelson()).await;
+    let named = format!(
+        "--wal-dir {} has a write-ahead log",
+        scratch.path().join("wal").display()
+    );
+    assert!(refusal.contains(&named), "{refusal}");
+}
+
+#[tokio::test]
+async fn the_doctor_advises_replacing_a_member_that_has_left_alone() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut members = cluster::<3>(scratch.path(), "m");
+    start_all(&mut members, &kelson(), &[]).await;
+    members[2].stop().await;
+    tool(&members[2], "", "leave").unwrap();
+    members[2].start(&kelson(), &[]);
+    members[2].logs("waiting for a member").await;
+    eventually("the remedy", async || {
+        let doctor = command(kelson())
+            .args(["doctor", "--endpoints", members[0].endpoint()])
+            .output();
+        String::from_utf8_lossy(&doctor.unwrap().stdout).contains("on this member alone, replace it")
+    })
+    .await;
+}

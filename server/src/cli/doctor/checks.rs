@@ -77,6 +77,11 @@ pub(super) fn waiting(Waiting { url, member_id, wait }: &Waiting, has_quorum: bo
     if has_quorum && wait.assumes_lost_quorum() {
         remedy = "A quorum serves without this member, so leave the others as they are. Check its --initial-cluster, its data \
                   directory and its links. If it is of an earlier cluster, see docs/recovery.md#replace-a-member.";
+    } else if has_quorum && wait.is_adopting() {
+        // The slowest member of an ordinary move is in this state too, but waits for no peer.
+        remedy = "A quorum serves without this member, so leave the others as they are. If its log keeps repeating \"waiting for a \
+                  member\", as after `kelson leave` on this member alone, replace it: see docs/recovery.md#replace-a-member. \
+                  Otherwise let it finish its conversion.";
     }
     let peers = wait
         .peers

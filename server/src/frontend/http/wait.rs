@@ -116,6 +116,11 @@ impl Wait {
             .any(|reason| reason.texts()[0] == self.reason)
     }
 
+    /// Whether the member has etcd's files, and has not finished converting them.
+    pub(crate) fn is_adopting(&self) -> bool {
+        Reason::Adopting.texts()[0] == self.reason
+    }
+
     /// Whether the remedy of this wait is for a cluster that has lost its quorum.
     pub(crate) fn assumes_lost_quorum(&self) -> bool {
         [Reason::NoPeer, Reason::NoQuorum, Reason::OldCopy]

@@ -21,7 +21,7 @@ use super::convert::{Adopted, Start};
 
 /// Why a member does not follow an adoption of other logs, and the remedy.
 const EARLIER_MOVE: &str = "it runs Kelson on the data of an earlier move; stop it, start etcd on the other members, replace \
-                            that member there, and move again";
+                            that member there, and move again; but if a quorum serves on Kelson, replace this member instead";
 
 /// Why a member does not follow an adoption that may be of other logs, and the remedies.
 const UNPROVEN_MOVE: &str = "it runs Kelson on data that an older release has adopted, possibly in an earlier move; if that \
