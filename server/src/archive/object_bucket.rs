@@ -11,6 +11,7 @@ use std::{fs, io};
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use kelson_storage::disk::owner;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore, ObjectStoreExt};
@@ -93,6 +94,13 @@ impl ObjectBucket {
         Ok(())
     }
 
+    /// In a directory, gives the new file `name` to the member's [`owner`].
+    fn give_to_owner(&self, name: &str) {
+        if let Some(directory) = &self.directory {
+            owner::give_created(&directory.join(name));
+        }
+    }
+
     /// In a directory, creates the parents of `name` for the owner alone, and checks that `bytes` more leave room.
     async fn prepare(&self, name: &str, bytes: usize) -> io::Result<()> {
         let Some(mut parent) = self.directory.as_ref().map(|directory| directory.join(name)) else {
@@ -102,6 +110,7 @@ impl ObjectBucket {
         let spared = self.spared.clone();
         let prepare = move || {
             let missing: Vec<_> = parent.ancestors().take_while(|path| !path.exists()).collect();
+            owner::prepare_directory(&parent);
             let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&parent);
             created
                 .map_err(|error| io::Error::other(format!("cannot create {}: {error}", parent.display())))?;
@@ -164,6 +173,7 @@ impl Bucket for ObjectBucket {
         Box::pin(async move {
             self.prepare(name, content.len()).await?;
             let written = self.store.put(&self.path(name), content.into()).await;
+            self.give_to_owner(name);
             written.map(drop).map_err(failure)
         })
     }
@@ -189,6 +199,7 @@ impl Bucket for ObjectBucket {
             };
             let written = writing.await;
             drop(parts);
+            self.give_to_owner(name);
             if written.is_err() {
                 // The first failure is the one to report.
                 let _ = upload.abort().await;

@@ -5,6 +5,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use kelson_storage::disk::owner;
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::error::Fault;
 use kelson_storage::etcd::Database;
@@ -135,6 +136,7 @@ fn claim(path: &Path) -> io::Result<File> {
         .mode(0o600)
         .open(path)?;
     lock(&file)?;
+    owner::give_created(path);
     Ok(file)
 }
 

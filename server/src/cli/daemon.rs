@@ -9,6 +9,7 @@ use crate::base::runtime::Runtime;
 use crate::config::diagnostics::Note;
 use crate::config::flags::usage;
 use crate::config::{self, Ending, LogSettings, Settings};
+use crate::data::owner::follow_member;
 use crate::logging::{self, FATAL};
 use crate::member::server;
 
@@ -24,6 +25,8 @@ pub(super) fn run(arguments: &[String], environment: &[(String, String)]) -> Exi
 
 fn serve(settings: Settings, notes: &[Note]) -> ExitCode {
     let config = &settings.config;
+    // Before the log files are created.
+    follow_member(&config.data_dir);
     if let Err(cause) = logging::start_with_rotation(&config.log, config.log_rotation.as_ref()) {
         return end(Ending::Invalid(cause));
     }

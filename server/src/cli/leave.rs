@@ -15,6 +15,7 @@ use super::snapshot::input::{self, Input};
 use crate::base::encryption::KEY_FLAGS;
 use crate::config::flags::go_value::parse_int;
 use crate::data::data_dir::Identity;
+use crate::data::owner::follow_member;
 use crate::import::leave::{Leave, Left, Loss, Options, Outcome};
 
 /// etcd's quota if its flag is 0. Source: etcd's `DefaultQuotaBytes`.
@@ -43,6 +44,7 @@ pub(super) const COMMAND: Command = Command {
 
 fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let data_dir: PathBuf = arguments.required("data-dir", plain)?;
+    follow_member(&data_dir);
     let (undoes, has_file) = (arguments.is_set("undo")?, !arguments.operands.is_empty());
     if undoes && has_file {
         return Err(CommandError::syntax("--undo takes no file"));

@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use kelson_raft::error::replacement_steps;
 use kelson_storage::disk::os::RealDisk;
+use kelson_storage::disk::owner;
 use kelson_storage::disk::{Disk, DiskFile, SmallFile};
 use kelson_storage::error::{Fault, RESCUE};
 use kelson_storage::etcd;
@@ -339,6 +340,7 @@ fn prepare(disk: &RealDisk, directory: &Path, failure: &str) -> Result<(), Strin
             );
         }
         let probe = directory.join(".touch");
+        owner::prepare_file(&probe);
         fs::write(&probe, b"")?;
         fs::remove_file(&probe)
     };

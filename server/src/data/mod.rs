@@ -3,3 +3,4 @@
 pub(crate) mod copies;
 pub mod data_dir;
 pub(crate) mod marks;
+pub(crate) mod owner;

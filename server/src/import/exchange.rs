@@ -11,6 +11,7 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
 use kelson_storage::disk::os::RealDisk;
+use kelson_storage::disk::owner;
 use kelson_storage::error::Fault;
 use kelson_storage::fail_point;
 use serde::{Deserialize, Serialize};
@@ -81,10 +82,12 @@ impl Exchange {
             .metadata()
             .ok()
             .filter(|member| has_database || member.uid() != 0);
-        let owner = owner.map_or_else(|| own.data_dir.metadata(), Ok);
-        let owner = owner.map_err(|error| Fault::io("look up", &own.data_dir, error))?;
+        let owner = match owner {
+            Some(member) => (member.uid(), member.gid()),
+            None => owner::followed().map_or_else(|| user_of_empty(&own.data_dir), Ok)?,
+        };
         let exchange = Self {
-            owner: (owner.uid(), owner.gid()),
+            owner,
             staging,
             own,
             finished: None,
@@ -236,6 +239,7 @@ impl Exchange {
                 let copy = |_| fs::copy(&database, &link).and_then(|_| File::open(&link)?.sync_all());
                 let linked = fs::hard_link(&database, &link).or_else(copy);
                 linked.map_err(|error| Fault::io("link", &link, error))?;
+                owner::give_created(&link);
                 sync_directory(&directory)?;
             }
         }
@@ -389,4 +393,17 @@ fn move_entries(from: &Path, to: &Path, select: &dyn Fn(&Path) -> bool) -> Resul
     }
     sync_directory(to)?;
     sync_directory(from)
+}
+
+/// Returns the user and the group that will run a member in `data_dir`, whose former member has left no files. That is the directory's
+/// owner, unless root can write there without its capabilities, as in a container's new volume.
+fn user_of_empty(data_dir: &Path) -> Result<(u32, u32), Fault> {
+    let directory = data_dir
+        .metadata()
+        .map_err(|error| Fault::io("look up", data_dir, error))?;
+    let roots_bits = if directory.gid() == 0 { 0o070 } else { 0o007 };
+    Ok(match directory.mode() & roots_bits == roots_bits {
+        true => (0, 0),
+        false => (directory.uid(), directory.gid()),
+    })
 }

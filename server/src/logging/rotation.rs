@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use kelson_storage::disk::owner;
 
 use super::output::FILE_MODE;
 use super::wall_clock;
@@ -105,8 +106,9 @@ impl Files {
     }
 
     fn open_current(&self, mode: u32) -> io::Result<File> {
+        owner::prepare_directory(self.directory());
         fs::create_dir_all(self.directory())?;
-        kelson_storage::disk::owner::prepare_file(&self.path);
+        owner::prepare_file(&self.path);
         OpenOptions::new()
             .append(true)
             .create(true)
@@ -209,6 +211,7 @@ fn compress(file: &Path) -> io::Result<()> {
     let mut options = OpenOptions::new();
     let target = options.write(true).create(true).truncate(true).mode(mode);
     let mut encoder = GzEncoder::new(target.open(compressed(file))?, Compression::default());
+    owner::give_created(&compressed(file));
     io::copy(&mut source, &mut encoder)?;
     encoder.finish()?.sync_all()?;
     fs::remove_file(file)

@@ -19,6 +19,7 @@ mod leases;
 mod leave;
 mod manual;
 pub mod member;
+mod owners;
 mod replace;
 mod rescue;
 mod restore;

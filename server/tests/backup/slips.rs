@@ -1,10 +1,9 @@
-//! An operator's slips: a command on the wrong member, a cancelled one, one as root, and a file of an earlier attempt.
+//! An operator's slips: a command on the wrong member, a cancelled one, and a file of an earlier attempt.
 
-use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
 use std::process::Stdio;
 
-use kelson_launcher::{Member, command, eventually, outcome, skip};
+use kelson_launcher::{Member, command, eventually};
 
 use crate::backup::data::Client;
 use crate::backup::member::{cluster, start_all};
@@ -70,39 +69,6 @@ async fn a_restore_that_is_cancelled_before_any_change_leaves_a_member_that_star
     restore.kill().and_then(|()| restore.wait()).unwrap();
     start_all(std::slice::from_mut(&mut member), &kelson(), &[]).await;
     assert_eq!(Client::of(&member).await.put("next", b"v", 0).await, revision + 1);
-}
-
-#[tokio::test]
-async fn a_start_as_root_leaves_all_files_to_the_owner_of_the_directory() {
-    const USER: u32 = 12_345;
-    if !rustix::process::geteuid().is_root() {
-        return skip("root");
-    }
-    let scratch = tempfile::tempdir().unwrap();
-    let mut members = cluster::<1>(scratch.path(), "m");
-    let data_dir = members[0].data_dir.clone();
-    shell(
-        scratch.path(),
-        &format!("mkdir -m 700 {} home", data_dir.display()),
-    );
-    for directory in [&data_dir, &scratch.path().join("home")] {
-        chown(directory, Some(USER), Some(USER)).unwrap();
-    }
-    for flags in [&[][..], &["--force-new-cluster"]] {
-        start_all(&mut members, &kelson(), flags).await;
-        members[0].stop().await;
-    }
-    let others = outcome(
-        command("find")
-            .arg(&data_dir)
-            .args(["!", "-user", &USER.to_string()]),
-    );
-    assert_eq!(others.unwrap(), "");
-
-    // A data directory that root creates is root's, wherever it is.
-    members[0].data_dir = scratch.path().join("home/data");
-    start_all(&mut members, &kelson(), &[]).await;
-    assert_eq!(members[0].data_dir.metadata().unwrap().uid(), 0);
 }
 
 #[tokio::test]

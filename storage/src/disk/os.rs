@@ -62,7 +62,7 @@ impl RealDisk {
 
 impl RealDisk {
     /// As [`Disk::create_directory`], for a directory that the user has named. It belongs to this process's user wherever it is, and
-    /// never to [the owner of its parent](super::owner).
+    /// never to [a member's owner](super::owner).
     ///
     /// # Errors
     /// If it cannot be created, or made durable.

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use kelson_raft::node::Node;
 use kelson_raft::runtime::executor::Executor;
+use kelson_storage::disk::owner;
 use kelson_storage::error::Fault;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -114,6 +115,7 @@ fn memory_in(file: PathBuf, location: &Location) -> Memory {
         let staged = file.with_extension("tmp");
         let mut options = fs::File::options();
         options.write(true).create(true).truncate(true).mode(0o600);
+        owner::prepare_file(&staged);
         options.open(&staged)?.write_all(bytes)?;
         fs::rename(&staged, &file)
     };

@@ -89,7 +89,7 @@ impl Directory {
     pub(crate) fn scan(&self) -> Result<Vec<Backup>, Fault> {
         let disk = RealDisk::new();
         let names = disk
-            .create_own_directory(&self.path)
+            .create_directory(&self.path)
             .and_then(|()| disk.list(&self.path));
         let names = names.map_err(|error| Fault::io("open directory", &self.path, error))?;
         for name in &names {

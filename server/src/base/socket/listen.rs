@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kelson_storage::disk::owner;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpSocket, UnixListener};
 
@@ -155,6 +156,7 @@ fn bind_unix(path: &Path) -> io::Result<Listening> {
         _ => {}
     }
     let listener = UnixListener::bind(path)?;
+    owner::give_created(path);
     let file = SocketFile {
         path: path.to_owned(),
         inode: fs::symlink_metadata(path)?.ino(),

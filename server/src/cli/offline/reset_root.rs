@@ -16,6 +16,7 @@ use crate::cli::arguments::{Arguments, plain};
 use crate::cli::command::{Command, Takes};
 use crate::cli::flag::{Flag, KEYS};
 use crate::cli::output::CommandError;
+use crate::data::owner::follow_member;
 
 use crate::cli::prompt::read_password;
 use crate::security::auth::hash_password;
@@ -42,6 +43,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         _ => Err("not a number from 4 to 31".to_owned()),
     })?;
     let member = Member::open(arguments)?;
+    follow_member(&member.data_dir);
     let _lock = lock(&member.data_dir)?;
     let store = member.log.replay_all(member.disk.clone(), &member.database)?;
     let (auth, level) = store.reader().auth_and_level();

@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal, Write};
 use std::path::Path;
 use std::time::Duration;
 
+use kelson_storage::disk::owner;
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::error::Fault;
 use kelson_storage::etcd::Database;
@@ -37,6 +38,7 @@ pub(super) fn make(etcd: &Etcd, directory: &ShadowDir, bytes: u64) -> Result<Rep
 fn download(etcd: &Etcd, path: &Path, bytes: u64) -> Result<(), Interruption> {
     let failed = |error| Fault::io("write", path, error);
     let mut stream = etcd.snapshot()?;
+    owner::prepare_file(path);
     let (mut file, mut written) = (File::create(path).map_err(failed)?, 0);
     let mut show = progress("copying", bytes);
     let silent = || Interruption::Unavailable("the snapshot has stalled".to_owned());

@@ -17,6 +17,7 @@ mod supervise;
 
 use std::sync::Arc;
 
+use kelson_storage::disk::owner;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -42,6 +43,9 @@ pub(super) const COMMAND: Command = Command {
 };
 
 fn shadow(options: Options) -> Result<(), String> {
+    if let Ok(copy) = options.data_dir.join("copy").symlink_metadata() {
+        owner::follow(&copy);
+    }
     let runtime = Runtime::new()?;
     let (stop, metrics) = (CancellationToken::new(), Arc::new(Metrics::default()));
     let etcd = Etcd::new(&options.access, runtime.handle().clone(), stop.clone())?;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use kelson_raft::import::LogStart;
 use kelson_storage::disk::os::RealDisk;
+use kelson_storage::disk::owner;
 use kelson_storage::error::Fault;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::tables::Tables;
@@ -184,6 +185,7 @@ impl Conversion {
             writeln!(file, "{}", adopted.to_json())?;
             file.sync_all()
         };
+        owner::prepare_file(&path);
         File::create(&path)
             .and_then(write)
             .map_err(|error| Fault::io("write", &path, error))

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
+use kelson_storage::disk::owner;
 use kelson_storage::error::Fault;
 use kelson_storage::fail_point;
 
@@ -137,6 +138,7 @@ fn move_store(from: &Path, to: &Path) -> Result<(), Fault> {
             moved => moved,
         };
         moved.map_err(|error| Fault::io("move", &file, error))?;
+        owner::give_created(&target);
     }
     Ok(())
 }

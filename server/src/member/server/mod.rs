@@ -60,6 +60,7 @@ use crate::base::workers::{Pool, Workers};
 use crate::config::{Config, Settings, urls};
 use crate::data::data_dir::DataDir;
 use crate::data::marks::Marks;
+use crate::data::owner::follow_member;
 use crate::frontend::gateway::Gateway;
 use crate::frontend::http::member::Running;
 use crate::frontend::http::{Endpoints, Surface};
@@ -102,6 +103,7 @@ pub async fn run(config: Config) -> ExitCode {
 
 /// Runs a member until a signal stops it or it fails. It logs any failure, and returns the process's exit code.
 pub async fn run_with(settings: Settings) -> ExitCode {
+    follow_member(&settings.config.data_dir);
     let exit = match Signals::listen() {
         Ok(signals) => run_in(Host::Process(signals), settings).await,
         Err(cause) => failed(&ServerError::Start(format!("cannot listen for signals: {cause}"))),

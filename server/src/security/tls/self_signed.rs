@@ -33,10 +33,7 @@ pub fn self_signed(directory: &Path, hosts: &[String], years: u64) -> Result<Key
         return Ok(files);
     }
     let (certificate, key) = generate(hosts, years).map_err(|error| failed(&error))?;
-    // The data directory, two levels up, is not this function's to give away.
-    if directory.ancestors().nth(2).is_some_and(Path::exists) {
-        owner::prepare_directory(directory);
-    }
+    owner::prepare_directory(directory);
     fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
