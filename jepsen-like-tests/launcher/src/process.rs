@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, Command, ExitStatus, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, setrlimit};
 
 /// Number of log lines that the message of a failing test shows.
 const TAIL_LINES: usize = 15;
@@ -21,6 +21,18 @@ pub(crate) fn print_tail_on_panic(log: &Path) {
         && let Ok(text) = std::fs::read_to_string(log)
     {
         eprintln!("the last lines of {}:\n{}", log.display(), tail(&text));
+    }
+}
+
+/// Lets the tests of this process open thousands of connections. The default limit is 256 on macOS, and often 1,024 on Linux.
+fn raise_descriptor_limit() {
+    /// Source: `OPEN_MAX` in setrlimit(2) of macOS, which can refuse more.
+    const WANTED: u64 = 10_240;
+    let mut limit = getrlimit(Resource::Nofile);
+    if limit.current.is_some_and(|current| current < WANTED) {
+        limit.current = Some(limit.maximum.map_or(WANTED, |maximum| maximum.min(WANTED)));
+        // If this fails, a test that needs more reports that.
+        let _ = setrlimit(Resource::Nofile, limit);
     }
 }
 
@@ -48,6 +60,7 @@ impl Process {
     }
 
     fn start(command: &mut Command, log: Option<PathBuf>) -> Self {
+        raise_descriptor_limit();
         match command.spawn() {
             Ok(child) => Self { child, log },
             Err(error) => panic!("cannot start {}: {error}", command.get_program().display()),

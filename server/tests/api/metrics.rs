@@ -10,6 +10,12 @@ use tokio_stream::StreamExt;
 
 use crate::api::harness::Cluster;
 
+/// Whether the metric `name` exists on this system. Only Linux reports the memory and the times of a process.
+fn is_measured(name: &str) -> bool {
+    let is_linux = cfg!(target_os = "linux") && std::env::var_os("KELSON_PORTABLE").is_none();
+    is_linux || !name.starts_with("process_") || name.ends_with("_fds")
+}
+
 /// Families that the official dashboard, the alert rules and common charts read: name, type.
 const FAMILIES: [(&str, &str); 72] = [
     ("etcd_server_has_leader", "gauge"),
@@ -161,7 +167,7 @@ async fn what_dashboards_and_alerts_read_is_there_from_the_start() {
         }
     })
     .await;
-    for (name, kind) in FAMILIES {
+    for (name, kind) in FAMILIES.into_iter().filter(|(name, _)| is_measured(name)) {
         assert_eq!(scrape.types.get(name).map(String::as_str), Some(kind), "{name}");
     }
     for (kind, service, method) in [
@@ -383,7 +389,7 @@ async fn every_metric_of_the_dashboard_and_the_alert_rules_is_served() {
         .filter(|word| prefixes.iter().any(|prefix| word.starts_with(prefix)))
         .collect();
     assert!(names.len() > 40, "{names:?}");
-    for name in names {
+    for name in names.into_iter().filter(|name| is_measured(name)) {
         assert!(
             scrape.types.contains_key(name.trim_end_matches("_bucket")),
             "{name}"

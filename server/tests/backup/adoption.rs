@@ -57,7 +57,7 @@ async fn kill_and_recover_copy(members: &mut [Member]) -> State {
         run(
             Path::new("cp"),
             &member.scratch,
-            &format!("-a --sparse=always {0} {0}.copy", member.name),
+            &format!("-a {0} {0}.copy", member.name),
         )
         .expect("cp");
         member.data_dir.set_extension("copy");
@@ -128,7 +128,7 @@ async fn an_adoption_that_crashes_at_any_step_can_be_repeated() {
         if point == "importAfterMoveSegment" && !has_wal_dir {
             continue;
         }
-        run(Path::new("cp"), scratch.path(), "-a --sparse=always m0 copy").unwrap();
+        run(Path::new("cp"), scratch.path(), "-a m0 copy").unwrap();
         member.data_dir = scratch.path().join("copy");
         member.wal_dir = has_wal_dir.then(|| member.data_dir.join("wal"));
         if let Some(wal_dir) = &member.wal_dir {

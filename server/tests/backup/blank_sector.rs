@@ -85,7 +85,7 @@ async fn every_structure_with_one_copy_has_a_remedy() {
         ("incarnations", "incarnations", 0, Remedy::Restored),
         ("adoption", "adopted", 0, Remedy::Shell("rm adopted", "delete it")),
     ] {
-        shell(scratch, "rm -rf m0 e.db; cp -a --sparse=always sound m0");
+        shell(scratch, "rm -rf m0 e.db; cp -a sound m0");
         let directory = member.data_dir.join("member");
         let damaged = fs::File::options()
             .write(true)

@@ -325,7 +325,10 @@ async fn a_directory_that_may_lack_acknowledged_writes_is_refused_unchanged() {
     Client::of(&member).await.put("k", b"newer", 0).await;
     member.kill();
 
-    shell(scratch.path(), "head -c -32 old.db > cut.db; : > empty.db");
+    shell(
+        scratch.path(),
+        "head -c $(($(wc -c < old.db) - 32)) old.db > cut.db; : > empty.db",
+    );
     for (line, why) in [
         ("old.db", "older than this member's log"),
         ("other.db", "another history"),

@@ -218,5 +218,5 @@ async fn a_member_without_its_database_or_its_records_keeps_its_owner_and_its_id
     members[0].data_dir = own;
     shell(scratch.path(), "chown -R 65534 m0/member");
     members[0].restore(&kelson(), LINE).unwrap();
-    shell(scratch.path(), "test $(stat -c %u m0/member/snap/db) = 65534");
+    shell(scratch.path(), "find m0/member/snap/db -user 65534 | grep -q db");
 }

@@ -66,7 +66,7 @@ async fn the_backups_of_another_history_are_kept() {
     let scratch = tempfile::tempdir().unwrap();
     let [mut member] = cluster(scratch.path(), "m");
     assert_eq!(run_with_backups(&mut member, "original", 2).await, 0);
-    shell(scratch.path(), "cp -a --sparse=always m0 copy");
+    shell(scratch.path(), "cp -a m0 copy");
     assert_eq!(run_with_backups(&mut member, "after-the-copy", 2).await, 0);
     assert_kept(&member, &[]);
     for (round, change) in ["revert", "empty", "restore", "rollback"].into_iter().enumerate() {
@@ -101,7 +101,7 @@ async fn unlisted_backups_are_taken_over_only_if_they_lead_up_to_the_data() {
     let unlist = || shell(scratch.path(), "rm m0/member/backups.json");
     run_with_backups(&mut member, "original", 2).await;
     unlist();
-    shell(scratch.path(), "cp -a --sparse=always m0 copy");
+    shell(scratch.path(), "cp -a m0 copy");
     assert_eq!(run_with_backups(&mut member, "upgraded", 2).await, 0);
     assert_kept(&member, &[]);
 

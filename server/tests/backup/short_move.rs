@@ -97,11 +97,11 @@ async fn a_copy_that_is_damaged_foreign_or_of_another_history_is_ignored() {
     member.kill();
     shell(
         scratch.path(),
-        "cp -a --sparse=always m0 original; for name in rows state empty; do cp -a good $name; done",
+        "cp -a m0 original; for name in rows state empty; do cp -a good $name; done",
     );
     shell(
         scratch.path(),
-        "sed -i s/true/null/ state/state; : > empty/copy/db",
+        "sed s/true/null/ good/state > state/state; : > empty/copy/db",
     );
     let mut database = fs::read(scratch.path().join("rows/copy/db")).unwrap();
     (8192..database.len())
@@ -127,7 +127,7 @@ async fn a_copy_that_is_damaged_foreign_or_of_another_history_is_ignored() {
         );
         assert_eq!(Some(state(&member).await), expected, "{copy}");
         member.kill();
-        shell(scratch.path(), "rm -r m0; cp -a --sparse=always original m0");
+        shell(scratch.path(), "rm -r m0; cp -a original m0");
     }
     running.stop().await;
 }
@@ -147,7 +147,7 @@ async fn a_move_on_a_copy_that_crashes_at_any_step_can_be_repeated() {
     for point in points.chain(["adoptAfterTakeCopy"]) {
         shell(
             scratch.path(),
-            "rm -rf m0 copy; cp -a --sparse=always original m0; cp -a m0.shadow copy",
+            "rm -rf m0 copy; cp -a original m0; cp -a m0.shadow copy",
         );
         let mut crashing = command_in(&kelson(), scratch.path());
         member.start_with(

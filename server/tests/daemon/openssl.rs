@@ -20,12 +20,10 @@ struct Workshop(TempDir);
 
 impl Workshop {
     fn new() -> Option<Self> {
-        if std::process::Command::new("openssl")
-            .arg("version")
-            .output()
-            .is_err()
-        {
-            skip("openssl");
+        // On macOS the command is LibreSSL, which lacks Ed25519 and some of the options.
+        let version = std::process::Command::new("openssl").arg("version").output();
+        if !version.is_ok_and(|version| version.stdout.starts_with(b"OpenSSL")) {
+            skip("the openssl command of OpenSSL");
             return None;
         }
         let workshop = Self(tempfile::tempdir().expect("a scratch directory"));

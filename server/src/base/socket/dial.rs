@@ -87,15 +87,24 @@ mod tests {
         let _full = full.listen(0).unwrap();
         let _filler = TcpStream::connect(silent).await.unwrap();
         let _open = open.listen(1).unwrap();
-        let source = IpAddr::from([127, 0, 0, 9]);
-        let racing = race(vec![silent, refusing, live], Some(source));
+        // The loopback interface of macOS has only one IPv4 address.
+        let source = IpAddr::from([127, 0, 0, if cfg!(target_os = "linux") { 9 } else { 1 }]);
+        // Other systems can accept beyond that backlog, and can ignore a SYN for a port that is only bound.
+        let addresses = if cfg!(target_os = "linux") {
+            vec![silent, refusing, live]
+        } else {
+            vec![refusing, live]
+        };
+        let racing = race(addresses, Some(source));
         let stream = tokio::time::timeout(Duration::from_secs(60), racing).await;
         let stream = stream.unwrap().unwrap();
         assert_eq!(stream.peer_addr().unwrap(), live);
         assert_eq!(stream.local_addr().unwrap().ip(), source);
 
-        let error = race(vec![refusing, refusing], None).await.unwrap_err();
-        assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
+        if cfg!(target_os = "linux") {
+            let error = race(vec![refusing, refusing], None).await.unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
+        }
     }
 
     #[test]

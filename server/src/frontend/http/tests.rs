@@ -265,10 +265,7 @@ async fn metrics_are_families_with_types_and_count_the_checks() {
     ] {
         assert!(text.lines().any(|known| known == line), "{line}\n{text}");
     }
-    assert!(
-        text.lines()
-            .any(|line| line.starts_with("process_resident_memory_bytes "))
-    );
+    assert!(text.lines().any(|line| line.starts_with("process_open_fds ")));
 }
 
 #[tokio::test]

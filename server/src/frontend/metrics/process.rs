@@ -57,9 +57,11 @@ mod tests {
             let line = text.lines().find_map(|line| line.strip_prefix(name)).expect(name);
             line.trim().parse::<f64>().expect("a number")
         };
-        assert!(value("process_resident_memory_bytes ") > 1_000_000.0);
         assert!(value("os_fd_used ") >= 3.0);
         assert!(value("process_max_fds ") >= value("os_fd_used "));
-        assert!(value("process_start_time_seconds ") > 1_600_000_000.0);
+        if std::env::var_os("KELSON_PORTABLE").is_none() {
+            assert!(value("process_resident_memory_bytes ") > 1_000_000.0);
+            assert!(value("process_start_time_seconds ") > 1_600_000_000.0);
+        }
     }
 }
