@@ -1,4 +1,5 @@
-{{/* `helm upgrade --reuse-values` keeps the defaults of the release's chart, so a value that 0.3.0 lacks can be missing. */}}
+{{/* `helm upgrade --reuse-values` keeps the defaults of the release's chart, so a value that 0.3.0 lacks can be missing.
+A missing value must mean the behavior of the chart that lacked it. */}}
 
 {{/* The prefix of every object's name. */}}
 {{- define "kelson.name" -}}

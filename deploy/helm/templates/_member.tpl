@@ -90,10 +90,10 @@ spec:
           valueFrom:
             fieldRef: {fieldPath: metadata.uid}
         # Unlike a flag, a variable does not fail an image that is older than the chart.
-        - {name: ETCD_SELF_ADD_REJOIN_DELAY, value: {{ default "5m" .Values.rejoinDelay | quote }}}
-        {{- /* A member refuses a variable whose flag is given too. The value is missing after an upgrade with --reuse-values. */}}
+        - {name: ETCD_SELF_ADD_REJOIN_DELAY, value: {{ default "0s" .Values.rejoinDelay | quote }}}
+        {{- /* A member refuses a variable whose flag is given too. */}}
         {{- $isOverridden := regexMatch "compact-near-quota|ETCD_COMPACT_NEAR_QUOTA" (toJson (list .Values.extraArgs .Values.extraEnv)) }}
-        {{- if not (or $isOverridden (eq (toString .Values.compactNearQuota) "false")) }}
+        {{- if and .Values.compactNearQuota (not $isOverridden) }}
         - {name: ETCD_COMPACT_NEAR_QUOTA, value: "true"}
         {{- end }}
         {{- with .Values.prefixQuotas }}

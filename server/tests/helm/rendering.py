@@ -81,13 +81,19 @@ class Rendering(unittest.TestCase):
         def members(values: dict[str, object]) -> str:
             return render(values)["StatefulSet/kelson"]
 
-        # Helm deletes a key whose value is null, as if the release's chart had never had it.
-        for values in ({}, {"compactNearQuota": None}, {"image": {"tag": "3.7.1-kelson.0.4.0"}}):
+        for values in ({}, {"image": {"tag": "3.7.1-kelson.0.4.0"}}):
             self.assertIn('{name: ETCD_COMPACT_NEAR_QUOTA, value: "true"}', members(values))
             self.assertNotIn("--compact-near-quota", members(values))
-        for values in ({"compactNearQuota": False}, {"extraArgs": ["--compact-near-quota=false"]}):
+        # Helm deletes a key whose value is null, as if the release's chart had never had it.
+        for values in ({"compactNearQuota": False}, {"compactNearQuota": None}, {"extraArgs": ["--compact-near-quota=false"]}):
             self.assertNotIn("ETCD_COMPACT_NEAR_QUOTA", members(values))
         self.assertIn('ETCD_QUOTA_PREFIX_BYTES, value: "/a/*/=100,/b/=-1"', members({"prefixQuotas": ["/a/*/=100", "/b/=-1"]}))
+
+    def test_a_release_without_a_rejoin_delay_gets_none(self) -> None:
+        self.assertIn('REJOIN_DELAY, value: "0s"', render({"rejoinDelay": None})["StatefulSet/kelson"])
+
+    def test_each_tenants_leases_can_be_exempt(self) -> None:
+        self.assertIn('"/*/=100,/*/leases/=-1"', render({"prefixQuotas": ["/*/=100", "/*/leases/=-1"]})["StatefulSet/kelson"])
 
     def test_the_name_and_the_service_can_be_chosen(self) -> None:
         objects = render({"fullnameOverride": "store", "service": {"type": "LoadBalancer", "annotations": {"internal": "yes"}}})
