@@ -9,7 +9,8 @@ use super::binary::{Binary, notices};
 use super::manual;
 use super::tree::{Tree, gzip, read};
 
-/// The files of `deploy/systemd/` that go to `/etc/kelson/`. dpkg keeps an operator's changes to them.
+/// The files of `deploy/systemd/` that `postinst` copies to `/etc/kelson/` at the first installation. They are no conffiles,
+/// because dpkg would then replace them in an upgrade, or ask whether to.
 const CONFIGURATION: [&str; 2] = ["kelson.env", "kelson.yaml"];
 
 /// Returns the package. `root` is the workspace.
@@ -37,17 +38,15 @@ pub fn build(root: &Path, binary: &Binary) -> Result<Vec<u8>> {
         data.file(&format!("usr/share/doc/kelson/copyright.{package}"), 0o644, text);
     }
     data.copy_directory("usr/share/doc/kelson/docs", &root.join("docs"))?;
-    let mut conffiles = String::new();
+    data.directory("etc/kelson", 0o755, 0);
     for name in CONFIGURATION {
-        let path = format!("/etc/kelson/{name}");
+        let path = format!("usr/share/kelson/{name}");
         data.file(&path, 0o644, source(&format!("deploy/systemd/{name}"))?);
-        conffiles += &format!("{path}\n");
     }
     let data = data.tar()?;
 
     let mut control = Tree::new(binary.modified);
     control.file("control", 0o644, control_file(binary, data.len())?);
-    control.file("conffiles", 0o644, conffiles);
     for script in ["postinst", "prerm", "postrm"] {
         control.file(script, 0o755, source(&format!("deploy/debian/{script}"))?);
     }
