@@ -8,6 +8,8 @@ mod deb;
 mod image;
 mod manual;
 mod tree;
+#[cfg(test)]
+mod upgrade_tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;

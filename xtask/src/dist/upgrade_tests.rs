@@ -1,0 +1,247 @@
+//! Upgrades the Debian package and the Helm chart from each of the last two releases, and compares the settings before and after.
+//!
+//! The releases' files come from git, and no server is built or run. `KELSON_UPGRADE_TO=VERSION` upgrades to that release instead of
+//! the working tree.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use kelson_server::config::Settings;
+use tempfile::TempDir;
+
+use super::architecture::Architecture;
+use super::binary::Binary;
+use super::deb;
+use crate::release;
+
+/// dpkg on the directory `root`, with nobody at the terminal and without the answers of this machine's configuration.
+const DPKG: &str = "PATH=$PWD/stubs:$PATH:/usr/sbin:/sbin dpkg --root=$PWD/root --log=log \
+                    --force-not-root,script-chrootless,depends --refuse-confold,confnew,confdef";
+
+fn workspace() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+/// Runs `script` in `directory`, and returns its output.
+fn shell(directory: &Path, script: &str) -> String {
+    let mut shell = Command::new("sh");
+    let output = shell
+        .args(["-ec", script])
+        .current_dir(directory)
+        .env("WORKSPACE", workspace())
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{script}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Returns the version of each of the last two releases, and a directory with its sources in `old` and those of the target in `new`.
+fn upgrades() -> Vec<(String, TempDir)> {
+    let extract = |name: &str, version: &str| {
+        let (commit, paths) = (
+            release::commit_of(&workspace(), version).unwrap(),
+            "deploy docs xtask LICENSE CHANGELOG.md",
+        );
+        format!("mkdir {name}; git -C \"$WORKSPACE\" archive {commit} {paths} | tar -x -C {name}")
+    };
+    let target = match std::env::var("KELSON_UPGRADE_TO") {
+        Ok(version) => extract("new", &version),
+        Err(_) => "ln -s \"$WORKSPACE\" new".to_owned(),
+    };
+    let prepare = |(version, _): &(String, String)| {
+        let scratch = tempfile::tempdir().unwrap();
+        shell(scratch.path(), &format!("{}; {target}", extract("old", version)));
+        (version.clone(), scratch)
+    };
+    release::all(&workspace()).unwrap()[..2]
+        .iter()
+        .map(prepare)
+        .collect()
+}
+
+/// Builds `NAME.deb` in `scratch` from the sources in `NAME`, with a small program in place of the server.
+fn package(scratch: &Path, name: &str, version: &str) {
+    let (sources, contents) = (scratch.join(name), fs::read("/bin/true").unwrap());
+    let binary = Binary {
+        path: "/bin/true".into(),
+        architecture: Architecture::of_program(&contents).unwrap(),
+        contents,
+        modified: 0,
+        version: version.to_owned(),
+        commit: String::new(),
+        etcd_version: String::new(),
+        help: String::new(),
+        commands: String::new(),
+    };
+    fs::write(
+        scratch.join(format!("{name}.deb")),
+        deb::build(&sources, &binary).unwrap(),
+    )
+    .unwrap();
+    // Releases up to 0.5.0 ship the configuration as conffiles. Their scripts leave it alone, and would act outside dpkg's --root.
+    if fs::read_to_string(sources.join("xtask/src/dist/deb.rs"))
+        .unwrap()
+        .contains("\"conffiles\"")
+    {
+        let repack = format!(
+            "dpkg-deb --raw-extract {name}.deb tree; mv tree/usr/share/kelson/* tree/etc/kelson; rm tree/DEBIAN/p*
+             printf '/etc/kelson/kelson.%s\\n' env yaml > tree/DEBIAN/conffiles
+             dpkg-deb -Znone --build tree {name}.deb; rm -r tree"
+        );
+        shell(scratch, &repack);
+    }
+}
+
+/// Creates an empty system in `root`. The service's user appears to exist, so that no script adds it to this machine.
+fn new_system(scratch: &Path) {
+    shell(
+        scratch,
+        "rm -rf root; mkdir -p stubs root/var/lib/dpkg root/var/lib/kelson root/etc/kelson
+         touch root/var/lib/dpkg/status root/var/lib/kelson/data; ln -sf /bin/true stubs/getent",
+    );
+}
+
+/// Returns the names and the contents of the files in `/etc/kelson`.
+fn configuration(scratch: &Path) -> String {
+    shell(scratch, "grep -rn '' root/etc/kelson | sort")
+}
+
+/// Returns the settings that a member gets from the installed unit, its variables and its configuration file.
+fn effective_settings(scratch: &Path) -> Settings {
+    let variables = shell(
+        scratch,
+        "sed -n s/^Environment=//p root/lib/systemd/system/kelson.service
+         sed \"/^#/d; s,=/etc/,=$PWD/root/etc/,\" root/etc/kelson/kelson.env",
+    );
+    let pairs = variables.lines().filter_map(|line| line.split_once('='));
+    let environment = Vec::from_iter(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    Settings::load(&[], &environment, || None).unwrap().0
+}
+
+#[test]
+#[ignore = "needs dpkg and the git history"]
+fn the_package_keeps_its_settings_through_an_upgrade_and_a_rollback() {
+    for (version, scratch) in upgrades() {
+        let scratch = scratch.path();
+        package(scratch, "old", &version);
+        package(scratch, "new", "999");
+        for edit in [
+            "echo 'name: edited' >> kelson.yaml; echo ETCD_QUOTA_BACKEND_BYTES=123456789 >> kelson.env",
+            "rm kelson.yaml; echo ETCD_NAME=edited > kelson.env",
+            ": unedited",
+        ] {
+            new_system(scratch);
+            shell(
+                scratch,
+                &format!("{DPKG} --install old.deb; cd root/etc/kelson; {edit}"),
+            );
+            let before = (effective_settings(scratch), configuration(scratch));
+            for step in [
+                "--install new.deb",
+                "--install new.deb",
+                "--force-confold --install old.deb",
+            ] {
+                shell(
+                    scratch,
+                    &format!("{DPKG} {step}; rm -f root/etc/kelson/*.dpkg-dist"),
+                );
+                assert_eq!(effective_settings(scratch), before.0, "{version}, {edit}, {step}");
+                // An older package can put back a file that was deleted.
+                assert!(
+                    step.ends_with("old.deb") || configuration(scratch) == before.1,
+                    "{version}, {edit}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs dpkg and the git history"]
+fn the_first_installation_adds_only_missing_files_and_only_a_purge_deletes_them() {
+    let (_, scratch) = upgrades().remove(0);
+    let scratch = scratch.path();
+    package(scratch, "new", "999");
+    new_system(scratch);
+    shell(scratch, "echo 'name: provisioned' > root/etc/kelson/kelson.yaml");
+    shell(
+        scratch,
+        &format!("{DPKG} --install new.deb; {DPKG} --remove kelson; {DPKG} --install new.deb"),
+    );
+    assert_eq!(effective_settings(scratch).config.name, "provisioned");
+    shell(
+        scratch,
+        &format!("{DPKG} --purge kelson; test ! -e root/etc/kelson; test -e root/var/lib/kelson/data"),
+    );
+    shell(
+        scratch,
+        &format!("{DPKG} --install new.deb; cmp root/etc/kelson/kelson.yaml new/deploy/systemd/kelson.yaml"),
+    );
+}
+
+#[test]
+#[ignore = "needs helm and the git history"]
+fn the_chart_keeps_its_settings_through_an_upgrade_that_reuses_the_values() {
+    for (version, scratch) in upgrades() {
+        // --reuse-values replaces the chart's defaults by those of the installed release.
+        shell(
+            scratch.path(),
+            "cp -R new/deploy/helm reused; cp old/deploy/helm/values.yaml reused",
+        );
+        for edit in [
+            "--set-string autoCompactionRetention=0",
+            "--set replicaCount=5,rejoinDelay=9m,archive.url=file:///archive,auth.enabled=true,auth.existingSecret=root",
+            "--set 'extraArgs={--quota-backend-bytes=123456789}'",
+        ] {
+            let render = |chart| {
+                format!(
+                    "helm template kelson {chart} --kube-version 1.34.0 --show-only templates/statefulset.yaml --set image.tag=same {edit}"
+                )
+            };
+            let (before, after) = (render("old/deploy/helm"), render("reused --is-upgrade"));
+            shell(
+                scratch.path(),
+                &format!("{before} > {version}; {after} > upgraded; diff -I '^ *#' {version} upgraded >&2"),
+            );
+        }
+    }
+}
+
+/// Returns the default of each flag in the reference below `sources`. A test of the server keeps that page equal to the code.
+fn flag_defaults(sources: &Path) -> BTreeMap<String, String> {
+    let row = |line: &str| {
+        let (flag, rest) = line.strip_prefix("| `--")?.split_once("` |")?;
+        Some((format!("`--{flag}`"), rest.split_once('|')?.0.trim().to_owned()))
+    };
+    fs::read_to_string(sources.join("docs/flags.md"))
+        .unwrap()
+        .lines()
+        .filter_map(row)
+        .collect()
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn the_manual_lists_each_flag_whose_default_has_changed() {
+    let page = fs::read_to_string(workspace().join("docs/upgrades.md")).unwrap();
+    let list = page
+        .split("\n## ")
+        .find(|section| section.starts_with("Defaults that"))
+        .unwrap();
+    for (version, scratch) in upgrades() {
+        let [old, new] = ["old", "new"].map(|name| flag_defaults(&scratch.path().join(name)));
+        assert!(old.len() > 100);
+        for (flag, default) in old {
+            assert!(
+                new.get(&flag) == Some(&default) || list.contains(&flag),
+                "{flag} was {default} in {version}"
+            );
+        }
+    }
+}
