@@ -1,7 +1,7 @@
 //! The replicated state machine: openraft's interface to [`Store`].
 //!
 //! This file applies committed entries in memory, and delivers their outcomes, lease changes and [`hashes`].
-//! An entry that can take long is applied on the blocking pool, so that heartbeats and reads go on.
+//! An entry that can take long, or that needs the disk, is applied on the blocking pool, so that heartbeats and reads go on.
 //! [`storage_thread`] writes the applied state to the database in the background, and [`backpressure`] slows apply to
 //! its pace. [`snapshot`] presents its durable checkpoints to openraft as snapshots, and installs those from the leader.
 
@@ -26,6 +26,7 @@ use kelson_storage::limits::{CacheBudget, UNWRITTEN_BYTES_MAX};
 use kelson_storage::revision::LogPosition;
 use kelson_storage::store::outcome::Outcome;
 use kelson_storage::store::{ApplySink, DecodedBatch, MemberRecord, ResponseReads, Store};
+use kelson_storage::sys::budget;
 use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
@@ -160,7 +161,14 @@ struct Commands {
 }
 
 impl Commands {
-    fn apply(self, store: &mut Store, feeds: &Feeds, metrics: &Metrics) -> Result<(), Fault> {
+    /// Applies the entry. With `prefetches`, it waits for the disk before it takes the state lock, which every read needs.
+    fn apply(
+        self,
+        store: &mut Store,
+        feeds: &Feeds,
+        metrics: &Metrics,
+        prefetches: bool,
+    ) -> Result<(), Fault> {
         fail_point!("beforeApplyOneEntryNormal");
         let tally = Tally::of(&self.proposals);
         let mut sink = Sink {
@@ -169,6 +177,9 @@ impl Commands {
             began: self.began,
         };
         let decoded = self.decoded.unwrap_or_else(|| DecodedBatch::of(&self.proposals));
+        if prefetches && decoded.reads_values() {
+            store.reader().prefetch_for(&decoded)?;
+        }
         store.apply_decoded(self.at, decoded, &mut sink)?;
         metrics.apply.observe(&sink.tally, self.began.elapsed());
         Ok(())
@@ -307,21 +318,26 @@ impl StateMachine {
     }
 
     async fn apply_commands(&mut self, commands: Commands) -> Result<(), Blocked> {
-        if commands
-            .decoded
-            .as_ref()
-            .is_some_and(|decoded| !decoded.is_long())
+        let store = self.store.as_mut().expect("no other method is in progress");
+        let is_cached = |decoded| {
+            matches!(
+                budget::without_waiting(|| store.reader().prefetch_for(decoded)),
+                Ok(Ok(()))
+            )
+        };
+        if let Some(decoded) = &commands.decoded
+            && !decoded.is_long()
+            && (!decoded.reads_values() || is_cached(decoded))
         {
-            let store = self.store.as_mut().expect("no other method is in progress");
             return commands
-                .apply(store, &self.feeds, &self.metrics)
+                .apply(store, &self.feeds, &self.metrics, false)
                 .map_err(Blocked::Fault);
         }
         // Reads that wait for the preceding entries need not wait for this one.
         self.publish();
         let mut store = self.store.take().expect("no other method is in progress");
         let (feeds, metrics) = (self.feeds.clone(), self.metrics.clone());
-        let apply = move || commands.apply(&mut store, &feeds, &metrics).map(|()| store);
+        let apply = move || commands.apply(&mut store, &feeds, &metrics, true).map(|()| store);
         self.store = Some(self.executor.blocking_as(Job::LongCall, apply).await?);
         Ok(())
     }

@@ -30,6 +30,10 @@ pub(crate) trait Source: Past + Send + Sync + 'static {
     fn ring(&self, from: u64, present: u64) -> RingRead;
     /// Reads about `bytes` of the past events of `span`, from revision `from` on. It may block on the disk.
     fn history(&self, span: Span<'_>, from: u64, bytes: usize) -> Result<SpanHistory, ReadError>;
+    /// Brings the records of `revisions` into the page cache. It may block on the disk.
+    fn prefetch(&self, _revisions: &[Revision]) -> Result<(), Fault> {
+        Ok(())
+    }
     /// Returns the compaction revision, below which history cannot be read; 0 if there is none.
     fn compacted(&self) -> u64;
     /// Returns the users and roles; `None` if the source has none.
@@ -68,6 +72,10 @@ impl Source for StoreSource {
 
     fn history(&self, span: Span<'_>, from: u64, bytes: usize) -> Result<SpanHistory, ReadError> {
         self.reader.history_of(span, from, bytes)
+    }
+
+    fn prefetch(&self, revisions: &[Revision]) -> Result<(), Fault> {
+        self.reader.prefetch(revisions)
     }
 
     fn compacted(&self) -> u64 {

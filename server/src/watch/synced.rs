@@ -4,7 +4,8 @@ use bytes::Bytes;
 use kelson_proto::etcdserverpb::WatchResponse;
 use kelson_storage::error::Fault;
 use kelson_storage::mutant;
-use kelson_storage::store::outcome::EventBatch;
+use kelson_storage::revision::Revision;
+use kelson_storage::store::outcome::{Event, EventBatch};
 
 use super::encode::{Encoder, Past};
 use super::hub::{Hub, header, push};
@@ -13,7 +14,7 @@ use super::watchers::{Place, Selected, Slot};
 
 impl Hub {
     /// Delivers the next revision from the ring. A watcher whose queue is full becomes unsynced and reads the
-    /// revision from history later, so no event is lost.
+    /// revision from history later, so no event is lost. After an error nothing is delivered, and the call can be repeated.
     pub(crate) fn applied(
         &mut self,
         batch: &EventBatch,
@@ -21,7 +22,8 @@ impl Hub {
         past: &impl Past,
     ) -> Result<(), Fault> {
         assert_eq!(batch.revision, self.next, "the ring skipped a revision");
-        self.select_synced(batch, past)?;
+        self.select_synced(batch, past)
+            .inspect_err(|_| self.selected.clear())?;
         self.next += 1;
         let mut selected = std::mem::take(&mut self.selected);
         selected.sort_by_key(|one| one.watcher);
@@ -31,6 +33,15 @@ impl Hub {
         selected.clear();
         self.selected = selected;
         Ok(())
+    }
+
+    /// Returns the revisions of the previous records that the synced watchers of `events` ask for.
+    pub(crate) fn wanted_previous<'e>(&mut self, events: impl Iterator<Item = &'e Event>) -> Vec<Revision> {
+        let wanted = events.filter(|event| {
+            self.synced.matches(&event.key, &mut self.matched);
+            self.matched.iter().any(|slot| self.watchers.at(*slot).prev_kv)
+        });
+        wanted.filter_map(|event| event.previous).collect()
     }
 
     fn select_synced(&mut self, batch: &EventBatch, past: &impl Past) -> Result<(), Fault> {

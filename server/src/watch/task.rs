@@ -1,6 +1,6 @@
 //! [`HubTask`]: the task that owns the hub. It wakes when apply advances, when a stream sends a message, when a read of
 //! history ends, or when a progress notification is due. It works in bounded slices so that it never blocks the runtime
-//! for long. A revision is never split, so a large one is handled on the blocking pool.
+//! for long. A revision is never split, so a large one is handled on the blocking pool. So is a slice whose `prev_kv` needs the disk.
 //!
 //! The task reads no history itself. That happens on the blocking pool, so catching up does not delay synced watchers. Only a
 //! watcher's last few events come from the ring, and are encoded here as those of a synced watcher are.
@@ -16,13 +16,14 @@ use futures::{FutureExt, StreamExt};
 use kelson_storage::error::Fault;
 use kelson_storage::store::event_ring::RingRead;
 use kelson_storage::store::outcome::EventBatch;
+use kelson_storage::sys::budget;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinError;
 use tokio::time::Instant;
 use tracing::{debug, error};
 
 use super::WatchCounts;
-use super::history::{FinishedTurn, HistoryReader};
+use super::history::{FinishedTurn, HistoryReader, Outcome};
 use super::hub::{Hub, Identity};
 use super::source::Source;
 use super::stream::{Message, StreamId};
@@ -158,16 +159,23 @@ impl<S: Source> HubTask<S> {
         self.take_ring();
         self.enforce_permissions();
         let events = self.pending.front().map_or(0, |batch| batch.events.len());
-        if events <= LARGE_REVISION_EVENTS {
-            self.deliver_pending()?;
-        } else {
-            let deliver = move || self.deliver_pending().map(|()| self);
+        let is_large = events > LARGE_REVISION_EVENTS;
+        if is_large || !self.deliver_if_cached()? {
+            let deliver = move || {
+                if !is_large || !self.deliver_if_cached()? {
+                    self.prefetch_pending()?;
+                    self.deliver_pending()?;
+                }
+                Ok::<_, Fault>(self)
+            };
             self = output_of(spawn_blocking(deliver)).await?;
         }
         for message in std::mem::take(&mut self.messages) {
             self.on_message(message);
         }
-        self.finish_reads()?;
+        while let Some(read) = (self.ended_read.take()).or_else(|| self.reads.next().now_or_never()?) {
+            self = self.finish_read(read?).await?;
+        }
         self.begin_reads();
         self.progress_ticks();
         let busy = !self.pending.is_empty() || !self.inbox.is_empty();
@@ -202,19 +210,33 @@ impl<S: Source> HubTask<S> {
         }
     }
 
+    /// Delivers a slice of revisions. Returns false if it has stopped before a revision whose `prev_kv` needs the disk.
+    fn deliver_if_cached(&mut self) -> Result<bool, Fault> {
+        budget::without_waiting(|| self.deliver_pending()).map_or(Ok(false), |result| result.map(|()| true))
+    }
+
+    /// Reads the previous records of the next slice concurrently. Delivery would wait for the disk once for each.
+    fn prefetch_pending(&mut self) -> Result<(), Fault> {
+        let first = self.pending.front().map_or(0, |batch| batch.events.len());
+        let events = self.pending.iter().flat_map(|batch| &batch.events);
+        let mut revisions = self.hub.wanted_previous(events.take(first.max(SLICE_EVENTS)));
+        revisions.sort_unstable();
+        self.source.prefetch(&revisions)
+    }
+
     fn deliver_pending(&mut self) -> Result<(), Fault> {
         let present = self.source.present();
         let mut events = 0;
         while events < SLICE_EVENTS {
-            let Some(batch) = self.pending.pop_front() else {
+            let Some(batch) = self.pending.front() else {
                 break;
             };
             if events > 0 && batch.events.len() > LARGE_REVISION_EVENTS {
-                self.pending.push_front(batch);
                 break;
             }
             events += batch.events.len().max(1);
-            self.hub.applied(&batch, present, &*self.source)?;
+            self.hub.applied(batch, present, &*self.source)?;
+            self.pending.pop_front();
         }
         Ok(())
     }
@@ -245,12 +267,18 @@ impl<S: Source> HubTask<S> {
         }
     }
 
-    /// Delivers the events of the reads of history that have ended.
-    fn finish_reads(&mut self) -> Result<(), Fault> {
-        while let Some(read) = (self.ended_read.take()).or_else(|| self.reads.next().now_or_never()?) {
-            self.hub.finish_turns(read?, &*self.source)?;
+    /// Delivers the events of a read of history. A watcher that has caught up gets the ring's events too, whose `prev_kv` may need the disk.
+    async fn finish_read(mut self, turns: Vec<FinishedTurn>) -> Result<Self, Fault> {
+        let may_read = |(turn, outcome): &FinishedTurn| {
+            turn.interest.prev_kv && matches!(outcome, Outcome::Events { is_last: true, .. })
+        };
+        let may_wait = turns.iter().any(may_read);
+        let finish = move || self.hub.finish_turns(turns, &*self.source).map(|()| self);
+        if may_wait {
+            output_of(spawn_blocking(finish)).await
+        } else {
+            finish()
         }
-        Ok(())
     }
 
     /// Starts reads of history for the unsynced watchers whose turn it is.

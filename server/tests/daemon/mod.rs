@@ -2,6 +2,8 @@
 
 mod auth;
 mod chains;
+#[cfg(target_os = "linux")]
+mod cold_reads;
 mod command_line;
 mod common_names;
 mod config_file;

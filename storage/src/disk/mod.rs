@@ -64,6 +64,13 @@ pub trait Disk: Send + Sync + 'static {
 pub trait DiskFile: Send + Sync + std::fmt::Debug + 'static {
     /// Fills `buffer` from `offset`; an end of file before that is an error of kind `UnexpectedEof`.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
+    /// Fills `buffer` from `offset` and returns `true`, or returns `false` if that would wait for the device. It fails if the disk
+    /// cannot tell.
+    fn read_cached_at(&self, _buffer: &mut [u8], _offset: u64) -> io::Result<bool> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Announces a read of `bytes`, so that the device can serve several reads concurrently.
+    fn read_ahead(&self, _bytes: Range<u64>) {}
     /// Writes all of `data` at `offset`, growing the file as needed.
     fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()>;
     /// As [`DiskFile::write_all_at`], for what is synced next and not read soon: hands it to the device and keeps it out of the

@@ -211,6 +211,14 @@ impl DiskFile for RealFile {
         self.file.read_exact_at(buffer, offset)
     }
 
+    fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
+        platform().read_cached(&self.file, buffer, offset)
+    }
+
+    fn read_ahead(&self, bytes: Range<u64>) {
+        platform().read_ahead(&self.file, bytes);
+    }
+
     fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         self.changing().write_all_at(data, offset)
     }

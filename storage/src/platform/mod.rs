@@ -34,6 +34,14 @@ pub(crate) fn platform() -> &'static dyn Platform {
 
 /// The calls on files and threads that POSIX does not offer.
 pub(crate) trait Platform {
+    /// Fills `buffer` from the page cache and returns whether all of it was there, or fails with [`io::ErrorKind::Unsupported`].
+    fn read_cached(&self, _file: &File, _buffer: &mut [u8], _offset: u64) -> io::Result<bool> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Starts to read `bytes` into the page cache, or leaves them to the next read.
+    fn read_ahead(&self, _file: &File, _bytes: Range<u64>) {}
+
     /// Allocates the blocks of the first `length` bytes, or fails with [`io::ErrorKind::Unsupported`].
     fn allocate(&self, _file: &File, _length: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())

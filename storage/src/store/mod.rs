@@ -30,6 +30,8 @@
 mod apply;
 #[cfg(test)]
 mod archive_tests;
+#[cfg(test)]
+mod budget_tests;
 mod builder;
 mod checkpoint;
 pub mod event_ring;

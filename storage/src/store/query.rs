@@ -246,6 +246,10 @@ impl Records for Unshared<'_> {
         self.0.at_or_below(keys, main)
     }
 
+    fn before_deletion(&self, keys: &[Newest]) -> Vec<Option<Revision>> {
+        self.0.before_deletion(keys)
+    }
+
     fn count_change(&self, from: u64, to: u64, span: Span<'_>, changes_max: usize) -> Option<i64> {
         self.0.count_change(from, to, span, changes_max)
     }

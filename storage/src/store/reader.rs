@@ -14,7 +14,7 @@ use super::pins::{Pin, WaitingCompaction};
 use super::query::{Basis, RangeQuery, named_revision};
 use super::response::DeferredResponse;
 use super::state::row_missing;
-use super::{HashKv, LeaseForecast, Operations, ReadError, Shared, UnappliedLeases, hash};
+use super::{DecodedBatch, HashKv, LeaseForecast, Operations, ReadError, Shared, UnappliedLeases, hash};
 use crate::archive::{Feed, Timeline};
 use crate::auth::{Actor, Auth};
 use crate::command::{AlarmKind, Command, Range, Txn};
@@ -30,6 +30,9 @@ use crate::tables::{DatabaseSize, Row, RowSize, Tables};
 
 /// Most records looked up in memory before the state lock is released to apply.
 const ROWS_PER_LOCK: usize = 1024;
+
+/// Most records that a prefetch reads concurrently. Large records are in memory together.
+const PREFETCHED_ROWS_MAX: usize = 32;
 
 /// A read handle on the store's current state. It is cheap to clone and can be shared between threads.
 #[derive(Clone)]
@@ -363,6 +366,21 @@ impl StoreReader {
         Ok(row.map(|row| row.kv.clone()))
     }
 
+    /// Brings the records of `revisions` into the page cache, so that a later read of them does not wait for the disk.
+    pub fn prefetch(&self, revisions: &[Revision]) -> Result<(), Fault> {
+        let mut batches = revisions.chunks(PREFETCHED_ROWS_MAX);
+        batches.try_for_each(|batch| self.shared.look_up(batch, |_| (), drop).map(drop))
+    }
+
+    /// Prefetches the values that applying `batch` reads while it holds the state lock.
+    pub fn prefetch_for(&self, batch: &DecodedBatch) -> Result<(), Fault> {
+        let revision_of = |key: &Bytes| {
+            let meta = self.shared.state.lock().index.get(key)?;
+            meta.live.then_some(meta.modified)
+        };
+        self.prefetch(&Vec::from_iter(batch.value_keys.iter().filter_map(revision_of)))
+    }
+
     /// Returns the number of changes in main revision `main`; 0 if a compaction has passed it.
     pub fn changes_in(&self, main: u64) -> u64 {
         self.shared.state.lock().history.links(main)
@@ -436,6 +454,12 @@ impl Records for Shared {
 
     fn at_or_below(&self, keys: &[Newest], main: u64) -> Vec<Option<Revision>> {
         self.state.lock().at_or_below(keys, main)
+    }
+
+    fn before_deletion(&self, keys: &[Newest]) -> Vec<Option<Revision>> {
+        let history = &self.state.lock().history;
+        let before = |key: &Newest| (key.create == 0).then(|| history.previous(key.modified))?;
+        keys.iter().map(before).collect()
     }
 
     fn count_change(&self, from: u64, to: u64, span: Span<'_>, changes_max: usize) -> Option<i64> {

@@ -29,6 +29,7 @@ use crate::mvcc::live_changes::LiveChanges;
 use crate::mvcc::overlay::Overlay;
 use crate::mvcc::range::{Newest, Reading, Records, Span};
 use crate::revision::{LogPosition, Revision};
+use crate::sys::budget;
 use crate::tables::{Meta, Row, Tables};
 
 /// Everything that apply changes. At most one revision is in progress (in `events`). Unless `settled_root` is
@@ -254,6 +255,9 @@ impl Records for State {
                 revision = Revision::new(newest.create, 0);
             }
             while revision.main > main {
+                if !budget::step() {
+                    return None;
+                }
                 revision = self.history.previous(revision)?;
             }
             Some(revision)

@@ -1,6 +1,7 @@
 //! CPU and scheduler facilities: hardware-accelerated [CRC-32C](self::crc32c), memory prefetching, dictionary
-//! training, and [throttling](throttle) of background threads. None of them changes a result.
+//! training, [budgets](budget) for reads, and [throttling](throttle) of background threads. None of them changes a result.
 
+pub mod budget;
 pub mod crc32c;
 pub(crate) mod prefetch;
 pub mod throttle;

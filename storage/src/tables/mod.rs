@@ -60,7 +60,10 @@ pub use schema::meta::Meta;
 pub use schema::row::{Row, RowSize};
 use write::{Ledger, write_batch};
 
-/// Number of requested rows below which a list always uses point lookups.
+/// Number of requested rows from which their uncached pages are read concurrently.
+const ANNOUNCED_ROWS_MIN: usize = 8;
+
+/// Number of requested rows below which a bulk read saves no CPU time.
 const BULK_ROWS_MIN: u64 = 64;
 
 /// Table bytes per requested row above which a short list uses point lookups; about 33% of the data below one
@@ -402,7 +405,12 @@ impl Tables {
 
     /// Returns the row of `revision`, or `None` if it was never written or a compaction deleted it.
     pub fn read(&self, revision: Revision) -> Result<Option<Row>, Fault> {
-        self.newest().row(revision)
+        let newest = self.newest();
+        let mut cached = None;
+        if newest.engine.file.must_not_wait() {
+            newest.look_up_in_bulk(&[revision], |_, row| cached = Some(row))?;
+        }
+        cached.map_or_else(|| newest.row(revision), |row| Ok(Some(row)))
     }
 
     /// Calls `found`, in any order, with each row of `revisions` and its index in that slice, which must be
@@ -413,15 +421,25 @@ impl Tables {
         revisions: &[Revision],
         mut found: impl FnMut(usize, Row),
     ) -> Result<(), Fault> {
-        let mut is_missing = vec![true; revisions.len()];
-        if let Some(bulk) = self.bulk_for(revisions.len()) {
+        if revisions.is_empty() {
+            return Ok(());
+        }
+        let (newest, mut is_missing) = (self.newest(), vec![true; revisions.len()]);
+        let file = &newest.engine.file;
+        // Unlike redb, the bulk reader can give up on an uncached page, and can read many such pages concurrently.
+        let avoids_waits =
+            file.must_not_wait() || (file.can_read_cached && revisions.len() >= ANNOUNCED_ROWS_MIN);
+        if let Some(bulk) = self
+            .bulk_for(revisions.len())
+            .as_ref()
+            .or(avoids_waits.then_some(&newest))
+        {
             bulk.look_up_in_bulk(revisions, |place, row| {
                 is_missing[place] = false;
                 found(place, row);
             })?;
         }
         // The remaining rows are newer than the durable commit, corrupt or absent.
-        let newest = self.newest();
         for (place, revision) in revisions.iter().enumerate() {
             if is_missing[place]
                 && let Some(row) =

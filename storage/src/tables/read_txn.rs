@@ -23,6 +23,7 @@ use super::schema::row::{self, Entry, Row, RowSize, Stored};
 use crate::encoding::COMPRESSED_BYTES_MAX;
 use crate::error::Fault;
 use crate::revision::Revision;
+use crate::sys::budget;
 
 type RevisionTable = ReadOnlyTable<RevisionKey, &'static [u8]>;
 type PieceTable = ReadOnlyTable<PieceKey, &'static [u8]>;
@@ -134,6 +135,9 @@ impl ReadTxn {
         revision: Revision,
         read: impl FnOnce(&[u8]) -> Result<T, Fault>,
     ) -> Result<Option<T>, Fault> {
+        if self.file.must_not_wait() {
+            return Err(budget::give_up(self.path()));
+        }
         match self.revisions.get(&revision.to_bytes()) {
             Ok(found) => found.map(|value| read(value.value())).transpose(),
             Err(error) => Err(fault(&self.file, error)),

@@ -11,6 +11,7 @@ use kelson_storage::command::Command;
 use kelson_storage::error::Fault;
 use kelson_storage::store::outcome::{Applied, Outcome};
 use kelson_storage::store::{ReadError, ResponseReads, StoreReader};
+use kelson_storage::sys::budget::{self, Exceeded};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -49,6 +50,9 @@ const COMMAND_OVERHEAD_BYTES: usize = 18;
 /// Number of long lists that may each hold a window of records in memory, which bounds what slow clients can take. The
 /// others read one chunk at a time, at a higher cost.
 const WINDOWS_MAX: usize = 3;
+
+/// Number of short reads that may wait for the disk concurrently. It is the queue depth that a solid-state disk needs.
+const COLD_READS_MAX: usize = 32;
 
 /// The cost of one long read, in bytes. What it really takes is not known in advance.
 const LONG_READ_COST_BYTES: u64 = 256 * 1024;
@@ -122,6 +126,7 @@ pub(crate) struct Shared {
     pub(super) snapshots: Arc<Semaphore>,
     ids: Mutex<StdRng>,
     windows: Arc<Semaphore>,
+    cold_reads: Arc<Semaphore>,
 }
 
 impl ServiceContext {
@@ -172,6 +177,7 @@ impl ServiceContext {
                 ids: Mutex::new(StdRng::seed_from_u64(seed)),
                 fairness: Arc::new(Fairness::new(LONG_READS_MAX)),
                 windows: Arc::new(Semaphore::new(WINDOWS_MAX)),
+                cold_reads: Arc::new(Semaphore::new(COLD_READS_MAX)),
             }),
         };
         (context, reported)
@@ -313,6 +319,38 @@ impl ServiceContext {
                 ClientError::Stopped
             }
         }
+    }
+
+    /// Runs a read that is likely to be short on this thread. If it turns out to need the disk or many steps, it is repeated on another.
+    pub(super) async fn short_read<T: Send + 'static>(
+        &self,
+        read: impl Fn() -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, ClientError> {
+        match budget::without_waiting(&read) {
+            Ok(result) => result.map_err(|error| self.read_failed(error)),
+            Err(exceeded) => Box::pin(self.repeat_read(exceeded, Box::new(read))).await,
+        }
+    }
+
+    /// Repeats a read that has `exceeded` its budget on the blocking pool. One that only needs the disk does not queue behind long reads.
+    pub(super) async fn repeat_read<T: Send + 'static>(
+        &self,
+        exceeded: Exceeded,
+        mut read: Box<dyn Fn() -> Result<T, ReadError> + Send>,
+    ) -> Result<T, ClientError> {
+        if exceeded == Exceeded::Disk {
+            let permit = self.shared.cold_reads.clone().acquire_owned().await;
+            let reading = spawn_blocking(move || {
+                let _permit = permit;
+                (budget::in_few_steps(&read), read)
+            });
+            let attempt;
+            (attempt, read) = reading.await.map_err(|_| ClientError::Stopped)?;
+            if let Ok(result) = attempt {
+                return result.map_err(|error| self.read_failed(error));
+            }
+        }
+        self.long_read(read).await
     }
 
     /// Runs a long read on the blocking pool. It completes even if the caller is cancelled.

@@ -22,6 +22,7 @@ use crate::command::{Range, SortOrder, SortTarget};
 use crate::error::Fault;
 use crate::key_value::KeyValue;
 use crate::revision::Revision;
+use crate::sys::budget;
 use crate::tables::{Row, RowSize};
 
 /// Index entries looked at before their records are looked up, all at once.
@@ -110,7 +111,7 @@ impl<'a> Span<'a> {
                 }
             }
             Self::From(start, Some(end)) if end <= start => {}
-            Self::From(start, end) => root.for_each(start, *end, visit),
+            Self::From(start, end) => root.for_each(start, *end, budgeted(visit)),
         }
     }
 
@@ -118,7 +119,20 @@ impl<'a> Span<'a> {
         match self {
             Self::Key(_) => self.for_each(root, visit),
             Self::From(start, Some(end)) if end <= start => {}
-            Self::From(start, end) => root.for_each_rev(start, *end, visit),
+            Self::From(start, end) => root.for_each_rev(start, *end, budgeted(visit)),
+        }
+    }
+}
+
+/// Returns a visitor that ends its scan when the read's [`budget`] has run out.
+fn budgeted(
+    mut visit: impl FnMut(&[u8], &KeyMeta) -> ControlFlow<()>,
+) -> impl FnMut(&[u8], &KeyMeta) -> ControlFlow<()> {
+    move |key, meta| {
+        if budget::step() {
+            visit(key, meta)
+        } else {
+            ControlFlow::Break(())
         }
     }
 }
@@ -153,6 +167,10 @@ pub trait Records {
     }
     /// For each key, its newest revision that is at or below main revision `main`.
     fn at_or_below(&self, keys: &[Newest], main: u64) -> Vec<Option<Revision>>;
+    /// For each deleted key, the revision of the record that its deletion has replaced, if that is known without a read.
+    fn before_deletion(&self, keys: &[Newest]) -> Vec<Option<Revision>> {
+        vec![None; keys.len()]
+    }
     /// How many more keys of `span` are alive at main revision `to` than at `from`, if that is known and takes no more
     /// than looking at `changes_max` changes.
     fn count_change(&self, from: u64, to: u64, span: Span<'_>, changes_max: usize) -> Option<i64>;
@@ -561,7 +579,14 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
     /// Finds what keys whose newest record is too new looked like at the revision.
     fn trace(&mut self, newer: &[Newest], read: &mut RangeRead) -> Result<Vec<Option<Found>>, Fault> {
         let records = self.reading.records;
-        let then = records.at_or_below(newer, self.at);
+        let mut then = records.at_or_below(newer, self.at);
+        // Only a live key can be deleted, so a count need not read the record that a deletion has replaced.
+        let mut was_live = vec![false; newer.len()];
+        if self.counts_only {
+            for (place, deleted) in records.before_deletion(newer).into_iter().enumerate() {
+                was_live[place] = then[place].take_if(|then| Some(*then) == deleted).is_some();
+            }
+        }
         let existed: Vec<_> = then.iter().copied().flatten().collect();
         let mut found = Vec::with_capacity(existed.len());
         let mut rest = existed.as_slice();
@@ -589,7 +614,10 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
             }));
         }
         let mut found = found.into_iter();
-        let found = then.into_iter().map(|then| then.and_then(|_| found.next()?));
+        let found = then.into_iter().zip(was_live).map(|(then, was_live)| match then {
+            Some(_) => found.next()?,
+            None => was_live.then(Found::default),
+        });
         Ok(found.collect())
     }
 

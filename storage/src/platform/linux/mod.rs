@@ -2,6 +2,7 @@
 
 mod extents;
 mod other_handles;
+mod page_cache;
 mod scheduler;
 mod write_back;
 
@@ -17,6 +18,14 @@ use super::Platform;
 pub(super) struct Linux;
 
 impl Platform for Linux {
+    fn read_cached(&self, file: &File, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
+        page_cache::read_cached(file, buffer, offset)
+    }
+
+    fn read_ahead(&self, file: &File, bytes: Range<u64>) {
+        page_cache::read_ahead(file, bytes);
+    }
+
     fn allocate(&self, file: &File, length: u64) -> io::Result<()> {
         extents::allocate(file, length)
     }

@@ -19,6 +19,8 @@ const OPERATIONS_MAX: usize = 16 * 1024;
 pub struct DecodedBatch {
     pub(in crate::store) proposals: Vec<Result<Proposal, DecodeError>>,
     is_long: bool,
+    /// The keys whose values a command compares or keeps.
+    pub(in crate::store) value_keys: Vec<Bytes>,
     /// Whether a command was compressed, which needs feature level 3.
     pub(in crate::store) is_compressed: bool,
     /// The leader's time in Unix milliseconds, which needs that level too.
@@ -30,13 +32,15 @@ impl DecodedBatch {
     /// when it is applied.
     pub fn of(batch: &Bytes) -> Self {
         let proposals: Vec<_> = decode_batch(batch).collect();
+        let mut value_keys = Vec::new();
         let cost: usize = proposals
             .iter()
             .flatten()
-            .map(|proposal| reads(&proposal.command))
+            .map(|proposal| reads(&proposal.command, &mut value_keys))
             .sum();
         Self {
             proposals,
+            value_keys,
             is_long: cost > READS_MAX,
             is_compressed: is_compressed(batch),
             stamp: stamp_of(batch),
@@ -48,15 +52,20 @@ impl DecodedBatch {
     pub fn is_long(&self) -> bool {
         self.is_long
     }
+
+    /// Whether a command compares or keeps the value of a key, which may have to be read from the disk.
+    pub fn reads_values(&self) -> bool {
+        !self.value_keys.is_empty()
+    }
 }
 
-/// Returns the number of reads that `command` can need, or [`UNBOUNDED`].
-fn reads(command: &Command) -> usize {
+/// Returns the number of reads that `command` can need, or [`UNBOUNDED`]. Adds the keys whose values it needs to `value_keys`.
+fn reads(command: &Command, value_keys: &mut Vec<Bytes>) -> usize {
     match command.inner() {
-        Command::Put(put) => put_reads(put),
+        Command::Put(put) => put_reads(put, value_keys),
         Command::DeleteRange(delete) if !delete.range_end.is_empty() => UNBOUNDED,
         Command::Txn(txn) if operations(txn) > OPERATIONS_MAX => UNBOUNDED,
-        Command::Txn(txn) => txn_reads(txn),
+        Command::Txn(txn) => txn_reads(txn, value_keys),
         Command::LeaseRevoke { .. } => UNBOUNDED,
         _ => 0,
     }
@@ -70,22 +79,27 @@ fn operations(txn: &Txn) -> usize {
     txn.compares.len() + branches.sum::<usize>()
 }
 
-fn put_reads(put: &Put) -> usize {
+fn put_reads(put: &Put, value_keys: &mut Vec<Bytes>) -> usize {
+    value_keys.extend(put.ignore_value.then(|| put.key.clone()));
     put.ignore_value.into()
 }
 
-fn txn_reads(txn: &Txn) -> usize {
+fn txn_reads(txn: &Txn, value_keys: &mut Vec<Bytes>) -> usize {
     let compares = txn.compares.iter().map(|compare| match compare.operand {
         _ if !compare.range_end.is_empty() => UNBOUNDED,
-        CompareOperand::Value(_) => 1,
+        CompareOperand::Value(_) => {
+            value_keys.push(compare.key.clone());
+            1
+        }
         _ => 0,
     });
+    let compares: usize = compares.sum();
     let operations = txn.success.iter().chain(&txn.failure).map(|op| match op {
-        TxnOp::Put(put) => put_reads(put),
+        TxnOp::Put(put) => put_reads(put, value_keys),
         TxnOp::DeleteRange(delete) if !delete.range_end.is_empty() => UNBOUNDED,
         TxnOp::DeleteRange(_) => 0,
         TxnOp::Range(range) => usize::from(!range.range_end.is_empty()),
-        TxnOp::Txn(nested) => txn_reads(nested),
+        TxnOp::Txn(nested) => txn_reads(nested, value_keys),
     });
-    compares.chain(operations).sum()
+    compares + operations.sum::<usize>()
 }

@@ -13,6 +13,7 @@ use super::{ReadError, Shared};
 use crate::command::{Command, Range};
 use crate::error::Fault;
 use crate::mvcc::range::{FOUND_BYTES, RangeResult, Span};
+use crate::sys::budget;
 
 /// How apply reads the records of one command's response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +24,7 @@ pub enum ResponseReads {
     Skip,
     /// Apply reads everything, whatever its size.
     Inline,
-    /// Apply reads what is small. If anything else remains, the outcome is [`Applied::Deferred`].
+    /// Apply reads what is small and cached. If anything else remains, the outcome is [`Applied::Deferred`].
     Defer {
         /// Bytes that apply may read for this command.
         inline_bytes: usize,
@@ -142,12 +143,17 @@ impl<'a> Responder<'a> {
         let operation = self.operations;
         self.operations += 1;
         let reading = state.reading();
-        match &mut self.mode {
+        let read = match &mut self.mode {
             ResponseReads::Skip => return Ok(RangeResult::default()),
-            ResponseReads::Inline => {}
-            ResponseReads::Defer { inline_bytes } => match inline_cost(state, range) {
-                Some(cost) if cost <= *inline_bytes => *inline_bytes -= cost,
-                cost => {
+            ResponseReads::Inline => reading.range(range)?,
+            ResponseReads::Defer { inline_bytes } => {
+                let cost = inline_cost(state, range);
+                if let Some(left) = cost.and_then(|cost| inline_bytes.checked_sub(cost))
+                    && let Ok(read) = budget::without_waiting(|| reading.range(range))
+                {
+                    *inline_bytes = left;
+                    read?
+                } else {
                     let basis = cost.map(|_| Basis {
                         root: state.index.root(),
                         present: reading.present,
@@ -156,9 +162,8 @@ impl<'a> Responder<'a> {
                     self.deferred.push((operation, range.clone(), basis));
                     return Ok(RangeResult::default());
                 }
-            },
-        }
-        let read = reading.range(range)?;
+            }
+        };
         match read.damaged(state.compacted) {
             Some(missing) => Err(state.row_missing(missing)),
             None => Ok(read.result),

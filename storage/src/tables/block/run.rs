@@ -57,10 +57,15 @@ impl BlockRun {
         Ok(())
     }
 
+    /// Whether the buffer holds any of `blocks`.
+    pub(in crate::tables) fn holds_any(&self, blocks: &Range<u64>) -> bool {
+        let held = self.blocks();
+        held.start < blocks.end && blocks.start < held.end
+    }
+
     /// Writes the buffer to the file if it holds any of `blocks`.
     pub(in crate::tables) fn settle(&self, file: &dyn DiskFile, blocks: &Range<u64>) -> io::Result<()> {
-        let held = self.blocks();
-        if held.start < blocks.end && blocks.start < held.end {
+        if self.holds_any(blocks) {
             return self.settle_all(file);
         }
         Ok(())

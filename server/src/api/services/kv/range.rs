@@ -1,7 +1,7 @@
 //! Range: reads keys at one revision of the local store.
 //!
 //! A linearizable read first waits for the node's ReadIndex barrier; a serializable read does not. A read of
-//! many keys runs off the runtime, and a large response is streamed.
+//! many keys or of uncached pages runs off the runtime, and a large response is streamed.
 
 use std::sync::Arc;
 
@@ -11,6 +11,7 @@ use kelson_storage::auth::Rights;
 use kelson_storage::command::{Range, Txn};
 use kelson_storage::error::Rejected;
 use kelson_storage::store::{ReadError, ReadView};
+use kelson_storage::sys::budget::{self, Exceeded};
 use tokio::time::Instant;
 
 use super::reply::{self, Reply, WHOLE_BYTES_MAX};
@@ -145,7 +146,7 @@ impl Query for Txn {
     }
 }
 
-/// Answers `query` from one view of the store, beside the runtime if that `is_big`; and the view's revision. The caller's
+/// Answers `query` from one view of the store, off the runtime if it `is_big` or exceeds its budget; and the view's revision. The caller's
 /// permissions are those of that view.
 pub(super) async fn read<Q, T>(
     context: &ServiceContext,
@@ -163,11 +164,17 @@ where
             query.check(auth.rights(context.actor())?)?;
         }
         let revision = view.revision();
-        let answered = if is_big(&view, query) {
-            let query = query.clone();
-            context.long_read(move || answer(&view, &query)).await
+        let attempt = if is_big(&view, query) {
+            Err(Exceeded::Steps)
         } else {
-            answer(&view, query).map_err(|error| context.read_failed(error))
+            budget::without_waiting(|| answer(&view, query))
+        };
+        let answered = match attempt {
+            Ok(result) => result.map_err(|error| context.read_failed(error)),
+            Err(exceeded) => {
+                let query = query.clone();
+                Box::pin(context.repeat_read(exceeded, Box::new(move || answer(&view, &query)))).await
+            }
         };
         match answered {
             // A compaction has overtaken the view while it was read: what was asked for may well be there on a new one.

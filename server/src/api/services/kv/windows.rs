@@ -59,7 +59,12 @@ pub(super) async fn load_sorted(
 /// Returns the size of the result of `query`.
 pub(super) async fn measure(context: &ServiceContext, query: &RangeQuery) -> Result<RangeSize, ClientError> {
     let (measured, scratch_bytes) = (query.clone(), context.budget.scratch_bytes());
-    run(context, query, true, move || measured.measure(scratch_bytes)).await
+    let read = move || measured.measure(scratch_bytes);
+    if scans_few_keys(query) {
+        context.short_read(read).await
+    } else {
+        long_read(context, query, read).await
+    }
 }
 
 /// Returns the most memory that reading a result of `size` in windows of `window_bytes` holds, in bytes.
@@ -71,16 +76,16 @@ fn total_bytes(size: &RangeSize) -> usize {
     usize::try_from(size.delimited_bytes + size.records * RECORD_OVERHEAD_BYTES).unwrap_or(usize::MAX)
 }
 
-/// Runs a read of `query`: on the runtime if it `loads_little` and scans few keys, otherwise as a long read.
-async fn run<T: Send + 'static>(
+fn scans_few_keys(query: &RangeQuery) -> bool {
+    query.is_index_only() && query.keys() <= INLINE_KEYS_MAX
+}
+
+/// Runs a read of `query` on the blocking pool, with scratch memory if it sorts.
+async fn long_read<T: Send + 'static>(
     context: &ServiceContext,
     query: &RangeQuery,
-    loads_little: bool,
     read: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
 ) -> Result<T, ClientError> {
-    if loads_little && query.is_index_only() && query.keys() <= INLINE_KEYS_MAX {
-        return read().map_err(|error| context.read_failed(error));
-    }
     let sorts_in = query.is_sorted().then(|| context.budget.clone());
     let reading = context.long_read(move || {
         let _scratch = sorts_in.map(|budget| budget.scratch());
@@ -105,6 +110,7 @@ pub(super) struct Windows {
     limits: SortLimits,
     total_bytes: usize,
     records_left: u64,
+    is_at_start: bool,
     /// Covers the current window if it is a large one.
     large: Option<(OwnedSemaphorePermit, Reservation)>,
 }
@@ -117,6 +123,7 @@ impl Windows {
             limits,
             total_bytes: total_bytes(&size),
             records_left: size.records,
+            is_at_start: true,
             large: None,
         }
     }
@@ -134,7 +141,7 @@ impl Windows {
         window_bytes: usize,
     ) -> Result<Vec<Bytes>, ClientError> {
         self.large = None;
-        let (Some(mut cursor), false) = (self.cursor.take(), self.is_finished()) else {
+        let (Some(cursor), false) = (self.cursor.take(), self.is_finished()) else {
             return Ok(Vec::new());
         };
         let large_bytes = self.total_bytes.min(LARGE_WINDOW_BYTES);
@@ -149,8 +156,16 @@ impl Windows {
             window_bytes
         };
         let (query, limits) = (cursor.query().clone(), self.limits);
-        let read = move || Ok((cursor.next_batch(bytes, limits)?, cursor));
-        let (records, cursor) = run(context, &query, self.total_bytes <= INLINE_BYTES_MAX, read).await?;
+        // A short read may be repeated, so it needs a new cursor each time.
+        let is_short = std::mem::take(&mut self.is_at_start)
+            && self.total_bytes <= INLINE_BYTES_MAX
+            && scans_few_keys(&query);
+        let read = move |mut cursor: RangeCursor| Ok((cursor.next_batch(bytes, limits)?, cursor));
+        let (records, cursor) = if is_short {
+            context.short_read(move || read(query.cursor())).await?
+        } else {
+            long_read(context, &query, move || read(cursor)).await?
+        };
         if records.is_empty() {
             return Err(differs_from_measurement());
         }

@@ -138,12 +138,13 @@ async fn read_within(
     bytes_max: usize,
 ) -> Result<Option<Applied>, ClientError> {
     let keys: u64 = deferred.reads.iter().map(|(_, query)| query.keys()).sum();
-    if keys <= INLINE_KEYS_MAX {
-        let read = deferred.read_within(bytes_max);
-        return read.map_err(|error| context.read_failed(error));
-    }
     let deferred = deferred.clone();
-    context.long_read(move || deferred.read_within(bytes_max)).await
+    let read = move || deferred.read_within(bytes_max);
+    if keys <= INLINE_KEYS_MAX {
+        context.short_read(read).await
+    } else {
+        context.long_read(read).await
+    }
 }
 
 /// Converts a failure to produce the response to an applied write. Clients take Compacted and ResourceExhausted to mean

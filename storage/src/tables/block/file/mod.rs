@@ -27,6 +27,7 @@
 //! slot and give the file length. `head.rs` keeps the copy.
 
 mod head;
+mod scattered;
 
 use std::io;
 use std::ops::Range;
@@ -42,8 +43,8 @@ pub(in crate::tables) use self::head::Head;
 use self::head::HeaderCopy;
 use super::checksums::{self, Checksums, Group};
 use super::layout::{
-    BLOCK_BYTES, GROUPS_START, SUPERBLOCK_BYTES, block_offset, blocks_touched, bytes_within, file_length,
-    group_of, group_offset, groups_for, place_in_group, runs,
+    BLOCK_BYTES, GROUPS_START, SUPERBLOCK_BYTES, block_offset, blocks_touched, file_length, group_of,
+    group_offset, groups_for, place_in_group, runs,
 };
 use super::run::BlockRun;
 use super::set::BlockSet;
@@ -60,11 +61,6 @@ pub(in crate::tables) const GOD_BYTE_AT: usize = 9;
 const HEADER_PREFIX_BYTES: usize = 64;
 /// The unit that a disk writes or loses as a whole, in bytes.
 const SECTOR_BYTES: usize = 512;
-/// The largest gap between two wanted blocks that one read covers, in blocks. Reading the gap is cheaper than another
-/// call.
-const SKIPPED_BLOCKS_MAX: u64 = 3;
-/// The most blocks that one read of scattered blocks covers.
-const RUN_BLOCKS_MAX: u64 = 32;
 /// The number of dirty blocks that are written back at a time before an fsync, by [`DiskFile::write_back_in_parts`]. A
 /// device takes some milliseconds for this many scattered blocks, which bounds the delay of the WAL's fsyncs on the
 /// same device.
@@ -98,6 +94,8 @@ pub(in crate::tables) struct BlockFile {
     header_copy: Mutex<HeaderCopy>,
     /// Whether no crash can leave this file in use, so that its syncs need not reach the device.
     is_disposable: AtomicBool,
+    /// Whether the file system can tell that a read would wait for the device.
+    pub(in crate::tables) can_read_cached: bool,
 }
 
 /// Which blocks can become holes.
@@ -202,6 +200,7 @@ impl BlockFile {
 
     fn over(file: Arc<dyn DiskFile>, path: &Path, length: u64) -> Self {
         Self {
+            can_read_cached: file.read_cached_at(&mut [0], 0).is_ok(),
             file,
             path: path.to_owned(),
             length: AtomicU64::new(length),
@@ -337,75 +336,6 @@ impl BlockFile {
     pub(in crate::tables) fn read_commits(&self, header: &mut [u8; HEADER_BYTES]) -> Result<(), Fault> {
         let read = self.check().and_then(|()| self.read_header(0, header));
         read.map_err(|error| self.fault(error))
-    }
-
-    /// Returns the verified content of `blocks`, or `None` if they are not all in the file.
-    pub(in crate::tables) fn read_range(&self, blocks: Range<u64>) -> Result<Option<Vec<u8>>, Fault> {
-        let mut content = None;
-        self.read_checked(&[blocks], &mut Vec::new(), |_, read| {
-            content = Some(read.to_vec())
-        })?;
-        Ok(content)
-    }
-
-    /// Reads like [`BlockFile::read_scattered`], and verifies each block. It fails at the first corrupt one, and visits
-    /// no later range.
-    pub(in crate::tables) fn read_checked(
-        &self,
-        wanted: &[Range<u64>],
-        buffer: &mut Vec<u8>,
-        mut visit: impl FnMut(usize, &[u8]),
-    ) -> Result<(), Fault> {
-        let mut checked = Ok(());
-        self.read_scattered(wanted, buffer, |place, content| {
-            if checked.is_ok() {
-                checked = self
-                    .check_blocks(wanted[place].start, content)
-                    .map(|()| visit(place, content));
-            }
-        })?;
-        checked.map_err(|error| self.fault(error))
-    }
-
-    /// Calls `visit` with the index and the content of each range in `wanted`, which must be ascending. A read that
-    /// would pass the end of the file is skipped with all of its ranges. Nearby ranges are read into `buffer` with one system call.
-    ///
-    /// **The content is not verified.** The caller must verify what it uses, such as a row by the row's own checksum.
-    /// Verifying whole blocks in addition would cost 10% of a long list's CPU time.
-    pub(in crate::tables) fn read_scattered(
-        &self,
-        wanted: &[Range<u64>],
-        buffer: &mut Vec<u8>,
-        mut visit: impl FnMut(usize, &[u8]),
-    ) -> Result<(), Fault> {
-        self.check().map_err(|error| self.fault(error))?;
-        let mut at = 0;
-        while let Some(first) = wanted.get(at) {
-            // Extend the read over the following ranges while they are near. It cannot cross a checksum page.
-            let mut run = first.clone();
-            let mut next = at + 1;
-            while let Some(blocks) = wanted.get(next)
-                && blocks.start >= run.end
-                && blocks.start - run.end <= SKIPPED_BLOCKS_MAX
-                && blocks.end - run.start <= RUN_BLOCKS_MAX
-                && group_of(blocks.end - 1) == group_of(run.start)
-            {
-                run.end = blocks.end;
-                next += 1;
-            }
-            let length =
-                usize::try_from(run.end - run.start).map_or(usize::MAX, |blocks| blocks * BLOCK_BYTES);
-            if self.covers_blocks(run.start * BLOCK_BYTES as u64, length) {
-                buffer.resize(buffer.len().max(length), 0);
-                self.read_run(run.start, &mut buffer[..length])
-                    .map_err(|error| self.fault(error))?;
-                for (place, blocks) in (at..).zip(&wanted[at..next]) {
-                    visit(place, &buffer[bytes_within(run.start, blocks)]);
-                }
-            }
-            at = next;
-        }
-        Ok(())
     }
 
     /// Fills `out` with the blocks from `first` on, without verifying them.

@@ -9,6 +9,8 @@
 //! where every block is verified. This reader verifies branch pages in full, but in a leaf only the rows that
 //! it takes: a row's checksum covers its revision and its overflow pages.
 //!
+//! A read that must not wait for the disk uses this reader even for one row, because redb cannot give up a read.
+//!
 //! `tree.rs` parses the pages of one table. `scan.rs` reads consecutive rows instead of chosen ones.
 
 mod scan;
@@ -29,6 +31,9 @@ use crate::tables::block::file::BlockFile;
 use crate::tables::codec::Decoder;
 use crate::tables::schema::overflow;
 use crate::tables::schema::row::{self, Entry, Row, Stored, Unfinished};
+
+/// Number of rows from which the records of one lookup share their buffers. Fewer would leave most of a buffer unused.
+const SHARED_BUFFER_ROWS_MIN: usize = 64;
 
 /// A reader of the rows of one durable commit.
 ///
@@ -70,7 +75,11 @@ impl BulkReader {
         let mut blocks = Vec::new();
         let mut chunk = BytesMut::new();
         let mut decode = |place: usize, stored: Stored<'_>| {
-            if let Some(row) = decoder.row(revisions[place], stored, Some(&mut chunk)) {
+            if let Some(row) = decoder.row(
+                revisions[place],
+                stored,
+                (revisions.len() >= SHARED_BUFFER_ROWS_MIN).then_some(&mut chunk),
+            ) {
                 found(place, row);
             }
         };

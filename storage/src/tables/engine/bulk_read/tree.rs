@@ -1,17 +1,23 @@
 //! [`Tree`]: the pages of one redb table in a durable commit, read from the file and parsed.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+
+use parking_lot::RwLock;
 
 use crate::error::Fault;
 use crate::tables::block::file::BlockFile;
 use crate::tables::engine::format::{
-    BRANCH, BRANCH_HEAD_BYTES, CHECKSUM_BYTES, Commit, LEAF, LEAF_HEAD_BYTES, PAGE_NUMBER_BYTES, PageNumber,
-    Regions, VALUE_END_BYTES, entries_of, root_of_table, u32_at, u64_at,
+    BRANCH, BRANCH_HEAD_BYTES, CHECKSUM_BYTES, Commit, LEAF, LEAF_HEAD_BYTES, PAGE_BYTES, PAGE_NUMBER_BYTES,
+    PageNumber, Regions, VALUE_END_BYTES, entries_of, root_of_table, u32_at, u64_at,
 };
 
 /// A depth that no real tree reaches. It ends the descent if corrupt pages form a cycle.
 const LEVELS_MAX: usize = 16;
+
+/// Number of pages that a tree keeps for later lookups, which is 2 MiB. Leaves may take the first 25%.
+const KEPT_PAGES_MAX: usize = 512;
 
 /// A table with keys of `KEY_BYTES` bytes, as one durable commit left it. Its user must keep its pages from being reused,
 /// except for those on its right edge.
@@ -20,6 +26,8 @@ pub(super) struct Tree<const KEY_BYTES: usize> {
     pub(super) regions: Regions,
     /// The last page of each level with its content, from the root down to a leaf.
     pub(super) right_edge: Vec<(PageNumber, Vec<u8>)>,
+    /// The first pages that lookups have read. None is evicted, because every durable commit gets a new tree.
+    kept: RwLock<BTreeMap<PageNumber, Arc<[u8]>>>,
 }
 
 impl<const KEY_BYTES: usize> Tree<KEY_BYTES> {
@@ -42,6 +50,7 @@ impl<const KEY_BYTES: usize> Tree<KEY_BYTES> {
                         file: file.clone(),
                         regions: commit.regions,
                         right_edge,
+                        kept: RwLock::default(),
                     }));
                 }
             }
@@ -95,27 +104,55 @@ impl<const KEY_BYTES: usize> Tree<KEY_BYTES> {
     ) -> Result<(), Fault> {
         let mut level = vec![(self.root(), 0..keys.len())];
         for depth in 0..self.height() {
-            self.sort_for_reading(depth, &mut level);
             let mut below = Vec::new();
-            let pages = level.iter().map(|(page, _)| *page);
-            self.read((depth, pages), true, blocks, |place, content| {
+            self.visit_level(depth, level, blocks, |wanted, content| {
                 if let Some(branch) = Branch::of(content) {
-                    branch.split(keys, level[place].1.clone(), &mut below);
+                    branch.split(keys, wanted, &mut below);
                 }
             })?;
             level = below;
         }
-        self.sort_for_reading(self.height(), &mut level);
-        let pages = level.iter().map(|(page, _)| *page);
-        self.read((self.height(), pages), false, blocks, |place, content| {
-            let wanted = level[place].1.clone();
-            let values = values_of_leaf(content, &keys[wanted.clone()], |place, value| {
+        self.visit_level(self.height(), level, blocks, |wanted, content| {
+            // The rows of a page that cannot be parsed count as not found.
+            let _ = values_of_leaf(content, &keys[wanted.clone()], |place, value| {
                 found(wanted.start + place, value);
             });
-            debug_assert!(
-                values.is_some(),
-                "a redb leaf page does not match the expected format"
-            );
+        })
+    }
+
+    /// Calls `visit`, in any order, with the wanted keys and the content of each page of `level`, which is at `depth`.
+    fn visit_level(
+        &self,
+        depth: usize,
+        mut level: Vec<WantedPage>,
+        blocks: &mut Vec<u8>,
+        mut visit: impl FnMut(Range<usize>, &[u8]),
+    ) -> Result<(), Fault> {
+        let is_branch = depth < self.height();
+        let kept_max = match level.len() {
+            _ if is_branch => KEPT_PAGES_MAX,
+            1 => KEPT_PAGES_MAX / 4,
+            _ => 0,
+        };
+        if kept_max > 0 {
+            level.retain(|(page, wanted)| {
+                let kept = self.kept.read().get(page).cloned();
+                kept.inspect(|content| visit(wanted.clone(), content)).is_none()
+            });
+        }
+        if level.is_empty() {
+            return Ok(());
+        }
+        self.sort_for_reading(depth, &mut level);
+        // The checksums may be on the disk. Without them a corrupt branch can only hide a row, because each row has its own checksum.
+        let verifies = is_branch && !self.file.must_not_wait();
+        let pages = level.iter().map(|(page, _)| *page);
+        self.read((depth, pages), verifies, blocks, |place, content| {
+            let (page, wanted) = &level[place];
+            if kept_max > 0 && content.len() == PAGE_BYTES && self.kept.read().len() < kept_max {
+                self.kept.write().insert(*page, content.into());
+            }
+            visit(wanted.clone(), content);
         })
     }
 

@@ -1,0 +1,127 @@
+//! Reads of chosen blocks of a [`BlockFile`] that bypass redb.
+//!
+//! Only these reads obey a [`budget`] that forbids waiting. redb cannot, because it closes the database after any failed read.
+
+use std::ops::Range;
+
+use super::BlockFile;
+use crate::error::Fault;
+use crate::sys::{budget, throttle};
+use crate::tables::block::layout::{BLOCK_BYTES, block_offset, bytes_within, group_of, runs};
+
+/// The largest gap between two wanted blocks that one read covers, in blocks. Reading the gap is cheaper than another
+/// call.
+const SKIPPED_BLOCKS_MAX: u64 = 3;
+/// The most blocks that one read of scattered blocks covers.
+const RUN_BLOCKS_MAX: u64 = 32;
+
+impl BlockFile {
+    /// Returns the verified content of `blocks`, or `None` if they are not all in the file.
+    pub(in crate::tables) fn read_range(&self, blocks: Range<u64>) -> Result<Option<Vec<u8>>, Fault> {
+        let mut content = None;
+        self.read_checked(&[blocks], &mut Vec::new(), |_, read| {
+            content = Some(read.to_vec())
+        })?;
+        Ok(content)
+    }
+
+    /// Reads like [`BlockFile::read_scattered`], and verifies each block. It fails at the first corrupt one, and visits
+    /// no later range.
+    pub(in crate::tables) fn read_checked(
+        &self,
+        wanted: &[Range<u64>],
+        buffer: &mut Vec<u8>,
+        mut visit: impl FnMut(usize, &[u8]),
+    ) -> Result<(), Fault> {
+        let mut checked = Ok(());
+        self.read_scattered(wanted, buffer, |place, content| {
+            if checked.is_ok() {
+                checked = self
+                    .check_blocks(wanted[place].start, content)
+                    .map(|()| visit(place, content));
+            }
+        })?;
+        checked.map_err(|error| self.fault(error))
+    }
+
+    /// Calls `visit` with the index and the content of each range in `wanted`, which must be ascending. A read that
+    /// would pass the end of the file is skipped with all of its ranges. Nearby ranges are read into `buffer` with one system call.
+    ///
+    /// **The content is not verified.** The caller must verify what it uses, such as a row by the row's own checksum.
+    /// Verifying whole blocks in addition would cost 10% of a long list's CPU time.
+    pub(in crate::tables) fn read_scattered(
+        &self,
+        wanted: &[Range<u64>],
+        buffer: &mut Vec<u8>,
+        mut visit: impl FnMut(usize, &[u8]),
+    ) -> Result<(), Fault> {
+        self.check().map_err(|error| self.fault(error))?;
+        let mut at = 0;
+        // A single range has no further reads to announce.
+        let mut tries_cache = self.must_not_wait() || (self.can_read_cached && wanted.len() > 1);
+        while let Some(first) = wanted.get(at) {
+            // Extend the read over the following ranges while they are near. It cannot cross a checksum page.
+            let mut run = first.clone();
+            let mut next = at + 1;
+            while let Some(blocks) = wanted.get(next)
+                && blocks.start >= run.end
+                && blocks.start - run.end <= SKIPPED_BLOCKS_MAX
+                && blocks.end - run.start <= RUN_BLOCKS_MAX
+                && group_of(blocks.end - 1) == group_of(run.start)
+            {
+                run.end = blocks.end;
+                next += 1;
+            }
+            let length =
+                usize::try_from(run.end - run.start).map_or(usize::MAX, |blocks| blocks * BLOCK_BYTES);
+            if self.covers_blocks(run.start * BLOCK_BYTES as u64, length) {
+                buffer.resize(buffer.len().max(length), 0);
+                if tries_cache && !self.read_run_if_cached(run.start, &mut buffer[..length]) {
+                    if self.must_not_wait() {
+                        return Err(budget::give_up(&self.path));
+                    }
+                    self.announce(&wanted[at..]);
+                    tries_cache = false;
+                }
+                if !tries_cache {
+                    self.read_run(run.start, &mut buffer[..length])
+                        .map_err(|error| self.fault(error))?;
+                }
+                for (place, blocks) in (at..).zip(&wanted[at..next]) {
+                    visit(place, &buffer[bytes_within(run.start, blocks)]);
+                }
+            }
+            at = next;
+        }
+        Ok(())
+    }
+
+    /// Whether the current read must give up rather than wait for the disk.
+    pub(in crate::tables) fn must_not_wait(&self) -> bool {
+        self.can_read_cached && !budget::may_wait()
+    }
+
+    /// Fills `out` with the blocks from `first` on, and returns whether all were in the page cache. An error counts as a miss, which
+    /// leaves it to an ordinary read.
+    fn read_run_if_cached(&self, first: u64, out: &mut [u8]) -> bool {
+        throttle::yield_if_due();
+        !self
+            .run
+            .holds_any(&(first..first + (out.len() / BLOCK_BYTES) as u64))
+            && runs(first, out.len()).all(|(number, run)| {
+                matches!(
+                    self.file.read_cached_at(&mut out[run], block_offset(number)),
+                    Ok(true)
+                )
+            })
+    }
+
+    /// Lets the device read all of `wanted` concurrently. One read after another would wait for each in turn.
+    fn announce(&self, wanted: &[Range<u64>]) {
+        for adjacent in wanted.chunk_by(|one, next| one.end == next.start) {
+            let (first, last) = (adjacent[0].start, adjacent[adjacent.len() - 1].end - 1);
+            self.file
+                .read_ahead(block_offset(first)..block_offset(last) + BLOCK_BYTES as u64);
+        }
+    }
+}
