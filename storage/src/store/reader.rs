@@ -347,7 +347,18 @@ impl StoreReader {
     /// Computes etcd's HashKV at `revision`, or at the current revision if it is 0 or less. It reads the
     /// whole history, so it must not run on an async runtime's thread.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
-        hash::kv::hash_kv(&self.shared, revision)
+        Ok(self
+            .hash_kv_while(revision, &|| true)?
+            .expect("the hash is always wanted"))
+    }
+
+    /// As [`StoreReader::hash_kv`], but stops and returns `None` once `is_wanted` returns false. `is_wanted` must not return true again.
+    pub fn hash_kv_while(
+        &self,
+        revision: i64,
+        is_wanted: &(dyn Fn() -> bool + Sync),
+    ) -> Result<Option<HashKv>, ReadError> {
+        hash::kv::hash_kv(&self.shared, revision, is_wanted)
     }
 
     /// Returns the HashKV of `revision` from just before it was compacted, if this process remembers it.

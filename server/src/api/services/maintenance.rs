@@ -115,12 +115,13 @@ pub async fn hash_kv(
 ) -> Result<pb::HashKvResponse, ClientError> {
     let reader = context.reader().clone();
     let began = Instant::now();
-    let hashed = context
-        .long_read(move || match reader.hash_before_compaction(request.revision) {
-            Some(remembered) => Ok(remembered),
-            None => reader.hash_kv(request.revision),
-        })
-        .await?;
+    // The channel closes if the client leaves, because this future is then dropped.
+    let (caller, _waits) = tokio::sync::oneshot::channel::<()>();
+    let hashing = context.long_read(move || match reader.hash_before_compaction(request.revision) {
+        Some(remembered) => Ok(Some(remembered)),
+        None => reader.hash_kv_while(request.revision, &|| !caller.is_closed()),
+    });
+    let hashed = hashing.await?.expect("the caller is still waiting");
     context.requests.hash_kv.observe(began.elapsed());
     Ok(pb::HashKvResponse {
         header: Some(context.header_at(hashed.revision)),

@@ -54,7 +54,7 @@ pub(in crate::store) fn remember(shared: &Shared, tables: &Tables, target: u64) 
     if tables.size().in_use > DATABASE_BYTES_MAX {
         return Ok(());
     }
-    let hash = kv::hash_between(shared, previous, target, bump_row)?;
+    let hash = kv::hash_between(shared, previous, target, bump_row, &|| true)?;
     let mut state = shared.state.lock();
     if state.generation == generation {
         let hashes = &mut state.compaction_hashes.hashes;

@@ -55,8 +55,10 @@ pub(in crate::store) fn digest(
     });
     // Dead rows stay on disk for a while after their compaction.
     let mut dead = HashSet::new();
-    for_each_row_between(shared, from, compacted, |_, row| dead.extend(row.previous))?;
-    for_each_row_between(shared, from, revision, |at, row| {
+    for_each_row_between(shared, from, compacted, &|| true, |_, row| {
+        dead.extend(row.previous)
+    })?;
+    for_each_row_between(shared, from, revision, &|| true, |at, row| {
         if at.main > compacted || !(row.tombstone || dead.contains(&at)) {
             sum = sum.wrapping_add(term(at, &row.kv));
         }

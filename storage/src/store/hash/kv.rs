@@ -37,13 +37,29 @@ const THREADS_MAX: usize = 4;
 /// than threads, because rows are not spread evenly over the revisions.
 const PARTS: u64 = 16;
 
-/// Computes the hash at `revision`, or at the current revision if it is 0 or less. Starts over if a
-/// compaction or a snapshot intervenes.
-pub(in crate::store) fn hash_kv(shared: &Shared, revision: i64) -> Result<HashKv, ReadError> {
+/// Tells a pass over the rows whether to read its next batch. Once it has returned false it must keep doing so, and the pass has no valid result.
+type GoesOn<'a> = &'a (dyn Fn() -> bool + Sync);
+
+/// Computes the hash at `revision`, or at the current revision if it is 0 or less. Returns `None` once `is_wanted` returns false, which is
+/// checked between batches of rows.
+///
+/// Later compactions wait for the hash, as they do for a long list. It starts over only if one stops waiting, or a snapshot replaces the state.
+pub(in crate::store) fn hash_kv(
+    shared: &Shared,
+    revision: i64,
+    is_wanted: GoesOn<'_>,
+) -> Result<Option<HashKv>, ReadError> {
     loop {
-        let (present, compacted, generation, bump_row) = {
+        let (present, compacted, generation, bump_row, pin) = {
             let state = shared.state.lock();
-            (state.revision, state.compacted, state.generation, state.bump_row)
+            let pin = shared.pins.pin(state.compacted.unwrap_or(0));
+            (
+                state.revision,
+                state.compacted,
+                state.generation,
+                state.bump_row,
+                pin,
+            )
         };
         let at = u64::try_from(revision)
             .ok()
@@ -55,14 +71,19 @@ pub(in crate::store) fn hash_kv(shared: &Shared, revision: i64) -> Result<HashKv
         if compacted > Some(at) {
             return Err(Rejected::Compacted.into());
         }
-        let hash = hash_between(shared, compacted, at, bump_row)?;
-        // A new compaction, or a snapshot in place of the state, may have deleted rows between the passes: then it decides anew.
-        let state = shared.state.lock();
-        if (state.compacted, state.generation) == (compacted, generation) {
-            return Ok(HashKv {
+        let goes_on = || {
+            pin.advance();
+            pin.holds() && is_wanted()
+        };
+        let hash = hash_between(shared, compacted, at, bump_row, &goes_on)?;
+        if !is_wanted() {
+            return Ok(None);
+        }
+        if pin.holds() && shared.state.lock().generation == generation {
+            return Ok(Some(HashKv {
                 revision: present,
                 ..hash
-            });
+            }));
         }
     }
 }
@@ -73,16 +94,17 @@ pub(super) fn hash_between(
     compacted: Option<u64>,
     at: u64,
     bump_row: Option<u64>,
+    goes_on: GoesOn<'_>,
 ) -> Result<HashKv, Fault> {
-    let mut forgotten = Forgotten::find(shared, at, compacted)?;
-    let mut digest = hash_rows(shared, at, &forgotten, bump_row)?;
+    let mut forgotten = Forgotten::find(shared, at, compacted, goes_on)?;
+    let mut digest = hash_rows(shared, at, &forgotten, bump_row, goes_on)?;
     // etcd indexes the bump row as a live key, so every compaction keeps it.
     let keeps_any = digest.live_keys > 0 || bump_row.is_some();
     if !keeps_any && !forgotten.replaced_later.is_empty() {
         // If a compaction at `at` would keep no row, etcd omits only the rows that are compacted already. That is known
         // only after the pass, and it is rare, because all keys must be deleted.
         forgotten.replaced_later.clear();
-        digest = hash_rows(shared, at, &forgotten, bump_row)?;
+        digest = hash_rows(shared, at, &forgotten, bump_row, goes_on)?;
     }
     Ok(HashKv {
         hash: digest.crc.value(),
@@ -103,7 +125,7 @@ struct Forgotten {
 
 impl Forgotten {
     /// Finds the replaced rows. It uses the history links in memory, and reads only the rows that have none.
-    fn find(shared: &Shared, at: u64, compacted: Option<u64>) -> Result<Self, Fault> {
+    fn find(shared: &Shared, at: u64, compacted: Option<u64>, goes_on: GoesOn<'_>) -> Result<Self, Fault> {
         let mut forgotten = Self {
             compacted,
             replaced_then: HashSet::new(),
@@ -129,7 +151,7 @@ impl Forgotten {
             if next.main < linked.start {
                 drop(state);
                 let last = at.min(linked.start - 1);
-                for_each_row_between(shared, next.main, last, |revision, row| {
+                for_each_row_between(shared, next.main, last, goes_on, |revision, row| {
                     forgotten.add(revision, row.previous);
                 })?;
                 next = Revision::new(linked.start, 0);
@@ -219,6 +241,7 @@ fn hash_rows(
     at: u64,
     forgotten: &Forgotten,
     bump_row: Option<u64>,
+    goes_on: GoesOn<'_>,
 ) -> Result<Digest, Fault> {
     let is_large = shared.projected_size.get() >= PARALLEL_BYTES_MIN;
     let (parts, threads) = match is_large {
@@ -231,7 +254,7 @@ fn hash_rows(
     let (taken, digests) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
     let work = || {
         while let Some(part) = parts.get(taken.fetch_add(1, Ordering::Relaxed)) {
-            let digest = hash_part(shared, part, forgotten, bump_row);
+            let digest = hash_part(shared, part, forgotten, bump_row, goes_on);
             digests.lock().push((*part.start(), digest));
         }
     };
@@ -272,10 +295,11 @@ fn hash_part(
     part: &RangeInclusive<u64>,
     forgotten: &Forgotten,
     bump_row: Option<u64>,
+    goes_on: GoesOn<'_>,
 ) -> Result<Digest, Fault> {
     let mut bump_row = bump_row.filter(|main| part.contains(main));
     let mut digest = Digest::default();
-    for_each_row_between(shared, *part.start(), *part.end(), |revision, row| {
+    for_each_row_between(shared, *part.start(), *part.end(), goes_on, |revision, row| {
         if let Some(main) = bump_row.take_if(|main| *main < revision.main) {
             digest.update_revision(Revision::new(main, 0));
         }
@@ -309,13 +333,14 @@ pub(super) fn for_each_row_between(
     shared: &Shared,
     first: u64,
     at: u64,
+    goes_on: GoesOn<'_>,
     mut visit: impl FnMut(Revision, &Row),
 ) -> Result<(), Fault> {
     if first > at {
         return Ok(());
     }
     let mut from = Revision::new(first, 0);
-    loop {
+    while goes_on() {
         let rows = shared.rows_from(from, BATCH_BYTES)?;
         let Some((last, _)) = rows.last() else {
             return Ok(());
@@ -328,6 +353,7 @@ pub(super) fn for_each_row_between(
             visit(*revision, row);
         }
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -359,6 +385,26 @@ mod tests {
             }
         }
         digest.crc.value()
+    }
+
+    #[test]
+    fn a_hash_ends_despite_constant_compactions_and_stops_with_its_caller() {
+        let mut fixture = Fixture::new();
+        for _ in 0..40 {
+            fixture.run(put("key", "value")).unwrap();
+        }
+        let reader = fixture.store.reader().clone();
+        let (expected, fixture) = (reader.hash_kv(0).unwrap(), Mutex::new(fixture));
+        let compacts = || {
+            let mut fixture = fixture.lock();
+            fixture.run(put("key", "value")).unwrap();
+            let revision = reader.revision() as i64;
+            fixture.run(Command::Compact { revision }).unwrap();
+            fixture.checkpointer.step(false).unwrap();
+            revision < 1000
+        };
+        assert_eq!(reader.hash_kv_while(0, &compacts).unwrap(), Some(expected));
+        assert_eq!(reader.hash_kv_while(0, &|| false).unwrap(), None);
     }
 
     #[test]
