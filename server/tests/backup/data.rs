@@ -265,7 +265,8 @@ pub async fn save(member: &Member, name: &str) {
         (32, 0, 32)
     );
     let mut remaining = file.len() - 32;
-    for message in blobs {
+    // Empty messages keep the stream alive while the snapshot is measured.
+    for message in blobs.iter().skip_while(|message| message.blob.is_empty()) {
         remaining -= message.blob.len();
         assert!(message.blob.len() <= 32 * 1024 && message.remaining_bytes == remaining as u64);
     }

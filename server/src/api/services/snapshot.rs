@@ -1,13 +1,14 @@
 //! Maintenance.Snapshot: streams a snapshot in etcd's format, followed by its SHA-256 digest.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
-use futures::{Stream, StreamExt, TryStreamExt};
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
 use kelson_proto::etcdserverpb as pb;
 use kelson_storage::etcd::{DIGEST_BYTES, STORAGE_VERSION};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use super::ServiceContext;
@@ -23,8 +24,13 @@ pub(super) const SNAPSHOTS_MAX: usize = 4;
 /// Largest blob of one message, in bytes. Source: etcd's `snapshotSendBufferSize`.
 const BLOB_BYTES_MAX: usize = 32 * 1024;
 
+/// Interval between two empty messages while the snapshot is measured, which reads the whole database. A proxy would end a silent stream.
+const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
+
 /// Memory of one stream, in bytes: the queued blocks, the one being filled, the one being sent, and hyper's buffer.
 const STREAM_BYTES: usize = (BLOCKS_QUEUED_MAX + 3) * BLOCK_BYTES;
+
+type Messages = BoxStream<'static, Result<pb::SnapshotResponse, SnapshotError>>;
 
 /// Starts a snapshot. Returns its messages, and the memory that the response must hold. While [`SNAPSHOTS_MAX`]
 /// others are in flight it waits, since each of them is either read or cut off.
@@ -45,23 +51,46 @@ pub(crate) async fn snapshot(
     let activity = context.shared.activity.clone();
     let started = async move {
         let freshness = Freshness::wait(&context.node).await?;
-        SnapshotStream::start(&context.node, freshness, context.faults.clone(), slot).await
+        let estimate = context.reader().size().allocated;
+        let measured = async move {
+            let snapshot =
+                SnapshotStream::start(&context.node, freshness, context.faults.clone(), slot).await?;
+            Ok::<_, SnapshotError>(messages(snapshot, activity))
+        };
+        Ok::<_, SnapshotError>(with_keepalives(
+            measured.into_stream().try_flatten().boxed(),
+            estimate,
+        ))
     };
-    let messages = stream::once(started)
-        .map_ok(move |snapshot| messages(snapshot, activity.clone()))
-        .try_flatten()
-        .map_err(|error| match error {
-            SnapshotError::Stalled => {
-                ClientError::other(Code::DeadlineExceeded, format!("etcdserver: {error}"))
-            }
-            SnapshotError::NoSpace(_) => {
-                ClientError::other(Code::ResourceExhausted, format!("etcdserver: {error}"))
-            }
-            SnapshotError::Unavailable | SnapshotError::Behind => {
-                ClientError::other(Code::Unavailable, format!("etcdserver: {error}"))
-            }
-        });
+    let messages = stream::once(started).try_flatten().map_err(|error| match error {
+        SnapshotError::Stalled => ClientError::other(Code::DeadlineExceeded, format!("etcdserver: {error}")),
+        SnapshotError::NoSpace(_) => {
+            ClientError::other(Code::ResourceExhausted, format!("etcdserver: {error}"))
+        }
+        SnapshotError::Unavailable | SnapshotError::Behind => {
+            ClientError::other(Code::Unavailable, format!("etcdserver: {error}"))
+        }
+    });
     Ok((messages.boxed(), reservation))
+}
+
+/// Sends empty messages until `messages` yields its first. They report `estimate` as the remaining bytes, because a client may take 0 for the end.
+fn with_keepalives(messages: Messages, estimate: u64) -> Messages {
+    let parts = stream::unfold(Some(messages), move |waiting| async move {
+        let mut messages = waiting?;
+        Some(match timeout(KEEPALIVE_EVERY, messages.next()).await {
+            Ok(first) => (stream::iter([first?]).chain(messages).boxed(), None),
+            Err(_) => {
+                let empty = pb::SnapshotResponse {
+                    remaining_bytes: estimate,
+                    version: STORAGE_VERSION.to_owned(),
+                    ..Default::default()
+                };
+                (stream::iter([Ok(empty)]).boxed(), Some(messages))
+            }
+        })
+    });
+    parts.flatten().boxed()
 }
 
 /// Cuts `snapshot` into messages. As in etcd, the digest has its own and does not count as remaining bytes.
@@ -110,4 +139,27 @@ fn messages(
             Ok(Some((message, (snapshot, block, remaining, activity))))
         },
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn empty_messages_are_sent_only_until_the_first_blob() {
+        let slow = stream::iter([1, 0]).then(|remaining_bytes| async move {
+            tokio::time::sleep(KEEPALIVE_EVERY * 5 / 2).await;
+            Ok(pb::SnapshotResponse {
+                remaining_bytes,
+                blob: "x".into(),
+                ..Default::default()
+            })
+        });
+        let sent =
+            with_keepalives(slow.boxed(), 9).map_ok(|message| (message.blob.len(), message.remaining_bytes));
+        assert_eq!(
+            sent.try_collect::<Vec<_>>().await.unwrap(),
+            [(0, 9), (0, 9), (1, 1), (1, 0)]
+        );
+    }
 }

@@ -22,8 +22,11 @@ use crate::archive::name::{Base, Content};
 use crate::base::blocking::spawn_blocking;
 use crate::base::envelope::{Packer, Recipients};
 
-/// Size of each part of an upload but the last, in bytes. S3 takes 10,000 parts, so a base can have 78 GiB.
-const PART_BYTES: usize = 8 * 1024 * 1024;
+/// Smallest size of each part of an upload but the last, in bytes.
+const PART_BYTES_MIN: usize = 8 * 1024 * 1024;
+
+/// Most parts that a snapshot is cut into. S3 takes 10,000, and encryption adds a little to data that does not compress.
+const PARTS_MAX: u64 = 9000;
 
 /// Bytes of the snapshot between two checks of the load and of the space.
 const STEP_BYTES: usize = 512 * 1024;
@@ -77,6 +80,7 @@ impl Archiver {
         let (sender, mut full_parts) = mpsc::channel(1);
         let parts = Parts {
             part: Vec::new(),
+            part_bytes: PART_BYTES_MIN,
             sender,
             runtime: Handle::current(),
             hold,
@@ -119,7 +123,7 @@ fn produce(
     store: &StoreReader,
     label: &str,
     recipients: &Recipients,
-    parts: Parts,
+    mut parts: Parts,
 ) -> Result<Bytes, ExportError> {
     let mut pacer = Pacer::new(store, export.revision());
     let (sender, hold) = (parts.sender.clone(), parts.hold.clone());
@@ -131,6 +135,7 @@ fn produce(
         Ok(hold.check()?)
     };
     let export = export.measure(&mut |_| step())?;
+    parts.part_bytes = part_bytes(export.bytes());
     let mut output = Stepping {
         output: Packer::new(parts, label, recipients)?,
         step,
@@ -138,6 +143,11 @@ fn produce(
     };
     export.write(&mut output)?;
     Ok(output.output.finish()?.part.into())
+}
+
+/// Returns the size of the parts in which a snapshot of `bytes` is uploaded.
+fn part_bytes(bytes: u64) -> usize {
+    PART_BYTES_MIN.max(bytes.div_ceil(PARTS_MAX) as usize)
 }
 
 /// Calls `step` after every [`STEP_BYTES`].
@@ -166,6 +176,7 @@ impl<W: Write, F: FnMut() -> io::Result<()>> Write for Stepping<W, F> {
 /// Cuts what is written into parts, and sends each one that another follows.
 struct Parts {
     part: Vec<u8>,
+    part_bytes: usize,
     sender: mpsc::Sender<Bytes>,
     runtime: Handle,
     hold: Hold,
@@ -173,7 +184,7 @@ struct Parts {
 
 impl Write for Parts {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.part.len() == PART_BYTES {
+        if self.part.len() == self.part_bytes {
             let room = self.runtime.block_on(async {
                 tokio::select! {
                     biased;
@@ -182,9 +193,9 @@ impl Write for Parts {
                 }
             })?;
             room.send(std::mem::take(&mut self.part).into_boxed_slice().into());
-            self.part.reserve_exact(PART_BYTES);
+            self.part.reserve_exact(self.part_bytes);
         }
-        let taken = bytes.len().min(PART_BYTES - self.part.len());
+        let taken = bytes.len().min(self.part_bytes - self.part.len());
         self.part.extend_from_slice(&bytes[..taken]);
         Ok(taken)
     }
@@ -215,6 +226,19 @@ impl<'a> Pacer<'a> {
             throttle::disable();
         } else {
             throttle::enable();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_base_of_any_size_fits_the_parts_that_s3_takes() {
+        assert_eq!(part_bytes(8 << 30), PART_BYTES_MIN);
+        for bytes in [78_u64 << 30, 100 << 30, 1000 << 30] {
+            assert!((bytes + bytes / 100).div_ceil(part_bytes(bytes) as u64) <= 10_000);
         }
     }
 }

@@ -68,6 +68,10 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         .into_inner();
     let (mut bytes, mut bar, mut limit) = (0, None, FIRST_BLOCK_TIMEOUT);
     while let Some(block) = client.within(limit, blocks.message()).map_err(failed)? {
+        // The member is still measuring the snapshot.
+        if block.blob.is_empty() {
+            continue;
+        }
         file.write_all(&block.blob)
             .map_err(|error| file.write_failed(error))?;
         bytes += block.blob.len() as u64;

@@ -38,7 +38,8 @@ const GAP_SECONDS: u32 = 8;
 const FOLLOWER_SECONDS: u32 = 30;
 const BASE_BYTES_PER_SECOND: u64 = 5_000_000;
 
-/// Archived time and bytes after which the next base is due. They bound what an export must read.
+/// Archived time and bytes after which the next base is due. They bound what an export must read. With more data than these bytes,
+/// the size of the data takes their place, so that bases do not outweigh the changes.
 const BASE_AGE: Duration = Duration::from_secs(24 * 3600);
 const BASE_AGE_BYTES: u64 = 4 << 30;
 
@@ -406,7 +407,7 @@ impl Survey {
         let longest = rules.seconds(2 * IDLE_SECONDS);
         let has_recent_base = listing.bases.last().is_some_and(|(.., link)| {
             let (age, bytes) = listing.archived_after(*link, longest);
-            age < BASE_AGE.min(rules.retention) && bytes < BASE_AGE_BYTES
+            age < BASE_AGE.min(rules.retention) && bytes < BASE_AGE_BYTES.max(findings.data_bytes)
         });
         if !self.has_duty() {
             return;
