@@ -153,3 +153,29 @@ fn the_last_member_to_stop_waits_for_no_successor() {
         });
     }
 }
+
+#[test]
+fn a_learner_is_promoted_only_once_it_has_applied_its_backlog() {
+    Script::run(async |cluster| {
+        let leader = cluster.leader().await;
+        // Members must have been connected for a while.
+        sleep(Duration::from_secs(5)).await;
+        cluster.add_learner(leader, 4).await.unwrap();
+        cluster.start_joiner(4).await;
+        cluster.slow_down_calls(4, Duration::from_secs(30));
+        for _ in 0..10 {
+            cluster.delete_range(leader).await;
+            sleep(Duration::from_secs(1)).await;
+        }
+        assert_eq!(
+            cluster.promote(leader, 4).await,
+            Err(ChangeError::LearnerNotReady)
+        );
+        assert!(cluster.health(leader).narrow_links.is_empty());
+        cluster.slow_down_calls(4, Duration::ZERO);
+        cluster
+            .until(|| cluster.status(4).applied == cluster.status(leader).applied)
+            .await;
+        assert_eq!(cluster.promote(leader, 4).await, Ok(()));
+    });
+}

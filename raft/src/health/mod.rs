@@ -33,6 +33,7 @@ pub use self::links::OneWayLink;
 use self::links::{Links, has_clique};
 pub(crate) use self::report::{Report, ReportExtension};
 use crate::config::LeaderPriority;
+use crate::metrics::Gauge;
 use crate::type_config::{MembershipNow, voters_of};
 
 /// What is known of the health of one member.
@@ -99,6 +100,8 @@ pub(crate) struct Health {
     pub(crate) disk: Arc<DiskMonitor>,
     pub(crate) elections: Elections,
     pub(crate) delivery: DeliveryFaults,
+    /// The number of acknowledgements that this learner is holding back until it has applied more.
+    pub(crate) paced_appends: Gauge,
     links: Mutex<Links>,
     certificate_expiry: Mutex<Option<i64>>,
     urgent: watch::Sender<Urgent>,
@@ -125,6 +128,7 @@ impl Health {
             disk,
             elections: Elections::default(),
             delivery: DeliveryFaults::default(),
+            paced_appends: Gauge::default(),
             links: Mutex::new(Links::new(election_timeout)),
             certificate_expiry: Mutex::default(),
             urgent: watch::Sender::default(),
@@ -200,6 +204,7 @@ impl Health {
         report.certificate_expiry = *self.certificate_expiry.lock();
         report.is_healthy = admission.is_admitted && report.stall().is_none();
         report.leader_priority = self.priority_of(self.id).number();
+        report.is_pacing = self.paced_appends.get() > 0;
         report.is_in_doubt = admission.is_in_doubt;
         report.cannot_send_entries = self.delivery.failed_in.borrow().is_some();
         report.narrow_links = self.delivery.narrow_links.lock().clone();
@@ -319,12 +324,14 @@ impl Health {
             .is_some()
     }
 
-    /// Whether neither the disk of `peer` nor its distance can explain an append that takes seconds.
+    /// Whether neither the disk of `peer`, its apply, nor its distance can explain an append that takes seconds.
     pub(crate) fn is_fast_and_near(&self, peer: u64) -> bool {
         let (links, now) = (self.links.lock(), Instant::now());
         links.report_of(peer, now).is_some_and(|(report, round_trip)| {
             let disk = Duration::from_micros(report.wal_delay.max(report.fsync.unwrap_or(0)));
-            report.is_healthy && disk + round_trip.unwrap_or_default() < self.election_timeout / 2
+            report.is_healthy
+                && !report.is_pacing
+                && disk + round_trip.unwrap_or_default() < self.election_timeout / 2
         })
     }
 

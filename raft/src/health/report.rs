@@ -89,6 +89,9 @@ pub(crate) struct Report {
     /// Its reach without witnesses and stopping members, which have no clients. Releases before 0.6.0 send none.
     #[prost(uint32, optional, tag = "24")]
     pub(crate) client_reach: Option<u32>,
+    /// Whether it is a learner that holds back an acknowledgement until it has applied more.
+    #[prost(bool, tag = "25")]
+    pub(crate) is_pacing: bool,
     /// How close its database is to filling its volume. Releases before 0.6.0 send none.
     #[prost(enumeration = "Pressure", tag = "30")]
     pub(crate) space_pressure: i32,

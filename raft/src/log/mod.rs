@@ -351,7 +351,8 @@ impl LogStorage {
             .executor
             .blocking(move || Ok(log.read(from, to, bytes)))
             .await?;
-        if self.shared.cache.lock().cuts() == cuts {
+        let (truncations, purged) = self.shared.cache.lock().cuts();
+        if truncations == cuts.0 && (purged == cuts.1 || purged.is_some_and(|purged| purged.index() < from)) {
             return read;
         }
         // What was read may not be in the log any more.
@@ -391,7 +392,7 @@ impl RaftLogReader<TypeConfig> for LogStorage {
         let mut entries = Vec::new();
         let mut next = from;
         while next < end {
-            let part = self.read(next, end, usize::MAX)?;
+            let part = self.read_off_runtime(next, end, usize::MAX).await?;
             let Some(last) = part.last() else { break };
             next = last.index() + 1;
             entries.extend(part);

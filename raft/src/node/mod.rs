@@ -496,6 +496,14 @@ impl Node {
         self.inner.changes.local.transfer.to(target).await
     }
 
+    /// Whether this node is receiving or installing a snapshot from its leader.
+    pub fn is_receiving_snapshot(&self) -> bool {
+        let context = &self.inner.changes.local.context;
+        let members = context.directory.members();
+        let mut peers = members.nodes().filter(|(id, _)| **id != context.id);
+        peers.any(|(id, _)| context.metrics.peer(*id).snapshots_arriving.get() > 0)
+    }
+
     /// Tells the peers that this node is about to stop, so that they do not choose it as their leader. It cannot be taken back.
     pub fn announce_stop(&self) {
         // M71: a member that is stopping keeps its priority.

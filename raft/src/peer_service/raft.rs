@@ -1,11 +1,13 @@
 //! The receiving end of an append connection: appends, votes and leadership transfers.
 
 use std::io;
+use std::pin::pin;
 
 use futures::stream::FuturesOrdered;
 use futures::{FutureExt, StreamExt};
 use kelson_proto::peer;
 use kelson_storage::fail_point;
+use kelson_storage::revision::LogPosition;
 use openraft::entry::RaftEntry;
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
@@ -16,6 +18,7 @@ use super::PeerService;
 use super::validate::{Append, append_request, vote_request};
 use crate::codec::{invalid, log_id_message, log_id_of, vote_message, vote_of};
 use crate::health::ElectionReason;
+use crate::metrics::InFlight;
 use crate::network::frame::{Frame, FrameWriter, Kind};
 use crate::network::inbound::Inbound;
 use crate::network::session::FRAMES_QUEUED_MAX;
@@ -35,7 +38,8 @@ enum Request {
 }
 
 enum Reply {
-    Append(AppendResult<TypeConfig>),
+    /// With the index of the newest committed entry before the append.
+    Append(AppendResult<TypeConfig>, Option<u64>),
     Vote(VoteResponse<TypeConfig>),
     Transfer,
     None,
@@ -48,9 +52,9 @@ impl PeerService {
     /// because appends also carry the commit index, and committed entries can be applied while this member's disk stalls.
     /// openraft's own pipeline holds at most 64, which a busy leader sends in a few milliseconds.
     pub(super) async fn serve_appends(&self, mut inbound: Inbound) -> io::Result<()> {
-        let mut replies = FuturesOrdered::new();
+        let mut replies = pin!(FuturesOrdered::new().then(|reply| self.paced(reply)));
         loop {
-            let has_room = replies.len() < REQUESTS_MAX;
+            let has_room = replies.get_ref().len() < REQUESTS_MAX;
             tokio::select! {
                 biased;
                 Some(reply) = replies.next() => {
@@ -66,10 +70,38 @@ impl PeerService {
                     let Some(frame) = frame? else { return Ok(()) };
                     // openraft has it once this has been polled, which must happen in order: a future that gives
                     // way to others would let the next one pass.
-                    replies.push_back(unconstrained(self.respond(self.take(frame)?)));
+                    let responding = unconstrained(self.respond(self.take(frame)?));
+                    replies.as_mut().get_pin_mut().push_back(responding);
                 }
             }
         }
+    }
+
+    /// Holds back a learner's acknowledgement of an append until it has applied the committed entries before that append.
+    ///
+    /// The leader keeps a bounded number of bytes in flight. So it sends old entries only as fast as the learner applies them, and it promotes
+    /// no learner that has a backlog. A voter is never held back, because a commit may need its acknowledgement.
+    async fn paced(&self, reply: io::Result<Reply>) -> io::Result<Reply> {
+        if let Ok(Reply::Append(Ok(_), committed)) = reply {
+            let applied = &self.changes.local.applied;
+            let has_applied = |(at, _): &(Option<LogPosition>, u64)| at.map(|at| at.index) >= committed;
+            let is_voter = || {
+                self.context
+                    .directory
+                    .members()
+                    .voter_ids()
+                    .any(|id| id == self.context.id)
+            };
+            if !has_applied(&applied.borrow()) && !is_voter() {
+                let _waiting = InFlight::new(&self.context.health.paced_appends);
+                applied
+                    .clone()
+                    .wait_for(has_applied)
+                    .await
+                    .map_err(io::Error::other)?;
+            }
+        }
+        reply
     }
 
     fn take(&self, frame: Frame) -> io::Result<Request> {
@@ -145,9 +177,11 @@ impl PeerService {
     async fn respond(&self, request: Request) -> io::Result<Reply> {
         let reply = match request {
             Request::Append(Append { request, quiet }) => {
+                let [previous, committed] =
+                    [request.prev_log_id, request.leader_commit].map(|id| Some(id?.index()));
                 self.raft.append_entries(request).await.map(|reply| match quiet {
                     true => Reply::None,
-                    false => Reply::Append(reply),
+                    false => Reply::Append(reply, previous.min(committed)),
                 })
             }
             Request::Vote(request) => match self.vote_lease.refusal(&request, false).await {
@@ -165,7 +199,7 @@ impl PeerService {
 
     fn put_reply(&self, writer: &mut FrameWriter, reply: Reply) {
         match reply {
-            Reply::Append(ref result @ Err(AppendError::Conflict { ref hint, .. })) => {
+            Reply::Append(ref result @ Err(AppendError::Conflict { ref hint, .. }), _) => {
                 let committed = self.vote_lease.vote_state.committed();
                 let log = hint.as_ref().map(|hint| FollowerLog::of(hint, committed));
                 writer.put_extended(
@@ -174,7 +208,7 @@ impl PeerService {
                     &ConflictExtension { log },
                 );
             }
-            Reply::Append(result) => {
+            Reply::Append(result, _) => {
                 fail_point!("raftBeforeFollowerSend");
                 writer.put(Kind::AppendReply, &append_reply(&result));
             }

@@ -202,6 +202,12 @@ async fn the_log_outgrows_its_limit_for_a_snapshot_while_the_disk_has_room() {
     let has_room = space.free_bytes > 5 << 30;
     let has_purged = cluster.log(leader).contains("the disk has no room for the log");
     assert!(!(has_room && has_purged), "{space:?}");
+    // The installation has outlasted several request timeouts.
+    let log = cluster.log(away);
+    assert!(
+        log.contains("still catching up") && !log.contains("no leader until"),
+        "{log}"
+    );
     let snapshots = cluster.log(away).matches(INSTALLED).count();
     assert_eq!(snapshots, 1 + usize::from(has_purged), "{space:?}");
 }

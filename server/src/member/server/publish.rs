@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kelson_raft::error::ProposeError;
 use kelson_raft::node::Node;
 use kelson_storage::command::Command;
 use tracing::{info, warn};
@@ -31,11 +32,28 @@ pub(super) async fn publish(node: Node, config: Arc<Config>) {
                 .map(ToString::to_string)
                 .collect(),
         };
+        let applied = node.status().applied;
         let refusal = match node.propose(command).await {
             Ok(outcome) => match outcome.result {
                 Ok(_) => break,
                 Err(rejected) => rejected.to_string(),
             },
+            // A member cannot apply its own command before it has caught up, so the timeout is no fault.
+            Err(ProposeError::NoLeader | ProposeError::Timeout)
+                if node.is_receiving_snapshot() || node.status().applied > applied =>
+            {
+                let source = if node.is_receiving_snapshot() {
+                    "snapshot"
+                } else {
+                    "log"
+                };
+                info!(
+                    source,
+                    "applied-index" = node.status().applied,
+                    "still catching up with the leader"
+                );
+                continue;
+            }
             Err(error) => error.to_string(),
         };
         warn!(
