@@ -204,3 +204,19 @@ fn a_leader_gives_way_if_the_quorum_needs_a_stuck_snapshot_and_stays_for_a_slow_
         });
     }
 }
+
+#[test]
+fn a_member_whose_mtu_is_still_wrong_does_not_succeed_its_successor() {
+    Script::run_with(
+        |plan| Plan { members: 5, ..plan },
+        async |cluster| {
+            // The first leader has the lowest id, so its turn to campaign comes first.
+            let old = cluster.leader().await;
+            cluster.drop_large_segments_of(old, 1400);
+            put_large(cluster, 5).await;
+            sleep(Duration::from_secs(4)).await;
+            cluster.kill(cluster.leader().await);
+            assert_ne!(cluster.leader().await, old);
+        },
+    );
+}

@@ -88,7 +88,7 @@ impl Campaign {
         Situation {
             may_stand: !save.in_progress && server.state != ServerState::Leader && is_voter,
             alone: voters().eq([server.id]),
-            defers: self.context.health.has_just_failed(),
+            defers: self.context.health.delivery.failed_in.borrow().is_some(),
             leader,
             heard: self.evidence.heard(),
             rank: voters().filter(goes_first).fold(0, |rank, _| rank + 1),

@@ -288,12 +288,6 @@ impl Health {
         stalled.first().map(|(peer, _)| *peer)
     }
 
-    /// Whether this member has stepped down because writes were lost, and nobody has been elected since.
-    pub(crate) fn has_just_failed(&self) -> bool {
-        let failed_in = *self.delivery.failed_in.borrow();
-        failed_in.is_some_and(|term| self.elections.list().iter().all(|seen| seen.term <= term))
-    }
-
     /// Returns the longest round trip to a voter that responds.
     pub(crate) fn longest_round_trip(&self) -> Duration {
         let (members, links, now) = ((self.members)(), self.links.lock(), Instant::now());

@@ -1,7 +1,7 @@
 //! [`DeliveryProbe`]: the task that notices the repair of a network which lost this member's large packets.
 //!
-//! A leader that has stepped down for that fault reports it, and fails `/readyz`. As a follower it may have no large message to send, so
-//! it tests its link to the new leader. The result decides nothing about the leadership.
+//! A leader that has stepped down for that fault reports it, fails `/readyz` and campaigns last. As a follower it may have no large message to send, so
+//! it tests its link to the new leader.
 
 use std::io;
 use std::sync::Arc;

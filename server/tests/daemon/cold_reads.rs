@@ -152,7 +152,10 @@ async fn shared_threads_never_wait_for_a_page_of_the_database() {
         }
         // A restart empties the member's own caches.
         member.stop().await;
-        let (database, output) = (member.data_dir.join("member/snap/db"), scratch.path().join("reads"));
+        let (database, output) = (
+            member.data_dir.join("member/snap/db"),
+            scratch.path().join("reads"),
+        );
         if RealDisk::new()
             .open(&database, false)
             .unwrap()

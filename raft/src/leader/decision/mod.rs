@@ -28,8 +28,10 @@ const DATABASE_STALL_MAX: Duration = Duration::from_secs(30);
 const CHECKPOINT_FSYNCS: u64 = 3;
 /// Time for which a voter with a higher priority must qualify, without any back-off.
 const PRIORITY_WAIT: Duration = Duration::from_secs(10);
-/// Largest factor by which the back-off lengthens a wait. A lasting fault of a link or a disk is then repaired within a minute.
-const BACKOFF_FACTOR_MAX: u32 = 30;
+/// Longest back-off of a move for a link or a disk. Some clients are served badly or not at all meanwhile.
+const HEALTH_BACKOFF_MAX: Duration = Duration::from_secs(18);
+/// Longest back-off of a move for priority.
+const PRIORITY_BACKOFF_MAX: Duration = Duration::from_secs(290);
 /// Time after which a transfer has failed, in election timeouts.
 const TRANSFER_TIMEOUTS: f32 = 2.25;
 
@@ -194,6 +196,7 @@ impl Facts {
         let fsync = Duration::from_micros(peer.wal_delay.max(peer.fsync.unwrap_or(0)));
         peer.priority() > self.own.priority()
             && fsync < self.election_timeout / 2
+            && !peer.cannot_send_entries
             && has_fit_disk(&self.own, peer)
             && (!is_slow(peer) || is_slow(&self.own))
     }
@@ -208,22 +211,18 @@ impl Facts {
             PartialPartition if !self.own.is_in_quorum => settled,
             // M73: priority undoes an operator's choice immediately.
             Priority if self.is_chosen && !mutant!("M73") => Duration::MAX,
-            Priority => backoff(PRIORITY_WAIT, self.recent_changes),
-            _ => backoff(settled, self.recent_changes),
+            Priority => PRIORITY_WAIT + backoff(self.recent_changes).min(PRIORITY_BACKOFF_MAX),
+            _ => settled + backoff(self.recent_changes).min(HEALTH_BACKOFF_MAX),
         }
     }
 }
 
-/// Lengthens the `wait` of a voluntary move by 2, 8, 26 or 80 s, and so on, after 1, 2, 3 or 4 recent `changes` of the leader. A fault
+/// Returns the further wait of a voluntary move: 2, 8, 26 or 80 s, and so on, after 1, 2, 3 or 4 recent `changes` of the leader. A fault
 /// that comes and goes thus soon stops moving the leadership.
-fn backoff(wait: Duration, changes: u32) -> Duration {
+fn backoff(changes: u32) -> Duration {
     // M70: a member that crashes whenever it leads gets the leadership back each time.
-    let seconds = if mutant!("M70") {
-        0
-    } else {
-        3_u32.saturating_pow(changes) - 1
-    };
-    (wait + Duration::from_secs(seconds.into())).min(wait * BACKOFF_FACTOR_MAX)
+    let changes = if mutant!("M70") { 0 } else { changes };
+    Duration::from_secs(3_u64.saturating_pow(changes) - 1)
 }
 
 /// Whether the disk of `peer` would have finished the work on which the leader's disk has stalled.

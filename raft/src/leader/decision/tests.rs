@@ -50,6 +50,7 @@ fn voter(id: u64, words: &str) -> Voter {
             "wal-stall" => (report.wal_stall, report.is_in_quorum) = (Some(micros), false),
             "db-stall" => (report.database_stall, report.is_in_quorum) = (Some(micros), false),
             "no-quorum" => report.is_in_quorum = false,
+            "wrong-mtu" => report.cannot_send_entries = true,
             "in-doubt" => report.is_in_doubt = true,
             "reach" => (report.reach, report.client_reach) = (number, Some(number)),
             "clients" => report.client_reach = Some(number),
@@ -176,6 +177,7 @@ fn the_healthy_voter_with_the_highest_priority_gets_the_leadership_in_one_move()
         ("ok, priority=2 backlog, priority=1", Transfer(3, Priority)),
         ("ok, priority=1, priority=1 for=1000", Transfer(2, Priority)),
         ("priority=1, priority=1, witness", Stay),
+        ("ok, priority=1 wrong-mtu, ok", Stay),
         ("witness, ok, down", Transfer(2, Priority)),
         ("ok, priority=1 slow=300 idle, ok", Stay),
         ("slow=300, priority=1 slow=300, slow=300", Transfer(2, Priority)),
@@ -210,8 +212,8 @@ fn a_transfer_is_awaited_until_it_has_failed() {
 #[test]
 fn only_voluntary_moves_wait_longer_after_each_change_of_the_leader() {
     for (members, expected_seconds) in [
-        ("reach=2, ok, down", [2, 4, 10, 28, 60, 60]),
-        ("slow=600, ok, ok", [2, 4, 10, 28, 60, 60]),
+        ("reach=2, ok, down", [2, 4, 10, 20, 20, 20]),
+        ("slow=600, ok, ok", [2, 4, 10, 20, 20, 20]),
         ("ok, priority=1, ok", [10, 12, 18, 36, 90, 300]),
         ("reach=0 no-quorum, ok, ok", [2; 6]),
         ("wal-stall=2000, ok, ok", [1; 6]),
