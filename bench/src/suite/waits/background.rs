@@ -1,16 +1,16 @@
-//! Work that runs during a scenario, on a thread of its own so that it and the timed client do not delay each other.
+//! The puts that run during a scenario, on a thread of their own so that they and the timed client do not delay each other.
 
 use std::time::Duration;
 
 use anyhow::Context;
 use tokio::sync::oneshot;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::calls::put;
-use super::data::numbered_key;
 use super::target::connect;
+use crate::client::background::{Background, Stop};
 use crate::client::timer::Timer;
+use crate::workload::calls::{numbered_key, put};
 use crate::workload::values;
 
 /// The prefix of the keys that [`start_writes`] puts.
@@ -21,40 +21,6 @@ const BUSY_VALUE_BYTES: usize = 1000;
 const PUT_INTERVAL: Duration = Duration::from_millis(5);
 /// The puts that are sent before [`start_writes`] returns, so that a scenario starts on a server that is being written.
 const LEADING_PUTS: usize = 10;
-
-/// Resolves when the [`Background`] is stopped or dropped.
-pub(super) type Stop = oneshot::Receiver<()>;
-
-/// A future on its own thread and runtime.
-pub(super) struct Background<T> {
-    stop: oneshot::Sender<()>,
-    thread: JoinHandle<anyhow::Result<T>>,
-}
-
-impl<T: Send + 'static> Background<T> {
-    /// Starts `work`, which must return soon after its [`Stop`] resolves.
-    pub(super) fn start(work: impl AsyncFnOnce(Stop) -> anyhow::Result<T> + Send + 'static) -> Self {
-        let (stop, stopped) = oneshot::channel();
-        let thread = tokio::task::spawn_blocking(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()?;
-            runtime.block_on(work(stopped))
-        });
-        Self { stop, thread }
-    }
-
-    /// Stops the work, and returns its result.
-    pub(super) async fn stop(self) -> anyhow::Result<T> {
-        drop(self.stop);
-        self.thread.await?
-    }
-
-    /// Waits until the work ends by itself, and returns its result.
-    pub(super) async fn join(self) -> anyhow::Result<T> {
-        self.thread.await?
-    }
-}
 
 /// One acknowledged put of [`start_writes`].
 pub(super) struct Write {

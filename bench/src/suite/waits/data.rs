@@ -1,13 +1,17 @@
 //! The data that `waits` loads. It is generated once, so both servers get the same bytes and responses can be checked.
 
 use std::collections::HashMap;
+use std::ops::Range;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
+use kelson_proto::etcdserverpb::WatchCreateRequest;
 use kelson_proto::mvccpb::KeyValue;
 use prost::Message;
 
+use crate::workload::calls::numbered_key;
 use crate::workload::values::Values::{self, Compressible, Random};
+use crate::workload::watchers::watch_prefix;
 
 /// Keys with a common prefix and values of one size.
 #[derive(Clone, Copy, Debug)]
@@ -72,16 +76,13 @@ impl Table {
     }
 }
 
-/// Returns `prefix` followed by `index`, padded so that the keys sort as the indexes do.
-pub(super) fn numbered_key(prefix: &str, index: usize) -> Bytes {
-    format!("{prefix}{index:06}").into()
-}
-
-/// Returns the `range_end` that selects all keys with `prefix`, which must end with an ASCII character.
-pub(super) fn prefix_end(prefix: &str) -> Bytes {
-    let mut end = prefix.as_bytes().to_vec();
-    *end.last_mut().expect("a prefix is not empty") += 1;
-    end.into()
+/// Returns a watcher of the keys of `table` at `indexes`, from `start_revision`.
+pub(super) fn watch_keys(table: Table, indexes: Range<usize>, start_revision: i64) -> WatchCreateRequest {
+    WatchCreateRequest {
+        key: table.key(indexes.start),
+        range_end: table.key(indexes.end),
+        ..watch_prefix(table.prefix, start_revision)
+    }
 }
 
 /// The values of some tables, by prefix, version and index.

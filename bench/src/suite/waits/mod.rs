@@ -4,7 +4,6 @@
 //! loaded cluster of each server, and measures each scenario on one and then on the other.
 
 mod background;
-mod calls;
 mod data;
 mod measure;
 mod proxy;
@@ -15,7 +14,6 @@ mod selection;
 mod slow_link;
 mod target;
 mod verdict;
-mod watchers;
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::background::{Background, Stop};
+use crate::client::background::{Background, Stop};
 
 const ONE_WAY_DELAY: Duration = Duration::from_millis(50);
 const READ_BYTES_MAX: usize = 256 * 1024;

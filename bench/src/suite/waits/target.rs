@@ -7,11 +7,11 @@ use std::rc::Rc;
 use anyhow::Context;
 use kelson_proto::etcdserverpb::PutRequest;
 
-use super::calls::{put, put_all, put_request};
 use super::data::{BLOBS, CHURN, CONFIG, Dataset, MANIFESTS, NAMES, NODES, PODS, SECRETS, Table};
 use crate::client::connection::{self, Channel};
 use crate::client::rpc;
 use crate::cluster::Cluster;
+use crate::workload::calls::{put, put_all, put_request};
 
 /// A prefix with a single key, which is written once, after all other data.
 pub(super) const QUIET_PREFIX: &str = "/quiet/";

@@ -15,10 +15,10 @@ use kelson_proto::etcdserverpb::{
 use tokio::task::JoinSet;
 
 use crate::client::connection::Channel;
-use crate::suite::waits::calls::{get_request, kv, timed, timed_rpc};
-use crate::suite::waits::data::{CONFIG, prefix_end};
+use crate::suite::waits::data::CONFIG;
 use crate::suite::waits::scenario::{DIRECT, IDLE, Scenario};
 use crate::suite::waits::target::Target;
+use crate::workload::calls::{get_request, kv, prefix_end, timed, timed_rpc};
 
 /// The name of the user and of the role that auth requires.
 const ROOT: &str = "root";

@@ -11,14 +11,15 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::watch::{FIRST_REVISION, replay, resume_quiet};
+use crate::client::background::{Background, Stop};
 use crate::stats::latency::Summary;
-use crate::suite::waits::background::{BUSY_PREFIX, Background, Stop, start_writes};
-use crate::suite::waits::calls::timed;
-use crate::suite::waits::data::CHURN;
+use crate::suite::waits::background::{BUSY_PREFIX, start_writes};
+use crate::suite::waits::data::{CHURN, watch_keys};
 use crate::suite::waits::scenario::Condition::Writes;
 use crate::suite::waits::scenario::{DIRECT, IDLE, Scenario};
 use crate::suite::waits::target::{QUIET_PREFIX, Target, connect};
-use crate::suite::waits::watchers::{Watchers, watch_keys, watch_prefix};
+use crate::workload::calls::timed;
+use crate::workload::watchers::{Watchers, watch_prefix};
 
 const CONNECTIONS: usize = 10;
 const WATCHERS_PER_CONNECTION: usize = 10;

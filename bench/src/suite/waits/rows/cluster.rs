@@ -16,10 +16,10 @@ use super::write::{burst, puts};
 use super::{lease, watch};
 use crate::client::connection::Channel;
 use crate::client::rpc;
-use crate::suite::waits::calls::{check_count, fill, put, timed, timed_rpc};
 use crate::suite::waits::data::{CONFIG, PODS};
 use crate::suite::waits::scenario::{DIRECT, IDLE, Scenario};
 use crate::suite::waits::target::{Target, connect};
+use crate::workload::calls::{check_count, fill, put, timed, timed_rpc};
 use crate::workload::values::Values::Random;
 
 const MEMBERS: usize = 3;

@@ -8,9 +8,9 @@ use kelson_proto::etcdserverpb::{CompactionRequest, DefragmentRequest, RangeRequ
 use tonic::Code;
 
 use super::maintenance::slowest_put_during;
-use crate::suite::waits::calls::{check_count, fill, get_request, kv, put, timed_rpc};
 use crate::suite::waits::scenario::{DIRECT, IDLE, Scenario};
 use crate::suite::waits::target::Target;
+use crate::workload::calls::{check_count, fill, get_request, kv, put, timed_rpc};
 
 /// The prefix of the keys that these scenarios overwrite.
 const PREFIX: &str = "/overwritten/";

@@ -14,9 +14,9 @@ use tokio::task::JoinSet;
 
 use super::lease::{grant, revoke};
 use crate::client::connection::Channel;
-use crate::suite::waits::calls::{check_count, timed, timed_rpc};
 use crate::suite::waits::scenario::{DIRECT, LOCAL, Scenario};
 use crate::suite::waits::target::Target;
+use crate::workload::calls::{check_count, timed, timed_rpc};
 
 const LOCK: &str = "/lock";
 const ELECTION: &str = "/election";

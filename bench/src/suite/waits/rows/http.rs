@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-use crate::suite::waits::calls::timed;
-use crate::suite::waits::data::{CONFIG, NODES, SECRETS, Table, prefix_end};
+use crate::suite::waits::data::{CONFIG, NODES, SECRETS, Table};
 use crate::suite::waits::scenario::Condition::{Idle, SlowLink};
 use crate::suite::waits::scenario::{DIRECT, IDLE, Scenario};
 use crate::suite::waits::target::Target;
+use crate::workload::calls::{prefix_end, timed};
 use crate::workload::values;
 
 const READ_BUFFER_BYTES: usize = 256 * 1024;

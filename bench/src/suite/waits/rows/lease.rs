@@ -12,10 +12,10 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::client::connection::Channel;
-use crate::suite::waits::calls::{check_count, fill, timed, timed_rpc};
 use crate::suite::waits::scenario::{ALL, DIRECT, IDLE, Scenario};
 use crate::suite::waits::target::Target;
-use crate::suite::waits::watchers::{Watchers, watch_prefix};
+use crate::workload::calls::{check_count, fill, timed, timed_rpc};
+use crate::workload::watchers::{Watchers, watch_prefix};
 
 /// The prefix of the keys that these scenarios attach to leases.
 const PREFIX: &str = "/leased/";

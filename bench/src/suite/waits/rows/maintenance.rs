@@ -18,11 +18,11 @@ use tonic::Code;
 
 use crate::client::rpc;
 use crate::suite::waits::background::start_writes;
-use crate::suite::waits::calls::{check_count, put, timed, timed_rpc};
 use crate::suite::waits::data::PODS;
 use crate::suite::waits::scenario::Condition::{Idle, Proxy, SlowLink, Writes};
 use crate::suite::waits::scenario::{ALL, DIRECT, IDLE, Scenario};
 use crate::suite::waits::target::{Target, connect};
+use crate::workload::calls::{check_count, put, timed, timed_rpc};
 
 const TOOL_STEPS: [&str; 4] = [
     "snapshot save",

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use super::read::{gets, list};
 use super::watch::{FIRST_REVISION, resume_quiet};
-use crate::suite::waits::calls::{check_count, fill, put, timed};
 use crate::suite::waits::data::{CONFIG, NAMES, PODS, SECRETS};
 use crate::suite::waits::scenario::{IDLE, Scenario};
 use crate::suite::waits::target::{Target, connect};
-use crate::suite::waits::watchers::{Watchers, watch_prefix};
+use crate::workload::calls::{check_count, fill, put, timed};
+use crate::workload::watchers::{Watchers, watch_prefix};
 
 /// The prefix of the keys that are written just before a member ends.
 const PREFIX: &str = "/before-restart/";

@@ -11,10 +11,10 @@ use kelson_proto::mvccpb::KeyValue;
 use prost::Message;
 use tokio::task::JoinSet;
 
-use crate::suite::waits::calls::{check_count, get_request, kv, list_request, timed, timed_rpc, txn_request};
 use crate::suite::waits::data::{BLOBS, CONFIG, MANIFESTS, NAMES, NODES, PODS, SECRETS, Table};
 use crate::suite::waits::scenario::{ALL, Condition, DIRECT, IDLE, LOCAL, Scenario};
 use crate::suite::waits::target::{Target, connect};
+use crate::workload::calls::{check_count, get_request, kv, list_request, timed, timed_rpc, txn_request};
 
 /// kube-apiserver's default page size.
 const PAGE_KEYS: i64 = 500;

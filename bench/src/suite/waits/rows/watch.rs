@@ -10,13 +10,13 @@ use kelson_proto::etcdserverpb::{
 };
 
 use crate::client::connection::Channel;
-use crate::suite::waits::calls::{fill, kv, put, revision_of, timed};
-use crate::suite::waits::data::{MANIFESTS, NAMES, NODES, PODS, Table, prefix_end};
+use crate::suite::waits::data::{MANIFESTS, NAMES, NODES, PODS, Table, watch_keys};
 use crate::suite::waits::scenario::Condition::SlowLink;
 use crate::suite::waits::scenario::{ALL, DIRECT, IDLE, LOCAL, Scenario};
 use crate::suite::waits::target::{QUIET_PREFIX, Target};
-use crate::suite::waits::watchers::{Watchers, watch_keys, watch_prefix};
+use crate::workload::calls::{fill, kv, prefix_end, put, revision_of, timed};
 use crate::workload::values;
+use crate::workload::watchers::{Watchers, watch_prefix};
 
 /// The prefix of the keys that these scenarios write for their synced watchers.
 const PREFIX: &str = "/watched/";

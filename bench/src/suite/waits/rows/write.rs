@@ -12,13 +12,14 @@ use prost::Message;
 use tokio::task::JoinSet;
 
 use crate::client::connection::Channel;
-use crate::suite::waits::calls::{
-    check_count, fill, get_request, kv, put, put_request, timed, timed_rpc, txn_request,
-};
-use crate::suite::waits::data::{PODS, numbered_key, prefix_end};
+use crate::suite::waits::data::PODS;
 use crate::suite::waits::scenario::Condition::{Idle, Proxy, SlowLink};
 use crate::suite::waits::scenario::{ALL, DIRECT, IDLE, Scenario};
 use crate::suite::waits::target::{Target, connect};
+use crate::workload::calls::{
+    check_count, fill, get_request, kv, numbered_key, prefix_end, put, put_request, timed, timed_rpc,
+    txn_request,
+};
 use crate::workload::values::Values::{self, Compressible, Random};
 
 /// The prefix of the keys that these scenarios write.

@@ -1,4 +1,4 @@
-//! The stopwatch, and the key-value requests that the scenarios of `waits` share.
+//! The stopwatch, and the key-value requests that several suites share.
 
 use std::time::Duration;
 
@@ -10,7 +10,6 @@ use kelson_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, ResponseHe
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::data::{numbered_key, prefix_end};
 use crate::client::connection::Channel;
 use crate::workload::values;
 
@@ -22,31 +21,43 @@ const BYTES_IN_FLIGHT: usize = 4 << 20;
 const FILL_PUTS_PER_TXN: usize = 100;
 
 /// Returns the time that `work` takes, and its result.
-pub(super) async fn timed<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<(Duration, T)> {
+pub(crate) async fn timed<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<(Duration, T)> {
     let start = Instant::now();
     let output = work.await?;
     Ok((start.elapsed(), output))
 }
 
 /// Returns the time that an RPC takes, and its response.
-pub(super) async fn timed_rpc<T>(
+pub(crate) async fn timed_rpc<T>(
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> anyhow::Result<(Duration, T)> {
     timed(async { Ok(call.await?.into_inner()) }).await
 }
 
 /// Returns a KV client that accepts responses of any size.
-pub(super) fn kv(channel: &Channel) -> KvClient<Channel> {
+pub(crate) fn kv(channel: &Channel) -> KvClient<Channel> {
     KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX)
 }
 
 /// Returns the revision in the header of a response.
-pub(super) fn revision_of(header: Option<ResponseHeader>) -> anyhow::Result<i64> {
+pub(crate) fn revision_of(header: Option<ResponseHeader>) -> anyhow::Result<i64> {
     Ok(header.context("a response without a header")?.revision)
 }
 
+/// Returns `prefix` followed by `index`, padded so that the keys sort as the indexes do.
+pub(crate) fn numbered_key(prefix: &str, index: usize) -> Bytes {
+    format!("{prefix}{index:06}").into()
+}
+
+/// Returns the `range_end` that selects all keys with `prefix`, which must end with an ASCII character.
+pub(crate) fn prefix_end(prefix: &str) -> Bytes {
+    let mut end = prefix.as_bytes().to_vec();
+    *end.last_mut().expect("a prefix is not empty") += 1;
+    end.into()
+}
+
 /// Returns a linearizable read of one key.
-pub(super) fn get_request(key: impl Into<Bytes>) -> RangeRequest {
+pub(crate) fn get_request(key: impl Into<Bytes>) -> RangeRequest {
     RangeRequest {
         key: key.into(),
         ..RangeRequest::default()
@@ -54,7 +65,7 @@ pub(super) fn get_request(key: impl Into<Bytes>) -> RangeRequest {
 }
 
 /// Returns a linearizable read of all keys with `prefix`.
-pub(super) fn list_request(prefix: &'static str) -> RangeRequest {
+pub(crate) fn list_request(prefix: &'static str) -> RangeRequest {
     RangeRequest {
         range_end: prefix_end(prefix),
         ..get_request(prefix)
@@ -62,7 +73,7 @@ pub(super) fn list_request(prefix: &'static str) -> RangeRequest {
 }
 
 /// Returns a put without a lease.
-pub(super) fn put_request(key: impl Into<Bytes>, value: impl Into<Bytes>) -> PutRequest {
+pub(crate) fn put_request(key: impl Into<Bytes>, value: impl Into<Bytes>) -> PutRequest {
     PutRequest {
         key: key.into(),
         value: value.into(),
@@ -71,7 +82,7 @@ pub(super) fn put_request(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Put
 }
 
 /// Returns a transaction that runs `requests` unconditionally.
-pub(super) fn txn_request(requests: impl IntoIterator<Item = Request>) -> TxnRequest {
+pub(crate) fn txn_request(requests: impl IntoIterator<Item = Request>) -> TxnRequest {
     let operation = |request| RequestOp {
         request: Some(request),
     };
@@ -82,7 +93,7 @@ pub(super) fn txn_request(requests: impl IntoIterator<Item = Request>) -> TxnReq
 }
 
 /// Puts one key, and returns the revision.
-pub(super) async fn put(
+pub(crate) async fn put(
     channel: &Channel,
     key: impl Into<Bytes>,
     value: impl Into<Bytes>,
@@ -92,7 +103,7 @@ pub(super) async fn put(
 }
 
 /// Sends `puts` concurrently, in transactions of `puts_per_txn`. Returns the newest revision.
-pub(super) async fn put_all(
+pub(crate) async fn put_all(
     channel: &Channel,
     puts: &[PutRequest],
     puts_per_txn: usize,
@@ -117,7 +128,7 @@ pub(super) async fn put_all(
 }
 
 /// Puts `keys` random values below `prefix`, attached to `lease` unless that is 0. Returns the newest revision.
-pub(super) async fn fill(
+pub(crate) async fn fill(
     channel: &Channel,
     prefix: &str,
     keys: usize,
@@ -133,7 +144,7 @@ pub(super) async fn fill(
 }
 
 /// Checks with a linearizable read that `expected` keys have `prefix`.
-pub(super) async fn check_count(
+pub(crate) async fn check_count(
     channel: &Channel,
     prefix: &'static str,
     expected: usize,

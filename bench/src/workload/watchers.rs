@@ -1,7 +1,6 @@
 //! [`Watchers`]: the client side of one Watch stream, which checks the events that it counts.
 
 use std::collections::HashMap;
-use std::ops::Range;
 
 use anyhow::{Context, ensure};
 use kelson_proto::etcdserverpb::watch_client::WatchClient;
@@ -13,11 +12,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::data::{Table, prefix_end};
+use super::calls::prefix_end;
 use crate::client::connection::Channel;
 
 /// Returns a watcher of `prefix` from `start_revision`, or from the next revision if that is 0.
-pub(super) fn watch_prefix(prefix: &'static str, start_revision: i64) -> WatchCreateRequest {
+pub(crate) fn watch_prefix(prefix: &'static str, start_revision: i64) -> WatchCreateRequest {
     WatchCreateRequest {
         key: prefix.into(),
         range_end: prefix_end(prefix),
@@ -26,17 +25,8 @@ pub(super) fn watch_prefix(prefix: &'static str, start_revision: i64) -> WatchCr
     }
 }
 
-/// Returns a watcher of the keys of `table` at `indexes`, from `start_revision`.
-pub(super) fn watch_keys(table: Table, indexes: Range<usize>, start_revision: i64) -> WatchCreateRequest {
-    WatchCreateRequest {
-        key: table.key(indexes.start),
-        range_end: table.key(indexes.end),
-        ..watch_prefix(table.prefix, start_revision)
-    }
-}
-
 /// The watchers of one stream. Dropping them closes the stream.
-pub(super) struct Watchers {
+pub(crate) struct Watchers {
     count: usize,
     requests: mpsc::Sender<WatchRequest>,
     responses: Streaming<WatchResponse>,
@@ -44,7 +34,7 @@ pub(super) struct Watchers {
 
 impl Watchers {
     /// Opens a stream and requests `watchers`, without waiting until they are created.
-    pub(super) async fn open(
+    pub(crate) async fn open(
         channel: &Channel,
         watchers: impl IntoIterator<Item = WatchCreateRequest>,
     ) -> anyhow::Result<Self> {
@@ -66,7 +56,7 @@ impl Watchers {
     }
 
     /// Opens a stream, and waits until `watchers` are created. None of them may have past events.
-    pub(super) async fn create(
+    pub(crate) async fn create(
         channel: &Channel,
         watchers: impl IntoIterator<Item = WatchCreateRequest>,
     ) -> anyhow::Result<Self> {
@@ -78,21 +68,21 @@ impl Watchers {
     }
 
     /// Sends `request`, and returns the next response.
-    pub(super) async fn call(&mut self, request: RequestUnion) -> anyhow::Result<WatchResponse> {
+    pub(crate) async fn call(&mut self, request: RequestUnion) -> anyhow::Result<WatchResponse> {
         let request_union = Some(request);
         self.requests.send(WatchRequest { request_union }).await?;
         self.responses.message().await?.context("the watch has ended")
     }
 
     /// Returns the next response, or an error if it cancels a watcher. The future is cancel safe.
-    pub(super) async fn next(&mut self) -> anyhow::Result<WatchResponse> {
+    pub(crate) async fn next(&mut self) -> anyhow::Result<WatchResponse> {
         let response = self.responses.message().await?.context("the watch has ended")?;
         ensure!(!response.canceled, "a watcher was canceled: {response:?}");
         Ok(response)
     }
 
     /// Waits until every watcher has received exactly `each` events, and returns the last event.
-    pub(super) async fn receive(&mut self, each: usize) -> anyhow::Result<Event> {
+    pub(crate) async fn receive(&mut self, each: usize) -> anyhow::Result<Event> {
         let (mut received, mut complete) = (HashMap::<i64, usize>::new(), 0);
         loop {
             let mut response = self.next().await?;
