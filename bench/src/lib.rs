@@ -36,7 +36,7 @@ use std::process::ExitCode;
 use cli::Subcommand;
 use client::connection;
 use stats::latency;
-use suite::{compare, count, everything, growth, history, kubernetes, pgo, soak, sweep, waits};
+use suite::{compare, count, everything, growth, history, kubernetes, large, pgo, soak, sweep, waits};
 use workload::kv::{self, Load};
 
 /// Runs the command line.
@@ -97,6 +97,7 @@ async fn run(subcommand: Subcommand) -> anyhow::Result<()> {
         Subcommand::Soak(plan) => soak::run(&plan).await,
         Subcommand::Count(plan) => count::run(&plan).await,
         Subcommand::Waits(plan) => waits::run(&plan).await,
+        Subcommand::Large(plan) => large::run(&plan).await,
         Subcommand::NullServer { port, asked } => null_server::serve(port, asked).await,
     }
 }

@@ -3,6 +3,8 @@
 //! Every flag takes one value, which may begin with a hyphen. If a flag is repeated, only its last value is
 //! parsed and used; the exception is `--server`, which collects all of them.
 
+mod large;
+
 use std::ffi::OsString;
 use std::fmt::Display;
 use std::path::PathBuf;
@@ -47,6 +49,7 @@ pub enum Subcommand {
     Soak(soak::Plan),
     Count(count::Plan),
     Waits(waits::Plan),
+    Large(crate::suite::large::Plan),
     NullServer {
         port: u16,
         asked: Option<u16>,
@@ -97,6 +100,7 @@ pub fn parse(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> an
             directory: flags.value("dir")?,
         }),
         "waits" => Subcommand::Waits(waits_plan(flags)?),
+        "large" => Subcommand::Large(large::plan(flags)?),
         "nothing" => Subcommand::NullServer {
             port: flags.value("port")?,
             asked: Some(flags.value("asked")?).filter(|port| *port != 0),
@@ -135,6 +139,7 @@ fn command() -> Command {
             soak_command(),
             count_command(),
             waits_command(),
+            large::command(),
             null_server,
         ])
 }

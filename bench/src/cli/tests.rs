@@ -329,6 +329,10 @@ fn an_error_names_what_is_wrong() {
         ("k8s --server x --values zeros", "--values"),
         ("k8s --server x --members 1 --maintenance true", "--maintenance"),
         ("k8s --server x --compaction-seconds 0", "--compaction-seconds"),
+        ("large --server x --keys 99", "--keys"),
+        ("large --server x --value-bytes 2000000", "--value-bytes"),
+        ("large --server x --steps join,bogus", "old-page"),
+        ("large --server x --stall-seconds 0", "--stall-seconds"),
         ("soak --server x --share most", "--share"),
     ] {
         let error = error_of(line).to_string();

@@ -11,7 +11,7 @@ pub fn sibling_server() -> anyhow::Result<String> {
     let server = program.with_file_name("kelson");
     anyhow::ensure!(
         server.is_file(),
-        "{} is not there: build it, or name a server with --a",
+        "{} is not there: build it, or name a server with --a or --server",
         server.display()
     );
     Ok(server.to_string_lossy().into_owned())

@@ -9,10 +9,12 @@ pub mod checkpoints;
 pub mod gauge;
 mod launch;
 mod operations;
+pub(crate) mod page_cache;
 mod procedures;
 mod secrets;
 pub mod server;
 pub mod setup;
+mod supervision;
 pub mod usage;
 
 use std::path::Path;

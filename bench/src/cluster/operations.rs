@@ -114,16 +114,21 @@ impl Cluster {
 
     /// Returns a member that will form a cluster of its own.
     pub(crate) fn single_member(&self) -> anyhow::Result<Unstarted> {
-        self.unstarted(self.members[0].launch.alone("single")?)
+        Self::unstarted(self.members[0].launch.alone("single")?, self.directory.path())
     }
 
     /// Returns a member that will join this cluster, once its peer URL has been added.
     pub(crate) fn joining_member(&self) -> anyhow::Result<Unstarted> {
-        self.unstarted(self.members[0].launch.joining("joining")?)
+        self.joining_member_in(self.directory.path())
     }
 
-    fn unstarted(&self, mut launch: Launch) -> anyhow::Result<Unstarted> {
-        let directory = self.scratch_directory()?;
+    /// Returns a member like [`Cluster::joining_member`], with its data and any log below `parent`.
+    pub(crate) fn joining_member_in(&self, parent: &Path) -> anyhow::Result<Unstarted> {
+        Self::unstarted(self.members[0].launch.joining("joining")?, parent)
+    }
+
+    fn unstarted(mut launch: Launch, parent: &Path) -> anyhow::Result<Unstarted> {
+        let directory = tempfile::tempdir_in(parent)?;
         launch.data = directory.path().join(&launch.name);
         Ok(Unstarted { launch, directory })
     }

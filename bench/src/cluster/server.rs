@@ -103,7 +103,7 @@ impl Server {
     }
 
     /// Returns a reader of its metrics and files, which outlives restarts.
-    pub(super) fn gauge(&self) -> Gauge {
+    pub(crate) fn gauge(&self) -> Gauge {
         Gauge::new(self.launch.ports.metrics, self.launch.data.clone())
     }
 
@@ -132,7 +132,7 @@ impl Server {
     }
 
     /// Opens the process's directory in `/proc`.
-    pub(super) fn process(&self) -> anyhow::Result<Process> {
+    pub(crate) fn process(&self) -> anyhow::Result<Process> {
         let pid = self.child.id().with_context(|| self.has_ended())?;
         Ok(Process::new(pid.cast_signed())?)
     }
@@ -141,7 +141,7 @@ impl Server {
         format!("{} {} has ended", self.launch.binary, self.launch.name)
     }
 
-    pub(super) async fn status(&self) -> anyhow::Result<StatusResponse> {
+    pub(crate) async fn status(&self) -> anyhow::Result<StatusResponse> {
         let mut client = MaintenanceClient::new(self.connect().await?);
         Ok(client.status(StatusRequest {}).await?.into_inner())
     }

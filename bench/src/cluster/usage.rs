@@ -24,7 +24,7 @@ pub struct Usage {
 }
 
 /// Returns the user and system CPU time of `process` so far.
-pub(super) fn cpu_of(process: &Process) -> anyhow::Result<Duration> {
+pub(crate) fn cpu_of(process: &Process) -> anyhow::Result<Duration> {
     let stat = process.stat()?;
     Ok(duration_of(stat.utime + stat.stime))
 }

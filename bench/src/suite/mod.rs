@@ -7,6 +7,7 @@ pub mod everything;
 pub mod growth;
 pub mod history;
 pub mod kubernetes;
+pub(crate) mod large;
 pub mod pgo;
 pub mod soak;
 pub mod sweep;

@@ -1,0 +1,151 @@
+//! [`Data`]: the keys of `large`. Each key is computed from its number, so the tool's memory does not grow with them.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use indicatif::ProgressBar;
+use kelson_proto::etcdserverpb::request_op::Request;
+use kelson_proto::etcdserverpb::{PutRequest, RangeRequest};
+use tokio::task::JoinSet;
+use tonic::{Code, Status};
+
+use crate::client::connection::Channel;
+use crate::workload::calls::{get_request, kv, put_request, txn_request};
+use crate::workload::values;
+
+/// The fewest keys with which every step has work.
+pub(crate) const KEYS_MIN: u64 = 100;
+/// The largest value, and the limit on the values of one transaction. The default of `--max-request-bytes` is 1.5 MiB.
+pub(crate) const VALUE_BYTES_MAX: usize = 1 << 20;
+/// The default of `--max-txn-ops`.
+const PUTS_PER_TXN_MAX: usize = 128;
+/// The transactions in flight: enough to keep a member busy during an fsync.
+const TXNS_IN_FLIGHT: usize = 32;
+/// The pause before a request is repeated.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// The memory for a live key. Source: `docs/operations.md`.
+pub(super) const BYTES_PER_KEY: u64 = 90;
+/// The memory for a revision of a key that has not been compacted. Source: `docs/operations.md`.
+pub(super) const BYTES_PER_REVISION: u64 = 22;
+
+/// The counts that describe what the member holds.
+#[derive(Default)]
+pub(super) struct Data {
+    /// The keys after the load.
+    pub(super) keys: u64,
+    pub(super) value_bytes: usize,
+    /// The revisions of keys that have not been compacted, including tombstones.
+    pub(super) rows: u64,
+    /// The revision before the deletion of [`Data::deletable`], while those keys are deleted.
+    pub(super) before_deletion: Option<i64>,
+}
+
+impl Data {
+    /// Returns the numbers of the 10% of the keys that the deletion and the revocation remove.
+    pub(super) fn deletable(&self) -> Range<u64> {
+        0..self.keys / 10
+    }
+
+    /// Returns a linearizable read of [`Data::deletable`].
+    pub(super) fn deletable_request(&self) -> RangeRequest {
+        range_request(self.deletable())
+    }
+
+    /// Returns the number of keys that are not deleted.
+    pub(super) fn live_keys(&self) -> u64 {
+        self.keys - self.before_deletion.map_or(0, |_| self.deletable().end)
+    }
+
+    /// Returns the memory that the manual's formula gives for the keys and revisions, without caches and buffers.
+    pub(super) fn index_bytes(&self) -> u64 {
+        BYTES_PER_KEY * self.live_keys() + BYTES_PER_REVISION * self.rows
+    }
+
+    /// Puts random values to the keys with `numbers`, attached to `lease` unless that is 0.
+    pub(super) async fn put(
+        &mut self,
+        channel: &Channel,
+        mut numbers: impl Iterator<Item = u64>,
+        lease: i64,
+        bar: &ProgressBar,
+    ) -> anyhow::Result<()> {
+        bar.set_position(0);
+        bar.set_length(numbers.size_hint().0 as u64);
+        let puts_per_txn = PUTS_PER_TXN_MAX.min(VALUE_BYTES_MAX / self.value_bytes.max(1));
+        let mut calls = JoinSet::new();
+        loop {
+            while calls.len() < TXNS_IN_FLIGHT {
+                let batch: Vec<u64> = numbers.by_ref().take(puts_per_txn).collect();
+                if batch.is_empty() {
+                    break;
+                }
+                calls.spawn(put_batch(channel.clone(), batch, self.value_bytes, lease));
+            }
+            let Some(puts) = calls.join_next().await else {
+                return Ok(());
+            };
+            let puts = puts??;
+            self.rows += puts;
+            bar.inc(puts);
+        }
+    }
+}
+
+/// Returns the key with `number`. Keys have 40 bytes, and sort as their numbers do.
+pub(super) fn key(number: u64) -> Bytes {
+    format!("/large/{number:016x}/name-of-a-record").into()
+}
+
+/// Returns a linearizable read of the keys with `numbers`.
+pub(super) fn range_request(numbers: Range<u64>) -> RangeRequest {
+    RangeRequest {
+        range_end: key(numbers.end),
+        ..get_request(key(numbers.start))
+    }
+}
+
+/// Whether `status` is a running member's timeout or refusal for now, as opposed to a rejection or a lost connection.
+pub(super) fn is_transient(status: &Status) -> bool {
+    let is_from_member = std::error::Error::source(status).is_none();
+    let texts = ["too many requests", "context deadline exceeded"];
+    is_from_member
+        && (matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded)
+            || texts.iter().any(|text| status.message().contains(text)))
+}
+
+/// Repeats `call` while it fails with a transient error, and returns its response.
+pub(super) async fn retry<T, F: Future<Output = Result<tonic::Response<T>, Status>>>(
+    call: impl Fn() -> F,
+) -> Result<T, Status> {
+    loop {
+        match call().await {
+            Err(status) if is_transient(&status) => {}
+            result => return result.map(tonic::Response::into_inner),
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Puts the keys with `numbers` in one transaction, and returns their count.
+async fn put_batch(
+    channel: Channel,
+    numbers: Vec<u64>,
+    value_bytes: usize,
+    lease: i64,
+) -> Result<u64, Status> {
+    retry(|| {
+        let mut random = Bytes::from(values::random(numbers.len() * value_bytes));
+        let put = |number: &u64| PutRequest {
+            lease,
+            ..put_request(key(*number), random.split_to(value_bytes))
+        };
+        let (mut client, txn) = (
+            kv(&channel),
+            txn_request(numbers.iter().map(put).map(Request::RequestPut)),
+        );
+        async move { client.txn(txn).await }
+    })
+    .await?;
+    Ok(numbers.len() as u64)
+}
