@@ -88,6 +88,11 @@ pub(super) const STEPS: &[Step] = &[
         ),
     },
     Step {
+        name: "large",
+        help: "maintenance, large deletions and restarts on a member with 400,000 keys and a cold page cache",
+        action: Action::Bench("large --keys 400000 --settle-seconds 3"),
+    },
+    Step {
         name: "storage",
         help: "crash images, flipped bits, and the store against its model",
         action: Action::Test {
