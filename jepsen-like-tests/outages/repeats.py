@@ -57,10 +57,14 @@ FIRST_FURTHER_MIXTURE = 1000
 
 
 def mixture(seed: int) -> Situation:
-    """Returns faults of random kinds, victims and lengths."""
+    """Returns faults of random kinds, victims and lengths.
+
+    The victims are chosen relative to the current leader. Otherwise one server could lose its leader where the other loses a follower.
+    """
     rng = random.Random(seed)
     size, kinds = rng.choice((3, 3, 5)), rng.choices(list(FAULTS), k=REPETITIONS + 1)
-    faults = (strike(how, victims_of(how, rng.randrange(size), size), rng.randint(2, 8), rng.randint(2, 6)) for how in kinds)
+    victims = (tuple(LEADER - place for place in victims_of(how, rng.randrange(size), size)) for how in kinds)
+    faults = (strike(how, next(victims), rng.randint(2, 8), rng.randint(2, 6)) for how in kinds)
     return repeated(", ".join(kinds), tuple(itertools.chain.from_iterable(faults)), size=size, has_sites=rng.random() < 0.3)
 
 

@@ -12,7 +12,7 @@ from typing import Literal
 LEASE_TTL_SECONDS = 5
 # The TTL of the lease that nobody renews. It is longer than the period of a repeated fault, so repeated elections keep it alive.
 ABANDONED_TTL_SECONDS = 15
-# In a step, this stands for the member that leads at that moment.
+# In a step, this stands for the member that leads when the fault begins. `LEADER - n` is the nth member after it.
 LEADER = -1
 # The kind of the events in which a fault comes several times.
 REPEATED = "repeated faults"

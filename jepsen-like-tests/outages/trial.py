@@ -113,8 +113,13 @@ def play(trial: Trial, cluster: Cluster) -> tuple[list[str], list[str]]:
     steps, notes, misdiagnoses = trial.situation.event.steps, [], []
     if steps and (leader := cluster.leader()) != 0:
         notes.append(f"{'nobody' if leader is None else f'm{leader}'} led before the event")
-    for planned in steps:
-        step = replace(planned, members=(cluster.leader() or 0,)) if planned.members == (LEADER,) else planned
+    first = 0
+    for number, planned in enumerate(steps):
+        # Repeated faults are pairs of steps, and the second one ends the fault of the same members.
+        if trial.situation.is_repeated and number % 2 == 0:
+            first = cluster.leader() or 0
+        members = (member if member >= 0 else (first + LEADER - member) % len(cluster.members) for member in planned.members)
+        step = replace(planned, members=tuple(members))
         log(f"{step.action} {list(step.members)}")
         try:
             perform(step, cluster)
