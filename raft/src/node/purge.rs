@@ -157,8 +157,9 @@ pub(super) async fn purge_log(
                 Err(_) => true,
             },
             () = space.log_is_too_large.notified() => {
+                // What the last checkpoint covers is purged meanwhile, because the next one needs space itself.
                 if store.applied() > *durable.borrow() {
-                    storage.checkpoint().await;
+                    storage.request_checkpoint();
                 }
                 false
             }

@@ -156,6 +156,7 @@ impl SpaceKeeper {
             .await
             .unwrap_or_default();
         let (usage, data) = (self.store.tables().file_usage(), self.state.data(&self.store));
+        let checkpoint = self.storage.durable().borrow().map_or(0, |at| at.index);
         let (is_voter, other_voters) = self.health.rooms_of_voters();
         Facts {
             data_volume,
@@ -164,7 +165,7 @@ impl SpaceKeeper {
             segment_bytes: self.environment.wal_segment_bytes,
             used_bytes: usage.used_bytes,
             reusable_bytes: usage.reusable_bytes,
-            unwritten_bytes: self.store.unwritten_bytes() as u64,
+            pending_bytes: self.log.bytes_after(checkpoint),
             is_rewriting: was_rewriting || self.storage.is_rewriting(),
             data,
             pinned_bytes: self.holds.pinned_bytes(usage),

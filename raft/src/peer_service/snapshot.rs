@@ -200,7 +200,8 @@ impl PeerService {
 /// Fails if a snapshot that is being written to `directory` is about to fill the disk, which would stop the member.
 fn check_space(disk: &dyn Disk, directory: PathBuf) -> Result<(), Fault> {
     match disk.space(&directory) {
-        Ok(space) if space.free_bytes < space.reserve_bytes() => Err(Fault::Unusable {
+        // A snapshot may use most of the reserve, because it can replace a much larger database.
+        Ok(space) if space.free_bytes < space.reserve_bytes() / 4 => Err(Fault::Unusable {
             path: directory,
             what: "the disk has no space for the snapshot beside the database; enlarge it, or compact the cluster".to_owned(),
         }),

@@ -99,8 +99,8 @@ pub(crate) struct Facts {
     pub(crate) used_bytes: u64,
     /// Bytes of the database's free pages that take disk space.
     pub(crate) reusable_bytes: u64,
-    /// Bytes of applied rows that the database does not hold yet.
-    pub(crate) unwritten_bytes: u64,
+    /// Bytes of the log after the newest checkpoint. The database must take them before the log can release them.
+    pub(crate) pending_bytes: u64,
     /// Whether a rewrite has a second copy of the database. It abandons the copy before the disk is full.
     pub(crate) is_rewriting: bool,
     pub(crate) data: Data,
@@ -159,7 +159,10 @@ pub(crate) struct Decision {
 /// Decides what to give up.
 pub(crate) fn decide(facts: &Facts) -> Decision {
     let mut decision = Decision::default();
-    if let Some(volume) = facts.log_volume {
+    if let Some(mut volume) = facts.log_volume {
+        if facts.data_volume.is_some_and(|data| data.device == volume.device) {
+            volume.free_bytes = volume.free_bytes.saturating_sub(facts.pending_bytes);
+        }
         decision.log = log_limit(volume, facts.log_bytes, facts.segment_bytes);
     }
     if let Some(volume) = facts.data_volume {
@@ -201,18 +204,19 @@ pub(crate) fn log_limit(volume: DiskSpace, log_bytes: u64, segment_bytes: u64) -
 fn judge_volume(facts: &Facts, volume: DiskSpace, decision: &mut Decision) {
     // The log and the small files cannot use the database's free pages, so those count only beside some free space.
     let reusable = facts.reusable_bytes.min(volume.free_bytes.saturating_mul(16));
-    let free = volume
-        .free_bytes
-        .saturating_add(reusable)
-        .saturating_sub(facts.unwritten_bytes);
+    let free = volume.free_bytes.saturating_add(reusable);
     let (shared_log, log_room) = match facts.log_volume {
         Some(log) if log.device == volume.device => (facts.log_bytes, u64::MAX),
         Some(log) => (0, log.free_bytes.saturating_add(facts.log_bytes / 2)),
         None => (0, u64::MAX),
     };
-    decision.room.bytes = Some(free.min(log_room));
+    // Paced writes approach this bound. It lies within the reserve, so that they are refused instead of slowing down for ever.
+    let writable = free.saturating_sub(facts.pending_bytes + volume.reserve_bytes() / 2);
+    decision.room.bytes = Some(writable.min(log_room));
 
-    let without_log = free.saturating_add(shared_log);
+    let without_log = free
+        .saturating_add(shared_log)
+        .saturating_sub(facts.pending_bytes);
     let keeps_too_much = |bytes| bytes > allowance(volume, without_log.saturating_add(bytes));
     decision.gives_up_oldest_hold = keeps_too_much(facts.pinned_bytes);
     decision.gives_up_long_reads = facts
@@ -257,7 +261,7 @@ fn judge_quorum(facts: &Facts, decision: &mut Decision) {
     // An unreachable voter may only be restarting, so it counts as lost only beside a disk that is about to be full.
     let is_short = under(Pressure::Short) > voters - quorum || under(Pressure::Critical) > dispensable;
     let history = facts.data.history_bytes();
-    let is_worth_it = history >= free / 4 && reaches(history, HISTORY_PERCENT, facts.data.in_use_bytes);
+    let is_worth_it = history >= free / 3 && reaches(history, HISTORY_PERCENT, facts.data.in_use_bytes);
     let cluster = &mut decision.cluster;
     cluster.disks_are_full = under(Pressure::Full) > dispensable;
     cluster.history_fills_disks = (is_short && is_worth_it) || (cluster.disks_are_full && history > 0);

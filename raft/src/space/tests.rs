@@ -62,7 +62,7 @@ fn things_are_given_up_in_order_and_only_if_that_helps() {
         ([150, 40, 50, 60, 1300], ""),
         ([80, 19, 0, 0, 1501], "puts"),
         // Another program has filled the volume.
-        ([120, 30, 20, 20, 20], ""),
+        ([120, 30, 20, 10, 20], ""),
         ([120, 30, 0, 200, 20], "history"),
     ] {
         assert_eq!(given_up(&member(sizes)), expected, "{sizes:?}");
@@ -95,6 +95,16 @@ fn space_that_comes_back_or_is_unknown_costs_nothing() {
         }),
         ""
     );
+}
+
+#[test]
+fn the_log_makes_room_for_what_the_database_has_yet_to_write() {
+    let facts = Facts {
+        pending_bytes: 300,
+        ..member([500, 700, 0, 300, 100])
+    };
+    assert_eq!(given_up(&facts), "log");
+    assert_eq!(decide(&facts).room.bytes, Some(150));
 }
 
 #[test]
@@ -132,7 +142,7 @@ fn the_cluster_pays_only_for_a_disk_that_its_quorum_needs() {
         (50, true, vec![full, ample, ample, ample], "", None),
         (1 << 40, true, vec![full, ample], "", None),
         (1 << 40, true, vec![short, down], "", Some(60)),
-        (150, true, vec![ample, down], "history", Some(30)),
+        (150, true, vec![ample, down], "history", Some(20)),
         (1 << 40, true, vec![short, full], "history", Some(60)),
         (1 << 40, true, vec![full, down], "history puts", Some(10)),
         (50, true, vec![full, ample], "history puts", Some(10)),

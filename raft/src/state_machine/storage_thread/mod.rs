@@ -169,6 +169,16 @@ impl StorageThread {
         wait.await.ok().flatten()
     }
 
+    /// Makes the next step a durable checkpoint, without waiting for it.
+    pub(crate) fn request_checkpoint(&self) {
+        let mut inbox = self.shared.inbox.lock();
+        if inbox.checkpoints.is_empty() {
+            self.shared.activity().expect();
+            inbox.checkpoints.push(oneshot::channel().0);
+            self.shared.ready.notify();
+        }
+    }
+
     /// Makes the next checkpoints free the pages that finished readers have pinned, even if nothing is written.
     pub(crate) fn free_pages(&self) {
         self.shared.frees_pages.store(true, Ordering::Relaxed);

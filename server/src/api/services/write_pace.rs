@@ -15,7 +15,10 @@ use crate::rpc::errors::ClientError;
 const BURST: Duration = Duration::from_millis(500);
 
 /// Longest wait of one write in its turn. The rate is out of date after that.
-const WAIT_MAX: Duration = Duration::from_secs(1);
+const WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// Lowest rate, in bytes per second. Small writes, such as those of leader elections, then still pass.
+const RATE_MIN: u64 = 32 * 1024;
 
 /// One member's token bucket. Writes take their turns in the order of their arrival.
 #[derive(Default)]
@@ -39,7 +42,7 @@ impl WritePace {
                 put_bytes,
                 prepaid_bytes: 0,
             });
-            let wait = bucket.charge(cost, put_bytes, rate, now);
+            let wait = bucket.charge(cost, put_bytes, rate.max(RATE_MIN), now);
             if !wait.is_zero() {
                 sleep(wait).await;
             }
