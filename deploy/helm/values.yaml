@@ -76,6 +76,7 @@ restore:
   identitySecret: ""
 
 persistence:
+  # At least twice the quota, plus 512Mi. The default quota is 2Gi.
   size: 10Gi
   # Empty: the default class.
   storageClassName: ""

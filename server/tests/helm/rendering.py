@@ -48,6 +48,25 @@ class Rendering(unittest.TestCase):
                 self.assertIn(f"by-{word}", pod, name)
             self.assertIn("serviceAccountName: kelson\n", pod, name)
 
+    def test_a_volume_that_is_too_small_for_the_quota_is_a_warning(self) -> None:
+        cases: list[tuple[dict[str, object], str]] = [
+            ({}, ""),
+            ({"persistence": {"size": "4.5Gi"}}, ""),
+            ({"persistence": {"size": "1G"}}, "4608Mi"),
+            ({"persistence": {"size": "1Gi"}, "extraArgs": ["--quota-backend-bytes=-1"]}, ""),
+            ({"persistence": {"size": "1Gi"}, "extraArgs": ["--quota-backend-bytes=268435456"]}, ""),
+            ({"extraArgs": ["--quota-backend-bytes=8589934592"]}, "16896Mi"),
+            ({"extraEnv": [{"name": "ETCD_QUOTA_BACKEND_BYTES", "value": "8589934592"}]}, "16896Mi"),
+            ({"extraEnv": [{"name": "ETCD_QUOTA_BACKEND_BYTES", "valueFrom": {"secretKeyRef": {"name": "a", "key": "b"}}}]}, ""),
+        ]
+        with tempfile.TemporaryDirectory() as scratch:
+            # `helm template` prints no notes, so a copy of the chart puts them into an object.
+            chart = Path(shutil.copytree(CHART, Path(scratch) / "chart"))
+            notes = '{{ include (print .Template.BasePath "/NOTES.txt") . | quote }}'
+            (chart / "templates/notes.yaml").write_text(f"kind: Notes\nmetadata:\n  name: notes\ntext: {notes}\n")
+            for values, needed in cases:
+                self.assertEqual("".join(re.findall(r"needs (\d+Mi)", render(values, chart)["Notes/notes"])), needed, values)
+
     def test_only_the_jobs_opt_out_of_a_sidecar(self) -> None:
         values = {"podAnnotations": {"inject": "true", "kept": "yes"}, "jobs": {"podAnnotations": {"inject": "false"}}}
         for name, pod in pods(values).items():
