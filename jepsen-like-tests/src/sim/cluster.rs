@@ -32,6 +32,7 @@ use super::invariants::{Invariants, Marks};
 use super::network::SimNetwork;
 use super::plan::{Plan, chance};
 use super::record::Recorder;
+use super::space::Spaces;
 use super::stream::{MemberTransport, moved_url_of, url_of};
 use super::trace::Trace;
 
@@ -87,6 +88,8 @@ pub(super) struct Inner {
     pub(super) tasks: Tasks,
     /// Set before the first start, if the members archive.
     pub(super) archiving: OnceLock<Archiving>,
+    /// Set before the first start, if the disks have sizes.
+    pub(super) spaces: OnceLock<Spaces>,
     /// The members' `--strict-reconfig-check`.
     pub(super) is_strict: AtomicBool,
     slots: Vec<Mutex<Slot>>,
@@ -182,6 +185,7 @@ impl Cluster {
                 recorder,
                 tasks: Executor::default().tasks(),
                 archiving: OnceLock::new(),
+                spaces: OnceLock::new(),
                 is_strict: AtomicBool::new(chance(plan.seed, "strict").chance(1, 3)),
                 slots: slots.collect(),
                 random: Mutex::new(chance(plan.seed, "cluster")),
@@ -333,7 +337,10 @@ impl Cluster {
             observer = archiving.observe(observer, store.clone());
         }
         let environment = Environment {
-            disk: Arc::new(disk),
+            disk: match inner.spaces.get() {
+                Some(spaces) => spaces.volume(member).mount(Arc::new(disk)),
+                None => Arc::new(disk),
+            },
             transport: Arc::new(MemberTransport::new(inner.network.clone(), member, life_number)),
             executor: Executor::simulated(life),
             observer: Some(observer),
@@ -403,6 +410,8 @@ impl Cluster {
             slot.has_refused |= is_refusal;
             is_refusal
         };
+        let excused =
+            excused || (self.inner.spaces.get()).is_some_and(|spaces| spaces.excuses(member, &fault));
         let is_removed = matches!(fault, Fault::Removed);
         let has_left = is_removed && self.tenure(member) == Tenure::Leaving;
         if !has_left && (is_removed || !excused && !is_refusal) {
@@ -431,7 +440,11 @@ impl Cluster {
         let limits = Limits {
             max_request_bytes: config.max_request_bytes,
             max_txn_ops: 128,
-            quota_backend_bytes: 0,
+            quota_backend_bytes: self
+                .inner
+                .spaces
+                .get()
+                .map_or(0, |spaces| spaces.setup.quota_bytes),
             warning_unary_request_duration: config.warning_apply_duration,
         };
         let seed = self.inner.random.lock().number();
@@ -451,6 +464,10 @@ impl Cluster {
         tasks.spawn(expiring);
         if let Some(archiving) = self.inner.archiving.get() {
             tasks.spawn(archiving.run(node.clone(), executor.clone(), context.faults.clone()));
+        }
+        if let Some(spaces) = self.inner.spaces.get() {
+            let context = context.acting_for(Actor::named(ROOT));
+            tasks.spawn(testing::keep_space(context, spaces.setup.compacts_near_quota));
         }
         // Only membership changes depend on names.
         if self.inner.plan.changes_members() {

@@ -45,9 +45,11 @@ mod probes;
 mod record;
 mod repeated;
 pub mod script;
+pub mod space;
 mod stability;
 mod stream;
 mod trace;
+mod volume;
 mod watchers;
 
 use std::cell::RefCell;

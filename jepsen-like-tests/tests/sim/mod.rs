@@ -3,8 +3,9 @@
 //!
 //! By default each test plays few seeds, and with `KELSON_THOROUGH=1` as many as CI does.
 //! `KELSON_SIM_FIRST` selects other seeds. `KELSON_SIM_SEEDS`, `KELSON_SIM_SECONDS`,
-//! `KELSON_SIM_MICRO_SEEDS`, `KELSON_SIM_READ_SEEDS`, `KELSON_SIM_LASTING_SEEDS`, `KELSON_SIM_ARCHIVE_SEEDS` and `KELSON_SIM_TWICE` set
-//! the sizes, which `cargo xtask long` raises. `cargo xtask sim` runs one seed, or a campaign.
+//! `KELSON_SIM_MICRO_SEEDS`, `KELSON_SIM_READ_SEEDS`, `KELSON_SIM_LASTING_SEEDS`, `KELSON_SIM_ARCHIVE_SEEDS`,
+//! `KELSON_SIM_SPACE_SEEDS` and `KELSON_SIM_TWICE` set the sizes, which `cargo xtask long` raises.
+//! `cargo xtask sim` runs one seed, or a campaign.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,6 +25,7 @@ mod links;
 mod priorities;
 mod regressions;
 mod scenarios;
+mod space;
 mod walkthroughs;
 
 /// Seeds that are drawn at random.

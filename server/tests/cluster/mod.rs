@@ -52,6 +52,8 @@ mod settings;
 #[cfg(target_os = "linux")]
 mod sites;
 mod slow_apply_leases;
+#[cfg(target_os = "linux")]
+mod small_volume;
 mod verdict;
 mod waiting;
 mod without_quorum;

@@ -192,6 +192,7 @@ impl Runner {
             ("KELSON_SIM_READ_SEEDS", "16"),
             ("KELSON_SIM_LASTING_SEEDS", "24"),
             ("KELSON_SIM_ARCHIVE_SEEDS", "64"),
+            ("KELSON_SIM_SPACE_SEEDS", "40"),
             ("KELSON_SIM_TWICE", "20"),
         ];
         cargo_test(&["--test", "jepsen", "sim::"], &settings)

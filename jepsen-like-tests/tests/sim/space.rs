@@ -1,0 +1,102 @@
+//! Seeds and scenarios of the simulation of small disks (`kelson_jepsen::sim::space`).
+
+use std::time::Duration;
+
+use kelson_jepsen::sim::space::{self, Report, Setup};
+
+use super::{Count, play, setting};
+
+const SEEDS: Count = Count {
+    quick: 2,
+    thorough: 4,
+};
+
+const AMPLE_MIB: u64 = 4096;
+
+fn run(disk_mib: [u64; 3], adjust: impl FnOnce(&mut Setup)) -> Report {
+    let mut setup = Setup {
+        seed: 1,
+        disk_mib,
+        quota_bytes: 0,
+        compacts_near_quota: true,
+        client_compacts: false,
+        write_pause: Duration::from_millis(100),
+        lists_freeze_for: None,
+        has_slow_follower: false,
+    };
+    adjust(&mut setup);
+    let report = space::run(&setup);
+    println!("{report:?}");
+    assert_eq!(report.violation, None);
+    report
+}
+
+fn slow_readers(setup: &mut Setup) {
+    (setup.client_compacts, setup.has_slow_follower) = (true, true);
+    setup.lists_freeze_for = Some(Duration::from_secs(55));
+}
+
+#[test]
+fn no_member_stops_on_a_disk_that_its_live_data_fits() {
+    let first = setting("KELSON_SIM_FIRST", 0);
+    let seeds = first..first + setting("KELSON_SIM_SPACE_SEEDS", SEEDS.get());
+    let reports = play(seeds, |seed| space::run(&Setup::draw(seed)));
+    for (seed, report) in &reports {
+        println!("{:?}: {report:?}", Setup::draw(*seed));
+    }
+    assert!(reports.iter().all(|(_, report)| report.violation.is_none()));
+}
+
+#[test]
+fn with_enough_space_slow_lists_and_snapshots_finish() {
+    let report = run([AMPLE_MIB; 3], slow_readers);
+    assert_eq!(
+        (
+            report.failed_lists,
+            report.failed_snapshots,
+            report.refused_writes
+        ),
+        (0, 0, 0)
+    );
+}
+
+#[test]
+fn on_small_disks_slow_readers_go_before_a_write_is_refused_and_snapshots_are_not_repeated_at_once() {
+    let report = run([14; 3], slow_readers);
+    assert_eq!(
+        (
+            report.failed_lists,
+            report.failed_snapshots,
+            report.refused_writes
+        ),
+        (2, 1, 0)
+    );
+}
+
+#[test]
+fn a_frozen_list_goes_before_the_quota_refuses_a_write() {
+    let report = run([AMPLE_MIB; 3], |setup| {
+        (setup.quota_bytes, setup.lists_freeze_for) = (12 << 20, Some(Duration::from_secs(55)));
+    });
+    assert_eq!((report.failed_lists, report.refused_writes), (3, 0));
+}
+
+#[test]
+fn one_small_disk_costs_the_others_neither_history_nor_writes() {
+    let report = run([16, AMPLE_MIB, AMPLE_MIB], |_| ());
+    assert!(report.deaths > 0 && !report.has_compacted && report.refused_writes == 0);
+}
+
+#[test]
+fn history_goes_for_the_disks_of_a_quorum() {
+    let report = run([16, 16, AMPLE_MIB], |_| ());
+    assert!(report.has_compacted && report.refused_writes == 0);
+}
+
+#[test]
+fn without_the_flag_a_burst_raises_the_alarm_and_a_compaction_clears_it() {
+    let report = run([16; 3], |setup| {
+        (setup.compacts_near_quota, setup.write_pause) = (false, Duration::ZERO)
+    });
+    assert!(!report.has_compacted && report.refused_writes > 0);
+}

@@ -1,0 +1,167 @@
+//! A member on a real file system that is much smaller than its quota: "When space runs short" in `docs/operations.md`.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+
+use kelson_launcher::client::put_leased;
+use kelson_launcher::{Client, Member, command, eventually, skip};
+use kelson_proto::etcdserverpb as pb;
+use kelson_storage::testing::Random;
+use tonic::{Code, Status};
+
+use crate::cluster::settings::kelson;
+
+/// A member whose data directory is on a tmpfs of 128 MiB with 200 inodes.
+struct Fixture {
+    member: Member,
+    /// Keeps the tmpfs mounted in a namespace of its own, until its input is closed.
+    mounter: Child,
+    scratch: tempfile::TempDir,
+}
+
+impl Fixture {
+    async fn new() -> Option<Self> {
+        let scratch = tempfile::tempdir().expect("scratch space");
+        let volume = scratch.path().join("volume");
+        fs::create_dir(&volume).expect("scratch space");
+        let script = r#"mount -t tmpfs -o size=128m,nr_inodes=200 none "$0" && echo && exec cat"#;
+        let mut unshare = Command::new("unshare");
+        unshare.args(["-rm", "sh", "-c", script]).arg(&volume);
+        let mut mounter = unshare
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .ok()?;
+        mounter.stdout.take()?.read_exact(&mut [0]).ok()?;
+        let mut member = Member::new(scratch.path(), "m", &[]);
+        member.data_dir = volume.join("data");
+        let mut fixture = Self {
+            member,
+            mounter,
+            scratch,
+        };
+        fixture.start().await;
+        Some(fixture)
+    }
+
+    async fn start(&mut self) {
+        let mut enter = command("nsenter");
+        enter.args([
+            "-U",
+            "-m",
+            "--preserve-credentials",
+            "-t",
+            &self.mounter.id().to_string(),
+        ]);
+        self.member.start_with(enter.arg(kelson()));
+        self.member.ready().await;
+    }
+
+    /// Returns the path by which this process reaches the file `name` on the volume.
+    fn path(&self, name: &str) -> PathBuf {
+        format!(
+            "/proc/{}/root{}/volume/{name}",
+            self.mounter.id(),
+            self.scratch.path().display()
+        )
+        .into()
+    }
+}
+
+const NEEDS: &str = "unshare and the right to make namespaces";
+
+/// Writes 1 MiB that does not compress to one of 12 keys, and returns the revision.
+async fn write(client: &Client, number: u64) -> Result<i64, Status> {
+    let mut random = Random::new(number);
+    let value: Vec<u8> = (0..1 << 17).flat_map(|_| random.number().to_le_bytes()).collect();
+    let response = client
+        .put_request(put_leased(&format!("k{}", number % 12), value, 0))
+        .await?;
+    Ok(response.header.unwrap_or_default().revision)
+}
+
+#[tokio::test]
+async fn a_backup_that_is_not_read_is_given_up_with_its_reason_and_the_next_one_works() {
+    let Some(fixture) = Fixture::new().await else {
+        return skip(NEEDS);
+    };
+    let client = fixture.member.client();
+    for number in 0..12 {
+        write(&client, number).await.unwrap();
+    }
+    let mut maintenance = Client::of(fixture.member.endpoint()).maintenance();
+    let mut unread = maintenance
+        .snapshot(pb::SnapshotRequest {})
+        .await
+        .unwrap()
+        .into_inner();
+    unread.message().await.unwrap();
+    for number in (0..200).take_while(|_| !fixture.member.log().contains("giving up a snapshot")) {
+        client
+            .compact(write(&client, number).await.unwrap())
+            .await
+            .unwrap();
+    }
+    let error = loop {
+        match unread.message().await {
+            Ok(message) => assert!(message.is_some()),
+            Err(error) => break error,
+        }
+    };
+    assert_eq!(error.code(), Code::ResourceExhausted);
+    assert!(error.message().contains("short of disk space"), "{error}");
+    let mut next = maintenance
+        .snapshot(pb::SnapshotRequest {})
+        .await
+        .unwrap()
+        .into_inner();
+    while next.message().await.unwrap().is_some() {}
+}
+
+#[tokio::test]
+async fn a_member_starts_on_a_volume_without_a_free_byte_and_takes_writes() {
+    let Some(mut fixture) = Fixture::new().await else {
+        return skip(NEEDS);
+    };
+    let mut revision = 0;
+    for number in 0..30 {
+        revision = write(&fixture.member.client(), number).await.unwrap();
+    }
+    fixture.member.kill();
+    let mut filler = File::create(fixture.path("filler")).unwrap();
+    let full = io::copy(&mut io::repeat(1), &mut filler).unwrap_err();
+    assert_eq!(full.kind(), io::ErrorKind::StorageFull);
+
+    fixture.start().await;
+    let client = fixture.member.client();
+    eventually("the member", async || client.compact(revision).await.is_ok()).await;
+    for number in 0..12 {
+        eventually("a write", async || write(&client, number).await.is_ok()).await;
+    }
+    assert_eq!(fixture.member.exit_status(), None);
+}
+
+#[tokio::test]
+async fn the_log_and_the_doctor_warn_of_the_size_and_of_the_last_inodes() {
+    let Some(fixture) = Fixture::new().await else {
+        return skip(NEEDS);
+    };
+    for number in 0..120 {
+        File::create(fixture.path(&number.to_string())).unwrap();
+    }
+    for warning in [
+        "has 128 MiB, but a quota of 2048 MiB needs 4608 MiB",
+        "free inodes",
+    ] {
+        fixture.member.logs(warning).await;
+        eventually(warning, async || {
+            let doctor = command(kelson())
+                .args(["doctor", "--endpoints", fixture.member.endpoint()])
+                .output();
+            String::from_utf8_lossy(&doctor.unwrap().stdout).contains(warning)
+        })
+        .await;
+    }
+}
