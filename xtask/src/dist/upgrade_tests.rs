@@ -46,7 +46,7 @@ fn upgrades() -> Vec<(String, TempDir)> {
     let extract = |name: &str, version: &str| {
         let (commit, paths) = (
             release::commit_of(&workspace(), version).unwrap(),
-            "deploy docs xtask LICENSE CHANGELOG.md",
+            "deploy docs LICENSE CHANGELOG.md",
         );
         format!("mkdir {name}; git -C \"$WORKSPACE\" archive {commit} {paths} | tar -x -C {name}")
     };
@@ -85,10 +85,8 @@ fn package(scratch: &Path, name: &str, version: &str) {
     )
     .unwrap();
     // Releases up to 0.5.0 ship the configuration as conffiles. Their scripts leave it alone, and would act outside dpkg's --root.
-    if fs::read_to_string(sources.join("xtask/src/dist/deb.rs"))
-        .unwrap()
-        .contains("\"conffiles\"")
-    {
+    let script = fs::read_to_string(sources.join("deploy/debian/postinst")).unwrap();
+    if !script.contains("/usr/share/kelson") {
         let repack = format!(
             "dpkg-deb --raw-extract {name}.deb tree; mv tree/usr/share/kelson/* tree/etc/kelson; rm tree/DEBIAN/p*
              printf '/etc/kelson/kelson.%s\\n' env yaml > tree/DEBIAN/conffiles
@@ -141,7 +139,8 @@ fn the_package_keeps_its_settings_through_an_upgrade_and_a_rollback() {
                 scratch,
                 &format!("{DPKG} --install old.deb; cd root/etc/kelson; {edit}"),
             );
-            let before = (effective_settings(scratch), configuration(scratch));
+            let settings = || format!("{:?}", effective_settings(scratch));
+            let before = (settings(), configuration(scratch));
             for step in [
                 "--install new.deb",
                 "--install new.deb",
@@ -151,7 +150,7 @@ fn the_package_keeps_its_settings_through_an_upgrade_and_a_rollback() {
                     scratch,
                     &format!("{DPKG} {step}; rm -f root/etc/kelson/*.dpkg-dist"),
                 );
-                assert_eq!(effective_settings(scratch), before.0, "{version}, {edit}, {step}");
+                assert_eq!(settings(), before.0, "{version}, {edit}, {step}");
                 // An older package can put back a file that was deleted.
                 assert!(
                     step.ends_with("old.deb") || configuration(scratch) == before.1,
