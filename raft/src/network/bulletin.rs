@@ -13,7 +13,8 @@ pub trait Bulletin: Send + Sync {
     /// Returns this member's current message.
     fn compose(&self) -> Bytes;
 
-    /// Takes the message of `peer`. If it came in a response, `requested_at` is the time at which the request was sent.
+    /// Takes the message of `peer`, which is empty if it has sent none. If it came in a response, `requested_at` is the time at
+    /// which the request was sent.
     fn receive(&self, peer: u64, message: Bytes, requested_at: Option<Instant>);
 }
 
@@ -37,10 +38,10 @@ impl BulletinSlot {
         Some(self.bulletin.get()?.compose())
     }
 
-    /// Passes the message of `peer`, if it has sent one, to [`Bulletin::receive`].
+    /// Passes the message of `peer` to [`Bulletin::receive`].
     pub(crate) fn receive(&self, peer: u64, message: Option<Bytes>, requested_at: Option<Instant>) {
-        if let Some((bulletin, message)) = self.bulletin.get().zip(message) {
-            bulletin.receive(peer, message, requested_at);
+        if let Some(bulletin) = self.bulletin.get() {
+            bulletin.receive(peer, message.unwrap_or_default(), requested_at);
         }
     }
 }

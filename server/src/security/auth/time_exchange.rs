@@ -111,19 +111,19 @@ impl Bulletin for TimeExchange {
     }
 
     fn receive(&self, peer: u64, message: Bytes, requested_at: Option<Instant>) {
-        let Ok(report) = TimeReport::decode(message) else {
-            return tracing::debug!(
-                "remote-peer-id" = format_args!("{peer:x}"),
-                "malformed time report"
-            );
-        };
         let now = Now::read();
-        self.tokens.merge(&report.tokens.unwrap_or_default(), now);
+        let Ok(TimeReport {
+            wall_ms,
+            tokens: Some(tokens),
+        }) = TimeReport::decode(message)
+        else {
+            // The peer may have been rolled back a moment ago, so its last measurement must not count.
+            self.peers.lock().remove(&peer);
+            return self.tokens.note_older_peer(now);
+        };
+        self.tokens.merge(&tokens, now);
         if let Some(requested_at) = requested_at {
-            self.record(
-                peer,
-                proven_offset_ms(report.wall_ms, now.wall, requested_at.elapsed()),
-            );
+            self.record(peer, proven_offset_ms(wall_ms, now.wall, requested_at.elapsed()));
         }
     }
 }
@@ -138,6 +138,15 @@ fn proven_offset_ms(peer_ms: u64, arrival: Duration, round_trip: Duration) -> i6
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_peer_that_is_rolled_back_stops_counting_immediately() {
+        let exchange = crate::security::auth::Authenticator::default().time_exchange;
+        exchange.receive(7, exchange.compose(), Some(Instant::now()));
+        assert_eq!(exchange.peers.lock().len(), 1);
+        exchange.receive(7, Bytes::new(), None);
+        assert_eq!(exchange.offset_ms(7), None);
+    }
 
     #[test]
     fn time_in_transit_is_no_offset() {

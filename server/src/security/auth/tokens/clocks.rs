@@ -16,7 +16,7 @@ use crate::security::auth::now::{Now, millis};
 const CLOCKS_MAX: usize = 32;
 /// Largest difference at which a token clock agrees with the wall clock. Lower: a reading's time in transit starts needless clocks.
 const AGREEMENT: Duration = Duration::from_millis(500);
-/// Age from which the peers are taken to know a clock. They exchange reports once a second.
+/// Time after which the peers are taken to know a new clock or range. They exchange reports once a second.
 const KNOWN_AFTER: Duration = Duration::from_secs(2);
 /// Time by which a clock's range reaches beyond the newest expiry, so that peers know the range before they meet a token in it.
 const RANGE_MARGIN: Duration = Duration::from_secs(60);
@@ -45,6 +45,8 @@ struct Clock {
     first: Duration,
     /// No token of this clock expires after this reading.
     last: Duration,
+    /// The reading from which the peers are taken to know this range.
+    known_from: Duration,
 }
 
 impl Clock {
@@ -54,6 +56,11 @@ impl Clock {
 
     fn distance_to_wall(&self, now: Now) -> Duration {
         self.read(now).abs_diff(now.wall)
+    }
+
+    /// Whether a token of `ttl` that is issued `now` lies beyond the range, as after a time out of use.
+    fn lacks_range(&self, ttl: Duration, now: Now) -> bool {
+        self.last < self.read(now).saturating_add(ttl)
     }
 
     /// Whether all of its tokens have expired, by the wall clock too, which judges them once this clock is discarded.
@@ -81,7 +88,8 @@ impl TokenClocks {
         }
     }
 
-    /// Makes sure that a clock agrees with the wall clock, and is ready for tokens of `ttl`. Returns whether it has started one.
+    /// Makes sure that a clock agrees with the wall clock, and is ready for tokens of `ttl`. Returns whether the peers must
+    /// learn of that clock first.
     pub(super) fn follow_wall_clock(&mut self, ttl: Duration, now: Now) -> bool {
         self.prune(CLOCKS_MAX, now);
         let is_missing = self
@@ -97,29 +105,44 @@ impl TokenClocks {
                 reading: now.wall,
                 read_at: now.monotonic,
                 first: now.wall,
-                last: range_end(now.wall, ttl),
+                last: now.wall,
+                known_from: now.wall,
             };
             self.clocks.insert(self.next_id, clock);
             self.next_id = self.next_id.wrapping_add(1);
         }
-        let (_, clock) = self.for_issuing(now);
-        clock.last = clock.last.max(range_end(clock.read(now), ttl));
-        is_missing
+        let closest = self
+            .clocks
+            .values_mut()
+            .min_by_key(|clock| clock.distance_to_wall(now));
+        let clock = closest.expect("a clock agrees with the wall clock");
+        let is_news = clock.lacks_range(ttl, now);
+        if is_news {
+            clock.known_from = clock.read(now) + KNOWN_AFTER;
+        }
+        clock.last = clock
+            .last
+            .max((clock.read(now) + RANGE_MARGIN).saturating_add(ttl));
+        is_news
     }
 
     /// Returns the expiry to write into a token that is valid for `ttl`. The id takes up to 255 ms of that time.
     pub(super) fn expiry(&mut self, ttl: Duration, now: Now) -> Duration {
         self.follow_wall_clock(ttl, now);
-        let (id, clock) = self.for_issuing(now);
+        let (id, clock) = self.for_issuing(ttl, now);
         let (id, exact) = (u64::from(*id), millis(clock.read(now).saturating_add(ttl)));
         Duration::from_millis(exact.saturating_sub(id) & !ID_MASK | id)
     }
 
-    /// Returns the clock that is closest to the wall clock among those that the peers know, or else the oldest.
-    fn for_issuing(&mut self, now: Now) -> (&u8, &mut Clock) {
-        let best = self.clocks.iter_mut().min_by_key(|(_, clock)| {
-            let unknown_for = (clock.first + KNOWN_AFTER).saturating_sub(clock.read(now));
-            (unknown_for, clock.distance_to_wall(now))
+    /// Returns the clock that is closest to the wall clock among those that the peers know, or else the one that they will know first.
+    fn for_issuing(&self, ttl: Duration, now: Now) -> (&u8, &Clock) {
+        let best = self.clocks.iter().min_by_key(|(_, clock)| {
+            let unknown_for = clock.known_from.saturating_sub(clock.read(now));
+            (
+                clock.lacks_range(ttl, now),
+                unknown_for,
+                clock.distance_to_wall(now),
+            )
         });
         best.expect("`follow_wall_clock` has started a clock")
     }
@@ -164,12 +187,14 @@ impl TokenClocks {
                 read_at,
                 first,
                 last,
+                known_from: reading + KNOWN_AFTER,
             });
             *known = Clock {
                 reading: known.read(now).max(reading),
                 read_at,
                 first: known.first.min(first),
                 last: known.last.max(last),
+                ..*known
             };
         }
         self.prune(CLOCKS_MAX, now);
@@ -185,11 +210,6 @@ impl TokenClocks {
             self.clocks.remove(&id);
         }
     }
-}
-
-/// Returns the end of the range of a clock that issues tokens of `ttl` at `reading`.
-fn range_end(reading: Duration, ttl: Duration) -> Duration {
-    (reading + RANGE_MARGIN).saturating_add(ttl)
 }
 
 #[cfg(test)]

@@ -268,6 +268,11 @@ impl Tokens {
         }
     }
 
+    /// Records that a peer reports no token clocks, and so can issue tokens by its wall clock.
+    pub(super) fn note_older_peer(&self, now: Now) {
+        self.clocks.lock().set_complete(false, now);
+    }
+
     /// Takes the report of a peer.
     pub(super) fn merge(&self, report: &TokenReport, now: Now) {
         self.clocks.lock().merge(&report.clocks, now);
