@@ -219,7 +219,7 @@ impl Builder {
         self.batch.meta = meta;
         let tables = self.loader.finish()?;
         tables.write_with(&self.batch, checkpoints, true)?;
-        // Without it the first startup would read all rows again, and need about twice the memory.
+        // Without it the first startup would read all rows again.
         let moment = Moment {
             revision: self.batch.meta.revision,
             root: self.index.root(),

@@ -9,7 +9,7 @@
 //! | `lease_forecast` | The effect of unapplied entries on a lease |
 //! | [`event_ring`], `history` | Recent and past events, for watchers |
 //! | `checkpoint`, `index_file` | Background writes, compaction, verification and rewrites |
-//! | `recovery`, `newest_records` | Rebuilding the state from a checkpoint |
+//! | `recovery`, `newest_records`, `sorted_runs`, `index_update` | Rebuilding the state from a checkpoint |
 //! | `projected_size`, `live_size` | The size that the quota limits, and the sizes of the live keys |
 //! | `builder`, `start` | Building a checkpoint from imported rows |
 //! | `hash` | HashKV, and the rolling hash that members compare |
@@ -38,6 +38,7 @@ pub mod event_ring;
 mod hash;
 mod history;
 mod index_file;
+mod index_update;
 mod lease_forecast;
 pub mod leases;
 mod live_size;
@@ -50,6 +51,7 @@ mod reader;
 mod recovery;
 mod response;
 mod sessions;
+mod sorted_runs;
 pub(crate) mod start;
 mod state;
 mod state_lock;
@@ -93,6 +95,7 @@ use apply::Effect;
 use apply::guard::Applying;
 use event_ring::EventRing;
 pub use hash::content::ContentDigest;
+use index_update::IndexUpdate;
 use outcome::{EventBatch, Outcome};
 use pins::Pins;
 use projected_size::ProjectedSize;
@@ -255,7 +258,8 @@ impl Store {
                 .is_some_and(|reader| reader.key() != keys.active_id()),
             Err(_) => keys.active_id().is_some(),
         };
-        let (mut state, opening) = recovery::recover(Arc::new(tables), index_file, options.cache.overlay, 0)?;
+        let (mut state, opening) =
+            recovery::recover(Arc::new(tables), index_file, None, options.cache.overlay, 0)?;
         if is_stale {
             // It has the names of the keys, and the next one may not be written for a long time.
             index_file::remove_durably(&*disk, &options.database)?;
@@ -291,10 +295,14 @@ impl Store {
     /// As for [`Store::open`]. The old state is kept in that case.
     pub fn replace(&mut self, tables: Tables) -> Result<(), Fault> {
         let entry = self.shared.entry.lock();
-        let generation = self.shared.state.lock().generation + 1;
+        let (generation, update) = {
+            let old = self.shared.state.lock();
+            let update = (old.index.len_live() > 0).then(|| IndexUpdate::new(old.index.root(), old.revision));
+            (old.generation + 1, update)
+        };
         index_file::remove(&*self.shared.disk, &self.shared.database)?;
         let overlay_bytes = self.options.cache.overlay;
-        let (state, _) = recovery::recover(Arc::new(tables), Ok(None), overlay_bytes, generation)?;
+        let (state, _) = recovery::recover(Arc::new(tables), Ok(None), update, overlay_bytes, generation)?;
         let old = {
             let mut current = self.shared.state.lock();
             assert!(

@@ -1,26 +1,34 @@
 //! [`NewestRecords`]: reduces a scan of rows to the newest record of each key, in key order.
 //!
-//! Records are appended and sorted afterwards. For millions of keys that is several times faster than a map, in
-//! which each step is a cache miss.
+//! Records are sorted in runs of bounded size, which are merged at the end. For millions of keys that is several times
+//! faster than a map, in which each step is a cache miss.
 
 use std::ops::Range;
 
-use bytes::Bytes;
-
+use super::sorted_runs::{Merge, Run};
 use crate::mvcc::index::KeyMeta;
 
-/// Number of superseded records from which they are dropped before the end, once they are also half of all.
-const SUPERSEDED_MIN: usize = if cfg!(test) { 4 } else { 64 * 1024 };
+/// Most records that are sorted at a time. Each takes about 120 bytes meanwhile, without its key.
+const RUN_RECORDS_MAX: usize = if cfg!(test) { 8 } else { 64 * 1024 };
+
+/// Bytes of keys from which the collected records are sorted.
+const RUN_KEY_BYTES: usize = 4 * 1024 * 1024;
+
+/// The runs are merged early once one in this many of their entries is superseded. A higher value saves memory,
+/// and costs more merges.
+const SUPERSEDED_PART: usize = 3;
 
 /// Bytes of a key that one round of the sort compares.
 const DIGIT_BYTES: usize = 7;
 
-/// Records in the order of history. Its memory is bounded by twice that of the newest ones.
+/// Collects records in the order of history. Its runs hold at most 1.5 entries for each key.
 #[derive(Default)]
 pub(super) struct NewestRecords {
     keys: Vec<u8>,
-    /// Each record, with the place of its key in `keys`.
+    /// Each record that is in no run yet, with the place of its key in `keys`.
     records: Vec<(Range<usize>, KeyMeta)>,
+    runs: Vec<Run>,
+    /// The number of entries in `records` and `runs` that are not the newest of their key.
     superseded: usize,
 }
 
@@ -31,30 +39,44 @@ impl NewestRecords {
         self.keys.extend_from_slice(key);
         self.records.push((start..self.keys.len(), meta));
         self.superseded += usize::from(supersedes);
-        if self.superseded >= SUPERSEDED_MIN.max(self.records.len() / 2) {
-            *self = self.reduced();
+        if self.records.len() < RUN_RECORDS_MAX && self.keys.len() < RUN_KEY_BYTES {
+            return;
+        }
+        self.end_run();
+        if self.superseded * SUPERSEDED_PART >= self.sorted_entries() {
+            let mut merged = Run::default();
+            for (key, meta) in Merge::of(std::mem::take(&mut self.runs)) {
+                merged.push(&key, &meta);
+            }
+            self.runs.push(merged);
+            self.superseded = 0;
         }
     }
 
     /// Returns the newest record of each key, in key order.
-    pub(crate) fn finish(self) -> impl Iterator<Item = (Bytes, KeyMeta)> {
-        let Self { keys, records, .. } = self.reduced();
-        let keys = Bytes::from(keys);
-        records
-            .into_iter()
-            .map(move |(place, meta)| (keys.slice(place), meta))
+    pub(crate) fn finish(mut self) -> Merge {
+        self.end_run();
+        Merge::of(self.runs)
+    }
+
+    fn sorted_entries(&self) -> usize {
+        self.runs.iter().map(Run::entries).sum()
     }
 
     fn key(&self, number: usize) -> &[u8] {
         &self.keys[self.records[number].0.clone()]
     }
 
-    fn reduced(&self) -> Self {
-        let mut reduced = Self::default();
+    /// Moves the unsorted records into a new run.
+    fn end_run(&mut self) {
+        let mut run = Run::default();
         for number in self.newest_in_key_order() {
-            reduced.push(self.key(number), self.records[number].1, false);
+            run.push(self.key(number), &self.records[number].1);
         }
-        reduced
+        self.superseded = self.superseded.saturating_sub(self.records.len() - run.entries());
+        self.runs.push(run);
+        self.records.clear();
+        self.keys.clear();
     }
 
     /// Sorts by a few bytes at a time, which are held beside each record's number.
@@ -97,6 +119,7 @@ fn digit_of(rest: &[u8]) -> u64 {
 mod tests {
     use std::collections::BTreeMap;
 
+    use bytes::Bytes;
     use proptest::prelude::*;
     use proptest::test_runner::RngSeed;
 
@@ -115,7 +138,7 @@ mod tests {
                 let modified = Revision::new(main, 0);
                 let meta = KeyMeta { create: 2, modified, version: 1, lease: 0, bytes: 1, live: true };
                 records.push(&key.clone(), meta, model.insert(key, meta).is_some());
-                prop_assert!(records.records.len() <= 2 * model.len() + SUPERSEDED_MIN);
+                prop_assert!(2 * records.sorted_entries() <= 3 * model.len());
             }
             prop_assert_eq!(records.finish().collect::<Vec<_>>(), model.into_iter().collect::<Vec<_>>());
         }

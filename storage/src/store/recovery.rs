@@ -5,12 +5,14 @@
 
 use std::cmp::Ordering;
 use std::iter::Peekable;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use super::Operations;
 use super::apply::key_hints::KeyHints;
 use super::hash::rolling::RollingHash;
 use super::index_file::{Entry, Reader, Unfit};
+use super::index_update::IndexUpdate;
 use super::leases::Leases;
 use super::newest_records::NewestRecords;
 use super::state::{Extras, State};
@@ -74,7 +76,8 @@ impl From<Unfit> for Failure {
     }
 }
 
-/// Rebuilds the state that `tables` holds, using the index file if one is given and usable.
+/// Rebuilds the state that `tables` holds, using the index file if one is given and usable. `update`
+/// holds the index of a state that `tables` replaces.
 ///
 /// # Errors
 /// [`Fault::Damaged`] if rows are missing or inconsistent. A member must not start from a state that differs
@@ -82,6 +85,7 @@ impl From<Unfit> for Failure {
 pub(super) fn recover(
     tables: Arc<Tables>,
     index_file: Result<Option<Reader>, Unfit>,
+    update: Option<IndexUpdate>,
     overlay_bytes: usize,
     generation: u64,
 ) -> Result<(State, Opening), Fault> {
@@ -129,7 +133,7 @@ pub(super) fn recover(
     };
     let rebuilt = match from_file {
         Some(rebuilt) => rebuilt,
-        None => match checkpoint.read_all_rows() {
+        None => match checkpoint.read_all_rows(update) {
             Ok(rebuilt) => rebuilt,
             Err(Failure::Fault(fault)) => return Err(fault),
             Err(Failure::Unlike(what)) => return Err(damaged(what)),
@@ -148,6 +152,7 @@ pub(super) fn recover(
         revision = rebuilt.newest.max(1);
     }
     let mut opening = rebuilt.opening;
+    opening.from_index_file = file_revision.is_some();
     opening.unfit = unfit;
     let state = State {
         applied: meta.applied,
@@ -203,16 +208,22 @@ struct Checkpoint<'a> {
 }
 
 impl Checkpoint<'_> {
-    /// From all rows.
-    fn read_all_rows(&self) -> Result<Rebuilt, Failure> {
-        let compacted = self.meta.compact_scheduled.unwrap_or(0);
-        let rows = self.read_rows(Revision::default(), compacted + 1, LiveChanges::new(compacted))?;
-        let opening = Opening {
-            rows: rows.count,
-            ..Opening::default()
-        };
-        let entries = rows.newest.finish().map(Ok);
-        self.rebuild(entries, rows.live_changes, opening, |_| Ok(rows.history))
+    /// Rebuilds from all rows. If `update` yields a wrong index, the rows are read again without it.
+    fn read_all_rows(&self, update: Option<IndexUpdate>) -> Result<Rebuilt, Failure> {
+        let (from, compacted) = (Revision::default(), self.meta.compact_scheduled.unwrap_or(0));
+        if let Some(mut update) = update {
+            let rows = self.read_rows(from, LiveChanges::new(compacted), |key, meta, previous| {
+                update.push(key, meta, previous)
+            })?;
+            if let Ok(rebuilt) = self.verify(update.finish(), rows) {
+                return Ok(rebuilt);
+            }
+        }
+        let mut newest = NewestRecords::default();
+        let rows = self.read_rows(from, LiveChanges::new(compacted), |key, meta, previous| {
+            newest.push(key, meta, previous.is_some())
+        })?;
+        self.verify(Index::bulk_load(newest.finish()), rows)
     }
 
     /// Rebuilds from an index file and the rows after it.
@@ -236,71 +247,56 @@ impl Checkpoint<'_> {
                 .into());
         }
         let live_changes = reader.live_changes()?;
-        let rows = self.read_rows(Revision::new(revision + 1, 0), revision + 1, live_changes)?;
-        let opening = Opening {
-            from_index_file: true,
-            rows: rows.count,
-            ..Opening::default()
-        };
-        let merged = Merged {
+        let (from, mut newest) = (Revision::new(revision + 1, 0), NewestRecords::default());
+        let mut rows = self.read_rows(from, live_changes, |key, meta, previous| {
+            newest.push(key, meta, previous >= Some(from))
+        })?;
+        let mut merged = Merged {
             checkpoint: self,
             reader,
             older: Vec::new().into_iter(),
-            newer: rows.newest.finish().peekable(),
+            newer: newest.finish().peekable(),
         };
-        self.rebuild(merged, rows.live_changes, opening, |merged| {
-            let reader = merged.reader;
-            let mut history = reader.history()?;
-            // M45: reads at revisions whose links the file had lost already find nothing there.
-            if history.first_main() > compacted.max(FIRST_REVISION) + 1 && !mutant!("M45") {
-                return Err(Failure::Unlike(format!(
-                    "the index file has no history links before revision {}",
-                    history.first_main()
-                )));
-            }
-            history.truncate_before(compacted + 1);
-            history.append(&rows.history);
-            Ok(history)
-        })
+        let index = merged.load()?;
+        let mut history = merged.reader.history()?;
+        // M45: reads at revisions whose links the file had lost already find nothing there.
+        if history.first_main() > compacted.max(FIRST_REVISION) + 1 && !mutant!("M45") {
+            return Err(Failure::Unlike(format!(
+                "the index file has no history links before revision {}",
+                history.first_main()
+            )));
+        }
+        history.truncate_before(compacted + 1);
+        history.append(&rows.history);
+        rows.history = history;
+        self.verify(index, rows)
     }
 
-    /// Puts together what `entries` yields; `history` makes the history when they have been taken.
-    fn rebuild<I: Iterator<Item = Result<Entry, Failure>>>(
-        &self,
-        mut entries: I,
-        live_changes: LiveChanges,
-        mut opening: Opening,
-        history: impl FnOnce(I) -> Result<History, Failure>,
-    ) -> Result<Rebuilt, Failure> {
+    /// Attaches the keys of `index` to their leases, and compares the result with the checkpoint's hash.
+    fn verify(&self, index: Index, rows: NewRows) -> Result<Rebuilt, Failure> {
         let mut hash = self.log_hash;
         let mut leases = Leases::restore(self.leases.iter().map(|lease| (lease.id, lease.ttl)))
             .with_checkpoints(self.remaining.clone());
+        let mut opening = Opening {
+            rows: rows.count,
+            ..Opening::default()
+        };
         let mut newest = 0;
-        let mut failure = None;
-        let index = Index::bulk_load(std::iter::from_fn(|| {
-            let (key, meta) = match entries.next()? {
-                Ok(entry) => entry,
-                Err(error) => {
-                    failure = Some(error);
-                    return None;
-                }
-            };
+        let mut missing_lease = None;
+        index.view().for_each(&[], None, |key, meta| {
             opening.keys += 1;
             if meta.live {
-                hash.replace_key(&key, None, Some(&meta));
+                hash.replace_key(key, None, Some(meta));
                 newest = newest.max(meta.modified.main);
-                if !leases.move_key(&key, 0, meta.lease) {
-                    failure = Some(Failure::Unlike(format!(
-                        "a key refers to missing lease {}",
-                        meta.lease
-                    )));
-                    return None;
+                if !leases.move_key(key, 0, meta.lease) {
+                    missing_lease = Some(meta.lease);
+                    return ControlFlow::Break(());
                 }
             }
-            Some((key, meta))
-        }));
-        if let Some(failure) = failure {
-            return Err(failure);
+            ControlFlow::Continue(())
+        });
+        if let Some(lease) = missing_lease {
+            return Err(Failure::Unlike(format!("a key refers to missing lease {lease}")));
         }
         add_the_rest(&mut hash, &leases, self.meta);
         if hash.value() != self.meta.hash {
@@ -310,8 +306,8 @@ impl Checkpoint<'_> {
         }
         Ok(Rebuilt {
             index,
-            history: history(entries)?,
-            live_changes,
+            history: rows.history,
+            live_changes: rows.live_changes,
             leases,
             hash,
             newest,
@@ -319,15 +315,15 @@ impl Checkpoint<'_> {
         })
     }
 
-    /// One pass over the rows from `from` on: newest record per key, in key order, and from `first_main` on
-    /// the links, and the changes after `live_changes`.
+    /// Scans the rows from `from` on. It collects the links of the uncompacted ones, and appends their changes to
+    /// `live_changes`. `visit` gets each row's key and record, and the row that it supersedes if that may still exist.
     fn read_rows(
         &self,
         from: Revision,
-        first_main: u64,
         mut live_changes: LiveChanges,
+        mut visit: impl FnMut(&[u8], KeyMeta, Option<Revision>),
     ) -> Result<NewRows, Fault> {
-        let mut newest = NewestRecords::default();
+        let first_main = from.main.max(self.meta.compact_scheduled.unwrap_or(0) + 1);
         let mut history = History::new(first_main);
         let mut count = 0;
         self.tables.scan_from(from, |revision, row| {
@@ -339,7 +335,8 @@ impl Checkpoint<'_> {
                     format!("row {revision} is newer than the checkpoint"),
                 ));
             }
-            newest.push(key, record, row.previous >= Some(from));
+            let is_compacted = Some(revision.main) <= self.meta.compact_finished;
+            visit(key, record, row.previous.filter(|_| !is_compacted));
             if row.tombstone {
                 history.push_deletion(revision, row.previous);
             } else {
@@ -353,7 +350,6 @@ impl Checkpoint<'_> {
             Ok(())
         })?;
         Ok(NewRows {
-            newest,
             history,
             live_changes,
             count,
@@ -375,7 +371,6 @@ impl Checkpoint<'_> {
 
 /// What one pass over rows found.
 struct NewRows {
-    newest: NewestRecords,
     history: History,
     live_changes: LiveChanges,
     count: u64,
@@ -390,6 +385,18 @@ struct Merged<'a, N: Iterator> {
 }
 
 impl<N: Iterator<Item = Entry>> Merged<'_, N> {
+    /// Builds the index of all entries.
+    fn load(&mut self) -> Result<Index, Failure> {
+        let mut failure = None;
+        let index = Index::bulk_load(std::iter::from_fn(|| {
+            self.next_entry().unwrap_or_else(|error| {
+                failure = Some(error);
+                None
+            })
+        }));
+        failure.map_or(Ok(index), Err)
+    }
+
     fn next_entry(&mut self) -> Result<Option<Entry>, Failure> {
         loop {
             if self.older.as_slice().is_empty() {
@@ -412,14 +419,6 @@ impl<N: Iterator<Item = Entry>> Merged<'_, N> {
                 return Ok(Some((key, meta)));
             }
         }
-    }
-}
-
-impl<N: Iterator<Item = Entry>> Iterator for Merged<'_, N> {
-    type Item = Result<Entry, Failure>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        self.next_entry().transpose()
     }
 }
 

@@ -77,6 +77,8 @@ pub(super) struct State {
     pub(super) operations: u64,
     /// Bytes that calls have written, over the same time.
     pub(super) bytes_written: u64,
+    /// Bytes that calls have read from this disk alone.
+    pub(super) bytes_read: u64,
     pub(super) failure: Option<Failure>,
     pub(super) capacity_bytes: Option<u64>,
     pub(super) recording: Recording,

@@ -104,6 +104,11 @@ impl FaultyDisk {
         self.state.lock().bytes_written
     }
 
+    /// Bytes read from this disk, not counting the disks that it was made from.
+    pub fn bytes_read(&self) -> u64 {
+        self.state.lock().bytes_read
+    }
+
     /// Makes the `nth` call from now that changes the disk fail, counted from 1, of one sort or of all. Only that
     /// one: later calls succeed. A failing write leaves its first half; a failing sync loses what it should write.
     pub fn fail_nth(&self, nth: u64, only: Option<DiskOperation>, error: DiskError) {
@@ -300,7 +305,9 @@ impl fmt::Debug for FaultyFile {
 
 impl DiskFile for FaultyFile {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        if self.disk.state.lock().file(self.id).read(buffer, offset) {
+        let mut state = self.disk.state.lock();
+        state.bytes_read += buffer.len() as u64;
+        if state.file(self.id).read(buffer, offset) {
             Ok(())
         } else {
             Err(io::ErrorKind::UnexpectedEof.into())

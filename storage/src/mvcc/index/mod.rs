@@ -90,6 +90,11 @@ impl Index {
         }
     }
 
+    /// Returns a tree that begins as `root`, and shares each node with it until that node is changed.
+    pub(crate) fn fork(root: &IndexRoot) -> Self {
+        Self { root: root.clone() }
+    }
+
     /// The newest record of `key`, a tombstone included.
     pub fn get(&self, key: &[u8]) -> Option<KeyMeta> {
         self.root.get(key)

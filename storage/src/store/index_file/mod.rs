@@ -41,8 +41,8 @@ use crate::error::Fault;
 use crate::mvcc::index::IndexRoot;
 use crate::mvcc::live_changes::LiveChanges;
 
-pub(super) use reader::{Entry, Reader, Unfit};
-pub(super) use writer::Writer;
+pub(super) use reader::{Entry, Reader, Unfit, decode_meta};
+pub(super) use writer::{Writer, put_entry};
 
 /// The content of an index file except the history, captured at one revision.
 pub(super) struct Moment {

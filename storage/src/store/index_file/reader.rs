@@ -251,7 +251,8 @@ fn decode_entries(mut payload: &[u8]) -> Option<Vec<Entry>> {
     Some(entries.into_iter().map(entry).collect())
 }
 
-fn decode_meta(payload: &mut &[u8]) -> Option<KeyMeta> {
+/// Takes the part of an entry that follows its key.
+pub(crate) fn decode_meta(payload: &mut &[u8]) -> Option<KeyMeta> {
     let mut number = || take_varint(payload);
     let create = number()?;
     let modified = Revision::new(number()?, u32::try_from(number()?).ok()?);

@@ -314,7 +314,8 @@ impl Drop for Writer {
     }
 }
 
-fn put_entry(frame: &mut Vec<u8>, shared: usize, key: &[u8], meta: &KeyMeta) {
+/// Appends the entry of `key`, whose first `shared` bytes are those of the previous entry's key.
+pub(crate) fn put_entry(frame: &mut Vec<u8>, shared: usize, key: &[u8], meta: &KeyMeta) {
     let rest = &key[shared..];
     put_varint(frame, shared as u64);
     put_varint(frame, rest.len() as u64);
