@@ -271,7 +271,7 @@ impl Writer {
     ) -> Result<CheckpointStep, Fault> {
         checkpointer.log_ends(self.log.flushed());
         if self.shared.frees_pages.swap(false, Ordering::Relaxed) {
-            checkpointer.free_pages()?;
+            checkpointer.free_pages();
         }
         if plan.starts_index_file {
             checkpointer.write_index_file();

@@ -16,13 +16,14 @@ use parking_lot::MutexGuard;
 
 use self::compaction::{Compaction, DeleteBatch};
 pub use self::rewrite::RewriteStep;
+use self::verify::Verification;
 use super::index_file::{Moment, Writer as IndexFileWriter};
 use super::{COMMANDS_PER_LOCK, Shared};
 use crate::error::Fault;
 use crate::fail_point;
 use crate::mutant;
 use crate::revision::{LogPosition, Revision};
-use crate::tables::{LeaseCheckpoints, LeaseRow, Replaced, Rewrite, Rows, Tables, WriteBatch};
+use crate::tables::{LeaseCheckpoints, LeaseRow, Replaced, Rewrite, Tables, WriteBatch};
 
 /// Durable commits after a compaction's last deletion until redb has freed the pages. It retains them for the
 /// previous commit and for read transactions that began earlier.
@@ -53,8 +54,8 @@ pub struct Checkpointer {
     index_file_wanted: bool,
     index_file: Option<IndexFileWriter>,
     index_file_failure: Option<Fault>,
-    /// A scan of the rows that remain to be verified after startup, and the revision at which it continues.
-    unchecked: Option<(Rows, Revision)>,
+    /// The verification of the rows after startup, while it is in progress.
+    unchecked: Option<Verification>,
     rewrite: Option<Rewrite>,
     /// The files that rewrites have replaced, and that are still open.
     replaced: Vec<Replaced>,
@@ -147,16 +148,8 @@ impl Checkpointer {
     }
 
     /// Makes the next durable steps commit even if nothing is new, which frees the pages that finished readers have pinned.
-    ///
-    /// # Errors
-    /// As for [`Tables::scan`].
-    pub fn free_pages(&mut self) -> Result<(), Fault> {
+    pub fn free_pages(&mut self) {
         self.space_steps = FREED_AFTER;
-        // The verification pins a commit too. On a newer one it still finds corrupt rows, but cannot count the missing ones.
-        if let Some((rows, next)) = &mut self.unchecked {
-            *rows = self.shared.tables.read().newest().rows(*next)?;
-        }
-        Ok(())
     }
 
     /// Writes the remainder of the index file in progress. [`Checkpointer::take_index_file_failure`] reports
@@ -207,6 +200,9 @@ impl Checkpointer {
         let stands = Some((applied, self.finished));
         let is_new = stands != self.written || !dead.deletes.is_empty();
         if is_new || (durable && (self.unsynced || self.space_steps > 0)) {
+            if let Some(verification) = &mut self.unchecked {
+                verification.before_commit(&captured.tables, &dead.deletes)?;
+            }
             self.commit(&captured, durable)?;
             if let Some(rewrite) = &mut self.rewrite {
                 rewrite.follow(&captured.batch);
@@ -236,7 +232,7 @@ impl Checkpointer {
         } else if self.index_file.is_some() {
             self.index_file_step();
         } else if !compaction_pending {
-            self.verify_step()?;
+            self.verify_step(&captured.tables)?;
         }
         Ok(CheckpointStep {
             durable: if durable && current { applied } else { None },
@@ -277,7 +273,7 @@ impl Checkpointer {
             crate::cover!("index_file_bitten_without_commit");
             self.index_file_step();
         } else if self.unchecked.is_some() {
-            self.verify_step()?;
+            self.verify_step(&tables)?;
         } else if !self.space_is_free {
             return Ok(false);
         }

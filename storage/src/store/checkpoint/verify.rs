@@ -1,41 +1,93 @@
 //! Background verification of the rows. A startup that uses the index file does not read them all, so their
-//! checksums are verified afterwards.
+//! checksums are verified afterwards. The scan ends its read transaction before each commit, so it does not keep
+//! freed pages from being reused.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::Checkpointer;
 use crate::error::Fault;
 use crate::revision::Revision;
+use crate::tables::{Rows, Tables};
 
 /// Bytes of rows verified per step.
 const VERIFY_BYTES_PER_STEP: usize = 128 * 1024;
+
+/// A verification in progress. It covers the rows that existed when it began.
+pub(super) struct Verification {
+    /// The revisions that remain to be verified.
+    rest: Range<Revision>,
+    /// The scan of `rest` in the newest commit, once a step has opened it.
+    rows: Option<Rows>,
+    /// Rows that have been verified, or deleted before their turn.
+    found: u64,
+    /// Rows that the state record counted.
+    expected: u64,
+}
+
+impl Verification {
+    /// Prepares for a commit that deletes `deletes`, which are sorted and may be missing already.
+    pub(super) fn before_commit(&mut self, tables: &Tables, deletes: &[Revision]) -> Result<(), Fault> {
+        self.rows = None;
+        let newest = tables.newest();
+        for same in deletes.chunk_by(Revision::eq) {
+            if self.rest.contains(&same[0]) && newest.row_size(same[0])?.is_some() {
+                self.found += 1;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads, and thereby verifies, the next [`VERIFY_BYTES_PER_STEP`] bytes of rows. Returns whether it has finished.
+    fn step(&mut self, tables: &Tables) -> Result<bool, Fault> {
+        let rows = match &mut self.rows {
+            Some(rows) => rows,
+            closed @ None => closed.insert(tables.newest().rows(self.rest.start)?),
+        };
+        let mut bytes = 0;
+        while let Some((revision, row)) = rows.next()?
+            && revision < self.rest.end
+        {
+            self.rest.start = Revision::new(revision.main, revision.sub + 1);
+            self.found += 1;
+            bytes += row.kv.len();
+            if bytes >= VERIFY_BYTES_PER_STEP {
+                return Ok(false);
+            }
+        }
+        if self.found != self.expected {
+            let what = format!("found {} rows, expected {}", self.found, self.expected);
+            return Err(Fault::damaged(tables.path(), 0, what));
+        }
+        Ok(true)
+    }
+}
 
 impl Checkpointer {
     /// Starts a verification of all rows, which later steps carry out incrementally. It is needed after a
     /// startup from the index file, which does not detect corrupt rows.
     ///
     /// # Errors
-    /// As for [`Tables::scan`](crate::tables::Tables::scan).
+    /// As for [`Tables::scan`].
     pub fn check_rows(&mut self) -> Result<(), Fault> {
         let tables = Arc::clone(&self.shared.state.lock().tables);
-        self.unchecked = Some((tables.newest().rows(Revision::default())?, Revision::default()));
+        let (meta, counts) = tables.newest().state()?;
+        self.unchecked = Some(Verification {
+            rest: Revision::default()..Revision::new(meta.revision + 1, 0),
+            rows: None,
+            found: 0,
+            expected: counts.rows,
+        });
         Ok(())
     }
 
-    /// Reads, and thereby verifies, the next [`VERIFY_BYTES_PER_STEP`] bytes of rows.
-    pub(super) fn verify_step(&mut self) -> Result<(), Fault> {
-        let Some((rows, next)) = &mut self.unchecked else {
-            return Ok(());
-        };
-        let mut bytes = 0;
-        while bytes < VERIFY_BYTES_PER_STEP {
-            let Some((revision, row)) = rows.next()? else {
-                crate::cover!("rows_checked_after_start");
-                self.unchecked = None;
-                break;
-            };
-            *next = Revision::new(revision.main, revision.sub + 1);
-            bytes += row.kv.len();
+    /// Advances the verification of `tables`, if one is in progress.
+    pub(super) fn verify_step(&mut self, tables: &Tables) -> Result<(), Fault> {
+        if let Some(verification) = &mut self.unchecked
+            && verification.step(tables)?
+        {
+            crate::cover!("rows_checked_after_start");
+            self.unchecked = None;
         }
         Ok(())
     }
