@@ -34,6 +34,14 @@ impl<T: Copy> Chunked<T> {
         self.len
     }
 
+    /// The item with this number, for a change in place.
+    pub(crate) fn item_mut(&mut self, number: u64) -> Option<&mut T> {
+        let chunk = (number / CHUNK_ITEMS as u64).checked_sub(self.dropped)?;
+        self.chunks
+            .get_mut(chunk as usize)?
+            .get_mut((number % CHUNK_ITEMS as u64) as usize)
+    }
+
     /// Adds an item at the end.
     pub(crate) fn push(&mut self, item: T) {
         match self.chunks.back_mut() {

@@ -4,9 +4,10 @@
 //! back, and a compaction uses them to find superseded records. They take 12 bytes per record and 8 per main
 //! revision, in chunks that never move and are indexed by revision.
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
 use super::chunked::Chunked;
+use super::index::IndexRoot;
 use crate::revision::Revision;
 
 /// Links from records to their predecessors, for the main revisions from `first_main` up to the newest.
@@ -109,17 +110,64 @@ impl History {
         self.deletions_from = self.next_main;
     }
 
+    /// Makes [`History::is_deletion`] true for every record before [`History::deletions_from`] that may be a deletion,
+    /// so that a compaction need not read the others. `index` has the newest record of each key.
+    ///
+    /// A live key's records since its creation are puts, and so is the record before a tombstone.
+    pub(crate) fn mark_possible_deletions(&mut self, index: &IndexRoot) {
+        if self.deletions_from() == self.first_main {
+            return;
+        }
+        // This sequential pass spares most keys the cache misses of following their links.
+        let supersedes: Vec<bool> = self
+            .mains()
+            .map(|main| {
+                (0..self.links(main)).any(|sub| self.previous(Revision::new(main, sub as u32)).is_some())
+            })
+            .collect();
+        index.for_each(&[], None, |_, meta| {
+            let (mut record, created) = if meta.live {
+                let at = meta.create.checked_sub(self.first_main);
+                let may_be_recreated = at.is_some_and(|at| supersedes.get(at as usize) == Some(&true));
+                (may_be_recreated.then_some(meta.modified), meta.create)
+            } else {
+                self.mark_possible_deletion(meta.modified);
+                (self.previous(meta.modified), u64::MAX)
+            };
+            while let Some(newer) = record
+                && let Some(older) = self.previous(newer).filter(|older| *older < newer)
+            {
+                if newer.main <= created {
+                    self.mark_possible_deletion(older);
+                }
+                record = Some(older);
+            }
+            ControlFlow::Continue(())
+        });
+    }
+
+    fn mark_possible_deletion(&mut self, revision: Revision) {
+        if revision.main < self.deletions_from
+            && let Some(number) = self.number_of(revision)
+            && let Some(Link([high, ..])) = self.links.item_mut(number)
+        {
+            *high |= DELETION;
+        }
+    }
+
     fn link(&self, revision: Revision) -> Option<Link> {
+        self.links.item(self.number_of(revision)?)
+    }
+
+    /// The place of a record's link in `links`.
+    fn number_of(&self, revision: Revision) -> Option<u64> {
         if revision.main < self.first_main || revision.main >= self.next_main {
             return None;
         }
         let at = revision.main - self.base_main;
         let number = self.starts.item(at)? + u64::from(revision.sub);
         let end = self.starts.item(at + 1).unwrap_or(self.links.len());
-        if number >= end {
-            return None;
-        }
-        self.links.item(number)
+        (number < end).then_some(number)
     }
 
     /// How many records there are at the main revision `main`: their subs are below this. 0 when its links are not known.

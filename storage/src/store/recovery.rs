@@ -268,6 +268,7 @@ impl Checkpoint<'_> {
         }
         history.truncate_before(compacted + 1);
         history.append(&rows.history);
+        history.mark_possible_deletions(index.view());
         rows.history = history;
         self.verify(index, rows)
     }

@@ -129,6 +129,30 @@ impl ReadTxn {
         })
     }
 
+    /// Returns how many of the first `revisions`, which are sorted, it takes to reach `bytes` in overflow pages. That is
+    /// all of them if they have fewer bytes there.
+    pub(crate) fn rows_within_overflow(&self, revisions: &[Revision], bytes: usize) -> Result<usize, Fault> {
+        let (Some(pieces), [first, .., last]) = (&self.pieces, revisions) else {
+            return Ok(revisions.len());
+        };
+        let [first, last] = [first, last].map(|revision| overflow::key(&revision.to_bytes(), 0));
+        let between = pieces.range::<&[u8; overflow::KEY_BYTES]>(&first..=&last);
+        let any = between.and_then(|mut between| between.next().transpose());
+        if any.map_err(|error| fault(&self.file, error))?.is_none() {
+            return Ok(revisions.len());
+        }
+        let mut sum = 0;
+        for (count, revision) in (1..).zip(revisions) {
+            sum += self
+                .with_value(*revision, |value| Ok(row::bytes_in_pieces(value)))?
+                .unwrap_or(0);
+            if sum >= bytes {
+                return Ok(count);
+            }
+        }
+        Ok(revisions.len())
+    }
+
     /// Calls `read` with the table value of the row of `revision`, if there is one.
     pub(super) fn with_value<T>(
         &self,

@@ -12,9 +12,13 @@ use super::{LeaseCheckpoints, NewRow, WriteBatch};
 use crate::mutant;
 use crate::revision::Revision;
 
-/// Largest gap in main revisions between two rows to delete that is scanned instead of searched. It amounts
-/// to a few pages.
-const SCANNED_GAP_MAINS_MAX: u64 = 32;
+/// Largest gap between two rows to delete, in main revisions or in rows of one transaction, that may be scanned instead
+/// of searched.
+const SCANNED_GAP_MAX: u32 = 32;
+
+/// Most bytes of surviving rows between two rows that one scan deletes. It is half a page, so that the scan hardly
+/// reads a page that it does not change.
+const SCANNED_GAP_BYTES_MAX: usize = 2048;
 
 /// All that a write must update for each row.
 pub(super) struct Ledger {
@@ -136,7 +140,10 @@ fn delete_rows(
             with_overflow.push(*key);
         }
     };
-    for run in deletes.chunk_by(|one, next| next.main - one.main <= SCANNED_GAP_MAINS_MAX) {
+    let mut rest = deletes.as_slice();
+    while !rest.is_empty() {
+        let run;
+        (run, rest) = rest.split_at(run_length(table, rest)?);
         if let [single] = run {
             let key = single.to_bytes();
             if let Some(old) = table.remove(&key)? {
@@ -164,6 +171,41 @@ fn delete_rows(
         pieces.retain_in::<&[u8; overflow::KEY_BYTES], _>(all.start()..=all.end(), |_, _| false)?;
     }
     Ok(())
+}
+
+/// Returns how many of the first `deletes` are close enough together for one scan; at least one. Revisions alone
+/// cannot show that, because a main revision has any number of rows.
+fn run_length(table: &RevisionTable<'_>, deletes: &[Revision]) -> Result<usize, redb::Error> {
+    let mut rows = None;
+    for (length, pair) in (1..).zip(deletes.windows(2)) {
+        let (one, next) = (pair[0], pair[1]);
+        let subs = next.sub - if next.main == one.main { one.sub } else { 0 };
+        if next.main - one.main > SCANNED_GAP_MAX.into() || subs > SCANNED_GAP_MAX {
+            return Ok(length);
+        }
+        if next.main == one.main && subs == 1 {
+            continue;
+        }
+        let rows = match &mut rows {
+            Some(rows) => rows,
+            unopened @ None => unopened.insert(table.range::<&RowKey>(&one.to_bytes()..)?),
+        };
+        let mut gap_bytes = 0;
+        for row in rows {
+            let (key, value) = row?;
+            let revision = Revision::from_bytes(*key.value());
+            if revision >= next {
+                break;
+            }
+            if revision > one {
+                gap_bytes += Revision::ENCODED_BYTES + value.value().len();
+            }
+            if gap_bytes > SCANNED_GAP_BYTES_MAX {
+                return Ok(length);
+            }
+        }
+    }
+    Ok(deletes.len())
 }
 
 type RowKey = [u8; Revision::ENCODED_BYTES];

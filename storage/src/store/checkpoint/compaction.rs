@@ -2,8 +2,8 @@
 //!
 //! One pass in revision order finds the dead rows of a compaction at `c`. Every row up to `c` names the
 //! previous row of its key, which is dead, and a tombstone below `c` is itself dead. What remains is each
-//! key's newest row up to `c`, without tombstones except those at `c`. For changes since startup the history
-//! links in memory give the same information, so of those rows only dead tombstones are read, for their keys.
+//! key's newest row up to `c`, without tombstones except those at `c`. Where the history links in memory
+//! give the same information, only the rows that may be dead tombstones are read, for their keys.
 //!
 //! When the pass has collected enough rows, it pauses while they are deleted in revision order. It starts
 //! where the last finished compaction ended, and can be repeated after a crash because deletion is
@@ -26,6 +26,10 @@ use crate::tables::Tables;
 /// Bytes of rows that a compaction scans per step. A larger step occupies a core for longer than the latency
 /// of a put: steps of 1 MiB doubled the p99 of puts.
 const COMPACTION_BYTES_PER_STEP: usize = 192 * 1024;
+
+/// Bytes in overflow pages at which a batch of deletions ends. redb reads each page that it frees, so a full batch of
+/// the largest rows would read 750 MiB.
+const DELETED_OVERFLOW_BYTES_PER_STEP: usize = 16 * 1024 * 1024;
 
 /// History links and revision boundaries that a compaction scans per step, under the state lock.
 const COMPACTION_LINKS_PER_STEP: u64 = if cfg!(test) { 4 } else { 2048 };
@@ -94,7 +98,11 @@ impl Checkpointer {
         if compaction.looks_next() {
             compaction.look(&self.shared, self.generation, &captured.tables)?;
         } else {
-            (dead.deletes, dead.dead_keys) = compaction.dead_rows.take(COMPACTION_ROWS_PER_BATCH);
+            dead.deletes = compaction.dead_rows.take(COMPACTION_ROWS_PER_BATCH);
+            let newest = captured.tables.newest();
+            let rows = newest.rows_within_overflow(&dead.deletes, DELETED_OVERFLOW_BYTES_PER_STEP)?;
+            compaction.dead_rows.put_back(dead.deletes.split_off(rows));
+            dead.dead_keys = compaction.dead_rows.take_keys(&dead.deletes);
             if !compaction.dead_rows.is_empty() {
                 crate::cover!("compaction_in_bites");
             }
@@ -130,14 +138,18 @@ impl Compaction {
     /// complete.
     pub(super) fn look(&mut self, shared: &Shared, generation: u64, tables: &Tables) -> Result<(), Fault> {
         let state = shared.state.lock();
-        let is_known = state.generation == generation && state.history.deletions_from() <= self.next.main;
+        let is_known = state.generation == generation && state.history.first_main() <= self.next.main;
+        let certain_from = state.history.deletions_from();
         let tombstones = is_known.then(|| self.look_at_links(&state.history));
         MutexGuard::unlock_fair(state);
         match tombstones {
             Some(tombstones) => {
+                let newest = tables.newest();
                 for revision in tombstones {
-                    if let Some(row) = tables.read(revision)? {
-                        self.gathered.add_dead_key(revision, &row);
+                    let is_tombstone = revision.main >= certain_from
+                        || newest.row_size(revision)?.is_some_and(|size| size.tombstone);
+                    if is_tombstone && let Some(row) = newest.row(revision)? {
+                        self.gathered.add_tombstone(revision, &row);
                     }
                 }
             }
@@ -150,7 +162,7 @@ impl Compaction {
         Ok(())
     }
 
-    /// Scans the history links of the next records. Returns the dead tombstones among them.
+    /// Scans the history links of the next records. Returns those that may be dead tombstones.
     fn look_at_links(&mut self, history: &History) -> Vec<Revision> {
         let mut tombstones = Vec::new();
         for _ in 0..COMPACTION_LINKS_PER_STEP {
@@ -191,7 +203,7 @@ impl Compaction {
                 .gathered
                 .add(self.target, revision, row.previous, row.tombstone)
             {
-                self.gathered.add_dead_key(revision, &row);
+                self.gathered.add_tombstone(revision, &row);
             }
         }
         Ok(())
@@ -213,7 +225,8 @@ mod tests {
                 .look(&fixture.store.shared, generation, &tables)
                 .unwrap();
         }
-        let (deletes, dead_keys) = compaction.dead_rows.take(usize::MAX);
+        let deletes = compaction.dead_rows.take(usize::MAX);
+        let dead_keys = compaction.dead_rows.take_keys(&deletes);
         assert!(deletes.is_sorted());
         (deletes, dead_keys)
     }

@@ -40,8 +40,8 @@ pub(super) struct DeadRows {
 struct Run(vec::IntoIter<Revision>);
 
 impl DeadRows {
-    /// Adds the rows that this record makes dead in a compaction at `target`. Returns `true` if the record is
-    /// itself a dead tombstone, whose key the caller must pass to [`DeadRows::add_dead_key`].
+    /// Adds the row that this record makes dead in a compaction at `target`. Returns `true` if the record is
+    /// itself a dead tombstone, which is for [`DeadRows::add_tombstone`].
     pub(super) fn add(
         &mut self,
         target: u64,
@@ -60,9 +60,6 @@ impl DeadRows {
         let is_past = revision.main < target || mutant!("M27");
         if is_deletion && !is_past {
             crate::cover!("compaction_of_tombstone_at_target");
-        }
-        if is_deletion && is_past {
-            self.push(revision);
         }
         is_deletion && is_past
     }
@@ -84,8 +81,9 @@ impl DeadRows {
         self.runs.push(Run(run.into_iter()));
     }
 
-    /// Adds the key of a dead tombstone.
-    pub(super) fn add_dead_key(&mut self, revision: Revision, tombstone: &Row) {
+    /// Adds a dead tombstone and its key.
+    pub(super) fn add_tombstone(&mut self, revision: Revision, tombstone: &Row) {
+        self.push(revision);
         let key = key_of(&tombstone.kv);
         self.dead_keys.extend(key.map(|key| (key, revision)));
     }
@@ -99,16 +97,27 @@ impl DeadRows {
         PER_RUN * self.runs.len() + PER_DEAD_KEY * self.dead_keys.len() >= MAX
     }
 
-    /// Removes and returns the `rows` lowest revisions, and the keys whose tombstones are among them. Each
-    /// key's rows are thus deleted oldest first, so a scan after a crash finds those that remain.
-    pub(super) fn take(&mut self, rows: usize) -> (Vec<Revision>, Vec<(Bytes, Revision)>) {
-        let deletes: Vec<_> = std::iter::from_fn(|| self.pop()).take(rows).collect();
+    /// Removes and returns the `rows` lowest revisions. Each key's rows are thus deleted oldest first, so a scan
+    /// after a crash finds those that remain.
+    pub(super) fn take(&mut self, rows: usize) -> Vec<Revision> {
+        std::iter::from_fn(|| self.pop()).take(rows).collect()
+    }
+
+    /// Takes back the last `rows` of a [`DeadRows::take`].
+    pub(super) fn put_back(&mut self, rows: Vec<Revision>) {
+        if !rows.is_empty() {
+            self.runs.push(Run(rows.into_iter()));
+        }
+    }
+
+    /// Removes and returns the keys whose tombstones are among `deletes`, which were taken last.
+    pub(super) fn take_keys(&mut self, deletes: &[Revision]) -> Vec<(Bytes, Revision)> {
         let last = deletes.last().copied().unwrap_or_default();
         // They were found in history order.
         let dead = self
             .dead_keys
             .partition_point(|(_, tombstone)| *tombstone <= last);
-        (deletes, self.dead_keys.drain(..dead).collect())
+        self.dead_keys.drain(..dead).collect()
     }
 
     fn pop(&mut self) -> Option<Revision> {
@@ -167,7 +176,7 @@ mod tests {
             dead_rows.order();
             let mut taken = Vec::new();
             while !dead_rows.is_empty() {
-                taken.extend(dead_rows.take(batch_rows).0);
+                taken.extend(dead_rows.take(batch_rows));
             }
             let mut ordered = rows;
             ordered.sort_unstable();
