@@ -125,6 +125,10 @@ pub(super) fn recover(
                     (Some(rebuilt), None)
                 }
                 Err(Failure::Fault(fault)) => return Err(fault),
+                Err(Failure::Unlike(why)) if meta.compact_scheduled > Some(revision) => (
+                    None,
+                    Some(format!("a compaction has passed revision {revision}, and {why}")),
+                ),
                 Err(Failure::Unlike(why)) => (None, Some(why)),
             }
         }
@@ -231,8 +235,8 @@ impl Checkpoint<'_> {
     /// The file describes an earlier point in this checkpoint's history. Since then, keys may have gained
     /// newer rows, which are read. Compaction may have deleted superseded rows, which the index does not
     /// mention; links, which are truncated here; and tombstones with their keys, which is detected here. A
-    /// key deleted after the file's revision still has its tombstone, because no compaction has passed that
-    /// revision.
+    /// key deleted after the file's revision normally still has its tombstone, because compactions keep it.
+    /// If one has not, the key would reappear, and the hash rejects the file.
     fn read_index_file(&self, mut reader: Reader) -> Result<Rebuilt, Failure> {
         let compacted = self.meta.compact_scheduled.unwrap_or(0);
         let revision = reader.revision();
@@ -241,12 +245,10 @@ impl Checkpoint<'_> {
                 .unfit(format!("revision {revision} is after the checkpoint"))
                 .into());
         }
+        let mut live_changes = reader.live_changes()?;
         if compacted > revision {
-            return Err(reader
-                .unfit(format!("a compaction has passed revision {revision}"))
-                .into());
+            live_changes = LiveChanges::new(compacted);
         }
-        let live_changes = reader.live_changes()?;
         let (from, mut newest) = (Revision::new(revision + 1, 0), NewestRecords::default());
         let mut rows = self.read_rows(from, live_changes, |key, meta, previous| {
             newest.push(key, meta, previous >= Some(from))
@@ -363,7 +365,7 @@ impl Checkpoint<'_> {
         if Some(revision.main) > compacted {
             return Ok(true);
         }
-        if Some(revision.main) < compacted && self.meta.compact_finished == compacted {
+        if Some(revision.main) < self.meta.compact_finished {
             return Ok(false);
         }
         Ok(self.tables.read(revision)?.is_some())

@@ -204,6 +204,9 @@ impl StorageThread {
         let (value, new, durable) = self.shared.activity().suspended(replace)?;
         *checkpointer = new;
         self.shared.durable.send_replace(durable);
+        drop(checkpointer);
+        // The new database needs an index file, and may have a compaction to finish, even if no write follows.
+        self.wake();
         Ok(value)
     }
 
@@ -239,7 +242,10 @@ impl Writer {
             self.schedule.record_scan();
             return Ok(None);
         }
+        checkpointer.keep_tombstones(self.schedule.kept_tombstones(demand));
         let step = self.commit(&mut checkpointer, plan, began)?;
+        self.schedule
+            .record_kept_tombstones(checkpointer.awaits_index_file());
         let row_bytes = checkpointer.mean_row_bytes();
         if demand.stop {
             checkpointer.finish_index_file();

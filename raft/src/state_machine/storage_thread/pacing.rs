@@ -151,16 +151,23 @@ pub(super) struct IndexFiles {
     /// How long the last complete index file took to write.
     pub(super) took: Duration,
     pub(super) in_progress: bool,
+    /// Whether a compaction keeps tombstones until the next index file.
+    pub(super) is_awaited: bool,
     /// Mean size of the database's rows.
     pub(super) row_bytes: u64,
 }
 
 impl IndexFiles {
-    /// Whether a new index file would make startup much faster.
+    /// Whether a new index file is needed, and none is in progress.
     pub(super) fn is_owed(&self) -> bool {
+        !self.in_progress && self.is_stale()
+    }
+
+    /// Whether a new index file would make startup much faster, or let a compaction finish.
+    pub(super) fn is_stale(&self) -> bool {
         let from_rows = self.policy.from_rows;
         let enough = from_rows / INDEX_FILE_ROWS_PART + self.age.keys / INDEX_FILE_KEYS_PART;
-        self.age.rows >= from_rows && !self.in_progress && (self.age.void || self.age.behind >= enough.max(1))
+        self.is_awaited || (self.age.rows >= from_rows && (self.age.void || self.age.behind >= enough.max(1)))
     }
 
     /// Whether reading `rows` rows would make a startup slow.
@@ -178,8 +185,8 @@ impl IndexFiles {
     /// Whether a new index file is needed and may be started at `now`.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         let since_last = now - self.began;
-        // A compaction that passes the file's revision makes a startup read all rows.
-        let is_urgent = self.lags() || (self.age.void && self.is_slow(self.age.rows));
+        // Once a compaction has passed the file's revision, any number of the rows may be newer than the file.
+        let is_urgent = self.is_awaited || self.lags() || (self.age.void && self.is_slow(self.age.rows));
         if is_urgent
             && self.is_owed()
             && since_last >= INDEX_FILE_POLL.max(self.took * INDEX_FILE_URGENT_SHARE)
@@ -311,6 +318,7 @@ mod tests {
                 began,
                 took: Duration::from_secs(took),
                 in_progress: false,
+                is_awaited: false,
                 row_bytes,
             };
             files.is_due(Instant::now())

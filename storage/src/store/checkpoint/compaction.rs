@@ -7,12 +7,13 @@
 //!
 //! When the pass has collected enough rows, it pauses while they are deleted in revision order. It starts
 //! where the last finished compaction ended, and can be repeated after a crash because deletion is
-//! idempotent.
+//! idempotent. The tombstones that the index file needs are left to a later pass; see [`super::tombstones`].
 
 use bytes::Bytes;
 use parking_lot::MutexGuard;
 
 use super::dead_rows::DeadRows;
+use super::tombstones::{self, KeptTombstones};
 use super::{Captured, Checkpointer};
 use crate::error::Fault;
 use crate::limits::{COMPACTION_DEFERRALS_MAX, COMPACTION_ROWS_PER_BATCH};
@@ -21,7 +22,7 @@ use crate::revision::Revision;
 use crate::store::hash::compactions;
 use crate::store::recovery::FIRST_REVISION;
 use crate::store::{Shared, WaitingCompaction};
-use crate::tables::Tables;
+use crate::tables::{Row, Tables};
 
 /// Bytes of rows that a compaction scans per step. A larger step occupies a core for longer than the latency
 /// of a put: steps of 1 MiB doubled the p99 of puts.
@@ -49,6 +50,8 @@ pub(super) struct Compaction {
     dead_rows: DeadRows,
     /// Whether the scan is complete.
     all_seen: bool,
+    /// If this pass only sweeps kept tombstones, the bytes of those that it has found.
+    swept_bytes: Option<u64>,
 }
 
 /// The deletions of one compaction step.
@@ -67,10 +70,18 @@ impl Checkpointer {
     pub(super) fn compaction_step(&mut self, captured: &Captured) -> Result<DeleteBatch, Fault> {
         let mut dead = DeleteBatch::default();
         let scheduled = captured.batch.meta.compact_scheduled;
-        let must_begin = self.compaction.is_none() && self.finished < scheduled;
+        if self.compaction.is_none()
+            && let Some((first, last)) = self.kept.unneeded()
+        {
+            self.compaction = Some(Compaction {
+                swept_bytes: Some(0),
+                ..Compaction::new(Some(first), last + 1)
+            });
+        }
+        let must_begin = self.compaction.is_none() && self.passed < scheduled;
         if must_begin && let Some(target) = scheduled {
             compactions::remember(&self.shared, &captured.tables, target)?;
-            self.compaction = Some(Compaction::new(self.finished, target));
+            self.compaction = Some(Compaction::new(self.passed, target));
         }
         let Some(compaction) = &mut self.compaction else {
             return Ok(dead);
@@ -96,7 +107,7 @@ impl Checkpointer {
             self.shared.pins.expire_below(compaction.target);
         }
         if compaction.looks_next() {
-            compaction.look(&self.shared, self.generation, &captured.tables)?;
+            compaction.look(&self.shared, self.generation, &captured.tables, &mut self.kept)?;
         } else {
             dead.deletes = compaction.dead_rows.take(COMPACTION_ROWS_PER_BATCH);
             let newest = captured.tables.newest();
@@ -108,7 +119,10 @@ impl Checkpointer {
             }
         }
         if compaction.all_seen && compaction.dead_rows.is_empty() {
-            self.finished = Some(compaction.target);
+            match compaction.swept_bytes {
+                Some(bytes) => self.kept.swept(compaction.target, bytes),
+                None => self.passed = Some(compaction.target),
+            }
             self.compaction = None;
         }
         Ok(dead)
@@ -126,6 +140,7 @@ impl Compaction {
             gathered: DeadRows::default(),
             dead_rows: DeadRows::default(),
             all_seen: false,
+            swept_bytes: None,
         }
     }
 
@@ -136,7 +151,13 @@ impl Compaction {
 
     /// Scans the next records, and queues the dead rows for deletion once there are enough or the scan is
     /// complete.
-    pub(super) fn look(&mut self, shared: &Shared, generation: u64, tables: &Tables) -> Result<(), Fault> {
+    pub(super) fn look(
+        &mut self,
+        shared: &Shared,
+        generation: u64,
+        tables: &Tables,
+        kept: &mut KeptTombstones,
+    ) -> Result<(), Fault> {
         let state = shared.state.lock();
         let is_known = state.generation == generation && state.history.first_main() <= self.next.main;
         let certain_from = state.history.deletions_from();
@@ -149,17 +170,33 @@ impl Compaction {
                     let is_tombstone = revision.main >= certain_from
                         || newest.row_size(revision)?.is_some_and(|size| size.tombstone);
                     if is_tombstone && let Some(row) = newest.row(revision)? {
-                        self.gathered.add_tombstone(revision, &row);
+                        self.add_tombstone(revision, &row, kept);
                     }
                 }
             }
-            None => self.look_at_rows(tables)?,
+            None => self.look_at_rows(tables, kept)?,
         }
         if self.all_seen || self.gathered.is_full() {
             self.dead_rows = std::mem::take(&mut self.gathered);
             self.dead_rows.order();
         }
         Ok(())
+    }
+
+    /// As [`DeadRows::add`]. A sweep skips the superseded rows, which are gone.
+    fn add(&mut self, revision: Revision, previous: Option<Revision>, is_deletion: bool) -> bool {
+        let previous = previous.filter(|_| self.swept_bytes.is_none());
+        self.gathered.add(self.target, revision, previous, is_deletion)
+    }
+
+    /// Queues a dead tombstone for deletion, unless the index file needs it.
+    fn add_tombstone(&mut self, revision: Revision, row: &Row, kept: &mut KeptTombstones) {
+        if let Some(bytes) = &mut self.swept_bytes {
+            *bytes += tombstones::bytes_of(row);
+        } else if kept.keep(revision, row) {
+            return;
+        }
+        self.gathered.add_tombstone(revision, row);
     }
 
     /// Scans the history links of the next records. Returns those that may be dead tombstones.
@@ -177,7 +214,7 @@ impl Compaction {
                 continue;
             }
             let (previous, is_deletion) = (history.previous(revision), history.is_deletion(revision));
-            if self.gathered.add(self.target, revision, previous, is_deletion) {
+            if self.add(revision, previous, is_deletion) {
                 tombstones.push(revision);
             }
             self.next = Revision::new(revision.main, revision.sub + 1);
@@ -189,7 +226,7 @@ impl Compaction {
     }
 
     /// Scans the next rows in the database, for revisions that the history in memory does not cover.
-    fn look_at_rows(&mut self, tables: &Tables) -> Result<(), Fault> {
+    fn look_at_rows(&mut self, tables: &Tables, kept: &mut KeptTombstones) -> Result<(), Fault> {
         crate::cover!("compaction_looked_at_rows");
         let rows = tables.read_from(self.next, COMPACTION_BYTES_PER_STEP)?;
         self.all_seen = rows.is_empty();
@@ -199,11 +236,8 @@ impl Compaction {
                 break;
             }
             self.next = Revision::new(revision.main, revision.sub + 1);
-            if self
-                .gathered
-                .add(self.target, revision, row.previous, row.tombstone)
-            {
-                self.gathered.add_tombstone(revision, &row);
+            if self.add(revision, row.previous, row.tombstone) {
+                self.add_tombstone(revision, &row, kept);
             }
         }
         Ok(())
@@ -222,7 +256,12 @@ mod tests {
         while !compaction.all_seen {
             let tables = fixture.store.reader().tables();
             compaction
-                .look(&fixture.store.shared, generation, &tables)
+                .look(
+                    &fixture.store.shared,
+                    generation,
+                    &tables,
+                    &mut KeptTombstones::default(),
+                )
                 .unwrap();
         }
         let deletes = compaction.dead_rows.take(usize::MAX);

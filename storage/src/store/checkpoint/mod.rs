@@ -8,14 +8,18 @@
 mod compaction;
 mod dead_rows;
 mod rewrite;
+mod tombstones;
 mod verify;
 
+use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::MutexGuard;
 
 use self::compaction::{Compaction, DeleteBatch};
 pub use self::rewrite::RewriteStep;
+pub use self::tombstones::KeepTombstones;
+use self::tombstones::KeptTombstones;
 use self::verify::Verification;
 use super::index_file::{Moment, Writer as IndexFileWriter};
 use super::{COMMANDS_PER_LOCK, Shared};
@@ -43,8 +47,12 @@ pub struct Checkpointer {
     space_steps: u8,
     /// Whether there are free blocks to reclaim now.
     space_is_free: bool,
-    /// The newest compaction that has nothing left to delete.
+    /// The newest compaction that has nothing left to delete except kept tombstones.
+    passed: Option<u64>,
+    /// The newest value of `passed` at which the kept tombstones were few.
     finished: Option<u64>,
+    keeps: KeepTombstones,
+    kept: KeptTombstones,
     compaction: Option<Compaction>,
     /// Rows that the last step deleted.
     deleted_rows: u64,
@@ -54,6 +62,8 @@ pub struct Checkpointer {
     index_file_wanted: bool,
     index_file: Option<IndexFileWriter>,
     index_file_failure: Option<Fault>,
+    /// Whether the newest index file that was begun could not be written.
+    has_index_file_failed: bool,
     /// The verification of the rows after startup, while it is in progress.
     unchecked: Option<Verification>,
     rewrite: Option<Rewrite>,
@@ -94,7 +104,8 @@ pub struct CheckpointStep {
 pub struct IndexFileAge {
     /// Rows written since the index file. A compacted revision counts as at most one.
     pub behind: u64,
-    /// Whether the index file is missing, or unusable because a compaction has passed its revision.
+    /// Whether the index file is missing or unusable, or a compaction has passed its revision. In these cases
+    /// `behind` can be far below the number of rows that a startup reads.
     pub void: bool,
     /// The number of live keys.
     pub keys: u64,
@@ -129,13 +140,17 @@ impl Checkpointer {
             unsynced_bytes: 0,
             space_steps: 0,
             space_is_free: false,
+            passed: finished,
             finished,
+            keeps: KeepTombstones::default(),
+            kept: KeptTombstones::default(),
             compaction: None,
             deleted_rows: 0,
             log_end: 0,
             index_file_wanted: false,
             index_file: None,
             index_file_failure: None,
+            has_index_file_failed: false,
             unchecked: None,
             rewrite: None,
             replaced: Vec::new(),
@@ -160,7 +175,8 @@ impl Checkpointer {
         }
     }
 
-    /// The revision of the newest compaction whose rows are all deleted, though not necessarily durably.
+    /// The revision of the newest compaction whose rows are all deleted, though not necessarily durably. A few
+    /// tombstones can remain if [`Checkpointer::keep_tombstones`] allows that.
     pub fn finished_compaction(&self) -> Option<u64> {
         self.finished
     }
@@ -191,13 +207,14 @@ impl Checkpointer {
     /// file is not an error, because startup does not need the file.
     pub fn step(&mut self, durable: bool) -> Result<CheckpointStep, Fault> {
         let mut captured = self.capture(durable);
+        self.note_index_files();
         let dead = self.compaction_step(&captured)?;
         captured.batch.deletes.clone_from(&dead.deletes);
         self.deleted_rows = dead.deletes.len() as u64;
-        captured.batch.meta.compact_finished = self.finished;
+        captured.batch.meta.compact_finished = self.fully_compacted();
         captured.batch.meta.log_end = self.log_end;
         let applied = captured.batch.meta.applied;
-        let stands = Some((applied, self.finished));
+        let stands = Some((applied, self.fully_compacted()));
         let is_new = stands != self.written || !dead.deletes.is_empty();
         if is_new || (durable && (self.unsynced || self.space_steps > 0)) {
             if let Some(verification) = &mut self.unchecked {
@@ -224,21 +241,23 @@ impl Checkpointer {
         let compaction_waits = dead.waiting.is_some();
         *self.shared.pins.waiting.lock() = dead.waiting;
         let current = self.settle(&captured, dead, durable);
-        let compaction_pending = self.finished < captured.batch.meta.compact_scheduled;
+        let is_compacting = self.passed < captured.batch.meta.compact_scheduled;
         if let Some(moment) = captured.moment.take()
             && current
         {
             self.begin_index_file(moment);
         } else if self.index_file.is_some() {
             self.index_file_step();
-        } else if !compaction_pending {
+        } else if !is_compacting {
             self.verify_step(&captured.tables)?;
         }
+        self.note_index_files();
+        self.review_tombstones(&captured);
         Ok(CheckpointStep {
             durable: if durable && current { applied } else { None },
             unsynced_bytes: self.unsynced_bytes,
             unsynced_file_bytes: captured.tables.unsynced_bytes(),
-            compaction_pending,
+            compaction_pending: is_compacting || self.kept.unneeded().is_some(),
             compaction_waits,
             index_file_pending: self.index_file.is_some(),
             check_pending: self.unchecked.is_some(),
@@ -268,7 +287,7 @@ impl Checkpointer {
             }
             crate::cover!("compaction_looked_without_commit");
             // The step that began it has written all rows that it is about.
-            compaction.look(&self.shared, self.generation, &tables)?;
+            compaction.look(&self.shared, self.generation, &tables, &mut self.kept)?;
         } else if self.index_file.is_some() {
             crate::cover!("index_file_bitten_without_commit");
             self.index_file_step();
@@ -291,7 +310,9 @@ impl Checkpointer {
     /// Writes what was captured.
     fn commit(&self, captured: &Captured, durable: bool) -> Result<(), Fault> {
         let deletes = !captured.batch.deletes.is_empty();
-        let finishes = self.written.is_some_and(|(_, finished)| finished < self.finished);
+        let finishes = self
+            .written
+            .is_some_and(|(_, finished)| finished < self.fully_compacted());
         fail_point!("backendBeforeCommit");
         if deletes {
             fail_point!("compactBeforeCommitBatch");
@@ -320,7 +341,9 @@ impl Checkpointer {
         let mut state = self.shared.state.lock();
         if state.generation != self.generation {
             self.generation = state.generation;
+            self.passed = state.compact_finished;
             self.finished = state.compact_finished;
+            self.kept = KeptTombstones::default();
             self.compaction = None;
             self.written = None;
             self.unsynced = false;
@@ -335,7 +358,7 @@ impl Checkpointer {
         let rows = state.overlay.from(Revision::new(written + 1, 0));
         let mut batch = WriteBatch {
             rows: rows.map(|(revision, row)| (revision, Arc::clone(row))).collect(),
-            meta: state.meta(self.finished),
+            meta: state.meta(self.fully_compacted()),
             ..WriteBatch::default()
         };
         let mut remaining = LeaseCheckpoints::new();
@@ -376,6 +399,7 @@ impl Checkpointer {
     fn begin_index_file(&mut self, moment: Moment) {
         // Dropped first: it would remove the file of the one that is begun now.
         self.index_file = None;
+        self.has_index_file_failed = false;
         let disk = Arc::clone(&self.shared.disk);
         match IndexFileWriter::begin(disk, &self.shared.database, moment) {
             Ok(writer) => self.index_file = Some(writer),
@@ -383,9 +407,20 @@ impl Checkpointer {
         }
     }
 
+    fn directory(&self) -> &Path {
+        self.shared.database.parent().unwrap_or(&self.shared.database)
+    }
+
+    /// Whether the disk has no space for an index file outside its reserve.
+    fn is_disk_full(&self) -> bool {
+        let space = self.shared.disk.space(self.directory());
+        space.is_ok_and(|space| space.free_bytes < space.reserve_bytes())
+    }
+
     fn give_up_index_file(&mut self, fault: Fault) {
         crate::cover!("index_file_given_up");
         self.index_file_failure = Some(fault);
+        self.has_index_file_failed = true;
     }
 
     /// Takes the error that aborted the most recent index file, for the caller to log.
@@ -401,14 +436,9 @@ impl Checkpointer {
         let shared = &self.shared;
         let generation = self.generation;
         let mut is_current = true;
-        let directory = shared.database.parent().unwrap_or(&shared.database);
-        if shared
-            .disk
-            .space(directory)
-            .is_ok_and(|space| space.free_bytes < space.reserve_bytes())
-        {
+        if self.is_disk_full() {
             let full = std::io::ErrorKind::StorageFull.into();
-            return self.give_up_index_file(Fault::io("write an index file in", directory, full));
+            return self.give_up_index_file(Fault::io("write an index file in", self.directory(), full));
         }
         let finished = writer.step(&mut |visit| {
             let state = shared.state.lock();
@@ -437,12 +467,15 @@ impl Checkpointer {
         }
         state.overlay.mark_written(captured.batch.meta.revision);
         self.shared.projected_size.checkpointed(&state);
-        if let Some(finished) = self.finished {
+        // An index file in progress must get all links of its checkpoint, since a crash can undo the compaction.
+        if self.index_file.is_none()
+            && let Some(finished) = self.fully_compacted()
+        {
             // A tombstone at this revision is for the next compaction.
             state.history.truncate_before(finished);
         }
         if durable {
-            state.compact_finished = self.finished;
+            state.compact_finished = self.fully_compacted();
         }
         MutexGuard::unlock_fair(state);
         for dead_keys in dead.dead_keys.chunks(COMMANDS_PER_LOCK) {

@@ -5,7 +5,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use kelson_storage::store::{CheckpointStep, IndexFileAge};
+use kelson_storage::store::{CheckpointStep, IndexFileAge, KeepTombstones};
 use tokio::time::Instant;
 
 use super::pacing::{
@@ -96,6 +96,7 @@ impl Schedule {
                 began: now,
                 took: Duration::ZERO,
                 in_progress: false,
+                is_awaited: false,
                 row_bytes: 0,
             },
         }
@@ -125,7 +126,8 @@ impl Schedule {
 
     /// Decides what a step that begins at `now` does.
     pub(super) fn plan(&self, demand: Demand, now: Instant) -> Plan {
-        let starts_index_file = self.index_file.is_due(now) || (demand.stop && self.index_file.is_owed());
+        // At a stop, a file of the final state replaces one in progress, which may have begun long ago.
+        let starts_index_file = self.index_file.is_due(now) || (demand.stop && self.index_file.is_stale());
         let is_durable = demand.is_urgent()
             || starts_index_file
             || self.last.unsynced_bytes >= DURABLE_BYTES_MAX
@@ -143,6 +145,23 @@ impl Schedule {
             is_throttled: !(is_awaited || self.is_write_heavy() || self.was_write_heavy),
             commit_delay,
         }
+    }
+
+    /// Decides how many tombstones a compaction may keep for the index file.
+    pub(super) fn kept_tombstones(&self, demand: Demand) -> KeepTombstones {
+        // The number of rows is 0 until the first step has reported it.
+        if (1..self.index_file.policy.from_rows).contains(&self.index_file.age.rows) {
+            KeepTombstones::Never
+        } else if demand.reclaim {
+            KeepTombstones::Few
+        } else {
+            KeepTombstones::All
+        }
+    }
+
+    /// Records whether a compaction keeps tombstones until the next index file.
+    pub(super) fn record_kept_tombstones(&mut self, awaits_index_file: bool) {
+        self.index_file.is_awaited = awaits_index_file;
     }
 
     /// Records a batch of background work that committed nothing.
