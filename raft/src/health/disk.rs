@@ -108,11 +108,21 @@ impl Activity {
 
     /// Runs `work`, which makes the thread wait without the disk being at fault.
     pub(crate) fn suspended<T>(&self, work: impl FnOnce() -> T) -> T {
-        self.state.lock().is_suspended = true;
+        self.suspend();
         let result = work();
+        self.resume();
+        result
+    }
+
+    /// Stops the stall timer until [`Activity::resume`].
+    pub(crate) fn suspend(&self) {
+        self.state.lock().is_suspended = true;
+    }
+
+    /// Restarts the stall timer from zero.
+    pub(crate) fn resume(&self) {
         self.progressed(Instant::now());
         self.state.lock().is_suspended = false;
-        result
     }
 
     fn progressed(&self, now: Instant) {

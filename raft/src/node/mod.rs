@@ -548,6 +548,16 @@ impl Node {
         self.halt().await;
     }
 
+    /// Runs [`Node::shutdown`], and returns whether it has completed. It gives up after `limit` without progress in
+    /// writing the final checkpoint or the index file.
+    pub async fn shutdown_unless_stalled(&self, limit: Duration) -> bool {
+        tokio::select! {
+            biased;
+            () = self.shutdown() => true,
+            () = self.inner.storage.no_progress_for(limit) => false,
+        }
+    }
+
     /// Writes a final checkpoint and stops all tasks and threads, without a leadership transfer.
     pub async fn halt(&self) {
         self.inner.forwarder.stop();

@@ -78,7 +78,7 @@ use crate::tables::Tables;
 pub use apply::batch::DecodedBatch;
 pub use apply::compare;
 pub(crate) use builder::Builder;
-pub use checkpoint::{CheckpointStep, Checkpointer, IndexFileAge, KeepTombstones, RewriteStep};
+pub use checkpoint::{CheckpointStep, Checkpointer, IndexFileAge, KeepTombstones, RewriteStep, StepEvent};
 pub use history::SpanHistory;
 pub use lease_forecast::{LeaseForecast, UnappliedLeases};
 pub use pins::WaitingCompaction;

@@ -322,6 +322,7 @@ impl Tables {
             &LeaseCheckpoints::new(),
             &mut ledger,
             false,
+            &|| (),
         )
         .map_err(|error| engine::fault(&engine.file, error))?;
         Self::over(disk, Arc::new(engine), ledger, 0)
@@ -509,6 +510,17 @@ impl Tables {
         checkpoints: &LeaseCheckpoints,
         durable: bool,
     ) -> Result<(), Fault> {
+        self.write_observed(batch, checkpoints, durable, &|| ())
+    }
+
+    /// As [`Tables::write_with`], and calls `advanced` between the parts of a large batch.
+    pub(crate) fn write_observed(
+        &self,
+        batch: &WriteBatch,
+        checkpoints: &LeaseCheckpoints,
+        durable: bool,
+        advanced: &dyn Fn(),
+    ) -> Result<(), Fault> {
         let mut writer = self.writer.lock();
         writer.is_durable = false;
         if durable {
@@ -516,7 +528,7 @@ impl Tables {
             writer.free_space.plan_anew();
         }
         let WriteState { engine, ledger, .. } = &mut *writer;
-        let only_appends = write_batch(engine, batch, checkpoints, ledger, durable)
+        let only_appends = write_batch(engine, batch, checkpoints, ledger, durable, advanced)
             .map_err(|error| engine::fault(&engine.file, error))?;
         if let Some(fault) = engine.file.failure() {
             return Err(fault);

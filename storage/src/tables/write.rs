@@ -43,13 +43,14 @@ impl Ledger {
 ///
 /// Rows that exceed redb's memory budget for one transaction are split over several. Only the last one
 /// carries the new state and can be durable, and readers never see the earlier ones, so the write stays
-/// atomic.
+/// atomic. `advanced` is called after each of the earlier ones.
 pub(super) fn write_batch(
     engine: &Engine,
     batch: &WriteBatch,
     checkpoints: &LeaseCheckpoints,
     ledger: &mut Ledger,
     durable: bool,
+    advanced: &dyn Fn(),
 ) -> Result<bool, redb::Error> {
     ledger.encoder.begin(&batch.meta);
     let mut rows = batch.rows.as_slice();
@@ -58,6 +59,7 @@ pub(super) fn write_batch(
         // M04: a batch's first rows become durable before the applied position that covers them.
         only_appends &= write_transaction(engine, first, None, ledger, durable && mutant!("M04"))?;
         rows = rest;
+        advanced();
     }
     only_appends &= write_transaction(engine, rows, Some((batch, checkpoints)), ledger, durable)?;
     Ok(only_appends)

@@ -19,10 +19,10 @@ use std::time::Duration;
 
 use kelson_storage::error::Fault;
 use kelson_storage::revision::LogPosition;
-use kelson_storage::store::{CheckpointStep, Checkpointer};
+use kelson_storage::store::{CheckpointStep, Checkpointer, StepEvent};
 use kelson_storage::sys::throttle;
 use parking_lot::Mutex;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
 use self::pacing::Pacer;
@@ -56,9 +56,21 @@ struct Shared {
     frees_pages: AtomicBool,
     /// Whether a rewrite takes disk space beside the database.
     is_rewriting: AtomicBool,
+    /// Notified whenever a long step has completed a part of its work.
+    advanced: Notify,
 }
 
 impl Shared {
+    /// Keeps a step that waits for apply, or that has much to write, from counting as stalled.
+    fn observe(&self, event: StepEvent) {
+        if event == StepEvent::WaitsForApply {
+            self.activity().suspend();
+        } else {
+            self.activity().resume();
+            self.advanced.notify_waiters();
+        }
+    }
+
     fn activity(&self) -> &Activity {
         &self.disk.database
     }
@@ -113,6 +125,7 @@ impl StorageThread {
             disk: log.disk().clone(),
             frees_pages: false.into(),
             is_rewriting: false.into(),
+            advanced: Notify::new(),
         });
         let writer = Writer {
             shared: shared.clone(),
@@ -210,6 +223,14 @@ impl StorageThread {
         Ok(value)
     }
 
+    /// Returns once `limit` has passed in which no long step has completed a part of its work.
+    pub(crate) async fn no_progress_for(&self, limit: Duration) {
+        while tokio::time::timeout(limit, self.shared.advanced.notified())
+            .await
+            .is_ok()
+        {}
+    }
+
     /// Requests a final durable checkpoint, after which the thread exits.
     pub(crate) fn stop(&self) {
         self.shared.inbox.lock().stop = true;
@@ -248,7 +269,9 @@ impl Writer {
             .record_kept_tombstones(checkpointer.awaits_index_file());
         let row_bytes = checkpointer.mean_row_bytes();
         if demand.stop {
-            checkpointer.finish_index_file();
+            while checkpointer.advance_index_file() {
+                self.shared.observe(StepEvent::Advanced);
+            }
             checkpointer.cancel_rewrite();
         }
         if let Some(failure) = checkpointer.take_index_file_failure() {
@@ -283,7 +306,7 @@ impl Writer {
             checkpointer.write_index_file();
         }
         let finished = checkpointer.finished_compaction();
-        let step = checkpointer.step(plan.is_durable)?;
+        let step = checkpointer.step_observed(plan.is_durable, &|event| self.shared.observe(event))?;
         let rows = checkpointer.deleted_rows();
         let has_finished = checkpointer.finished_compaction() > finished;
         self.metrics

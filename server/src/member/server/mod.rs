@@ -79,6 +79,7 @@ use crate::watch::{WatchHub, WatchOptions};
 /// Time that service tasks get to finish, after the connections have drained and before the node stops.
 const LAST_TASKS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time that the node gets to transfer its leadership and write a checkpoint. Its data is safe without either.
+/// The time starts again whenever the writing advances.
 const NODE_STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The cause of an unrequested stop.
@@ -560,10 +561,7 @@ impl Server {
             fault = fault_other_than_removal(&node, &config) => return failed(&fault.into()),
             Some(fault) = faults.recv() => return failed(&fault.into()),
         }
-        if tokio::time::timeout(NODE_STOP_TIMEOUT, node.shutdown())
-            .await
-            .is_err()
-        {
+        if !node.shutdown_unless_stalled(NODE_STOP_TIMEOUT).await {
             error!(took = ?NODE_STOP_TIMEOUT, "the node did not stop in time; its log is safe on disk");
             return Err("the node did not stop in time".into());
         }

@@ -98,6 +98,16 @@ pub struct CheckpointStep {
     pub index_file: IndexFileAge,
 }
 
+/// What happens within a [`Checkpointer::step_observed`]. It lets the caller distinguish much work from a stalled disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StepEvent {
+    /// The step waits until a log entry is applied. The next event ends the wait.
+    WaitsForApply,
+    /// The step has completed a part of its work.
+    Advanced,
+}
+
 /// How far the state has advanced past the index file on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[expect(clippy::exhaustive_structs, reason = "released")]
@@ -170,9 +180,13 @@ impl Checkpointer {
     /// Writes the remainder of the index file in progress. [`Checkpointer::take_index_file_failure`] reports
     /// a failure.
     pub fn finish_index_file(&mut self) {
-        while self.index_file.is_some() {
-            self.index_file_step();
-        }
+        while self.advance_index_file() {}
+    }
+
+    /// Writes the next part of the index file in progress, if there is one. Returns whether more parts remain.
+    pub fn advance_index_file(&mut self) -> bool {
+        self.index_file_step();
+        self.index_file.is_some()
     }
 
     /// The revision of the newest compaction whose rows are all deleted, though not necessarily durably. A few
@@ -206,7 +220,19 @@ impl Checkpointer {
     /// After an error the state on disk is unknown, and the member must stop. A failure to write the index
     /// file is not an error, because startup does not need the file.
     pub fn step(&mut self, durable: bool) -> Result<CheckpointStep, Fault> {
-        let mut captured = self.capture(durable);
+        self.step_observed(durable, &|_| ())
+    }
+
+    /// Runs a [`Checkpointer::step`], and reports its progress to `observe`.
+    ///
+    /// # Errors
+    /// As for [`Checkpointer::step`].
+    pub fn step_observed(
+        &mut self,
+        durable: bool,
+        observe: &dyn Fn(StepEvent),
+    ) -> Result<CheckpointStep, Fault> {
+        let mut captured = self.capture(durable, observe);
         self.note_index_files();
         let dead = self.compaction_step(&captured)?;
         captured.batch.deletes.clone_from(&dead.deletes);
@@ -220,7 +246,7 @@ impl Checkpointer {
             if let Some(verification) = &mut self.unchecked {
                 verification.before_commit(&captured.tables, &dead.deletes)?;
             }
-            self.commit(&captured, durable)?;
+            self.commit(&captured, durable, observe)?;
             if let Some(rewrite) = &mut self.rewrite {
                 rewrite.follow(&captured.batch);
             }
@@ -308,7 +334,7 @@ impl Checkpointer {
     }
 
     /// Writes what was captured.
-    fn commit(&self, captured: &Captured, durable: bool) -> Result<(), Fault> {
+    fn commit(&self, captured: &Captured, durable: bool, observe: &dyn Fn(StepEvent)) -> Result<(), Fault> {
         let deletes = !captured.batch.deletes.is_empty();
         let finishes = self
             .written
@@ -324,7 +350,9 @@ impl Checkpointer {
         let synced = durable && !mutant!("M06");
         captured
             .tables
-            .write_with(&captured.batch, &captured.remaining, synced)?;
+            .write_observed(&captured.batch, &captured.remaining, synced, &|| {
+                observe(StepEvent::Advanced)
+            })?;
         if finishes {
             fail_point!("compactAfterSetFinishedCompact");
         }
@@ -336,8 +364,13 @@ impl Checkpointer {
     }
 
     /// Captures the changes that the database lacks. Waits until the current log entry is fully applied.
-    fn capture(&mut self, durable: bool) -> Captured {
-        let entry = self.shared.entry.lock();
+    fn capture(&mut self, durable: bool, observe: &dyn Fn(StepEvent)) -> Captured {
+        let entry = self.shared.entry.try_lock().unwrap_or_else(|| {
+            observe(StepEvent::WaitsForApply);
+            let entry = self.shared.entry.lock();
+            observe(StepEvent::Advanced);
+            entry
+        });
         let mut state = self.shared.state.lock();
         if state.generation != self.generation {
             self.generation = state.generation;
@@ -500,6 +533,22 @@ mod tests {
     use super::super::tests::{Fixture, put};
     use super::*;
 
+    #[test]
+    fn a_step_reports_its_wait_for_apply_and_only_that() {
+        let mut fixture = Fixture::new();
+        let shared = Arc::clone(&fixture.store.shared);
+        let applying = std::cell::Cell::new(Some(shared.entry.lock()));
+        let events = std::cell::RefCell::new(Vec::new());
+        let observe = |event| {
+            drop(applying.take());
+            events.borrow_mut().push(event);
+        };
+        fixture.checkpointer.step_observed(true, &observe).unwrap();
+        assert_eq!(events.take(), [StepEvent::WaitsForApply, StepEvent::Advanced]);
+        fixture.checkpointer.step_observed(true, &observe).unwrap();
+        assert_eq!(events.take(), []);
+    }
+
     /// A member installs snapshots on the thread that writes checkpoints, so that this cannot happen there; whoever moves
     /// one of them must not find a position of the old state taken for durable in the new one.
     #[test]
@@ -510,7 +559,7 @@ mod tests {
         }
         let mut behind = Fixture::new();
         behind.run(put("a", "1")).unwrap();
-        let captured = behind.checkpointer.capture(true);
+        let captured = behind.checkpointer.capture(true, &|_| ());
         behind.replace_by(&mut ahead);
         let unwritten = behind.store.reader().unwritten_bytes();
         assert!(
