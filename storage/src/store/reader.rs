@@ -85,7 +85,8 @@ impl StoreReader {
         self.shared.state.lock().applied
     }
 
-    /// Whether the compaction at `revision` has durably deleted all of its rows.
+    /// Whether the compaction at `revision` has durably deleted its rows. A few tombstones can remain; see
+    /// [`KeepTombstones`](super::KeepTombstones).
     pub fn compaction_finished(&self, revision: u64) -> bool {
         self.shared.state.lock().compact_finished >= Some(revision)
     }

@@ -164,6 +164,7 @@ pub(super) fn recover(
         revision,
         compacted: meta.compact_scheduled,
         compact_finished: meta.compact_finished,
+        fully_compacted: meta.compact_finished,
         index: rebuilt.index,
         settled_root: None,
         history: rebuilt.history,

@@ -41,8 +41,10 @@ pub(super) struct State {
     pub revision: u64,
     /// The compact revision; at most `revision`, and never decreases.
     pub compacted: Option<u64>,
-    /// The newest compaction whose dead rows are durably deleted.
+    /// The newest compaction whose dead rows are durably deleted, except for a few tombstones that the index file needs.
     pub compact_finished: Option<u64>,
+    /// The revision before which such tombstones are durably deleted too; at most `compact_finished`.
+    pub fully_compacted: Option<u64>,
 
     pub index: Index,
     /// The index at `revision`, during a command that releases the lock before it ends. Readers must then use

@@ -140,7 +140,8 @@ struct Captured {
 impl Checkpointer {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
         let state = shared.state.lock();
-        let (generation, finished) = (state.generation, state.compact_finished);
+        let (generation, passed, finished) =
+            (state.generation, state.fully_compacted, state.compact_finished);
         drop(state);
         Self {
             shared,
@@ -150,7 +151,7 @@ impl Checkpointer {
             unsynced_bytes: 0,
             space_steps: 0,
             space_is_free: false,
-            passed: finished,
+            passed,
             finished,
             keeps: KeepTombstones::default(),
             kept: KeptTombstones::default(),
@@ -266,6 +267,7 @@ impl Checkpointer {
         self.space_is_free = captured.tables.give_back_space()?;
         let compaction_waits = dead.waiting.is_some();
         *self.shared.pins.waiting.lock() = dead.waiting;
+        self.review_tombstones(&captured);
         let current = self.settle(&captured, dead, durable);
         let is_compacting = self.passed < captured.batch.meta.compact_scheduled;
         if let Some(moment) = captured.moment.take()
@@ -278,7 +280,6 @@ impl Checkpointer {
             self.verify_step(&captured.tables)?;
         }
         self.note_index_files();
-        self.review_tombstones(&captured);
         Ok(CheckpointStep {
             durable: if durable && current { applied } else { None },
             unsynced_bytes: self.unsynced_bytes,
@@ -374,7 +375,7 @@ impl Checkpointer {
         let mut state = self.shared.state.lock();
         if state.generation != self.generation {
             self.generation = state.generation;
-            self.passed = state.compact_finished;
+            self.passed = state.fully_compacted;
             self.finished = state.compact_finished;
             self.kept = KeptTombstones::default();
             self.compaction = None;
@@ -508,7 +509,8 @@ impl Checkpointer {
             state.history.truncate_before(finished);
         }
         if durable {
-            state.compact_finished = self.fully_compacted();
+            state.compact_finished = self.finished;
+            state.fully_compacted = self.fully_compacted();
         }
         MutexGuard::unlock_fair(state);
         for dead_keys in dead.dead_keys.chunks(COMMANDS_PER_LOCK) {
