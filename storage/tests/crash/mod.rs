@@ -3,6 +3,7 @@
 //! `KELSON_CRASH_IMAGES` sets the approximate number of crash images to try, and `KELSON_CRASH_SEED` runs a
 //! single seed. A failure prints its seed.
 
+mod store;
 mod tables;
 mod wal;
 

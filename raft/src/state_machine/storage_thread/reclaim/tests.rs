@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kelson_storage::command::codec::encode_batch;
-use kelson_storage::command::{Command, CommandId, Proposal, Put};
+use kelson_storage::command::{Command, CommandId, DeleteRange, Proposal, Put};
 use kelson_storage::disk::Disk;
 use kelson_storage::limits::{COMPACTION_ROWS_PER_BATCH, CacheBudget};
 use kelson_storage::revision::LogPosition;
-use kelson_storage::store::{Store, StoreOptions};
+use kelson_storage::store::{StepEvent, Store, StoreOptions};
 use kelson_storage::testing::FaultyDisk;
 use kelson_storage::wal::{Wal, WalOptions};
 use tokio::time::{Instant, sleep, timeout};
@@ -194,4 +194,70 @@ async fn defragmentations_wait_briefly_and_once_for_a_long_read_which_keeps_its_
     }
     assert_eq!(began.elapsed().as_secs(), 3);
     assert_eq!(fixture.rows(), ROWS + 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_physical_compaction_does_not_wait_for_the_index_file_that_frees_its_tombstones() {
+    let mut fixture = Fixture::new().await;
+    let put = |number: u64| {
+        Command::Put(Put {
+            key: number.to_string().into(),
+            ..Put::default()
+        })
+    };
+    let keys = IndexFilePolicy::default().from_rows;
+    for number in 0..keys {
+        fixture.apply(put(number));
+    }
+    tokio::time::sleep(2 * MINUTE).await;
+    fixture.apply(Command::DeleteRange(DeleteRange {
+        key: "key".into(),
+        ..DeleteRange::default()
+    }));
+    fixture.apply(put(0));
+    let (target, began) = (fixture.compact().unwrap(), Instant::now());
+    fixture.thread.finish_compaction(target).await.unwrap();
+    assert!(fixture.store.reader().compaction_finished(target));
+    assert!(began.elapsed() < Duration::from_millis(100));
+
+    // The index file that this compaction has caused is too recent for another one to be due.
+    fixture.apply(put(keys));
+    fixture.apply(Command::DeleteRange(DeleteRange {
+        key: "1".into(),
+        ..DeleteRange::default()
+    }));
+    fixture.apply(put(0));
+    let target = fixture.compact().unwrap();
+    fixture.thread.finish_compaction(target).await.unwrap();
+    assert_eq!(fixture.rows(), keys + 1);
+    tokio::time::sleep(MINUTE / 6).await;
+    assert_eq!(fixture.rows(), keys);
+}
+
+#[tokio::test(start_paused = true)]
+async fn neither_a_wait_for_apply_nor_advancing_work_is_a_stall() {
+    let fixture = Fixture::new().await;
+    let shared = &fixture.thread.shared;
+    let stalls = || {
+        shared
+            .disk
+            .state(Duration::ZERO, Instant::now() + MINUTE)
+            .stall
+            .is_some()
+    };
+    shared.activity().expect();
+    shared.observe(StepEvent::WaitsForApply);
+    assert!(!stalls());
+    shared.observe(StepEvent::Advanced);
+    assert!(stalls());
+
+    let began = Instant::now();
+    let writing = async {
+        for _ in 0..4 {
+            tokio::time::sleep(MINUTE / 2).await;
+            shared.observe(StepEvent::Advanced);
+        }
+    };
+    tokio::join!(writing, fixture.thread.no_progress_for(MINUTE));
+    assert_eq!(began.elapsed().as_secs(), 180);
 }
