@@ -88,6 +88,14 @@ fn one_small_disk_costs_the_others_neither_history_nor_writes() {
 }
 
 #[test]
+fn history_goes_for_one_small_disk_while_another_voter_needs_a_snapshot() {
+    let report = run([24, 24, 16], |setup| {
+        (setup.seed, setup.has_slow_follower) = (3, true)
+    });
+    assert_eq!(report.deaths, 1, "only the slow follower was restarted");
+}
+
+#[test]
 fn history_goes_for_the_disks_of_a_quorum() {
     let report = run([16, 16, AMPLE_MIB], |_| ());
     assert!(report.has_compacted && report.refused_writes == 0);

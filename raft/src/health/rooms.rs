@@ -6,12 +6,15 @@ use super::Health;
 use crate::space::decision::Room;
 
 impl Health {
-    /// Returns whether this member votes, and the room of each other voter, which is `None` if that voter is unreachable.
-    pub(crate) fn rooms_of_voters(&self) -> (bool, Vec<Option<Room>>) {
+    /// Returns whether this member votes, and the room of each other voter, which is `None` if that voter is unreachable
+    /// or among the `lagging` ones.
+    pub(crate) fn rooms_of_voters(&self, lagging: &[u64]) -> (bool, Vec<Option<Room>>) {
         let mut voters = self.voters();
         let (is_voter, links) = (voters.remove(&self.id), self.links.lock());
         let room_of = |voter| {
-            let (report, _) = links.report_of(voter, Instant::now())?;
+            let (report, _) = links
+                .report_of(voter, Instant::now())
+                .filter(|_| !lagging.contains(&voter))?;
             Some(Room {
                 pressure: report.space_pressure(),
                 bytes: report.room_bytes,

@@ -114,6 +114,18 @@ fn matched_indexes(raft: &Raft) -> BTreeMap<u64, u64> {
         .collect()
 }
 
+/// Returns the members that lack purged entries, and so acknowledge nothing until they have a snapshot. Only a leader knows any.
+pub(super) fn behind_the_log(raft: &Raft) -> Vec<u64> {
+    let purged = raft
+        .data_metrics()
+        .borrow_watched()
+        .purged
+        .map_or(0, |id| id.index());
+    let mut matched = matched_indexes(raft);
+    matched.retain(|_, index| *index < purged);
+    matched.into_keys().collect()
+}
+
 /// Takes the next step towards a durable checkpoint at `index` and a log without the entries up to it. Returns whether
 /// both are done, or `None` if the core has stopped.
 pub(super) async fn purge_through(raft: &Raft, storage: &StorageThread, index: u64) -> Option<bool> {

@@ -13,12 +13,14 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Node;
+use super::purge::behind_the_log;
 use crate::environment::Environment;
 use crate::health::Health;
 use crate::log::LogStorage;
 use crate::space::decision::{Data, Decision, Facts, LongReads, UNPACED_BYTES, decide};
 use crate::space::holds::Holds;
 use crate::space::{ClusterDecision, Hold};
+use crate::state_machine::Raft;
 use crate::state_machine::storage_thread::StorageThread;
 
 /// Interval between two decisions while space is plentiful.
@@ -109,6 +111,7 @@ pub(super) struct SpaceKeeper {
     pub(super) environment: Environment,
     /// The directories of the database and of the log.
     pub(super) directories: [PathBuf; 2],
+    pub(super) raft: Raft,
     pub(super) store: StoreReader,
     pub(super) storage: StorageThread,
     pub(super) log: LogStorage,
@@ -157,7 +160,7 @@ impl SpaceKeeper {
             .unwrap_or_default();
         let (usage, data) = (self.store.tables().file_usage(), self.state.data(&self.store));
         let checkpoint = self.storage.durable().borrow().map_or(0, |at| at.index);
-        let (is_voter, other_voters) = self.health.rooms_of_voters();
+        let (is_voter, other_voters) = self.health.rooms_of_voters(&behind_the_log(&self.raft));
         Facts {
             data_volume,
             log_volume,

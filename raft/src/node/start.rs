@@ -265,9 +265,11 @@ async fn start_log(
         &base.environment.executor,
     )?;
     base.tasks.spawn(log.clone().wake_behind_followers());
-    log.save_incarnation(incarnation)
-        .await
-        .map_err(|source| Fault::io("write", &config.log_directory(), source))?;
+    if let Err(source) = log.save_incarnation(incarnation).await {
+        // The log thread reports the cause, such as a full disk, unless it has panicked.
+        let cause = tokio::time::timeout(config.election_timeout, base.fault.wait()).await;
+        return Err(cause.unwrap_or_else(|_| Fault::io("write", &config.log_directory(), source)));
+    }
     Ok(LogLayer {
         log,
         thread,
@@ -616,6 +618,7 @@ fn start_maintenance(
         data_dir: config.data_dir.clone(),
     };
     let space = SpaceKeeper {
+        raft: raft.clone(),
         environment: base.environment.clone(),
         directories: [parent(&config.database()).to_owned(), config.log_directory()],
         store: state.reader.clone(),

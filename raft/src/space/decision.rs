@@ -108,7 +108,7 @@ pub(crate) struct Facts {
     pub(crate) pinned_bytes: u64,
     pub(crate) long_reads: Option<LongReads>,
     pub(crate) is_voter: bool,
-    /// The report of each other voter; `None` for one that is unreachable.
+    /// The report of each other voter; `None` for one that is unreachable or needs a snapshot.
     pub(crate) other_voters: Vec<Option<Room>>,
 }
 

@@ -13,11 +13,13 @@ use super::WalOptions;
 use super::growth::Growth;
 use super::sector::{Generation, SECTOR_BYTES};
 use super::segment::{self, LastUse, Name};
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, DiskFile, DiskSpace};
 use crate::error::Fault;
 
 /// Spares kept ready: one to continue with, one in reserve for a full disk.
 pub(super) const SPARES_KEPT: usize = 2;
+/// Free inodes that spares leave to the files that the member replaces atomically.
+const INODES_LEFT: u64 = 4;
 /// Maximum bytes of zeros written and synced in one step. An append may have to wait for a step, which takes
 /// a few milliseconds.
 const FILL_STEP_BYTES: u64 = 1024 * 1024;
@@ -363,6 +365,16 @@ impl Spares {
     }
 
     fn allocate_unless_full(&mut self) -> Result<Option<Unfilled>, Fault> {
+        // A spare can wait, whereas the database and the member's small files need the last space to keep it running.
+        let takes_the_rest = |space: DiskSpace| {
+            let lacks_bytes =
+                space.total_bytes > 0 && space.free_bytes < self.segment_bytes + space.reserve_bytes() / 4;
+            lacks_bytes || space.free_inodes.is_some_and(|free| free <= INODES_LEFT)
+        };
+        if self.disk.space(&self.directory).is_ok_and(takes_the_rest) {
+            self.out_of_space = true;
+            return Ok(None);
+        }
         let allocated = self.allocate(self.segment_bytes);
         let spare = self.unless_full(allocated)?;
         Ok(spare.map(|spare| Unfilled { spare, filled: 0 }))
