@@ -22,6 +22,9 @@ use crate::tables::{LeaseCheckpoints, Meta, Tables, WriteBatch};
 /// Bytes of records that are collected before they are written to the new file.
 const WRITE_BYTES: usize = 4 * 1024 * 1024;
 
+/// Most rows that are collected. In memory, a small row takes several times the bytes of its record.
+const WRITE_ROWS_MAX: usize = 8 * 1024;
+
 /// Builds a database from an image, in a file of its own, and refuses what is not exactly one image.
 ///
 /// Nothing else is touched. Dropped before [`ImageReader::finish`] has succeeded, it removes its file.
@@ -139,7 +142,7 @@ impl ImageReader {
         let body = self.pending.split_to(record_bytes).freeze();
         self.record(kind, &body[RECORD_HEADER_BYTES..])?;
         self.parsed += record_bytes as u64;
-        if self.batch_bytes >= WRITE_BYTES {
+        if self.batch_bytes >= WRITE_BYTES || self.batch.rows.len() >= WRITE_ROWS_MAX {
             self.write_batch()?;
         }
         Ok(true)
