@@ -239,11 +239,8 @@ async fn neither_a_wait_for_apply_nor_advancing_work_is_a_stall() {
     let fixture = Fixture::new().await;
     let shared = &fixture.thread.shared;
     let stalls = || {
-        shared
-            .disk
-            .state(Duration::ZERO, Instant::now() + MINUTE)
-            .stall
-            .is_some()
+        let later = shared.disk.state(Duration::ZERO, Instant::now() + MINUTE);
+        later.database_delay >= MINUTE
     };
     shared.activity().expect();
     shared.observe(StepEvent::WaitsForApply);
