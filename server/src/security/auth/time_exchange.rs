@@ -63,13 +63,7 @@ impl TimeExchange {
     pub(crate) fn tick(&self, node: &Node) {
         let members: Vec<u64> = node.members().iter().map(|member| member.id).collect();
         self.peers.lock().retain(|peer, _| members.contains(peer));
-        let hears_all_peers = members
-            .iter()
-            .all(|id| *id == node.id() || self.offset_ms(*id).is_some());
-        if self
-            .tokens
-            .tick(&node.reader().auth(), hears_all_peers, Now::read())
-        {
+        if self.tokens.tick(&node.reader().auth(), Now::read()) {
             node.send_bulletin();
         }
     }
@@ -119,7 +113,7 @@ impl Bulletin for TimeExchange {
         else {
             // The peer may have been rolled back a moment ago, so its last measurement must not count.
             self.peers.lock().remove(&peer);
-            return self.tokens.note_older_peer(now);
+            return;
         };
         self.tokens.merge(&tokens, now);
         if let Some(requested_at) = requested_at {

@@ -74,8 +74,6 @@ pub(super) struct TokenClocks {
     clocks: BTreeMap<u8, Clock>,
     /// The first id that is tried for a new clock.
     next_id: u8,
-    /// The monotonic time since which no member can have issued a token by an unknown clock; `None` while one can.
-    complete_since: Option<Duration>,
 }
 
 impl TokenClocks {
@@ -84,7 +82,6 @@ impl TokenClocks {
         Self {
             clocks: BTreeMap::new(),
             next_id: first_id,
-            complete_since: None,
         }
     }
 
@@ -148,20 +145,12 @@ impl TokenClocks {
     }
 
     /// Returns the monotonic time at which a token with `expiry` ends; `None` if it has ended.
-    pub(super) fn deadline(&self, expiry: Duration, ttl: Duration, now: Now) -> Option<Duration> {
+    pub(super) fn deadline(&self, expiry: Duration, now: Now) -> Option<Duration> {
         let clock = self.clocks.get(&((millis(expiry) & ID_MASK) as u8));
         if let Some(clock) = clock.filter(|clock| (clock.first..=clock.last).contains(&expiry)) {
             return Some(now.monotonic + expiry.checked_sub(clock.read(now))?);
         }
-        let deadline = now.monotonic + expiry.checked_sub(now.wall)?;
-        // The token was issued before `complete_since`. If it claims more than a TTL from then, one of the wall clocks was wrong.
-        let is_possible = |since: Duration| deadline <= (since + 2 * AGREEMENT).saturating_add(ttl);
-        self.complete_since.is_none_or(is_possible).then_some(deadline)
-    }
-
-    /// Records whether every other member is reporting its clocks to this one.
-    pub(super) fn set_complete(&mut self, is_complete: bool, now: Now) {
-        self.complete_since = is_complete.then(|| self.complete_since.unwrap_or(now.monotonic));
+        Some(now.monotonic + expiry.checked_sub(now.wall)?)
     }
 
     /// Returns all clocks, for a peer.
@@ -228,7 +217,7 @@ mod tests {
 
     fn accepts(clocks: &TokenClocks, expiry: Duration, now: Now) -> bool {
         clocks
-            .deadline(expiry, TTL, now)
+            .deadline(expiry, now)
             .is_some_and(|deadline| now.monotonic < deadline)
     }
 
@@ -249,7 +238,6 @@ mod tests {
                 }
                 for (member, now) in members.iter_mut().zip(nows) {
                     member.follow_wall_clock(TTL, now);
-                    member.set_complete(true, now);
                     if second > 0 && second % 35 == 0 {
                         tokens.push((second, member.expiry(TTL, now)));
                     }
@@ -284,15 +272,14 @@ mod tests {
     }
 
     #[test]
-    fn a_token_of_an_unknown_clock_ends_by_the_wall_clock_and_gains_nothing_from_a_wrong_one() {
-        let [right, ahead] = [0, 600].map(|skew| TokenClocks::new(1).expiry(TTL, at(0, skew)));
+    fn a_token_of_an_unknown_clock_ends_by_the_wall_clock_even_if_the_ttl_has_changed() {
+        let expiry = TokenClocks::new(1).expiry(2 * TTL, at(0, 0));
         let mut restarted = TokenClocks::new(2);
-        restarted.set_complete(true, at(10, 0));
-        assert!(accepts(&restarted, right, at(299, 0)) && !accepts(&restarted, right, at(300, 0)));
-        assert!(!accepts(&restarted, ahead, at(700, 0)));
-        // A member of an older release can have issued it a moment ago.
-        restarted.set_complete(false, at(700, 0));
-        assert!(accepts(&restarted, ahead, at(700, 0)));
+        restarted.follow_wall_clock(TTL, at(10, 0));
+        assert_eq!(
+            [10, 599, 600].map(|second| accepts(&restarted, expiry, at(second, 0))),
+            [true, true, false]
+        );
     }
 
     #[test]

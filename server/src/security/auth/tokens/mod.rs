@@ -227,7 +227,7 @@ impl Tokens {
             Kind::Simple => {
                 let mut keys = auth.token_key().into_iter().chain(self.retired_keys(auth, now));
                 let stated = keys.find_map(|key| simple::verify(auth, key, level, token))?;
-                let expires = self.clocks.lock().deadline(stated.expires, self.ttl, now)?;
+                let expires = self.clocks.lock().deadline(stated.expires, now)?;
                 Some(Verified { expires, ..stated })
             }
             Kind::Jwt(jwt) => jwt.verify(auth, token, now.wall),
@@ -247,16 +247,14 @@ impl Tokens {
     }
 
     /// Starts the grace period of each key that `auth` has retired since the last call, and follows a step of the wall clock. It must be
-    /// called every second or so. `hears_all_peers` says that every other member is sending its [`TokenReport`].
+    /// called every second or so.
     ///
     /// Returns whether the peers should get a report immediately.
-    pub(super) fn tick(&self, auth: &Auth, hears_all_peers: bool, now: Now) -> bool {
+    pub(super) fn tick(&self, auth: &Auth, now: Now) -> bool {
         self.retired
             .lock()
             .observe(auth.retired_token_keys(), now.monotonic + self.ttl);
-        let mut clocks = self.clocks.lock();
-        clocks.set_complete(hears_all_peers, now);
-        clocks.follow_wall_clock(self.ttl, now)
+        self.clocks.lock().follow_wall_clock(self.ttl, now)
     }
 
     /// Returns this member's report for a peer.
@@ -266,11 +264,6 @@ impl Tokens {
             clocks,
             retired_keys: self.retired.lock().report(now.monotonic),
         }
-    }
-
-    /// Records that a peer reports no token clocks, and so can issue tokens by its wall clock.
-    pub(super) fn note_older_peer(&self, now: Now) {
-        self.clocks.lock().set_complete(false, now);
     }
 
     /// Takes the report of a peer.
