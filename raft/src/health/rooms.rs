@@ -12,9 +12,10 @@ impl Health {
         let mut voters = self.voters();
         let (is_voter, links) = (voters.remove(&self.id), self.links.lock());
         let room_of = |voter| {
-            let (report, _) = links
-                .report_of(voter, Instant::now())
-                .filter(|_| !lagging.contains(&voter))?;
+            if lagging.contains(&voter) {
+                return None;
+            }
+            let (report, _) = links.report_of(voter, Instant::now())?;
             Some(Room {
                 pressure: report.space_pressure(),
                 bytes: report.room_bytes,

@@ -122,7 +122,8 @@ pub(super) fn behind_the_log(raft: &Raft) -> Vec<u64> {
         .purged
         .map_or(0, |id| id.index());
     let mut matched = matched_indexes(raft);
-    matched.retain(|_, index| *index < purged);
+    // A new leader knows nothing about a follower until its first response.
+    matched.retain(|_, index| (1..purged).contains(index));
     matched.into_keys().collect()
 }
 

@@ -34,6 +34,8 @@ const WORKING_SEGMENTS: u64 = 4;
 /// Least time in which clients may write a quorum's free space, in seconds. A peer's report is up to a second old, and a write
 /// can take three times its size in the log and the database.
 const FILL_SECONDS_MIN: u64 = 5;
+/// Room below which a full voter cannot take the paced writes until an unreachable voter returns.
+const ROOM_BYTES_MIN: u64 = 1 << 20;
 /// Free space from which writes are not paced, because no cluster is fast enough to need it.
 pub(crate) const UNPACED_BYTES: u64 = 2 << 30;
 
@@ -262,9 +264,11 @@ fn judge_quorum(facts: &Facts, decision: &mut Decision) {
     let is_short = under(Pressure::Short) > voters - quorum || under(Pressure::Critical) > dispensable;
     let history = facts.data.history_bytes();
     let is_worth_it = history >= free / 3 && reaches(history, HISTORY_PERCENT, facts.data.in_use_bytes);
-    let cluster = &mut decision.cluster;
-    cluster.disks_are_full = under(Pressure::Full) > dispensable;
-    cluster.history_fills_disks = (is_short && is_worth_it) || (cluster.disks_are_full && history > 0);
+    // A few old revisions free nothing on a volume that something else has filled.
+    let can_help = history > facts.data_volume.map_or(0, |volume| volume.reserve_bytes() / 32);
+    let (cluster, full) = (&mut decision.cluster, under(Pressure::Full));
+    cluster.disks_are_full = full > voters - quorum || (full > dispensable && free < ROOM_BYTES_MIN);
+    cluster.history_fills_disks = can_help && ((is_short && is_worth_it) || cluster.disks_are_full);
     cluster.write_bytes_per_second = (free < UNPACED_BYTES).then_some((free / FILL_SECONDS_MIN).max(1));
 }
 

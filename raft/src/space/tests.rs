@@ -63,6 +63,7 @@ fn things_are_given_up_in_order_and_only_if_that_helps() {
         ([80, 19, 0, 0, 1501], "puts"),
         // Another program has filled the volume.
         ([120, 30, 20, 10, 20], ""),
+        ([20, 10, 0, 3, 2], "log puts"),
         ([120, 30, 0, 200, 20], "history"),
     ] {
         assert_eq!(given_up(&member(sizes)), expected, "{sizes:?}");
@@ -145,6 +146,13 @@ fn the_cluster_pays_only_for_a_disk_that_its_quorum_needs() {
         (150, true, vec![ample, down], "history", Some(20)),
         (1 << 40, true, vec![short, full], "history", Some(60)),
         (1 << 40, true, vec![full, down], "history puts", Some(10)),
+        (
+            1 << 40,
+            true,
+            vec![room(Pressure::Full, 5 << 20), down],
+            "",
+            Some(1 << 20),
+        ),
         (50, true, vec![full, ample], "history puts", Some(10)),
     ] {
         let facts = Facts {
