@@ -174,6 +174,11 @@ impl Checkpointer {
         self.space_steps = FREED_AFTER;
     }
 
+    /// Returns the compaction that was waiting for long reads in the last step.
+    pub fn waiting_compaction(&self) -> Option<super::WaitingCompaction> {
+        *self.shared.pins.waiting.lock()
+    }
+
     /// The revision of the newest compaction whose rows are all deleted, though not necessarily durably. A few
     /// tombstones can remain if [`Checkpointer::keep_tombstones`] allows that.
     pub fn finished_compaction(&self) -> Option<u64> {

@@ -14,7 +14,7 @@ use super::{Shared, StorageThread};
 /// pages; the bound keeps later compactions from prolonging the call.
 const FREEING_CHECKPOINTS_MAX: usize = 3;
 
-/// Time for which long reads may hold up a compaction before rewrites stop waiting for it, and copy the rows that the reads need.
+/// Time for which no long read must advance before rewrites stop waiting for a compaction, and copy the rows that the reads need.
 /// It is longer than reads are spared during a NOSPACE alarm, and shorter than etcdctl's timeout of 5 s.
 const READ_WAIT_MAX: Duration = Duration::from_secs(3);
 
@@ -27,8 +27,8 @@ pub(super) struct Progress {
     needs_checkpoints: bool,
     /// Whether there are holes left to punch.
     has_holes_to_punch: bool,
-    /// Since when the compaction has been waiting for long reads.
-    waits_since: Option<Instant>,
+    /// How often the long reads that the compaction waits for have advanced, and when that last changed.
+    reads: Option<(u64, Instant)>,
 }
 
 impl Progress {
@@ -38,17 +38,19 @@ impl Progress {
             finished: checkpointer.finished_compaction(),
             needs_checkpoints: step.space_pending,
             has_holes_to_punch: step.space_is_free,
-            waits_since: step
-                .compaction_waits
-                .then(|| self.waits_since.unwrap_or_else(Instant::now)),
+            reads: checkpointer.waiting_compaction().map(|waiting| {
+                self.reads
+                    .filter(|(advances, _)| *advances == waiting.advances)
+                    .unwrap_or((waiting.advances, Instant::now()))
+            }),
         };
     }
 
     /// Returns the revision of the newest compaction that a rewrite need not wait for.
     pub(super) fn rewritable(&self) -> Option<u64> {
         let is_held_up = self
-            .waits_since
-            .is_some_and(|since| since.elapsed() >= READ_WAIT_MAX);
+            .reads
+            .is_some_and(|(_, since)| since.elapsed() >= READ_WAIT_MAX);
         if is_held_up { Some(u64::MAX) } else { self.finished }
     }
 }

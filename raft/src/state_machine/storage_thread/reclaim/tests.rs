@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kelson_storage::command::codec::encode_batch;
-use kelson_storage::command::{Command, CommandId, DeleteRange, Proposal, Put};
+use kelson_storage::command::{Command, CommandId, DeleteRange, Proposal, Put, Range};
 use kelson_storage::disk::Disk;
 use kelson_storage::limits::{COMPACTION_ROWS_PER_BATCH, CacheBudget};
+use kelson_storage::mvcc::range::SortLimits;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::store::{StepEvent, Store, StoreOptions};
 use kelson_storage::testing::FaultyDisk;
@@ -257,4 +258,27 @@ async fn neither_a_wait_for_apply_nor_advancing_work_is_a_stall() {
     };
     tokio::join!(writing, fixture.thread.no_progress_for(MINUTE));
     assert_eq!(began.elapsed().as_secs(), 180);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_defragmentation_waits_for_a_long_read_that_advances() {
+    let mut fixture = Fixture::new().await;
+    let range = Range {
+        key: "key".into(),
+        ..Range::default()
+    };
+    let query = fixture.store.reader().pinned_view().pinned_query(&range).unwrap();
+    fixture.apply(Command::Put(Put {
+        key: "key".into(),
+        ..Put::default()
+    }));
+    let target = fixture.compact();
+    tokio::spawn(async move {
+        for _ in 0..10 {
+            sleep(Duration::from_secs(1)).await;
+            query.cursor().next_batch(1, SortLimits::new(1, 1)).unwrap();
+        }
+    });
+    fixture.thread.defragment(target).await.unwrap();
+    assert_eq!(fixture.rows(), 1);
 }
