@@ -74,3 +74,21 @@ async fn root_gives_every_new_path_to_the_owner_of_an_existing_member() {
     );
     assert_eq!(kept.unwrap(), "roots\nroots/audit.log\n");
 }
+
+#[tokio::test]
+async fn root_gives_away_what_it_starts_or_restores_in_the_private_directory_of_a_service() {
+    if !rustix::process::geteuid().is_root() {
+        return skip("root");
+    }
+    let scratch = tempfile::tempdir().unwrap();
+    let empty = "rm -rf m0; mkdir -m 700 m0; chown 12345:12345 m0";
+    let mut members = cluster::<1>(scratch.path(), "m");
+    shell(scratch.path(), empty);
+    start_all(&mut members, &kelson(), &[]).await;
+    members[0].stop().await;
+    assert_eq!(find(scratch.path(), "m0 ! -user 12345").unwrap(), "");
+    run(&kelson(), scratch.path(), "snapshot export s.db --data-dir m0").unwrap();
+    shell(scratch.path(), empty);
+    members[0].restore(&kelson(), "s.db").unwrap();
+    assert_eq!(find(scratch.path(), "m0 ! -user 12345").unwrap(), "");
+}
