@@ -20,6 +20,8 @@ const UNARY_PIECE_BYTES: usize = 64 * 1024;
 /// The JSON of a stream's message is sent once it has this many bytes. etcd3gw parses each HTTP chunk by itself, so
 /// this exceeds an event with two values of the default maximum size.
 const STREAM_PIECE_BYTES: usize = 5 * 1024 * 1024;
+/// The gRPC path of the call whose messages must all have a blob.
+const SNAPSHOT_PATH: &str = "/etcdserverpb.Maintenance/Snapshot";
 
 /// A part of the JSON of one message, which ends between two tokens.
 pub(super) struct Piece {
@@ -84,7 +86,7 @@ impl Responses {
             // A client that reads quickly must not keep the runtime from its other tasks.
             tokio::task::yield_now().await;
         }
-        let mut json = Vec::new();
+        let (mut json, is_whole) = (Vec::new(), self.printer.is_none());
         let is_last = loop {
             if self.printer.is_none() && self.wire.len() >= PREFIX_BYTES {
                 self.wire.advance(1);
@@ -100,6 +102,9 @@ impl Responses {
                     .print(&mut self.wire, &mut json)
                     .map_err(|_| malformed())?
             {
+                if is_whole && self.rpc.path == SNAPSHOT_PATH {
+                    state_empty_blob(&mut json);
+                }
                 json.extend_from_slice(after.as_bytes());
                 self.printer = None;
                 break true;
@@ -153,4 +158,26 @@ impl Responses {
 /// The failure for a response that does not match its type, which is a bug in the server.
 fn malformed() -> Failure {
     ClientError::other(Code::Internal, "cannot convert the response to JSON").into()
+}
+
+/// Adds the empty blob, which JSON would omit, to the object of a snapshot's keepalive. A script that decodes the blob of each line would
+/// otherwise write garbage into its backup.
+fn state_empty_blob(json: &mut Vec<u8>) {
+    const FIELD: &[u8] = br#""blob":"#;
+    if !json.windows(FIELD.len()).any(|window| window == FIELD) {
+        json.pop();
+        json.extend_from_slice(br#","blob":""}"#);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn each_message_of_a_snapshot_has_one_blob() {
+        let mut json = br#"{"version":"3"}"#.to_vec();
+        for _ in 0..2 {
+            super::state_empty_blob(&mut json);
+            assert_eq!(json, br#"{"version":"3","blob":""}"#);
+        }
+    }
 }
