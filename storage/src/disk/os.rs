@@ -402,6 +402,9 @@ mod tests {
         file.read_exact_at(&mut bytes, 0).unwrap();
         assert!(bytes[..4096].iter().all(|&byte| byte == 7));
         assert!(bytes[4096..8192].iter().all(|&byte| byte == 8));
+        if !crate::platform::is_linux() {
+            return;
+        }
         // No place that a file can have.
         let error = file
             .write_back_in_parts(&[0..1, u64::MAX - 1..u64::MAX], Duration::ZERO)
@@ -423,7 +426,7 @@ mod tests {
         assert!(bytes[..10].iter().all(|&byte| byte == 7));
         assert!(bytes[10..].iter().all(|&byte| byte == 0));
         assert!(
-            std::fs::metadata(&path).unwrap().blocks() * 512 >= 1 << 20 || !cfg!(target_os = "linux"),
+            std::fs::metadata(&path).unwrap().blocks() * 512 >= 1 << 20 || !crate::platform::is_linux(),
             "the space is taken"
         );
     }

@@ -32,6 +32,12 @@ pub(crate) fn platform() -> &'static dyn Platform {
     }
 }
 
+/// Whether the calls that only Linux has are in use. Tests of their effects do not apply otherwise.
+#[cfg(test)]
+pub(crate) fn is_linux() -> bool {
+    cfg!(target_os = "linux") && std::env::var_os("KELSON_PORTABLE").is_none()
+}
+
 /// The calls on files and threads that POSIX does not offer.
 pub(crate) trait Platform {
     /// Fills `buffer` from the page cache and returns whether all of it was there, or fails with [`io::ErrorKind::Unsupported`].

@@ -422,6 +422,9 @@ fn bytes_taken(fixture: &Fixture) -> u64 {
 /// etcd gives nothing back before somebody defragments, which stops the member.
 #[test]
 fn the_space_of_what_compaction_forgets_comes_back_by_itself() {
+    if !crate::platform::is_linux() {
+        return;
+    }
     let value = long_value(20_000);
     let mut fixture = Fixture::new();
     for _ in 0..1_000 {

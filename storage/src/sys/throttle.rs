@@ -155,6 +155,9 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn only_bulk_work_has_a_lower_priority_and_its_caller_keeps_its_own() {
+        if !crate::platform::is_linux() {
+            return;
+        }
         let nice = || rustix::process::nice(0).unwrap();
         let before = nice();
         assert_eq!(run_bulk(BULK_BYTES_MIN, nice), (before + 10).min(19));

@@ -25,6 +25,9 @@ mod tests {
 
     #[test]
     fn readiness_arrives_at_paths_and_abstract_names() {
+        if std::env::var_os("KELSON_PORTABLE").is_some() {
+            return;
+        }
         let scratch = tempfile::tempdir().unwrap();
         let path = scratch.path().join("notify");
         let by_path = UnixDatagram::bind(&path).unwrap();

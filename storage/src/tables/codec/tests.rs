@@ -271,6 +271,9 @@ fn a_rewrite_follows_writes_and_deletes_and_survives_a_crash_at_any_call() {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_replaced_file_shrinks_in_steps_unless_it_has_a_reader_or_another_name_or_is_being_copied() {
+    if !crate::platform::is_linux() {
+        return;
+    }
     for (is_linked, is_copied) in [(false, false), (true, false), (false, true)] {
         let scratch = tempfile::tempdir().unwrap();
         let (path, link) = (scratch.path().join("db"), scratch.path().join("link"));
