@@ -94,7 +94,15 @@ impl PeerClient {
         while !self.in_flight.is_empty() {
             self.spare_log(first.prev_log_id)?;
             match self.response().await {
-                Ok(frame) => drop(self.record(&first.vote, frame)?),
+                // A conflict among these proves no loss, because a snapshot can have overtaken it.
+                Ok(frame) => {
+                    if let Ok(Some(matching)) = append_result(frame, Exchange::of(&first.vote, self.target))?
+                    {
+                        self.network
+                            .acknowledged
+                            .accepted(self.target, &first.vote, matching);
+                    }
+                }
                 // It was sent on a connection that has ended.
                 Err(error) if error.kind() == ended().kind() => {}
                 Err(error) => return Err(error),
