@@ -371,12 +371,12 @@ async fn a_disk_that_fills_up_is_a_warning_and_then_critical() {
             .await;
         assert!(filled.unwrap().success());
         report_with(ports, "full_disk", text, is_critical).await;
-        assert!(
-            metric(ports.metrics, "kelson_disk_free_bytes")
-                .await
-                .abs_diff(left)
-                < 20 << 20
-        );
+        // The log takes and releases segments meanwhile, so only the file system knows what is left.
+        eventually("the free space in the metric", async || {
+            let volume = rustix::fs::statvfs(filler.as_str()).unwrap();
+            metric(ports.metrics, "kelson_disk_free_bytes").await == volume.f_bavail * volume.f_frsize
+        })
+        .await;
     }
     assert!(
         printed(ports)
