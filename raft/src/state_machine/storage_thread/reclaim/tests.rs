@@ -273,12 +273,15 @@ async fn a_defragmentation_waits_for_a_long_read_that_advances() {
         ..Put::default()
     }));
     let target = fixture.compact();
-    tokio::spawn(async move {
+    let reading = async move {
         for _ in 0..10 {
             sleep(Duration::from_secs(1)).await;
             query.cursor().next_batch(1, SortLimits::new(1, 1)).unwrap();
         }
-    });
-    fixture.thread.defragment(target).await.unwrap();
-    assert_eq!(fixture.rows(), 1);
+    };
+    let defragmenting = async {
+        fixture.thread.defragment(target).await.unwrap();
+        assert_eq!(fixture.rows(), 1);
+    };
+    tokio::join!(biased; reading, defragmenting);
 }
