@@ -12,7 +12,7 @@ use crate::codec::{invalid, log_id_message, vote_of};
 use crate::leader::service::LeaderServiceSlot;
 use crate::network::frame::Kind;
 use crate::network::inbound::Inbound;
-use crate::type_config::LogId;
+use crate::type_config::{LogId, voters_of};
 
 impl PeerService {
     /// Serves a forwarding connection from `peer` until it ends.
@@ -28,8 +28,11 @@ impl PeerService {
                 biased;
                 Ok(()) = rounds.changed() => {
                     let round = *rounds.borrow_and_update();
-                    inbound.writer.put(Kind::VoteCheck, &peer::VoteCheck { round });
-                    inbound.writer.flush_within(self.context.reply_timeout).await?;
+                    // A learner's response never counts. If the peer is promoted during this round, a heartbeat confirms the round.
+                    if voters_of(&self.context.directory.members()).any(|voter| voter == peer) {
+                        inbound.writer.put(Kind::VoteCheck, &peer::VoteCheck { round });
+                        inbound.writer.flush_within(self.context.reply_timeout).await?;
+                    }
                 }
                 Some(reply) = barriers.next() => {
                     inbound.writer.put(Kind::ReadIndexReply, &reply);
