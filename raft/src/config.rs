@@ -116,6 +116,8 @@ pub struct MembershipOptions {
     pub resumed_with: Option<String>,
     /// How strongly this member is preferred as the leader.
     pub leader_priority: LeaderPriority,
+    /// Whether this member runs with `--replica`, and so serves clients while it is a learner. Consensus does not depend on it.
+    pub has_replica_flag: bool,
 }
 
 impl Default for MembershipOptions {
@@ -135,6 +137,7 @@ impl Default for MembershipOptions {
             allows_self_add: false,
             resumed_with: None,
             leader_priority: LeaderPriority::default(),
+            has_replica_flag: false,
         }
     }
 }

@@ -61,6 +61,8 @@ pub struct MemberHealth {
     pub cannot_forward_to: Vec<u64>,
     /// How strongly it is preferred as the leader.
     pub leader_priority: LeaderPriority,
+    /// Whether it runs with `--replica`.
+    pub has_replica_flag: bool,
 }
 
 /// Whether a member takes part in Raft, and whether its state is beyond doubt.
@@ -102,6 +104,8 @@ pub(crate) struct Health {
     pub(crate) delivery: DeliveryFaults,
     /// The number of acknowledgements that this learner is holding back until it has applied more.
     pub(crate) paced_appends: Gauge,
+    /// Whether this member reports that it runs with `--replica`.
+    pub(crate) has_replica_flag: bool,
     links: Mutex<Links>,
     certificate_expiry: Mutex<Option<i64>>,
     urgent: watch::Sender<Urgent>,
@@ -129,6 +133,7 @@ impl Health {
             elections: Elections::default(),
             delivery: DeliveryFaults::default(),
             paced_appends: Gauge::default(),
+            has_replica_flag: false,
             links: Mutex::new(Links::new(election_timeout)),
             certificate_expiry: Mutex::default(),
             urgent: watch::Sender::default(),
@@ -205,6 +210,7 @@ impl Health {
         report.is_healthy = admission.is_admitted && report.stall().is_none();
         report.leader_priority = self.priority_of(self.id).number();
         report.is_pacing = self.paced_appends.get() > 0;
+        report.has_replica_flag = self.has_replica_flag;
         report.is_in_doubt = admission.is_in_doubt;
         report.cannot_send_entries = self.delivery.failed_in.borrow().is_some();
         report.narrow_links = self.delivery.narrow_links.lock().clone();

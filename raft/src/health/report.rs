@@ -92,6 +92,9 @@ pub(crate) struct Report {
     /// Whether it is a learner that holds back an acknowledgement until it has applied more.
     #[prost(bool, tag = "25")]
     pub(crate) is_pacing: bool,
+    /// Whether it runs with `--replica`.
+    #[prost(bool, tag = "26")]
+    pub(crate) has_replica_flag: bool,
     /// How close its database is to filling its volume. Releases before 0.6.0 send none.
     #[prost(enumeration = "Pressure", tag = "30")]
     pub(crate) space_pressure: i32,
@@ -174,6 +177,7 @@ impl Report {
             narrow_links: self.narrow_links.clone(),
             cannot_forward_to: self.cannot_forward_to.clone(),
             leader_priority: self.priority(),
+            has_replica_flag: self.has_replica_flag,
         }
     }
 }

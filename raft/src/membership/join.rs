@@ -42,6 +42,9 @@ pub(crate) struct ClusterReplyExtension {
     /// The `--restored` token with which the sender's directory was last resumed.
     #[prost(string, optional, tag = "17")]
     pub(crate) resumed_with: Option<String>,
+    /// The ids of the members that the leader will promote. Releases before 0.6.0 send none.
+    #[prost(fixed64, repeated, tag = "18")]
+    pub(crate) joining_voters: Vec<u64>,
 }
 
 /// What a member reports about its cluster and itself.
@@ -54,6 +57,8 @@ pub struct Description {
     pub applied_term: Option<u64>,
     /// The `--restored` token with which its directory was last resumed.
     pub resumed_with: Option<String>,
+    /// The ids of the members that were added as voters and are not promoted yet. Releases before 0.6.0 report none.
+    pub joining_voters: Vec<u64>,
 }
 
 /// As [`describe`], with what the member reports about itself.
@@ -70,6 +75,7 @@ pub async fn describe_member(transport: &dyn Transport, url: &str) -> io::Result
         cluster,
         applied_term: extension.applied_term,
         resumed_with: extension.resumed_with,
+        joining_voters: extension.joining_voters,
     })
 }
 

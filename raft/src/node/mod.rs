@@ -18,6 +18,7 @@ mod leases;
 mod purge;
 pub(crate) mod recovery;
 mod relay;
+mod replica;
 mod roster;
 mod session;
 mod space;

@@ -390,7 +390,8 @@ fn peer_context(
         }
     };
     let disk = log.log.disk().clone();
-    let health = Health::new(config.id, config.election_timeout, disk, membership, admission);
+    let mut health = Health::new(config.id, config.election_timeout, disk, membership, admission);
+    health.has_replica_flag = base.options.has_replica_flag;
     health.set_priority(base.options.leader_priority);
     Arc::new(PeerContext {
         offloads: base.environment.executor.offloads_payloads(),

@@ -42,12 +42,14 @@ impl PeerService {
         if frame.kind == Kind::Cluster {
             let reply = self.describe().await;
             let applied_term = self.changes.local.store.applied().map(|at| at.term);
+            let joining = Role::JoiningVoter.members(self.changes.membership.borrow().membership());
             writer.put_extended(
                 Kind::ClusterReply,
                 &reply,
                 &ClusterReplyExtension {
                     applied_term,
                     resumed_with: self.changes.options.resumed_with.clone(),
+                    joining_voters: joining.into_iter().collect(),
                 },
             );
         } else if frame.kind == Kind::Adoption {
