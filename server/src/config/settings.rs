@@ -39,6 +39,8 @@ pub struct Settings {
     pub(crate) quotas: QuotaSettings,
     /// `--leader-priority` or `--witness`.
     pub(crate) leader_priority: LeaderPriority,
+    /// `--replica`.
+    pub(crate) has_replica_flag: bool,
     /// `--fairness`.
     pub(crate) is_fair: bool,
     pub(crate) discovery: Option<Discovery>,
@@ -166,6 +168,7 @@ impl Settings {
             Self {
                 storage,
                 quotas,
+                has_replica_flag: validate::replica(&values).map_err(Ending::Invalid)?,
                 leader_priority: validate::leader_priority(&values).map_err(Ending::Invalid)?,
                 archive: ArchiveSettings::of(&values).map_err(Ending::Invalid)?,
                 is_fair: values.bool("fairness"),
@@ -193,6 +196,7 @@ impl Settings {
             archive,
             quotas,
             leader_priority,
+            has_replica_flag,
             is_fair,
             discovery,
             self_add,
@@ -207,6 +211,7 @@ impl Settings {
             || archive != ArchiveSettings::default()
             || quotas != QuotaSettings::default()
             || leader_priority != LeaderPriority::default()
+            || has_replica_flag
             || !is_fair
             || discovery.is_some()
             || self_add.is_some()
@@ -215,7 +220,7 @@ impl Settings {
             || root_password_file.is_some()
         {
             let why = "a Config cannot hold --lease-checkpoint-interval, --shadow-dir, --compression, --fairness, \
-                       --compact-near-quota, --quota-prefix-bytes, --leader-priority, --witness, \
+                       --compact-near-quota, --quota-prefix-bytes, --leader-priority, --witness, --replica, \
                        --self-add, --restored, --auth-root-password-file, or the --encryption, --archive, --discovery and tracing \
                        flags; use Settings::load";
             return Err(Ending::Invalid(why.to_owned()));
@@ -241,6 +246,7 @@ impl From<Config> for Settings {
             archive: ArchiveSettings::default(),
             quotas: QuotaSettings::default(),
             leader_priority: LeaderPriority::default(),
+            has_replica_flag: false,
             is_fair: true,
             discovery: None,
             self_add: None,

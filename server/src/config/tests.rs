@@ -867,3 +867,33 @@ fn a_priority_has_a_range_and_a_witness_excludes_what_contradicts_it() {
         );
     }
 }
+
+#[test]
+fn a_replica_never_bootstraps_and_excludes_the_flags_of_a_voter() {
+    for harmless in [
+        "--initial-cluster-state=new",
+        "--leader-priority=0",
+        "--witness=false",
+        "--self-heal",
+        "--force-new-cluster",
+    ] {
+        let (settings, _) =
+            Settings::load(&["--replica", harmless].map(str::to_owned), &[], || None).unwrap();
+        assert!(settings.has_replica_flag && settings.config.cluster.joins_existing);
+    }
+    for flag in [
+        "--witness=true",
+        "--leader-priority=1",
+        "--self-add=true",
+        "--discovery-endpoints=http://a:1",
+    ] {
+        let (name, refusal) = (
+            flag.split_once('=').unwrap().0,
+            refused(&format!("--replica {flag}")),
+        );
+        assert!(
+            refusal.contains(&format!("--replica cannot be used with {name}")),
+            "{refusal}"
+        );
+    }
+}

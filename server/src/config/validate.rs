@@ -221,6 +221,24 @@ pub(super) fn leader_priority(values: &Values) -> Result<LeaderPriority, String>
     Ok(LeaderPriority::WITNESS)
 }
 
+/// Returns `--replica`, unless it comes with a flag that is only for voters.
+pub(super) fn replica(values: &Values) -> Result<bool, String> {
+    let conflict = if !values.bool("replica") {
+        return Ok(false);
+    } else if values.bool("witness") {
+        "--witness: a witness votes, and a replica does not"
+    } else if values.int("leader-priority") != 0 {
+        "--leader-priority: a replica never leads"
+    } else if values.bool("self-add") {
+        "--self-add, which adds a voter; add the replica with `etcdctl member add --learner`"
+    } else if !values.text("discovery-endpoints").is_empty() {
+        "--discovery-endpoints, which registers a voter of a new cluster; list the members in --initial-cluster"
+    } else {
+        return Ok(true);
+    };
+    Err(format!("--replica cannot be used with {conflict}"))
+}
+
 fn auto_backup(values: &Values) -> Result<Option<super::AutoBackup>, String> {
     let directory = values.text("auto-backup-dir");
     let interval = values.duration("auto-backup-interval").length();
@@ -387,7 +405,9 @@ fn cluster(values: &Values, name: &str, advertise_peer_urls: Vec<Url>) -> Result
     Ok(ClusterSettings {
         initial_cluster,
         token: values.text("initial-cluster-token"),
-        joins_existing: has_only_seeds || values.text("initial-cluster-state") == "existing",
+        joins_existing: has_only_seeds
+            || values.bool("replica")
+            || values.text("initial-cluster-state") == "existing",
         advertise_peer_urls,
         heartbeat: Duration::from_millis(heartbeat_ms),
         election_timeout: Duration::from_millis(election_ms),

@@ -17,7 +17,7 @@ use crate::rpc::errors::ClientError;
 /// How many election timeouts without a leader end a stream that needs one. Source: etcd `maxNoLeaderCnt`.
 const LEADERLESS_ELECTIONS_MAX: u32 = 3;
 
-/// Whether a learner serves a call.
+/// Whether a learner serves a call. One that runs with `--replica` serves all calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Learner {
     /// A learner serves the call.
@@ -41,7 +41,7 @@ pub(crate) fn admit(
     let needs_leader = needs_leader(headers);
     if learner == Learner::Refuses || needs_leader {
         let status = context.node.status();
-        if learner == Learner::Refuses && status.is_learner {
+        if learner == Learner::Refuses && status.is_learner && !context.node.has_replica_flag() {
             return Err(ClientError::NotSupportedForLearner);
         }
         check_client_version(headers)?;

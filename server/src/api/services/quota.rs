@@ -6,7 +6,8 @@
 //! space again, the member clears the alarm that it raised; etcd leaves that to the operator. The leader does so, by its
 //! own quota, for a member that is down, stalled or removed.
 //!
-//! The leader raises the same alarm when the disk of a voter that the quorum needs is full.
+//! The leader raises the same alarm when the disk of a voter that the quorum needs is full. A replica refuses a write above its
+//! own quota and raises no alarm, because an alarm would stop the voters' writes too.
 //!
 //! An alarm that was raised by hand stays. From feature level 3 on, the replicated state records which alarms a quota
 //! raised. Of an alarm that may predate that level, a member concludes it when it has refused a write or sees the
@@ -52,7 +53,7 @@ fn branch_cost(ops: &[pb::RequestOp]) -> u64 {
         .sum()
 }
 
-/// Refuses what would not fit, and raises the alarm. What costs nothing always fits.
+/// Refuses what would not fit, and raises the alarm unless this member is a replica. What costs nothing always fits.
 pub(super) async fn admit(context: &ServiceContext, cost: u64) -> Result<(), ClientError> {
     if cost == 0 {
         return Ok(());
@@ -66,7 +67,9 @@ pub(super) async fn admit(context: &ServiceContext, cost: u64) -> Result<(), Cli
     if context.reader().projected_in_use() + cost < quota || counted_bytes(context) + cost < quota {
         return Ok(());
     }
-    raise_alarm(context, "database quota exceeded").await;
+    if !context.node.is_replica() {
+        raise_alarm(context, "database quota exceeded").await;
+    }
     Err(ClientError::NoSpace)
 }
 

@@ -148,6 +148,8 @@ pub const TABLE: &[(&str, &[Flag])] = &[
             "From 0 to 100. The healthy voter with the highest value leads. Kelson only."),
         flag("witness", Bool, "false", Served,
             "Advertise no client URL, and lead only when no other voter can. The member still stores all data. Kelson only."),
+        flag("replica", Bool, "false", Served,
+            "Serve all requests while this member is a learner. It implies --initial-cluster-state=existing. Kelson only."),
         flag("self-heal", Bool, "false", Served,
             "If the data directory is empty and the cluster knows this member, replace it by a new one. Kelson only."),
         flag("self-add", Bool, "false", Served,

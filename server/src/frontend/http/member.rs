@@ -20,7 +20,7 @@ pub trait Member: Send + Sync + 'static {
     fn alarms(&self) -> Vec<AlarmKind>;
     /// Whether a leader is known.
     fn has_leader(&self) -> bool;
-    /// Whether the member does not vote.
+    /// Whether the member neither votes nor serves as a replica.
     fn is_learner(&self) -> bool;
     /// Reads from the member's own state.
     fn serializable_read(&self) -> Result<(), String>;
@@ -90,8 +90,9 @@ impl Member for Running {
     }
 
     fn is_learner(&self) -> bool {
+        let refuses_clients = self.node.status().is_learner && !self.node.has_replica_flag();
         // A rolling update must not take a voter that is still catching up for one that counts towards the quorum.
-        self.node.status().is_learner || self.node.joining_voters().contains(&self.node.id())
+        refuses_clients || self.node.joining_voters().contains(&self.node.id())
     }
 
     fn serializable_read(&self) -> Result<(), String> {

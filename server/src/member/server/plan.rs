@@ -32,6 +32,7 @@ pub(super) fn options(settings: &Settings, data_dir: &DataDir) -> Result<Members
     options.strict_reconfig_check = config.membership.strict_reconfig_check;
     options.allows_self_add = settings.self_add.is_some();
     options.leader_priority = settings.leader_priority;
+    options.has_replica_flag = settings.has_replica_flag;
     options.max_learners = config.membership.max_learners;
     options.advertised_urls = config
         .cluster

@@ -90,6 +90,8 @@ pub(crate) struct Flags {
     pub self_add: bool,
     /// Whether `--self-add-instance` is set.
     pub has_instance: bool,
+    /// `--replica`, which implies `joins_existing`.
+    pub replica: bool,
     /// `--force-new-cluster`.
     pub forces: bool,
     /// Whether `--wal-dir` is outside `member`, so that one rename cannot set the data aside.
@@ -154,6 +156,8 @@ pub(crate) struct View {
     /// Whether the cluster has the ids of [`Peers::own`].
     pub has_own_ids: bool,
     pub listing: Listing,
+    /// The ids of the members that the leader will promote once they have caught up.
+    pub joining_voters: Vec<u64>,
     /// Whether the peer has resumed with this member's `--restored` token.
     pub has_resumed: bool,
 }

@@ -27,6 +27,7 @@ fn view(has_quorum: bool, id: Option<u64>, has_run: bool) -> View {
             is_voter: id == OWN.member_id,
             has_run,
         }),
+        joining_voters: Vec::new(),
         has_resumed: false,
     }
 }
@@ -458,4 +459,52 @@ fn the_suggested_command_is_quoted() {
         outcome.contains("member add 'b; reboot' --peer-urls='http://[::1]:2'`"),
         "{outcome}"
     );
+}
+
+#[test]
+fn a_new_replica_joins_only_as_a_learner() {
+    let joining = |has_quorum| View {
+        joining_voters: vec![ADDED],
+        ..view(has_quorum, Some(ADDED), false)
+    };
+    let beside_a_joiner = View {
+        joining_voters: vec![ADDED + 1],
+        ..view(true, Some(ADDED), false)
+    };
+    let voter = |has_quorum, has_run| view(has_quorum, Some(OWN.member_id), has_run);
+    for (view, replica, self_heal, expected) in [
+        (beside_a_joiner, true, false, "Join"),
+        (joining(true), false, false, "Join"),
+        (joining(true), true, false, "Exit"),
+        (joining(true), true, true, "Wait"),
+        (joining(false), true, false, "Wait"),
+        (voter(true, false), true, false, "Exit"),
+        (voter(false, false), true, false, "Wait"),
+        (voter(true, true), true, true, "Replace"),
+    ] {
+        let facts = Facts {
+            disk: Disk {
+                data: Data::None,
+                mark: None,
+                cluster: if view.knows_member() {
+                    Evidence::Reported
+                } else {
+                    Evidence::None
+                },
+                has_own_instance: false,
+                is_due_to_rejoin: false,
+                token: Token::Spent,
+            },
+            flags: Flags {
+                joins_existing: true,
+                replica,
+                self_heal,
+                ..Flags::default()
+            },
+            peers: Some(peers([PeerState::Member(view)])),
+            waited: Duration::ZERO,
+        };
+        let outcome = format!("{:?}", decide(&facts));
+        assert!(outcome.starts_with(expected), "{outcome} for {facts:#?}");
+    }
 }

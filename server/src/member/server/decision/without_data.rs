@@ -217,6 +217,10 @@ fn in_cluster(facts: &Facts, peers: &Peers, url: &str, view: &View) -> Outcome {
             );
         }
     };
+    // A voter that has run may be a replica that was promoted on purpose.
+    if flags.replica && !has_run && (is_voter || view.joining_voters.contains(&member_id)) {
+        return object(Reason::NotAMember, listed_as_voter(facts, member_id));
+    }
     let listed = Identity {
         member_id,
         cluster_id,
@@ -247,6 +251,17 @@ fn in_cluster(facts: &Facts, peers: &Peers, url: &str, view: &View) -> Outcome {
             Outcome::Wait(Reason::NoQuorum, problem(Remedy::StartPeers, text))
         }
     }
+}
+
+/// Returns the problem of a replica that would change the quorum if it joined.
+fn listed_as_voter(Facts { flags, .. }: &Facts, member_id: u64) -> Problem {
+    let text = format!(
+        "this member has --replica, but was added as a voter. Run `etcdctl member remove {member_id:x}` and then `etcdctl member \
+         add {} --learner --peer-urls={}`. If it is meant to vote, remove --replica",
+        shell_word(&flags.name),
+        shell_word(&flags.peer_urls)
+    );
+    problem(Remedy::AddMember, text)
 }
 
 fn not_a_member(Facts { flags, .. }: &Facts, peers: &Peers, view: &View, cause: &str) -> Problem {

@@ -227,6 +227,7 @@ impl Survey {
         Description {
             cluster,
             resumed_with,
+            joining_voters,
             ..
         }: &Description,
     ) -> View {
@@ -245,6 +246,7 @@ impl Survey {
             is_by_voter: voters.any(|voter| voter.urls.iter().any(|listed| listed == url)),
             has_own_ids: has_own_id && cluster.cluster_id == self.own.cluster_id,
             listing: self.listing_in(cluster),
+            joining_voters: joining_voters.clone(),
             has_resumed: self.token.is_some() && self.token == *resumed_with,
         }
     }
