@@ -200,3 +200,16 @@ tests:
       - expr: count by (instance) (ALERTS{alertname="KelsonCertificateExpired", alertstate="firing"})
         eval_time: 20m
         exp_samples: [{ labels: '{instance="bad"}', value: 1 }]
+  - interval: 1m
+    input_series:
+      - { series: 'etcd_server_proposals_applied_total{instance="busy"}', values: '0+60000x90' }
+      - { series: 'kelson_replica_lag_entries{instance="busy",member_id="slow"}', values: '1000x90' }
+      - { series: 'kelson_replica_lag_entries{instance="busy",member_id="distant"}', values: '80x90' }
+      - { series: 'kelson_replica_lag_entries{instance="busy",member_id="restarted"}', values: '0x17 9000x3' }
+      - { series: 'etcd_server_proposals_applied_total{instance="idle"}', values: '50x90' }
+      - { series: 'kelson_replica_lag_entries{instance="idle",member_id="cut-off"}', values: '1x90' }
+      - { series: 'kelson_replica_lag_entries{instance="idle",member_id="current"}', values: '0x90' }
+    promql_expr_test:
+      - expr: count by (member_id) (ALERTS{alertname="KelsonReplicaBehind", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{member_id="slow"}', value: 1 }, { labels: '{member_id="cut-off"}', value: 1 }]

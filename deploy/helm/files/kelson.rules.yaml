@@ -103,6 +103,19 @@ groups:
         annotations:
           summary: Log or audit lines are lost.
           description: '{{ $labels.instance }} has a log output that is blocked or failing.'
+      - alert: KelsonReplicaBehind
+        # The second condition is for a cluster with few writes: the replica lacks an entry that is two minutes old.
+        expr: |
+          max by (job, member_id) (
+            kelson_replica_lag_entries >= 1000
+            or kelson_replica_lag_entries > ignoring (member_id) group_left delta(etcd_server_proposals_applied_total[2m])
+          )
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A replica serves old data, and a failover to it would lose writes.
+          description: 'Learner {{ $labels.member_id }} of {{ $labels.job }} is {{ $value }} entries behind. Run `kelson doctor`, and check its link to the leader.'
       - alert: KelsonMemberNotCaughtUp
         expr: kelson_cluster_joining_voters > 0
         for: 30m

@@ -7,15 +7,15 @@ use super::finding::Finding;
 use super::finding::Severity::{Advice, Fault};
 use super::sides::Side;
 use super::survey::{Survey, Waiting};
-use crate::frontend::status_page::report::{Listener, Problem, Report};
+use crate::frontend::status_page::report::{Listener, Member, Problem, Report};
 use crate::frontend::status_page::units::{micros, seconds};
 
 /// Median fsync latency from which a disk is worth replacing, in microseconds. Source: etcd's hardware guidance.
 const FSYNC_US: u64 = 10_000;
 /// Round-trip time from which a link is slow, in microseconds: half of the default heartbeat interval.
 const ROUND_TRIP_US: u64 = 50_000;
-/// The same for a link to a witness, which is meant to be far away: the longest that the default timers are tested with.
-const WITNESS_ROUND_TRIP_US: u64 = 350_000;
+/// The same for a link to a witness or a learner, which may well be far away: the longest that the default timers are tested with.
+const DISTANT_ROUND_TRIP_US: u64 = 350_000;
 /// Revisions of history from which a cluster that was never compacted is reported. Any other gets ten times as many.
 const HISTORY_REVISIONS: u64 = 100_000;
 /// Unplanned elections within [`ELECTION_WINDOW_MS`] that are a fault. Source: the alert in etcd's mixin.
@@ -99,10 +99,8 @@ fn latencies(report: &Report) -> Vec<Finding> {
     let (id, name) = (Some(report.member_id.as_str()), &report.name);
     let is_reported =
         |problem: &Problem| problem.kind.ends_with("_disk") && problem.member_id.as_deref() == id;
-    let is_witness = report
-        .members
-        .iter()
-        .any(|member| member.id == report.member_id && member.is_witness);
+    let own = report.members.iter().find(|member| member.id == report.member_id);
+    let is_witness = own.is_some_and(|own| own.is_witness);
     let mut findings = Vec::new();
     for member in &report.members {
         if member.id == report.member_id {
@@ -124,8 +122,8 @@ fn latencies(report: &Report) -> Vec<Finding> {
             }));
         } else if !is_witness && (member.id > report.member_id || member.is_witness) {
             // Each link is judged by one of its ends. A witness usually gives no report, so its links are judged by its peers.
-            let slow_us = if member.is_witness {
-                WITNESS_ROUND_TRIP_US
+            let slow_us = if member.is_witness || member.is_learner() || own.is_some_and(Member::is_learner) {
+                DISTANT_ROUND_TRIP_US
             } else {
                 ROUND_TRIP_US
             };
@@ -271,7 +269,7 @@ fn only_witnesses(report: &Report) -> Option<Finding> {
     let mut voters = report
         .members
         .iter()
-        .filter(|member| member.role != "learner")
+        .filter(|member| !member.is_learner())
         .peekable();
     let has_only_witnesses = voters.peek().is_some() && voters.all(|member| member.is_witness);
     let text = "Every voter is a witness, so clients that discover endpoints find none.".to_owned();
@@ -283,7 +281,7 @@ fn voters(report: &Report) -> Option<Finding> {
     let voters = report
         .members
         .iter()
-        .filter(|member| member.role != "learner")
+        .filter(|member| !member.is_learner())
         .count();
     let text = match voters {
         1 | 2 => "The cluster stops if any one member fails.".to_owned(),

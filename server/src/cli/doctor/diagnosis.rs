@@ -7,7 +7,7 @@ use super::finding::Severity::Fault;
 use super::network::Network;
 use super::sides::{self, Side};
 use super::survey::Survey;
-use super::{checks, clocks, problems};
+use super::{checks, clocks, problems, replicas};
 
 /// Returns all findings. Each fault is reported once, for the member that has it.
 pub(super) fn diagnose(survey: &Survey) -> Vec<Finding> {
@@ -96,5 +96,6 @@ fn within<'r>(side: &Side<'r>, survey: &'r Survey) -> Vec<Finding> {
     findings.extend(sides::settings(side));
     findings.extend(clocks::skew(&side.reports));
     findings.extend(checks::advice(side, survey));
+    findings.extend(replicas::advice(head));
     findings
 }

@@ -53,7 +53,7 @@ impl Finding {
 pub(super) struct Diagnosis {
     /// The members that have responded.
     checked: Vec<Checked>,
-    /// The members that are witnesses or have a priority.
+    /// The members that are witnesses or replicas, or have a priority.
     roles: Vec<Role>,
     pub faults: usize,
     /// The faults first.
@@ -70,8 +70,11 @@ struct Checked {
 #[derive(Serialize)]
 struct Role {
     name: String,
-    /// `witness`, or `priority` and a number.
+    /// `witness`, `replica`, or `priority` and a number.
     role: String,
+    /// The number of entries that a replica is behind.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lag_entries: Option<u64>,
 }
 
 impl Diagnosis {
@@ -84,13 +87,19 @@ impl Diagnosis {
         };
         let members = reports
             .iter()
-            .max_by_key(|report| report.term)
+            .max_by_key(|report| (report.term, report.leads()))
             .into_iter()
             .flat_map(|report| &report.members);
         let roles = members.filter_map(|member| {
+            let is_replica = member.role == "replica";
             Some(Role {
                 name: member.name.clone(),
-                role: member.preference()?,
+                role: if is_replica {
+                    member.role.clone()
+                } else {
+                    member.preference()?
+                },
+                lag_entries: member.lag_entries.filter(|_| is_replica),
             })
         });
         Self {
@@ -132,7 +141,16 @@ impl Diagnosis {
             let roles: Vec<_> = self
                 .roles
                 .iter()
-                .map(|Role { name, role }| format!("{} ({role})", printable(name)))
+                .map(
+                    |Role {
+                         name,
+                         role,
+                         lag_entries,
+                     }| match lag_entries {
+                        Some(lag) => format!("{} ({role}, lag {lag})", printable(name)),
+                        None => format!("{} ({role})", printable(name)),
+                    },
+                )
                 .collect();
             writeln!(text, "Roles: {}.", roles.join(", ")).expect("a String takes everything");
         }

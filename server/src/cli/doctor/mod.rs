@@ -10,6 +10,7 @@ mod diagnosis;
 mod finding;
 mod network;
 mod problems;
+mod replicas;
 mod sides;
 mod survey;
 #[cfg(test)]

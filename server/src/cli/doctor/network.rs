@@ -106,7 +106,7 @@ impl<'s, 'r> Network<'s, 'r> {
     }
 
     fn voters(&self) -> impl Iterator<Item = &'r str> {
-        let is_voter = |member: &&Member| !["learner", "joining"].contains(&member.role.as_str());
+        let is_voter = |member: &&Member| member.is_voter();
         let voters = self.side.head().members.iter().filter(is_voter);
         voters.map(|member| member.id.as_str())
     }

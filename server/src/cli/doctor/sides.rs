@@ -26,7 +26,7 @@ impl<'r> Side<'r> {
     /// Whether this side has a leader, and its head is connected to a quorum. A survivor names its old leader for a while.
     pub(super) fn serves(&self) -> bool {
         let head = self.head();
-        let is_voter = |member: &&Member| !["learner", "joining"].contains(&member.role.as_str());
+        let is_voter = |member: &&Member| member.is_voter();
         let voters = || head.members.iter().filter(is_voter);
         head.leader_id().is_some()
             && 2 * voters().filter(|voter| voter.is_connected).count() > voters().count()
@@ -211,7 +211,7 @@ pub(super) fn settings(side: &Side<'_>) -> impl Iterator<Item = Finding> {
             &side.reports,
             ("quotas", "quotas"),
             quota,
-            "Give all the same --quota-backend-bytes. The smallest stops the puts of the whole cluster.",
+            "Give all the same --quota-backend-bytes. The smallest among the voters stops the puts of the whole cluster.",
         ),
         difference(
             &side.reports,

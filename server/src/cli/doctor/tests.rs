@@ -443,3 +443,42 @@ fn a_distant_witness_is_no_finding_and_a_cluster_of_witnesses_is_a_fault() {
         .for_each(|member| member.is_witness = true);
     assert_eq!(labels(reports), "only_witnesses!");
 }
+
+/// Returns the reports of three voters and of the replica `b`. Each link is judged by its end with the lower id, so both kinds of end judge one.
+fn with_replica(round_trip_us: u64) -> Vec<Report> {
+    let mut reports = cluster("abcd");
+    for report in &mut reports {
+        report.max_learners = Some(1);
+        (report.members[1].role, report.members[1].has_replica_flag) = ("replica".to_owned(), true);
+        for member in &mut report.members {
+            member.round_trip_us = ((member.id == "b") != (report.member_id == "b")).then_some(round_trip_us);
+        }
+    }
+    reports
+}
+
+#[test]
+fn a_healthy_replica_far_away_is_no_finding() {
+    assert_eq!(labels(with_replica(80_000)), "");
+    assert_eq!(labels(with_replica(350_000)), "slow_link slow_link slow_link");
+}
+
+#[test]
+fn a_replica_that_votes_or_keeps_kubeadm_from_joining_gets_advice() {
+    assert_eq!(
+        checks(|report| report.members[2].has_replica_flag = true),
+        "voting_replica"
+    );
+    for (is_used_by_kubernetes, limit, expected) in [(true, 1, "max_learners"), (true, 2, ""), (false, 1, "")]
+    {
+        let mut reports = with_replica(0);
+        for report in &mut reports {
+            report.max_learners = Some(limit);
+            report.quotas = Some(Quotas {
+                is_used_by_kubernetes,
+                ..Quotas::default()
+            });
+        }
+        assert_eq!(labels(reports), expected);
+    }
+}

@@ -15,6 +15,7 @@ pub(crate) mod health;
 mod node;
 pub(crate) mod process;
 mod quotas;
+mod replicas;
 mod requests;
 mod storage;
 mod text;
@@ -66,6 +67,7 @@ pub(crate) fn member(text: &mut Text, node: &Node, watching: &WatchHub, facts: &
     raft(text, status);
     node::write(text, node);
     health::write(text, node);
+    replicas::write(text, node);
     compaction::write(text, &node.metrics().compaction);
     grpc::write(text, &facts.grpc, facts.extensive);
     requests::write(text, &facts.requests);

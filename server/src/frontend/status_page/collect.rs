@@ -43,6 +43,7 @@ const URLS_MAX: usize = 4;
 pub(super) struct Settings {
     listeners: Vec<report::Listener>,
     unsafe_no_fsync: bool,
+    max_learners: u64,
     compacts_near_quota: bool,
     flawed_rules: Vec<report::FlawedRule>,
 }
@@ -56,6 +57,7 @@ impl Settings {
         Self {
             listeners: listeners(&settings.config),
             unsafe_no_fsync: settings.config.unsafe_no_fsync,
+            max_learners: settings.config.membership.max_learners,
             compacts_near_quota: settings.quotas.compacts_near_quota,
             flawed_rules: settings.quotas.flawed_rules.iter().map(flawed).collect(),
         }
@@ -97,6 +99,7 @@ pub(super) async fn report(
         feature_level: Some(reader.feature_level().number()),
         downgrade: (reader.downgrade_target()).map(|level| level.target_version().to_owned()),
         unsafe_no_fsync: settings.unsafe_no_fsync,
+        max_learners: Some(settings.max_learners),
         problems: Vec::new(),
         members,
         one_way_links: one_way_links(&context.node),
@@ -188,14 +191,15 @@ fn listeners(config: &Config) -> Vec<report::Listener> {
 fn members(context: &ServiceContext, status: &NodeStatus) -> Vec<report::Member> {
     let node = &context.node;
     let (records, joining) = (node.members(), node.joining_voters());
-    let reported = records.iter().filter_map(|member| node.peer_status(member.id));
-    let newest = reported.map(|peer| peer.applied).fold(status.applied, u64::max);
     let urls = |urls: &[String]| urls.iter().take(URLS_MAX).map(bounded).collect();
     let mut members = Vec::new();
     for record in records.iter().take(MEMBERS_MAX) {
+        let health = node.health(record.id);
+        let has_replica_flag = health.as_ref().is_some_and(|health| health.has_replica_flag);
         let role = match record.id {
             id if id == status.leader => "leader",
             id if joining.contains(&id) => "joining",
+            _ if record.is_learner && has_replica_flag => "replica",
             _ if record.is_learner => "learner",
             _ => "follower",
         };
@@ -205,6 +209,8 @@ fn members(context: &ServiceContext, status: &NodeStatus) -> Vec<report::Member>
             role: role.to_owned(),
             is_connected: record.id == status.id || node.is_connected_to(record.id),
             is_witness: !record.name.is_empty() && record.client_urls.is_empty(),
+            has_replica_flag,
+            lag_entries: node.lag_entries(record.id),
             client_urls: urls(&record.client_urls),
             peer_urls: urls(&record.peer_urls),
             clock_offset_ms: context.shared.authenticator.time_exchange.offset_ms(record.id),
@@ -213,25 +219,17 @@ fn members(context: &ServiceContext, status: &NodeStatus) -> Vec<report::Member>
         if record.id == status.id {
             member.version = Some(KELSON_VERSION.to_owned());
             member.applied_index = Some(status.applied);
-            member.lag_entries = Some(newest.max(status.committed) - status.applied);
             member.report_age_seconds = Some(0);
             member.clock_offset_ms = Some(0);
         } else if let Some(peer) = node.peer_status(record.id) {
-            // A member that is down falls further behind with each entry.
-            let lag = if member.is_connected {
-                peer.lag
-            } else {
-                newest.saturating_sub(peer.applied)
-            };
             member.version = Some(bounded(&peer.release));
             member.applied_index = Some(peer.applied);
-            member.lag_entries = Some(lag);
             member.report_age_seconds = Some(peer.at.elapsed().as_secs());
         }
         if !member.is_connected {
             member.dial_error = node.dial_error(record.id).as_ref().map(bounded);
         }
-        if let Some(health) = node.health(record.id) {
+        if let Some(health) = health {
             add_health(&mut member, &health);
         }
         members.push(member);

@@ -28,6 +28,8 @@ pub(crate) struct Report {
     pub downgrade: Option<String>,
     #[serde(default)]
     pub unsafe_no_fsync: bool,
+    /// `--max-learners`. `None` from releases before 0.6.0.
+    pub max_learners: Option<u64>,
     pub problems: Vec<Problem>,
     pub members: Vec<Member>,
     /// Release 0.2.0 does not send it.
@@ -137,7 +139,7 @@ pub(crate) struct ProblemParts {
 pub(crate) struct Member {
     pub id: String,
     pub name: String,
-    /// `leader`, `follower`, `learner` or `joining`.
+    /// `leader`, `follower`, `learner`, `replica` or `joining`. A replica without a recent health report counts as a learner.
     pub role: String,
     pub is_connected: bool,
     /// Why the reporting member is not connected to it. Releases before 0.4.0 do not send it.
@@ -176,9 +178,22 @@ pub(crate) struct Member {
     /// Whether it runs with `--witness`. Releases before 0.5.0 do not send it.
     #[serde(default)]
     pub is_witness: bool,
+    /// Whether it runs with `--replica`, which a voter can too. Releases before 0.6.0 do not send it.
+    #[serde(default)]
+    pub has_replica_flag: bool,
 }
 
 impl Member {
+    /// Whether the member gets no vote unless an operator promotes it. That includes a replica.
+    pub(crate) fn is_learner(&self) -> bool {
+        self.role == "learner" || self.role == "replica"
+    }
+
+    /// Whether the member counts towards the quorum.
+    pub(crate) fn is_voter(&self) -> bool {
+        !self.is_learner() && self.role != "joining"
+    }
+
     /// Returns `witness` or `priority 10`, or `None` for a member with the default priority.
     pub(crate) fn preference(&self) -> Option<String> {
         match self.leader_priority {
