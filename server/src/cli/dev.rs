@@ -29,6 +29,7 @@ pub(super) const COMMAND: Command = Command {
     flags: &[&[
         Flag::value("members", "1", "Number of members, from 1 to 9."),
         Flag::switch("witness", "false", "Prefer the first member as the leader, and make the last one a witness. It implies --members=3 or more."),
+        Flag::value("replicas", "0", "Number of read replicas, in addition to --members. Both together are at most 9."),
         Flag::value("port", "", "Client port of the first member; the others follow it. By default, free ports."),
         Flag::value("listen", "127.0.0.1", "IP address for clients; 0.0.0.0 lets a container publish the ports. No credentials are asked for."),
         Flag::value("log-level", "error", "debug, info, warn or error."),
@@ -59,13 +60,19 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         "warn" => LogLevel::Warn,
         _ => LogLevel::Error,
     };
-    serve(builder, level, has_witness).map_err(|error| match error.downcast_ref() {
+    let replicas = arguments.required("replicas", plain)?;
+    serve(builder, level, has_witness, replicas).map_err(|error| match error.downcast_ref() {
         Some(embed::Error::Invalid(cause)) => CommandError::syntax(cause),
         _ => CommandError::Failed(error.to_string()),
     })
 }
 
-fn serve(builder: Builder, level: LogLevel, has_witness: bool) -> Result<(), Box<dyn Error>> {
+fn serve(
+    builder: Builder,
+    level: LogLevel,
+    has_witness: bool,
+    replicas: usize,
+) -> Result<(), Box<dyn Error>> {
     logging::start(&LogSettings {
         level,
         format: LogFormat::Console,
@@ -76,9 +83,9 @@ fn serve(builder: Builder, level: LogLevel, has_witness: bool) -> Result<(), Box
         // Before the directory exists, so that no signal can leave it behind. A closed terminal sends SIGHUP.
         let mut signals = Signals::listen()?;
         let mut hangup = signal(SignalKind::hangup())?;
-        let cluster = builder.start()?;
+        let cluster = builder.start_with_replicas(replicas).await?;
         // The cluster is useful even if the output fails, as it does once the terminal is closed.
-        let _ = print(&banner(&cluster, has_witness));
+        let _ = print(&banner(&cluster, has_witness, replicas));
         tokio::select! {
             _ = signals.next() => {}
             _ = hangup.recv() => {}
@@ -99,9 +106,10 @@ async fn all_ended(cluster: &Cluster) {
     }
 }
 
-fn banner(cluster: &Cluster, has_witness: bool) -> String {
+fn banner(cluster: &Cluster, has_witness: bool, replicas: usize) -> String {
     let endpoints = cluster.endpoints();
-    let serving = endpoints.len() - usize::from(has_witness);
+    let voters = endpoints.len() - replicas;
+    let serving = voters - usize::from(has_witness);
     let mut text = String::from("Kelson is ready. Ctrl-C stops it and deletes its data.\n\n");
     if !cluster.listens_on().is_loopback() {
         let address = cluster.listens_on();
@@ -114,6 +122,7 @@ fn banner(cluster: &Cluster, has_witness: bool) -> String {
     for (index, endpoint) in endpoints.iter().enumerate() {
         let role = match index {
             0 if has_witness => "  (preferred leader)",
+            _ if index >= voters => "  (replica)",
             _ if index >= serving => "  (witness)",
             _ => "",
         };

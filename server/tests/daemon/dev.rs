@@ -87,6 +87,35 @@ async fn a_witness_is_shown_and_is_not_among_the_endpoints() {
     assert_cleans_up(child, libc::SIGINT, temporary.path()).await;
 }
 
+#[tokio::test]
+async fn replicas_are_shown_and_serve() {
+    let line = "dev --members 3 --replicas 2";
+    assert!(include_str!("../../../docs/sites.md").contains(&format!("```sh\nkelson {line}\n```")));
+    let temporary = tempfile::tempdir().unwrap();
+    let arguments: Vec<_> = line.split(' ').map(str::to_owned).collect();
+    let (child, printed, endpoints) = start_with(&arguments, temporary.path()).await;
+    let replicas: Vec<_> = printed
+        .lines()
+        .filter_map(|line| line.strip_suffix("(replica)")?.split_whitespace().nth(1))
+        .collect();
+    assert_eq!((endpoints.len(), replicas.len()), (3, 2), "{printed}");
+    write(replicas[0], "replicated").await;
+    assert_eq!(read(replicas[1]).await.as_deref(), Some("replicated"));
+    assert!(
+        get(replicas[1], "/metrics")
+            .await
+            .1
+            .contains("\nkelson_server_is_replica 1\n")
+    );
+    assert_cleans_up(child, libc::SIGINT, temporary.path()).await;
+    assert!(
+        run(&["dev", "--replicas=9"], &[])
+            .await
+            .stderr
+            .contains("together must be at most 9")
+    );
+}
+
 /// macOS cannot listen on a port that is still reserved, so the portable path releases each port first.
 #[tokio::test]
 async fn three_members_serve_on_the_portable_path() {

@@ -83,6 +83,11 @@ impl Member {
         level == Some(FeatureLevel::MAX)
     }
 
+    /// Returns the Raft node, while the member runs.
+    pub(super) fn node(&self) -> Option<Node> {
+        self.node.lock().clone()
+    }
+
     pub(super) fn is_leader(&self) -> bool {
         self.node
             .lock()

@@ -19,6 +19,7 @@
 
 mod member;
 mod port;
+mod replicas;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
@@ -93,6 +94,8 @@ pub struct Builder {
     first_client_port: Option<u16>,
     listen: IpAddr,
     has_witness: bool,
+    /// The number of replicas. Their indexes follow those of the `members`.
+    replicas: usize,
     flags: Vec<String>,
 }
 
@@ -140,9 +143,10 @@ impl Builder {
         let directory = tempfile::Builder::new().prefix("kelson-").tempdir();
         let directory = directory.map_err(Error::io("create a temporary directory"))?;
         // Client ports first, so that no free port is taken from a fixed range.
-        let clients = (0..self.members).map(|index| Port::reserve(self.listen, self.client_port(index)?));
+        let clients = (0..self.members + self.replicas)
+            .map(|index| Port::reserve(self.listen, self.client_port(index)?));
         let mut clients = clients.collect::<Result<Vec<_>, _>>()?;
-        let peers = (0..self.members).map(|_| Port::reserve(Ipv4Addr::LOCALHOST.into(), 0));
+        let peers = (0..self.members + self.replicas).map(|_| Port::reserve(Ipv4Addr::LOCALHOST.into(), 0));
         let mut peers = peers.collect::<Result<Vec<_>, _>>()?;
         clients
             .iter_mut()
@@ -155,11 +159,11 @@ impl Builder {
         let mut cluster = Cluster {
             members: members.collect::<Result<_, Error>>()?,
             clients,
-            _peers: peers,
+            peers,
             directory,
         };
         cluster.restart()?;
-        if self.members > 1 {
+        if self.members + self.replicas > 1 {
             cluster.await_feature_level()?;
         }
         Ok(cluster)
@@ -170,6 +174,11 @@ impl Builder {
             return Err(Error::Invalid(format!(
                 "the number of members must be from 1 to {MEMBERS_MAX}, not {}",
                 self.members
+            )));
+        }
+        if self.replicas > MEMBERS_MAX - self.members {
+            return Err(Error::Invalid(format!(
+                "members and replicas together must be at most {MEMBERS_MAX}"
             )));
         }
         if self.has_witness && self.members < 3 {
@@ -211,6 +220,7 @@ impl Builder {
         let initial_cluster: Vec<_> = peers
             .iter()
             .enumerate()
+            .filter(|(listed, _)| *listed < self.members || *listed == index)
             .map(|(index, peer)| format!("{}={}", name(index), peer.url()))
             .collect();
         let mut arguments = vec![
@@ -231,6 +241,7 @@ impl Builder {
         if self.has_witness && index == 0 {
             arguments.push("--leader-priority=1".to_owned());
         }
+        arguments.extend(self.flags_for_replicas(index));
         arguments.extend_from_slice(&self.flags);
         let (mut settings, notes) =
             Settings::load(&arguments, &[], || None).map_err(|ending| match ending {
@@ -255,7 +266,7 @@ pub struct Cluster {
     // Fields are dropped in this order: the members stop before their ports and files go.
     members: Vec<Member>,
     clients: Vec<Port>,
-    _peers: Vec<Port>,
+    peers: Vec<Port>,
     directory: TempDir,
 }
 
@@ -276,6 +287,7 @@ impl Cluster {
             first_client_port: None,
             listen: Ipv4Addr::LOCALHOST.into(),
             has_witness: false,
+            replicas: 0,
             flags: Vec::new(),
         }
     }
