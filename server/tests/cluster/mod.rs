@@ -47,6 +47,7 @@ mod partition;
 mod prefix_quota;
 mod pulse;
 mod quota_alarm;
+mod replicas;
 mod self_heal;
 mod settings;
 #[cfg(target_os = "linux")]

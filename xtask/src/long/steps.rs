@@ -172,6 +172,14 @@ pub(super) const STEPS: &[Step] = &[
         }),
     },
     Step {
+        name: "replica",
+        help: "kube-apiserver on a replica alone, through changes of the leader (needs micromamba)",
+        action: Action::Suite(Suite {
+            commands: &["server/tests/kubernetes/replica.sh"],
+            tools: &[Tool::Kelson, Tool::Kubernetes],
+        }),
+    },
+    Step {
         name: "informers",
         help: "two kube-apiservers and their informers under faults (needs Go and micromamba)",
         action: Action::Suite(Suite {
