@@ -450,6 +450,12 @@ pub const MUTANTS: &[Mutant] = &[
         tests("jepsen", "priorities::the_choice_of_an_operator"),
         120,
     ),
+    by(
+        "M74",
+        "replicas confirm the reads of a deposed leader",
+        tests("jepsen", "replicas::a_deposed_leader"),
+        120,
+    ),
 ];
 
 #[cfg(test)]

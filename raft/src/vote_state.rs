@@ -222,6 +222,10 @@ impl VoteState {
         let (vote, committed) = known.leadership(id)?;
         let is_newest = membership.log_id().as_ref().map(|at| at.index) >= known.membership;
         let is_quorum = |voters: &BTreeSet<u64>| {
+            // M74: the responses of learners count.
+            if mutant!("M74") {
+                return (peers.len() + 1) * 2 > voters.len();
+            }
             let agreed = voters
                 .iter()
                 .filter(|voter| **voter == id || peers.contains(voter));

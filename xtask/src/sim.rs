@@ -96,7 +96,9 @@ impl Flags {
             None if chance(seed, "lasting-or-incidents").chance(1, 2) => Plan::lasting(seed, self.duration),
             None => Plan::with_incidents(seed, self.duration),
         };
-        plan.with_drawn_priorities().without(&self.without())
+        plan.with_drawn_priorities()
+            .with_drawn_replicas()
+            .without(&self.without())
     }
 
     fn play(&self, seed: u64) -> Report {

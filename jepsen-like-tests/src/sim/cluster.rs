@@ -159,7 +159,7 @@ impl Cluster {
         trace: Trace,
     ) -> Self {
         let (power_cuts, mut cut) = mpsc::unbounded_channel();
-        let slots = (1..=plan.members + JOINERS_MAX).map(|id| {
+        let slots = (1..=plan.members + plan.replicas + JOINERS_MAX).map(|id| {
             Mutex::new(Slot {
                 id,
                 tenure: if id <= plan.members {
@@ -214,9 +214,16 @@ impl Cluster {
         present.map(|slot| slot.id).collect::<Vec<_>>().into_iter()
     }
 
+    /// Returns [`Self::members`] without the replicas: the members that vote, or are about to.
+    pub(super) fn voters(&self) -> std::vec::IntoIter<u64> {
+        let replicas = self.inner.plan.replica_ids();
+        let voters = self.members().filter(|member| !replicas.contains(member));
+        voters.collect::<Vec<_>>().into_iter()
+    }
+
     /// Returns the ids that new members can take, in order.
     pub(super) fn joiner_ids(&self) -> std::ops::RangeInclusive<u64> {
-        self.inner.plan.members + 1..=self.inner.slots.len() as u64
+        self.inner.plan.replica_ids().end() + 1..=self.inner.slots.len() as u64
     }
 
     /// Returns where `member` is between its addition and its removal.
@@ -384,6 +391,8 @@ impl Cluster {
         options.joined = member > self.inner.plan.members;
         options.strict_reconfig_check = self.inner.is_strict.load(Ordering::Relaxed);
         options.leader_priority = self.inner.plan.priority_of(member);
+        options.has_replica_flag = self.inner.plan.replica_ids().contains(&member);
+        options.max_learners += self.inner.plan.replicas;
         options.archives = self.inner.archiving.get().is_some();
         let fault = match Node::start_with(environment, self.config(member), options).await {
             Ok(node) => {

@@ -44,7 +44,7 @@ pub(super) async fn disturb(cluster: &Cluster, leader: u64, random: &mut Random)
     cluster.stop(leader);
     record_condition(cluster);
     // As many members as may stay down.
-    for _ in 0..cluster.members().len() / 2 {
+    for _ in 0..cluster.voters().len() / 2 {
         let moment = [Moment::Voted, Moment::Elected, Moment::Following][random.place(3)];
         let Ok(victim) = timeout(MOMENT_WAIT_MAX, first_at(cluster, moment, old_term)).await else {
             break;
@@ -70,14 +70,14 @@ pub(super) async fn disturb(cluster: &Cluster, leader: u64, random: &mut Random)
     cluster.members().for_each(|member| cluster.go_on(member));
 }
 
-/// Returns the first running member that passes `moment`.
+/// Returns the first running voter that passes `moment`.
 async fn first_at(cluster: &Cluster, moment: Moment, old_term: u64) -> u64 {
     let is_there = |member: &u64| {
         let status = cluster.node(*member).map(|node| node.status());
         !cluster.is_stopped(*member) && status.is_some_and(|status| moment.has_come(&status, old_term))
     };
     loop {
-        if let Some(member) = cluster.members().find(is_there) {
+        if let Some(member) = cluster.voters().find(is_there) {
             return member;
         }
         sleep(Duration::from_millis(1)).await;

@@ -19,7 +19,8 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 /// Runs the fault against the present leader, if there is one.
 pub async fn hold(cluster: &Cluster, random: &mut Random) {
     let Some(leader) = cluster.leader() else { return };
-    let followers: Vec<u64> = cluster.members().filter(|member| *member != leader).collect();
+    // The replicas keep their links to the leader, and go on responding to it.
+    let followers: Vec<u64> = cluster.voters().filter(|member| *member != leader).collect();
     let (network, plan) = (&cluster.inner.network, &cluster.inner.plan);
     for follower in &followers {
         network.cut(*follower, leader);

@@ -72,9 +72,9 @@ pub(super) async fn run(cluster: &Cluster, kind: FaultKind, random: &mut Random)
     }
 }
 
-/// Returns the members other than `leader`, in a random order.
+/// Returns the voters other than `leader`, in a random order.
 fn followers(cluster: &Cluster, leader: u64, random: &mut Random) -> Vec<u64> {
-    let mut followers: Vec<u64> = cluster.members().filter(|member| *member != leader).collect();
+    let mut followers: Vec<u64> = cluster.voters().filter(|member| *member != leader).collect();
     followers.sort_by_cached_key(|_| random.number());
     followers
 }

@@ -126,8 +126,8 @@ fn stall_disk(cluster: &Cluster, member: u64, fsync: Duration, random: &mut Rand
 
 /// Draws the directed links to cut. Most draws leave a connected quorum that `victim` is not part of.
 fn partition(cluster: &Cluster, victim: u64, random: &mut Random) -> BTreeSet<(u64, u64)> {
-    let mut quorum: Vec<u64> = cluster.members().filter(|member| *member != victim).collect();
-    while quorum.len() > cluster.members().len() / 2 + 1 {
+    let mut quorum: Vec<u64> = cluster.voters().filter(|member| *member != victim).collect();
+    while quorum.len() > cluster.voters().len() / 2 + 1 {
         quorum.remove(random.place(quorum.len()));
     }
     let bridge = quorum[random.place(quorum.len())];

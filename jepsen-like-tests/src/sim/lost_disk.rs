@@ -1,6 +1,6 @@
 //! Faults that start a member on an empty disk or on an old copy of its own.
 //!
-//! A disk is replaced only when every other member can tell: each has served a request from a life of the member that the
+//! A disk is replaced only when every other voter can tell: each has served a request from a life of the member that the
 //! replacement knows nothing of. One disk is replaced at a time. The member must stop with a clear error, must never help
 //! to elect a leader, and must be accepted again once its own disk is back.
 
@@ -32,7 +32,7 @@ pub async fn revert(cluster: &Cluster, member: u64, random: &mut Random) {
 
 /// Runs `member` on `disk`, which holds nothing of its lives after `life`.
 async fn replace(cluster: &Cluster, member: u64, disk: FaultyDisk, life: u64, random: &mut Random) {
-    let mut others: Vec<u64> = cluster.members().filter(|other| *other != member).collect();
+    let mut others: Vec<u64> = cluster.voters().filter(|other| *other != member).collect();
     let network = &cluster.inner.network;
     let can_tell = || {
         others

@@ -44,6 +44,7 @@ pub mod plan;
 mod probes;
 mod record;
 mod repeated;
+mod replicas;
 pub mod script;
 pub mod space;
 mod stability;
@@ -189,6 +190,7 @@ async fn simulate(plan: Plan, print: bool) -> Report {
     for member in 1..plan.members {
         cluster.start(member);
     }
+    replicas::join(&cluster).await;
     recorder.mark(Phase::Faults);
     let (load, watching) = (Executor::default().tasks(), Executor::default().tasks());
     let (late, delay) = (cluster.clone(), plan.late_start);
@@ -220,15 +222,17 @@ async fn simulate(plan: Plan, print: bool) -> Report {
         watching.spawn(async move { drop(report_changes.send(operator.run().await)) });
     }
     let mut changes = Changes::default();
-    let (end, mut log_bound) = (start + plan.duration, LogBound::default());
+    let (end, mut log_bound) = (Instant::now() + plan.duration, LogBound::default());
     while Instant::now() < end && invariants.violation().is_none() && panicked().is_none() {
         tokio::time::sleep(Duration::from_millis(200)).await;
         accusations.check(&cluster);
         log_bound.check(&cluster);
+        replicas::check(&cluster);
     }
     load.abort_all();
     let run = Run {
         voters: (1..=plan.members as u32).collect(),
+        replicas: plan.replica_ids().map(|id| id as u32).collect(),
         round_trip: plan.round_trip().as_nanos() as u64,
         conditions: recorder.conditions(),
         end: recorder.now(),

@@ -42,7 +42,7 @@ pub struct Changes {
 pub(super) struct Operator {
     cluster: Cluster,
     random: Random,
-    /// The members after the changes that are known to be made.
+    /// The members other than replicas, after the changes that are known to be made.
     members: BTreeSet<u64>,
     moved: BTreeSet<u64>,
     unused_ids: std::ops::RangeInclusive<u64>,
@@ -51,7 +51,7 @@ pub(super) struct Operator {
 
 impl Operator {
     pub(super) fn new(cluster: Cluster) -> Self {
-        let members: BTreeSet<u64> = cluster.members().collect();
+        let members: BTreeSet<u64> = cluster.voters().collect();
         Self {
             random: chance(cluster.inner.plan.seed, "operator"),
             changes: Changes {
@@ -256,14 +256,16 @@ impl Operator {
         Box::pin(self.make(change))
     }
 
-    /// Waits until some member has applied the names of exactly the expected members, all of them voters.
+    /// Waits until some member has applied the names of exactly the expected members, all of them voters, and lists
+    /// only the replicas besides.
     async fn settle(&self) {
         let has_settled = |node: Node| {
             let members = node.reader().members();
             let serving = members
                 .iter()
                 .filter(|member| !member.is_learner && !member.name.is_empty());
-            members.len() == self.members.len() && serving.map(|member| &member.id).eq(&self.members)
+            members.len() == self.members.len() + self.cluster.inner.plan.replicas as usize
+                && serving.map(|member| &member.id).eq(&self.members)
         };
         while !self
             .members
@@ -279,7 +281,7 @@ impl Operator {
     /// knows have left or moved.
     async fn expect_exits(&self) {
         let (cluster, deadline) = (&self.cluster, Instant::now() + EXIT_TIMEOUT);
-        for id in cluster.members().filter(|id| !self.members.contains(id)) {
+        for id in cluster.voters().filter(|id| !self.members.contains(id)) {
             let can_learn = || {
                 cluster.node(id).is_none_or(|node| {
                     let mut peers = node.peer_metrics().into_iter();

@@ -214,6 +214,8 @@ pub struct Plan {
     pub duration: Duration,
     /// Number of founding members.
     pub members: u64,
+    /// Number of replicas. They join before the clients and the faults begin.
+    pub replicas: u64,
     /// What can happen.
     pub faults: BTreeSet<FaultKind>,
     /// Mean time between two faults.
@@ -310,6 +312,20 @@ impl Plan {
         self
     }
 
+    /// Gives half of the plans one or two replicas. A plan with a late member gets none, because a replica can only join a complete cluster.
+    #[must_use]
+    pub fn with_drawn_replicas(mut self) -> Self {
+        if self.late_start.is_zero() {
+            self.replicas = [0, 0, 1, 2][chance(self.seed, "replicas").place(4)];
+        }
+        self
+    }
+
+    /// Returns the ids of the replicas, which follow those of the founding members.
+    pub fn replica_ids(&self) -> std::ops::RangeInclusive<u64> {
+        self.members + 1..=self.members + self.replicas
+    }
+
     /// Returns the priority of `member` as the leader.
     pub fn priority_of(&self, member: u64) -> LeaderPriority {
         let repeated = self.priorities.iter().cycle();
@@ -390,6 +406,7 @@ impl Plan {
             seed,
             duration,
             members,
+            replicas: 0,
             faults,
             fault_every: millis(&mut random, &[300, 1000, 3000, 8000]),
             links: LinkQuality {

@@ -67,7 +67,7 @@ pub(super) async fn run(cluster: &Cluster, first_leader: u64, random: &mut Rando
         let victim = match plan.seed % 3 {
             0 => first_leader,
             1 => cluster.leader().unwrap_or(first_leader),
-            _ => (first_leader - 1 + round) % plan.members + 1,
+            _ => (first_leader - 1 + round) % (plan.members + plan.replicas) + 1,
         };
         cluster
             .inner

@@ -8,6 +8,7 @@ use kelson_raft::error::{ChangeError, TransferError};
 use kelson_raft::health::MemberHealth;
 use kelson_raft::membership::MemberChange;
 use kelson_raft::node::{Node, NodeStatus};
+use kelson_storage::testing::{DiskError, FaultyDisk};
 use tokio::time::{sleep, timeout};
 
 use super::blocking::Stalls;
@@ -19,7 +20,7 @@ use super::operator::on_member;
 use super::plan::{FaultKind, Plan};
 use super::record::Recorder;
 use super::trace::Trace;
-use crate::history::{Outcome, Put, Range, Request, Response};
+use crate::history::{LeaseGrant, Outcome, Put, Range, Request, Response};
 
 /// Simulated time after which a step has failed.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -70,6 +71,7 @@ impl Script {
                 .for_each(|member| script.cluster.start(member));
             // The members publish their names and raise the feature level, which is not worth reading.
             sleep(Duration::from_secs(5)).await;
+            super::replicas::join(&script.cluster).await;
             trace.narrate();
             script.say("the cluster has started");
             steps(&script).await;
@@ -213,6 +215,41 @@ impl Script {
             call: Duration::ZERO,
         };
         self.cluster.set_stalls(member, stalls);
+    }
+
+    /// Makes the next call to the disk of `member` fail for lack of space.
+    pub fn fill_disk(&self, member: u64) {
+        self.cluster.fail_disk(member, 1, DiskError::Full);
+    }
+
+    /// Restarts `member` on an empty disk.
+    pub fn wipe_disk(&self, member: u64) {
+        self.cluster.replace_disk(member, FaultyDisk::new());
+        self.cluster.start(member);
+    }
+
+    /// Returns the number of bytes that the running member `from` has sent to its peer `to`.
+    pub fn sent_bytes(&self, from: u64, to: u64) -> u64 {
+        let peers = self.cluster.node(from).expect("the member runs").peer_metrics();
+        let (_, metrics) = peers.iter().find(|(id, _)| *id == to).expect("they are peers");
+        metrics.sent_bytes.get()
+    }
+
+    /// Grants a lease of `ttl` seconds through `member`.
+    pub async fn grant(&self, member: u64, ttl: i64) {
+        let grant = Request::LeaseGrant(LeaseGrant { id: 0, ttl });
+        self.call(member, grant).await.expect("the grant succeeds");
+    }
+
+    /// Whether the state of `member`, which must be running, holds a lease.
+    pub fn has_leases(&self, member: u64) -> bool {
+        !self
+            .cluster
+            .node(member)
+            .expect("the member runs")
+            .reader()
+            .leases()
+            .is_empty()
     }
 
     /// Stops the process of `member` until [`Script::thaw`].

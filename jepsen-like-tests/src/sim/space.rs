@@ -42,12 +42,16 @@ const SLOW_LINK_BYTES: u64 = 56 * 1024;
 /// Time after the load in which every member must have caught up.
 const RECOVERY: Duration = Duration::from_secs(150);
 
+/// The id of the replica, if there is one.
+const REPLICA: u64 = 4;
+const REPLICA_DISK_MIB: u64 = 4096;
+
 /// The conditions of one run.
 #[derive(Clone, Debug)]
 pub struct Setup {
     /// Decides the timing, and the members that clients use.
     pub seed: u64,
-    /// The size of each member's disk.
+    /// The size of each voter's disk.
     pub disk_mib: [u64; 3],
     /// The members' `--quota-backend-bytes`.
     pub quota_bytes: i64,
@@ -61,6 +65,8 @@ pub struct Setup {
     pub lists_freeze_for: Option<Duration>,
     /// Whether a follower needs a snapshot over a narrow link.
     pub has_slow_follower: bool,
+    /// Whether there is a replica with an ample disk, which is then the slow follower if there is one.
+    pub has_replica: bool,
 }
 
 impl Setup {
@@ -78,12 +84,21 @@ impl Setup {
                 .chance(2, 3)
                 .then(|| Duration::from_secs(10 + random.below(80))),
             has_slow_follower: random.chance(1, 2),
+            has_replica: random.chance(1, 3),
         }
+    }
+
+    /// Returns the size of the disk of `member`, in MiB.
+    fn disk_mib_of(&self, member: u64) -> u64 {
+        self.disk_mib
+            .get(member as usize - 1)
+            .copied()
+            .unwrap_or(REPLICA_DISK_MIB)
     }
 
     /// Whether the checker lets `member` stop on a full disk.
     fn may_fill(&self, member: u64) -> bool {
-        let own = self.disk_mib[member as usize - 1];
+        let own = self.disk_mib_of(member);
         let is_dispensable = self.disk_mib.iter().filter(|other| **other > own).count() == 2;
         KEYS * VALUE_BYTES * 100 >= (own << 20) * LIVE_PERCENT_MAX
             || (is_dispensable && !self.client_compacts)
@@ -110,7 +125,7 @@ pub struct Report {
 /// The members' volumes, and their settings about space.
 pub(super) struct Spaces {
     pub(super) setup: Setup,
-    volumes: [Volume; 3],
+    volumes: [Volume; 4],
 }
 
 impl Spaces {
@@ -142,6 +157,7 @@ pub fn run(setup: &Setup) -> Report {
 fn start(setup: &Setup) -> Cluster {
     let mut plan = Plan::with_short_faults(setup.seed, RECOVERY);
     plan.faults.clear();
+    plan.replicas = setup.has_replica.into();
     (plan.members, plan.clock_rates, plan.pre_vote) = (3, vec![100; 3], true);
     (plan.election_timeout, plan.read_delay) = (Duration::from_secs(1), Duration::ZERO);
     (plan.disk_latency, plan.disk_latency_min) = (Duration::from_millis(2), Duration::ZERO);
@@ -154,7 +170,7 @@ fn start(setup: &Setup) -> Cluster {
     let cluster = Cluster::new(plan, network, invariants, recorder, trace);
     cluster.inner.spaces.get_or_init(|| Spaces {
         setup: setup.clone(),
-        volumes: setup.disk_mib.map(|mib| Volume::new(mib << 20)),
+        volumes: [1, 2, 3, REPLICA].map(|member| Volume::new(setup.disk_mib_of(member) << 20)),
     });
     cluster.members().for_each(|member| cluster.start(member));
     cluster
@@ -163,8 +179,14 @@ fn start(setup: &Setup) -> Cluster {
 async fn simulate(cluster: &Cluster, setup: &Setup, report: &mut Report) -> Result<(), String> {
     let mut random = chance(setup.seed, "values");
     sleep(Duration::from_secs(10)).await;
+    super::replicas::join(cluster).await;
     let leader = cluster.leader().ok_or("no leader was elected")?;
-    let slow = setup.has_slow_follower.then_some(leader % 3 + 1);
+    let follower = if setup.has_replica {
+        REPLICA
+    } else {
+        leader % 3 + 1
+    };
+    let slow = setup.has_slow_follower.then_some(follower);
     slow.inspect(|slow| cluster.end(*slow, Death::Kill));
     for key in 0..KEYS {
         put(cluster, leader, key, &mut random).await?;

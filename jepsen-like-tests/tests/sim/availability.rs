@@ -118,3 +118,8 @@ fn stalled_disks_and_streamed_responses_are_the_same_run_twice() {
         assert_eq!(report.violation, None, "seed {seed}");
     }
 }
+
+#[test]
+fn replicas_serve_within_the_same_bound_as_voters() {
+    run(FaultKind::PartialPartition, |plan| Plan { replicas: 2, ..plan });
+}

@@ -24,6 +24,7 @@ mod incidents;
 mod links;
 mod priorities;
 mod regressions;
+mod replicas;
 mod scenarios;
 mod space;
 mod walkthroughs;
@@ -110,7 +111,8 @@ fn seeds_hold_every_promise() {
 
 #[test]
 fn a_read_in_the_instant_of_a_restart_can_be_of_either_process() {
-    assert_no_violation(756, 1, 60);
+    let report = sim::run(&Plan::of(756, Duration::from_secs(60)), false);
+    assert_eq!(report.violation, None);
 }
 
 /// So short that many worlds can be drawn: what goes wrong at a start, or in a rare mix, does so at once.
@@ -125,7 +127,10 @@ fn micro_seeds_hold_every_promise() {
 #[track_caller]
 fn assert_no_violation(first: u64, count: u64, seconds: u64) -> u64 {
     let reports = play(first..first + count, |seed| {
-        sim::run(&Plan::of(seed, Duration::from_secs(seconds)), false)
+        sim::run(
+            &Plan::of(seed, Duration::from_secs(seconds)).with_drawn_replicas(),
+            false,
+        )
     });
     let mut failed = String::new();
     for (seed, report) in &reports {
@@ -149,7 +154,7 @@ fn assert_no_violation(first: u64, count: u64, seconds: u64) -> u64 {
 fn a_seed_is_the_same_run_twice() {
     let count = setting("KELSON_SIM_TWICE", SEEDS_TWICE.get());
     let reports = play(100_000..100_000 + count, |seed| {
-        let plan = Plan::of(seed, DURATION / 2);
+        let plan = Plan::of(seed, DURATION / 2).with_drawn_replicas();
         let first = sim::run(&plan, false);
         let second = sim::run(&plan, false);
         assert_eq!(first.trace, second.trace, "seed {seed} is not the same run twice");

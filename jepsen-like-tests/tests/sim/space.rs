@@ -23,6 +23,7 @@ fn run(disk_mib: [u64; 3], adjust: impl FnOnce(&mut Setup)) -> Report {
         write_pause: Duration::from_millis(100),
         lists_freeze_for: None,
         has_slow_follower: false,
+        has_replica: false,
     };
     adjust(&mut setup);
     let report = space::run(&setup);
@@ -107,4 +108,16 @@ fn without_the_flag_a_burst_raises_the_alarm_and_a_compaction_clears_it() {
         (setup.compacts_near_quota, setup.write_pause) = (false, Duration::ZERO)
     });
     assert!(!report.has_compacted && report.refused_writes > 0);
+}
+
+#[test]
+fn the_snapshot_of_a_slow_replica_is_given_up_before_it_fills_the_disk_of_a_voter() {
+    let report = run([14; 3], |setup| {
+        (setup.has_replica, setup.has_slow_follower, setup.client_compacts) = (true, true, true);
+    });
+    // The one death is the kill after which the replica needs a snapshot.
+    assert_eq!(
+        (report.failed_snapshots, report.refused_writes, report.deaths),
+        (1, 0, 1)
+    );
 }

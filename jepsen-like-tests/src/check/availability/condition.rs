@@ -82,20 +82,20 @@ impl Condition {
             })
     }
 
-    /// Returns, for each healthy member that is linked to a quorum and so can lead, the members that it would serve:
-    /// itself and those linked to it.
-    pub(super) fn served_by_each_leader(&self, voters: &Members) -> Vec<Members> {
+    /// Returns, for each healthy voter that is linked to a quorum and so can lead, the members that it would serve:
+    /// itself, and the voters and replicas linked to it.
+    pub(super) fn served_by_each_leader(&self, voters: &Members, replicas: &Members) -> Vec<Members> {
         let leaders = voters.iter().filter(|leader| self.is_healthy(**leader));
         let linked = |leader: &u32| -> Members {
             voters
-                .iter()
+                .union(replicas)
                 .copied()
                 .filter(|other| self.are_linked(*leader, *other))
                 .collect()
         };
         leaders
             .map(linked)
-            .filter(|linked| linked.len() > voters.len() / 2)
+            .filter(|linked| linked.intersection(voters).count() > voters.len() / 2)
             .collect()
     }
 }

@@ -5,6 +5,8 @@
 //! of them must not expire, and time in which no one has a quorum does not count against it. The checker assumes that
 //! every member receives such calls all the time.
 //!
+//! A healthy replica that is linked to the leader must serve within the same bound. No fault of a replica excuses a voter.
+//!
 //! A slow disk is not a dead one. The run is checked once with all slow disks counted as bad, and again for each duration
 //! of an fsync, with the disks up to that duration counted as healthy and the period extended by [`slow_allowance`].
 //!
@@ -47,6 +49,8 @@ pub fn slow_allowance(fsync: u64, round_trip: u64) -> u64 {
 pub struct Run {
     /// The voters.
     pub voters: Members,
+    /// The replicas, which serve clients and count towards no quorum.
+    pub replicas: Members,
     /// Longest round trip between two members, in nanoseconds.
     pub round_trip: u64,
     /// Each condition with its start in nanoseconds, in order. Nothing is required before the first.
@@ -100,7 +104,7 @@ impl Run {
             return None;
         }
         let mut choices: Vec<Members> = during()
-            .flat_map(|condition| condition.served_by_each_leader(&self.voters))
+            .flat_map(|condition| condition.served_by_each_leader(&self.voters, &self.replicas))
             .collect();
         for members in &mut choices {
             members.retain(|member| faults.is_healthy(*member));

@@ -9,6 +9,7 @@ const SERVICES: [Service; 3] = [Service::Write, Service::LinearizableRead, Servi
 fn run(voters: u32, fault: Condition) -> Run {
     Run {
         voters: (1..=voters).collect(),
+        replicas: Members::new(),
         round_trip: 0,
         conditions: vec![(0, Condition::default()), (10 * SECOND, fault)],
         end: 60 * SECOND,
@@ -55,7 +56,7 @@ fn probes(run: &Run, fails: impl Fn(u32, Service, u64) -> bool) -> Vec<Operation
     for second in 0..60 {
         for (member, service) in run
             .voters
-            .iter()
+            .union(&run.replicas)
             .flat_map(|member| SERVICES.map(|service| (*member, service)))
         {
             let (request, outcome) = match service {
@@ -287,4 +288,20 @@ fn a_lease_must_survive_while_no_one_has_a_quorum() {
             .extend([(20 * SECOND, fault), (27 * SECOND, Condition::default())]);
         assert_eq!(check(&lose_lease(&run, 2), &run).0.is_pass(), passes, "{run:?}");
     }
+}
+
+#[test]
+fn a_linked_replica_must_serve_and_no_replica_counts_towards_the_quorum() {
+    let with_replicas = |fault| Run {
+        replicas: [4, 5].into(),
+        ..run(3, fault)
+    };
+    assert!(!passes_without(&with_replicas(bad_disks(&[1])), &[4]));
+    assert!(passes_without(
+        &with_replicas(cut(&[(1, 4), (2, 4), (3, 4)])),
+        &[4]
+    ));
+    assert!(passes_without(&with_replicas(bad_disks(&[1, 4, 5])), &[1, 4, 5]));
+    assert!(!passes_without(&with_replicas(bad_disks(&[1, 4, 5])), &[2]));
+    assert!(!passes_without(&with_replicas(cut(&[(1, 2), (1, 3)])), &[2, 3]));
 }
