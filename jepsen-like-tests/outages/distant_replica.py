@@ -8,6 +8,7 @@ It needs what suite.py needs.
 
 import argparse
 import json
+import os
 import re
 import shutil
 import statistics
@@ -79,7 +80,10 @@ def check_doctor(binary: Path, replica: Server) -> None:
 def measure(options: argparse.Namespace) -> dict[str, list[list[float]]]:
     """Returns the latencies of each round, by the name of the figure."""
     near, far = Host(0), Host(1)
-    Router([near, far]).round_trip_seconds = ROUND_TRIP_SECONDS
+    if options.idle_replica:
+        # The router's thread and the replica inherit the policy from the host's thread.
+        far.call(lambda: os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0)))
+    far.call(lambda: Router([near, far])).round_trip_seconds = ROUND_TRIP_SECONDS
     Path("far").mkdir()
     command("mount", "-t", "tmpfs", "far", "far")
     voters, replica = [Server(number, near) for number in range(3)], Server(3, far)
@@ -117,6 +121,7 @@ def main() -> None:
     parser.add_argument("bench", type=lambda path: Path(path).resolve(), help="the binary kelson-bench")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=int, default=4, help="the length of each load")
+    parser.add_argument("--idle-replica", action="store_true", help="give the replica and the router only the CPU time that the voters leave")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as scratch, Sandboxes() as sandboxes:
         rounds = sandboxes.call(measure, options, Path(scratch, "run"))
