@@ -42,6 +42,7 @@ pub enum Subcommand {
         servers: Vec<String>,
         rates: Vec<u64>,
         seconds: u64,
+        runs: usize,
         directory: PathBuf,
     },
     Kubernetes(kubernetes::Plan),
@@ -81,6 +82,7 @@ pub fn parse(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> an
         "sweep" => Subcommand::Sweep {
             servers: flags.servers(),
             rates: flags.list("rates")?,
+            runs: flags.value("runs")?,
             seconds: flags.value("seconds")?,
             directory: flags.value("dir")?,
         },
@@ -375,11 +377,12 @@ fn growth_plan(flags: Flags<'_>) -> anyhow::Result<growth::Plan> {
 
 fn sweep_command() -> Command {
     Command::new("sweep")
-        .about("Measure put latency at a series of fixed rates; writes latency.svg")
+        .about("Measure put latency at a series of fixed rates; writes latency.svg and stalls.txt")
         .args([
             server_flag(),
             flag("rates", "N,...", "Puts per second, ascending").default_value(default_of(&sweep::RATES)),
-            flag("seconds", "N", "Duration of each rate").default_value("10"),
+            flag("seconds", "N", "Duration of each run").default_value("10"),
+            flag("runs", "N", "Runs at each rate").default_value("1"),
             directory_flag(),
         ])
 }

@@ -1,6 +1,6 @@
 //! [`Counts`]: what callgrind counts in the members of a [`Cluster`] that runs under it.
 
-use std::ops::AddAssign;
+use std::iter::Sum;
 
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
@@ -29,21 +29,27 @@ pub struct Counts {
     pub allocations: f64,
     /// System calls, without reads of the clock, which enter the kernel only under valgrind.
     pub system_calls: f64,
+    /// Voluntary context switches. Valgrind distorts them, so they come from a run without it; 0 if there was none.
+    #[serde(default)]
+    pub wake_ups: f64,
 }
 
-impl AddAssign for Counts {
-    fn add_assign(&mut self, other: Self) {
-        self.instructions += other.instructions;
-        self.allocations += other.allocations;
-        self.system_calls += other.system_calls;
+impl Sum for Counts {
+    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
+        all.fold(Self::default(), |sum, next| Self {
+            instructions: sum.instructions + next.instructions,
+            allocations: sum.allocations + next.allocations,
+            system_calls: sum.system_calls + next.system_calls,
+            wake_ups: sum.wake_ups + next.wake_ups,
+        })
     }
 }
 
 impl Cluster {
-    /// Returns the work of all members since the previous call, or since they started. Their profiles
+    /// Returns the work of each member since the previous call, or since it started. The profiles
     /// are kept as `NAME-MEMBER.callgrind` in the directory that holds the cluster's.
-    pub async fn take_counts(&self, name: &str) -> anyhow::Result<Counts> {
-        let mut sum = Counts::default();
+    pub async fn take_counts(&self, name: &str) -> anyhow::Result<Vec<Counts>> {
+        let mut counts = vec![Counts::default(); self.members.len()];
         for member in &self.members {
             let mut dump = Command::new("vgdb");
             dump.arg(format!("--pid={}", member.process()?.pid())).arg("dump");
@@ -59,12 +65,14 @@ impl Cluster {
         for entry in std::fs::read_dir(self.directory.path())? {
             let path = entry?.path();
             let dumped = path.with_extension("");
-            if let Some(member) = self
+            if let Some((member, counts)) = self
                 .members
                 .iter()
-                .find(|member| member.launch.profile() == dumped)
+                .zip(&mut counts)
+                .find(|(member, _)| member.launch.profile() == dumped)
             {
-                sum += parse(&std::fs::read_to_string(&path)?).with_context(|| path.display().to_string())?;
+                *counts =
+                    parse(&std::fs::read_to_string(&path)?).with_context(|| path.display().to_string())?;
                 let kept = format!("{name}-{}.callgrind", member.launch.name);
                 std::fs::rename(&path, self.directory.path().with_file_name(kept))?;
                 profiles += 1;
@@ -74,7 +82,7 @@ impl Cluster {
             profiles == self.members.len(),
             "callgrind wrote {profiles} profiles"
         );
-        Ok(sum)
+        Ok(counts)
     }
 }
 
@@ -111,6 +119,7 @@ fn parse(profile: &str) -> anyhow::Result<Counts> {
         instructions: total("Ir")?,
         allocations,
         system_calls: total("sysCount")? - clock_reads,
+        wake_ups: 0.0,
     })
 }
 
@@ -127,6 +136,7 @@ mod tests {
             instructions: 900.0,
             allocations: 5.0,
             system_calls: 7.0,
+            wake_ups: 0.0,
         };
         assert_eq!(parse(profile).unwrap(), expected);
         parse("events: Ir\ntotals: 900\n").unwrap_err();

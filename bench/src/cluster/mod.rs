@@ -84,6 +84,11 @@ impl Cluster {
         ThreadTimes::of(&self.members[member].process()?)
     }
 
+    /// Returns the processes of the members, in their order.
+    pub(crate) fn processes(&self) -> anyhow::Result<Vec<procfs::process::Process>> {
+        self.members.iter().map(Server::process).collect()
+    }
+
     /// Kills a member as kill -9 does, starts it again, and returns the time until it served.
     pub async fn crash_and_recover(&mut self, member: usize) -> anyhow::Result<Duration> {
         self.members[member].restart().await

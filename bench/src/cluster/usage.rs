@@ -29,6 +29,12 @@ pub(crate) fn cpu_of(process: &Process) -> anyhow::Result<Duration> {
     Ok(duration_of(stat.utime + stat.stime))
 }
 
+/// Returns how often the present threads of `process` have gone to sleep, and so had to be woken.
+pub(crate) fn wake_ups_of(process: &Process) -> anyhow::Result<u64> {
+    let threads = process.tasks()?.filter_map(|task| task.ok()?.status().ok());
+    Ok(threads.filter_map(|status| status.voluntary_ctxt_switches).sum())
+}
+
 /// The CPU time of a Kelson member, and of those of its threads that exist only once.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ThreadTimes {

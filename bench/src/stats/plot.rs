@@ -42,6 +42,8 @@ pub struct Line {
     pub name: String,
     /// In the order in which they are joined.
     pub points: Vec<(f64, f64)>,
+    /// Vertical bars, each with its position and its two ends.
+    pub ranges: Vec<(f64, [f64; 2])>,
 }
 
 /// What went on at some times: a bar for each.
@@ -156,7 +158,12 @@ impl fmt::Display for Plot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let points = || self.lines.iter().flat_map(|line| &line.points);
         let x = Ruler::of(self.x.scale, points().map(|point| point.0));
-        let y = Ruler::of(self.y.scale, points().map(|point| point.1));
+        let ends = self
+            .lines
+            .iter()
+            .flat_map(|line| &line.ranges)
+            .flat_map(|(_, ends)| *ends);
+        let y = Ruler::of(self.y.scale, points().map(|point| point.1).chain(ends));
         #[expect(clippy::cast_precision_loss, reason = "a few rows")]
         let top = TOP + ROW * self.times.len() as f64;
         let (wide, high) = (WIDTH - LEFT - RIGHT, HEIGHT - top - BOTTOM);
@@ -241,6 +248,11 @@ impl fmt::Display for Plot {
                     "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"4\" fill=\"{colour}\"/>"
                 )?;
             }
+            for (x, ends) in &line.ranges {
+                if let (Some(x), [Some(low), Some(high)]) = (at_x(*x), ends.map(at_y)) {
+                    write!(path, "M{x:.1} {low:.1}h-4h8h-4V{high:.1}h-4h8")?;
+                }
+            }
             #[expect(clippy::cast_precision_loss, reason = "up to four lines")]
             let legend = LEFT + 12.0 + 170.0 * place as f64;
             writeln!(
@@ -288,10 +300,12 @@ mod tests {
             },
             lines: vec![
                 Line {
+                    ranges: vec![(1.0, [1.0, 1000.0])],
                     name: "a".to_owned(),
                     points: vec![(1.0, 2.0), (2.0, 0.0), (3.0, 30.0)],
                 },
                 Line {
+                    ranges: Vec::new(),
                     name: "none".to_owned(),
                     points: Vec::new(),
                 },
@@ -305,6 +319,10 @@ mod tests {
         assert!(svg.contains("put &lt;latency&gt; &amp; load"), "{svg}");
         // What cannot be shown on a logarithmic axis is left out.
         assert_eq!(svg.matches("<circle").count(), 2, "{svg}");
+        assert!(
+            svg.contains(" 380.0h-4h8h-4V68.0"),
+            "the range spans the axis: {svg}"
+        );
         // One bar each, besides the paper.
         assert_eq!(svg.matches("<rect").count(), 3, "{svg}");
         assert!(svg.contains("a &amp; b"), "{svg}");

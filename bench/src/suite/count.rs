@@ -23,6 +23,7 @@ use crate::client::connection::{self, Channel};
 use crate::cluster::Cluster;
 use crate::cluster::callgrind::Counts;
 use crate::cluster::setup::Setup;
+use crate::cluster::usage::wake_ups_of;
 use crate::workload::{txn, values};
 
 /// Requests of each kind that are counted, and the time from one to the next.
@@ -48,6 +49,8 @@ const NODE_LEASE_BYTES: usize = 800;
 /// The factor above a recorded figure at which the check fails.
 const TOLERANCE: f64 = 1.05;
 
+/// The same for wake-ups, which also depend on the disk and on the scheduler.
+const WAKE_UP_TOLERANCE: f64 = 1.5;
 /// The increase that never fails. A watch event's few allocations and system calls are the difference of two much larger
 /// counts, and vary by more than the tolerance; a real loss adds a whole one.
 const SLACK: f64 = 0.5;
@@ -96,7 +99,7 @@ pub async fn run(plan: &Plan) -> anyhow::Result<()> {
     }
     anyhow::ensure!(
         grown.is_empty(),
-        "more than {TOLERANCE} times the figure in {path}: {}. If the cost is intended, run with --record true",
+        "too far above the figure in {path}: {}. If the cost is intended, run with --record true",
         grown.join(", ")
     );
     Ok(())
@@ -106,20 +109,26 @@ pub async fn run(plan: &Plan) -> anyhow::Result<()> {
 fn report(figures: &Figures, recorded: &Figures) -> Vec<String> {
     let columns = |counts: Counts| {
         [
-            ("instructions", counts.instructions),
-            ("allocations", counts.allocations),
-            ("system calls", counts.system_calls),
+            ("instructions", counts.instructions, TOLERANCE),
+            ("allocations", counts.allocations, TOLERANCE),
+            ("system calls", counts.system_calls, TOLERANCE),
+            ("wake-ups", counts.wake_ups, WAKE_UP_TOLERANCE),
         ]
     };
     let mut grown = Vec::new();
-    println!("| request | instructions | allocations | system calls |\n|---|--:|--:|--:|");
+    println!("| request | instructions | allocations | system calls | wake-ups |\n|---|--:|--:|--:|--:|");
     for (request, counts) in figures {
         print!("| {request} |");
         let recorded = recorded.get(request).copied().unwrap_or_default();
-        for ((what, count), (_, before)) in columns(*counts).into_iter().zip(columns(recorded)) {
+        for ((what, count, tolerance), (_, before, _)) in columns(*counts).into_iter().zip(columns(recorded))
+        {
+            if count == 0.0 {
+                print!(" |");
+                continue;
+            }
             let change = (before > 0.0).then(|| format!(" ({:+.1}%)", (count / before - 1.0) * 100.0));
             print!(" {count}{} |", change.unwrap_or_default());
-            if count > (before * TOLERANCE).max(before + SLACK) {
+            if count > (before * tolerance).max(before + SLACK) {
                 grown.push(format!("{what} per {request}"));
             }
         }
@@ -128,26 +137,56 @@ fn report(figures: &Figures, recorded: &Figures) -> Vec<String> {
     grown
 }
 
-async fn measure(plan: &Plan) -> anyhow::Result<Figures> {
+/// Starts three members. Returns them with the index of the leader, and a connection to it.
+async fn start(plan: &Plan, callgrind: bool) -> anyhow::Result<(Cluster, usize, Channel)> {
     std::fs::create_dir_all(&plan.directory)?;
     let setup = Setup {
-        callgrind: true,
+        callgrind,
         // The default depends on the number of cores.
         workers: Some(0),
         ..Setup::of(3)
     };
     let cluster = Cluster::start_with(&plan.server, setup, &plan.directory).await?;
-    let leader = cluster.endpoints().swap_remove(cluster.leader().await?);
-    let channel = connection::connect(&[leader], 1).await?.swap_remove(0);
-    let kv = || KvClient::new(channel.clone());
-    let put = async |number| {
-        let request = PutRequest {
-            key: key("key", number),
-            value: values::random(VALUE_BYTES).into(),
-            ..PutRequest::default()
-        };
-        Ok(kv().put(request).await.map(drop)?)
+    let leader = cluster.leader().await?;
+    let channel = connection::connect(&cluster.endpoints()[leader..=leader], 1)
+        .await?
+        .swap_remove(0);
+    Ok((cluster, leader, channel))
+}
+
+async fn put(channel: &Channel, number: u32) -> anyhow::Result<()> {
+    let request = PutRequest {
+        key: key("key", number),
+        value: values::random(VALUE_BYTES).into(),
+        ..PutRequest::default()
     };
+    Ok(KvClient::new(channel.clone()).put(request).await.map(drop)?)
+}
+
+/// Returns the wake-ups of each member during [`REQUESTS`] puts without callgrind, beginning with the leader.
+async fn wake_ups(plan: &Plan) -> anyhow::Result<Vec<f64>> {
+    let (cluster, leader, channel) = start(plan, false).await?;
+    let mut members = cluster.processes()?;
+    members.swap(0, leader);
+    // A thread takes its count with it, so those of the start must have ended.
+    tokio::time::sleep(2 * SETTLING).await;
+    let before: Vec<_> = members.iter().map(wake_ups_of).collect();
+    let mut pace = tokio::time::interval(PERIOD);
+    for number in 0..REQUESTS {
+        pace.tick().await;
+        put(&channel, number).await?;
+    }
+    let since = |(member, before): (_, anyhow::Result<u64>)| {
+        Ok(u32::try_from(wake_ups_of(member)?.saturating_sub(before?))?.into())
+    };
+    members.iter().zip(before).map(since).collect()
+}
+
+async fn measure(plan: &Plan) -> anyhow::Result<Figures> {
+    let wake_ups = wake_ups(plan).await?;
+    let (cluster, leader, channel) = start(plan, true).await?;
+    let kv = || KvClient::new(channel.clone());
+    let put = async |number| put(&channel, number).await;
     let get = async |number| {
         let request = RangeRequest {
             key: key("key", number),
@@ -169,7 +208,7 @@ async fn measure(plan: &Plan) -> anyhow::Result<Figures> {
         anyhow::ensure!(succeeded, "a renewal met a conflict");
         Ok(())
     };
-    let puts = count(&cluster, "put", put).await?;
+    let mut puts = count(&cluster, "put", put).await?;
     let gets = count(&cluster, "get", get).await?;
     let renewals = count(&cluster, "renewal", renew).await?;
     let mut watchers = Vec::new();
@@ -185,21 +224,30 @@ async fn measure(plan: &Plan) -> anyhow::Result<Figures> {
         Ok(())
     };
     let watched = count(&cluster, "watched-put", watched_put).await?;
-    let none = Counts::default();
+    let event = each(&watched, &puts, REQUESTS * WATCHERS);
+    puts.swap(0, leader);
+    for (counts, wake_ups) in puts.iter_mut().zip(wake_ups) {
+        counts.wake_ups = wake_ups;
+    }
     Ok(Figures::from([
-        ("put".to_owned(), each(puts, none, REQUESTS)),
-        ("get".to_owned(), each(gets, none, REQUESTS)),
-        ("renewal".to_owned(), each(renewals, none, REQUESTS)),
-        ("watch event".to_owned(), each(watched, puts, REQUESTS * WATCHERS)),
+        ("put".to_owned(), each(&puts, &[], REQUESTS)),
+        ("put on the leader".to_owned(), each(&puts[..1], &[], REQUESTS)),
+        (
+            "put on a follower".to_owned(),
+            each(&puts[1..], &[], 2 * REQUESTS),
+        ),
+        ("get".to_owned(), each(&gets, &[], REQUESTS)),
+        ("renewal".to_owned(), each(&renewals, &[], REQUESTS)),
+        ("watch event".to_owned(), event),
     ]))
 }
 
-/// Returns the work of [`REQUESTS`] calls of `request`, which gets their numbers. `name` is that of the profiles.
+/// Returns each member's work for [`REQUESTS`] calls of `request`, which gets their numbers. `name` is that of the profiles.
 async fn count(
     cluster: &Cluster,
     name: &str,
     mut request: impl AsyncFnMut(u32) -> anyhow::Result<()>,
-) -> anyhow::Result<Counts> {
+) -> anyhow::Result<Vec<Counts>> {
     for number in 0..WARM_UP_REQUESTS {
         request(number).await?;
     }
@@ -220,12 +268,14 @@ async fn count(
 }
 
 /// Returns the share of each of `requests` in what `total` has more than `base`, to two decimals.
-fn each(total: Counts, base: Counts, requests: u32) -> Counts {
+fn each(total: &[Counts], base: &[Counts], requests: u32) -> Counts {
+    let [total, base] = [total, base].map(|members| members.iter().copied().sum::<Counts>());
     let share = |total: f64, base: f64| ((total - base) / f64::from(requests) * 100.0).round() / 100.0;
     Counts {
         instructions: share(total.instructions, base.instructions).round(),
         allocations: share(total.allocations, base.allocations),
         system_calls: share(total.system_calls, base.system_calls),
+        wake_ups: share(total.wake_ups, base.wake_ups),
     }
 }
 
@@ -264,6 +314,7 @@ mod tests {
                 instructions,
                 allocations,
                 system_calls,
+                wake_ups: 20.0,
             };
             Figures::from([("put".to_owned(), counts)])
         };
@@ -274,6 +325,6 @@ mod tests {
             ["instructions per put", "system calls per put"]
         );
         assert_eq!(report(&put(1.0, 3.8, 0.2), &put(1.0, 3.4, 0.1)), [""; 0]);
-        assert_eq!(report(&recorded, &Figures::new()).len(), 3);
+        assert_eq!(report(&recorded, &Figures::new()).len(), 4);
     }
 }

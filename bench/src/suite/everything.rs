@@ -19,7 +19,7 @@ pub async fn measure(plan: &compare::Plan, time: Duration) -> anyhow::Result<()>
     let end = Instant::now() + time;
     let (servers, directory) = ([plan.a.clone(), plan.b.clone()], &plan.directory);
     let mut report = compare::compare(plan).await?;
-    sweep::compare(&servers, &sweep::RATES, SWEEP_SECONDS, directory).await?;
+    sweep::compare(&servers, &sweep::RATES, SWEEP_SECONDS, 1, directory).await?;
     let history = Growing::Revisions {
         keys: growth::HISTORY_KEYS,
     };

@@ -112,6 +112,7 @@ impl Growth {
         for (file, title, label, value) in PICTURES {
             let place = |point: &Point| (point.size as f64, value(point));
             let lines = self.curves.iter().map(|curve| Line {
+                ranges: Vec::new(),
                 name: curve.server.clone(),
                 points: curve.points.iter().map(place).collect(),
             });

@@ -433,6 +433,7 @@ fn draw(all: &[(String, Vec<Slice>)], directory: &Path) -> anyhow::Result<()> {
     ];
     for (file, title, label, scale, value) in pictures {
         let lines = all.iter().map(|(name, slices)| Line {
+            ranges: Vec::new(),
             name: name.clone(),
             points: slices
                 .iter()
@@ -505,6 +506,7 @@ fn close_up(name: &str, slice: &Slice) -> Plot {
             scale: Scale::Logarithmic,
         },
         lines: vec![Line {
+            ranges: Vec::new(),
             name: name.to_owned(),
             points: longest.collect(),
         }],

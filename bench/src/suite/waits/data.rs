@@ -14,7 +14,7 @@ use crate::workload::values::Values::{self, Compressible, Random};
 use crate::workload::watchers::watch_prefix;
 
 /// Keys with a common prefix and values of one size.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Table {
     pub(super) prefix: &'static str,
     pub(super) keys: usize,
@@ -58,7 +58,19 @@ pub(super) const CHURN: Table = Table {
     ..Table::new("/churn/", 3000, 5000, &[Compressible, Random])
 };
 
+/// Two versions of 14,000 values of 300 B, compressible and random.
+pub(super) const SHORT: [Table; 2] = [Table::shape(300, &[Compressible]), Table::shape(300, &[Random])];
+/// Two versions of 14,000 values of 4,000 B, compressible and random. Each table has 112 MB.
+pub(super) const LONG: [Table; 2] = [Table::shape(4000, &[Compressible]), Table::shape(4000, &[Random])];
+
 impl Table {
+    const fn shape(value_bytes: usize, kinds: &'static [Values]) -> Self {
+        Self {
+            versions: 2,
+            ..Self::new("/shape/", 14_000, value_bytes, kinds)
+        }
+    }
+
     const fn new(prefix: &'static str, keys: usize, value_bytes: usize, kinds: &'static [Values]) -> Self {
         Self {
             prefix,

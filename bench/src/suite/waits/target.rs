@@ -27,6 +27,8 @@ pub(super) enum Fixture {
     History,
     /// Three members with 110 MB.
     Replicated,
+    /// One member with one table.
+    Only(&'static Table),
 }
 
 impl Fixture {
@@ -36,6 +38,7 @@ impl Fixture {
             Self::Small => &[CONFIG],
             Self::Large | Self::Replicated => &[CONFIG, PODS, SECRETS, NAMES, MANIFESTS, BLOBS, NODES],
             Self::History => &[CONFIG, CHURN],
+            Self::Only(table) => std::slice::from_ref(table),
         }
     }
 

@@ -33,6 +33,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
         Scenario::one("100 puts to a follower one by one", DIRECT, async |t| puts(&follower(t).await?, 100, Random, 256).await),
         Scenario::one("100 puts that are each read on a follower", DIRECT, read_own_writes),
         Scenario::steps(["a put until its event on a follower", "a progress request to a follower"], DIRECT, watch_on_follower),
+        Scenario::one("200 puts one by one, each until its event on a follower", IDLE, async |t| watch::successive_events(&follower(t).await?, &t.channel, 200).await),
         Scenario::steps(["LeaseGrant on a follower", "LeaseKeepAlive on a follower", "LeaseTimeToLive on a follower", "LeaseRevoke on a follower"], IDLE, async |t| lease::lifecycle(&follower(t).await?, 1).await),
         Scenario::steps(["member add --learner", "member list", "member update", "member remove of a learner"], DIRECT, async |t| add_and_remove(t, true).await),
         Scenario::steps(["member add", "member remove of an unstarted member"], IDLE, async |t| add_and_remove(t, false).await.map(|[add, .., remove]| [add, remove])),

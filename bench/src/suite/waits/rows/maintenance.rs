@@ -137,7 +137,7 @@ async fn hash(target: &mut Target) -> anyhow::Result<Duration> {
 }
 
 /// Times HashKV at the revision of a new put.
-async fn hash_kv(target: &mut Target) -> anyhow::Result<Duration> {
+pub(super) async fn hash_kv(target: &mut Target) -> anyhow::Result<Duration> {
     let revision = put(&target.channel, "/hashed", "value").await?;
     hash_kv_at(target, revision).await
 }

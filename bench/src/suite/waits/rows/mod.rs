@@ -10,11 +10,13 @@ mod lease;
 mod maintenance;
 mod process;
 mod read;
+mod shapes;
 mod watch;
 mod write;
 
+use super::data::{LONG, SHORT};
 use super::scenario::Group;
-use super::target::Fixture::{History, Large, Replicated, Small};
+use super::target::Fixture::{History, Large, Only, Replicated, Small};
 
 /// Returns all groups in the order of the run.
 ///
@@ -35,6 +37,10 @@ pub(super) fn groups() -> Vec<Group> {
         ("small-member", Small, process::on_small_member()),
         ("auth", Small, auth::scenarios()),
         ("small-member", Small, compaction::on_small_member()),
+        ("short-compressible-values", Only(&SHORT[0]), shapes::scenarios()),
+        ("short-random-values", Only(&SHORT[1]), shapes::scenarios()),
+        ("long-compressible-values", Only(&LONG[0]), shapes::scenarios()),
+        ("long-random-values", Only(&LONG[1]), shapes::scenarios()),
         ("catch-up", History, catch_up::scenarios()),
         ("catch-up-delay", History, catch_up::delays()),
         ("cluster", Replicated, cluster::scenarios()),

@@ -42,11 +42,11 @@ pub(super) fn scenarios() -> Vec<Scenario> {
         Scenario::one("RangeStream of 40 MB", LOCAL, range_stream),
         Scenario::one("a list of 40 MB at an old revision", DIRECT, async |t| old_list(t, PODS).await),
         Scenario::one("a list of 4 MB of overwritten values", IDLE, async |t| old_list(t, NODES).await),
-        Scenario::one("a list of 40 MB sorted by value", IDLE, async |t| sorted(t, SortTarget::Value, 0).await),
-        Scenario::one("the top 10 of 40 MB sorted by value", IDLE, async |t| sorted(t, SortTarget::Value, 10).await),
-        Scenario::one("a list of 40 MB sorted by mod revision", IDLE, async |t| sorted(t, SortTarget::Mod, 0).await),
-        Scenario::one("the top 10 of 40 MB sorted by create revision", IDLE, async |t| sorted(t, SortTarget::Create, 10).await),
-        Scenario::one("a list of 40 MB sorted by descending key", IDLE, async |t| sorted(t, SortTarget::Key, 0).await),
+        Scenario::one("a list of 40 MB sorted by value", IDLE, async |t| sorted_list(t, PODS, SortTarget::Value, 0).await),
+        Scenario::one("the top 10 of 40 MB sorted by value", IDLE, async |t| sorted_list(t, PODS, SortTarget::Value, 10).await),
+        Scenario::one("a list of 40 MB sorted by mod revision", IDLE, async |t| sorted_list(t, PODS, SortTarget::Mod, 0).await),
+        Scenario::one("the top 10 of 40 MB sorted by create revision", IDLE, async |t| sorted_list(t, PODS, SortTarget::Create, 10).await),
+        Scenario::one("a list of 40 MB sorted by descending key", IDLE, async |t| sorted_list(t, PODS, SortTarget::Key, 0).await),
         Scenario::one("a list of 40 MB filtered by mod revision", IDLE, filtered),
         Scenario::one("keys_only of 20000 keys", DIRECT, async |t| keys_only(t, PODS).await),
         Scenario::one("keys_only of 50000 small keys", IDLE, async |t| keys_only(t, NAMES).await),
@@ -152,17 +152,22 @@ async fn old_list(target: &Target, table: Table) -> anyhow::Result<Duration> {
     Ok(time)
 }
 
-/// Times a list of [`PODS`] in descending order of `by`. A `limit` of 0 returns all keys.
-async fn sorted(target: &Target, by: SortTarget, limit: usize) -> anyhow::Result<Duration> {
+/// Times a list of `table` in descending order of `by`. A `limit` of 0 returns all keys.
+pub(super) async fn sorted_list(
+    target: &Target,
+    table: Table,
+    by: SortTarget,
+    limit: usize,
+) -> anyhow::Result<Duration> {
     let request = RangeRequest {
         sort_order: SortOrder::Descend.into(),
         sort_target: by.into(),
         limit: limit.try_into()?,
-        ..list_request(PODS.prefix)
+        ..list_request(table.prefix)
     };
     let (time, response) = timed_rpc(kv(&target.channel).range(request)).await?;
-    let count = if limit == 0 { PODS.keys } else { limit };
-    let kvs = target.data.check(PODS, 1, &response.kvs, count)?;
+    let count = if limit == 0 { table.keys } else { limit };
+    let kvs = target.data.check(table, table.versions, &response.kvs, count)?;
     let is_sorted = kvs.is_sorted_by(|one, next| match by {
         SortTarget::Key => one.key > next.key,
         SortTarget::Version => one.version >= next.version,
@@ -171,8 +176,10 @@ async fn sorted(target: &Target, by: SortTarget, limit: usize) -> anyhow::Result
         SortTarget::Value => one.value >= next.value,
     });
     let starts_at_the_top = match by {
-        SortTarget::Value => target.data.values(PODS, 1).iter().max() == Some(&kvs[0].value),
-        SortTarget::Create | SortTarget::Mod => kvs[0].mod_revision == target.revision_after(PODS, 1),
+        SortTarget::Value => target.data.values(table, table.versions).iter().max() == Some(&kvs[0].value),
+        SortTarget::Create | SortTarget::Mod => {
+            kvs[0].mod_revision == target.revision_after(table, table.versions)
+        }
         SortTarget::Key | SortTarget::Version => true,
     };
     ensure!(is_sorted && starts_at_the_top, "the keys are in a wrong order");

@@ -144,6 +144,26 @@ pub(super) async fn lifecycle(watching: &Channel, writing: &Channel) -> anyhow::
     Ok([create, event, progress, cancel])
 }
 
+/// Times `count` puts, each of which begins when the event of the one before has arrived.
+pub(super) async fn successive_events(
+    watching: &Channel,
+    writing: &Channel,
+    count: usize,
+) -> anyhow::Result<Duration> {
+    let mut watcher = Watchers::create(watching, [watch_prefix(PREFIX, 0)]).await?;
+    let puts = async {
+        for _ in 0..count {
+            let (revision, event) = tokio::try_join!(put(writing, PREFIX, "value"), watcher.receive(1))?;
+            ensure!(
+                event.kv.unwrap_or_default().mod_revision == revision,
+                "the event is wrong"
+            );
+        }
+        Ok(())
+    };
+    Ok(timed(puts).await?.0)
+}
+
 /// Times the creation of `count` watchers of one key, and then a put until all have its event.
 async fn fan_out(target: &Target, count: usize, value_bytes: usize) -> anyhow::Result<[Duration; 2]> {
     let requests = vec![watch_prefix(PREFIX, 0); count];
