@@ -102,6 +102,8 @@ pub(crate) struct Health {
     pub(crate) delivery: DeliveryFaults,
     /// The number of acknowledgements that this learner is holding back until it has applied more.
     pub(crate) paced_appends: Gauge,
+    /// Whether any client watches this member. Its leader then delays no commit notification.
+    pub(crate) has_watchers: Arc<AtomicBool>,
     links: Mutex<Links>,
     certificate_expiry: Mutex<Option<i64>>,
     urgent: watch::Sender<Urgent>,
@@ -129,6 +131,7 @@ impl Health {
             elections: Elections::default(),
             delivery: DeliveryFaults::default(),
             paced_appends: Gauge::default(),
+            has_watchers: Arc::default(),
             links: Mutex::new(Links::new(election_timeout)),
             certificate_expiry: Mutex::default(),
             urgent: watch::Sender::default(),

@@ -373,6 +373,12 @@ impl Node {
         self.inner.applied_revisions.clone()
     }
 
+    /// Returns a flag for the server to set while any client watches this member. The leader then tells this member of each commit
+    /// immediately.
+    pub fn watchers_flag(&self) -> Arc<AtomicBool> {
+        self.inner.health.has_watchers.clone()
+    }
+
     /// Waits until this member has applied the log entry at `index`. Returns `false` if the member stops first.
     pub async fn wait_for_applied(&self, index: u64) -> bool {
         let mut applied = self.inner.applied.clone();

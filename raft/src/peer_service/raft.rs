@@ -2,6 +2,7 @@
 
 use std::io;
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 
 use futures::stream::FuturesOrdered;
 use futures::{FutureExt, StreamExt};
@@ -22,6 +23,7 @@ use crate::metrics::InFlight;
 use crate::network::frame::{Frame, FrameWriter, Kind};
 use crate::network::inbound::Inbound;
 use crate::network::session::FRAMES_QUEUED_MAX;
+use crate::replication::waiting_peers::WatchersExtension;
 use crate::replication::{ConflictExtension, FollowerLog, TransferRequest};
 use crate::type_config::{TypeConfig, Vote};
 
@@ -210,7 +212,12 @@ impl PeerService {
             }
             Reply::Append(result, _) => {
                 fail_point!("raftBeforeFollowerSend");
-                writer.put(Kind::AppendReply, &append_reply(&result));
+                let has_watchers = self.context.health.has_watchers.load(Ordering::Relaxed);
+                writer.put_extended(
+                    Kind::AppendReply,
+                    &append_reply(&result),
+                    &WatchersExtension { has_watchers },
+                );
             }
             Reply::Vote(reply) => writer.put(Kind::VoteReply, &vote_reply(&reply)),
             Reply::Transfer => {

@@ -245,7 +245,9 @@ where
                 biased;
                 frame = next_response(&mut self.client.in_flight, self.reply_deadline), if waiting => {
                     self.reply_deadline = Instant::now() + STREAM_STALL_MAX;
-                    let result = self.client.record(&self.vote, frame?)?;
+                    let frame = frame?;
+                    self.waiting_peer.responded(&frame.body);
+                    let result = self.client.record(&self.vote, frame)?;
                     if let Ok(matching) = result {
                         self.client.spare_log(matching)?;
                     }

@@ -1,8 +1,8 @@
 //! Decides which commit notifications can wait to share the next append.
 //!
 //! A notification of its own costs the leader a send and the follower a wake-up. It is sent immediately if a
-//! client of that follower waits for it, or if no append is likely to follow soon. Otherwise only the follower's
-//! watchers and serializable reads see the delay, which is at most [`COMMIT_NOTIFY_DELAY`].
+//! client of that follower waits for it, as any watcher does, or if no append is likely to follow soon. Otherwise only the
+//! follower's serializable reads see the delay, which is at most [`COMMIT_NOTIFY_DELAY`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
+use prost::Message;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -20,6 +21,13 @@ use crate::type_config::{Entry, LogId, TypeConfig};
 /// Maximum time for which a commit notification waits. It waits only if the last two appends were at most this
 /// far apart, which takes about 300 writes per second.
 pub(super) const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(3);
+
+/// An optional field of an `AppendReply`, encoded behind it in the same frame. Releases before 0.6.0 neither send nor read it.
+#[derive(prost::Message)]
+pub(crate) struct WatchersExtension {
+    #[prost(bool, tag = "17")]
+    pub(crate) has_watchers: bool,
+}
 
 /// The newest read index that each peer was given. Its linearizable reads wait until it knows that commit.
 #[derive(Default)]
@@ -55,6 +63,7 @@ impl WaitingPeers {
             told: first.leader_commit.map(|id| id.index()),
             last_append: None,
             is_steady: false,
+            has_watchers: false,
         }
     }
 }
@@ -70,6 +79,8 @@ pub(super) struct WaitingPeer {
     last_append: Option<Instant>,
     /// Whether the last two appends were close together.
     is_steady: bool,
+    /// Whether the peer had watchers at its newest response.
+    has_watchers: bool,
 }
 
 impl WaitingPeer {
@@ -91,9 +102,14 @@ impl WaitingPeer {
         self.told = self.told.max(index);
     }
 
+    /// Records what the peer's `response` to an append says about its watchers.
+    pub(super) fn responded(&mut self, response: &[u8]) {
+        self.has_watchers = WatchersExtension::decode(response).is_ok_and(|extension| extension.has_watchers);
+    }
+
     /// Whether a notification may wait for the next append.
     pub(super) fn can_wait(&self) -> bool {
-        self.is_steady && self.told >= self.own_entry.max(*self.read_index.borrow())
+        self.is_steady && !self.has_watchers && self.told >= self.own_entry.max(*self.read_index.borrow())
     }
 
     /// Resolves when a read waits for a commit that was not sent.
@@ -154,6 +170,11 @@ mod tests {
         assert!(!peer.can_wait() && peer.read_waits().now_or_never().is_some());
         peer.tells(Some(4));
         assert!(peer.can_wait());
+
+        for has_watchers in [true, false] {
+            peer.responded(&WatchersExtension { has_watchers }.encode_to_vec());
+            assert_eq!(peer.can_wait(), !has_watchers);
+        }
 
         peer.appends(&[entry(5, 1)], now + 2 * COMMIT_NOTIFY_DELAY);
         assert!(!peer.can_wait(), "the next append may be far off");

@@ -45,7 +45,7 @@ mod unsynced;
 mod watchers;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use kelson_raft::metrics::Gauge;
@@ -125,7 +125,13 @@ impl WatchHub {
             member_id: node.id(),
         };
         let source = Arc::new(StoreSource::new(node.reader().clone()));
-        Self::over(source, identity, node.applied_revisions(), options)
+        Self::over(
+            source,
+            identity,
+            node.applied_revisions(),
+            options,
+            node.watchers_flag(),
+        )
     }
 
     /// Creates a hub over any event source, so that tests can supply their own.
@@ -134,9 +140,10 @@ impl WatchHub {
         identity: Identity,
         applied: watch::Receiver<u64>,
         options: WatchOptions,
+        has_watchers: Arc<AtomicBool>,
     ) -> (Self, impl Future<Output = Result<(), Fault>>) {
         let (messages, inbox) = mpsc::unbounded_channel();
-        let gauges = Arc::new(Gauges::default());
+        let gauges = Arc::new(Gauges::with_flag(has_watchers));
         let hub = Self {
             messages,
             next_stream: Arc::new(AtomicU64::new(0)),

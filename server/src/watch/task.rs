@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -52,9 +52,18 @@ pub(crate) struct Gauges {
     watchers: AtomicU64,
     slow_watchers: AtomicU64,
     events: AtomicU64,
+    has_watchers: Arc<AtomicBool>,
 }
 
 impl Gauges {
+    /// Returns gauges that also keep `has_watchers` up to date.
+    pub(crate) fn with_flag(has_watchers: Arc<AtomicBool>) -> Self {
+        Self {
+            has_watchers,
+            ..Self::default()
+        }
+    }
+
     /// Returns the values as of the task's last slice of work.
     pub(crate) fn read(&self) -> WatchCounts {
         WatchCounts {
@@ -66,6 +75,8 @@ impl Gauges {
     }
 
     fn write(&self, hub: &Hub) {
+        self.has_watchers
+            .store(hub.watcher_count() > 0, Ordering::Relaxed);
         self.streams.store(hub.stream_count() as u64, Ordering::Relaxed);
         self.watchers.store(hub.watcher_count() as u64, Ordering::Relaxed);
         self.slow_watchers

@@ -70,9 +70,10 @@ impl FrameWriter {
     /// Buffers a frame with a message and its extension. Concatenated protobuf messages decode as one, in
     /// which each reader finds the fields that it knows.
     pub(crate) fn put_extended(&mut self, kind: Kind, message: &impl Message, extension: &impl Message) {
-        let mut body = message.encode_to_vec();
-        body.extend(extension.encode_to_vec());
-        self.put_bytes(kind, &body);
+        self.frame(kind, message.encoded_len() + extension.encoded_len(), |buffer| {
+            message.encode(buffer).expect("BytesMut grows as needed");
+            extension.encode(buffer).expect("BytesMut grows as needed");
+        });
     }
 
     /// Buffers a frame whose body is `bytes`.

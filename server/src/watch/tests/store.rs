@@ -46,6 +46,7 @@ impl Setup {
             IDENTITY,
             seen,
             options,
+            Arc::default(),
         );
         Self {
             checkpointer: store.checkpointer(),

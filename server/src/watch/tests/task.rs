@@ -1,6 +1,7 @@
 //! Tests of the hub's task and streams, on a paused clock.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,6 +23,7 @@ struct Setup {
     store: Arc<Chronicle>,
     applied: watch::Sender<u64>,
     hub: WatchHub,
+    has_watchers: Arc<AtomicBool>,
     task: futures::future::BoxFuture<'static, Result<(), Fault>>,
 }
 
@@ -33,11 +35,13 @@ impl Setup {
             progress_interval: INTERVAL,
             fragment_bytes,
         };
-        let (hub, task) = WatchHub::over(store.clone(), IDENTITY, seen, options);
+        let has_watchers = Arc::<AtomicBool>::default();
+        let (hub, task) = WatchHub::over(store.clone(), IDENTITY, seen, options, has_watchers.clone());
         Self {
             store,
             applied,
             hub,
+            has_watchers,
             task: task.boxed(),
         }
     }
@@ -114,6 +118,17 @@ async fn events_reach_the_client_and_half_close_does_not_stop_them() {
     setup.put("b", "x");
     assert!(setup.is_silent(&mut responses, INTERVAL * 3).await);
     assert_eq!((setup.hub.counts().watchers, setup.hub.counts().events), (1, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_node_learns_whether_any_client_watches() {
+    let mut setup = Setup::new(usize::MAX);
+    let mut responses = setup.resume("a", 0);
+    assert!(setup.next(&mut responses).await.created);
+    assert!(setup.has_watchers.load(Ordering::Relaxed));
+    drop(responses);
+    assert!(setup.is_silent(&mut futures::stream::pending(), INTERVAL).await);
+    assert!(!setup.has_watchers.load(Ordering::Relaxed));
 }
 
 #[tokio::test(start_paused = true)]
