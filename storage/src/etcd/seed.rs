@@ -15,6 +15,7 @@ use super::schema;
 use super::wal::record::{self, Record};
 use crate::bbolt::{Layout, Writer};
 use crate::revision::LogPosition;
+use crate::sys::crc32c;
 
 /// The members of a new etcd cluster.
 #[derive(Clone, Debug, Default)]
@@ -69,7 +70,7 @@ impl Seed {
             term,
         };
         let data = Snapshot { v2_store, metadata }.encode_to_vec();
-        let crc = crc32c::crc32c(&data);
+        let crc = crc32c::append(0, &data);
         let name = format!("{term:016x}-{index:016x}.snap");
         (name, Envelope { crc, data }.encode_to_vec())
     }
@@ -99,7 +100,7 @@ impl Seed {
             (record::STATE, state.encode_to_vec()),
             (record::SNAPSHOT, snapshot.encode_to_vec()),
         ] {
-            crc = crc32c::crc32c_append(crc, &data);
+            crc = crc32c::append(crc, &data);
             let data = data.into();
             Record { kind, crc, data }.append_frame(&mut segment);
         }

@@ -8,6 +8,7 @@ use prost::Message;
 
 use crate::disk::Disk;
 use crate::error::Fault;
+use crate::sys::crc32c;
 
 /// Largest file that is read, in bytes. Without v2 keys a file has a few kilobytes.
 const FILE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
@@ -81,7 +82,7 @@ impl Snap {
             });
             let envelope = Envelope::decode(read.map_err(|error| Fault::io("read", &path, error))?).ok();
             let envelope =
-                envelope.filter(|file| !file.data.is_empty() && crc32c::crc32c(&file.data) == file.crc);
+                envelope.filter(|file| !file.data.is_empty() && crc32c::append(0, &file.data) == file.crc);
             if let Some(Ok(Snapshot { data, metadata })) = envelope.map(|file| Snapshot::decode(file.data)) {
                 return Ok(Some(Self {
                     index,

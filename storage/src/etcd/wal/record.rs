@@ -17,6 +17,7 @@ use prost::Message;
 use crate::disk::DiskFile;
 use crate::error::Fault;
 use crate::key_value::take_varint;
+use crate::sys::crc32c;
 
 pub(in crate::etcd) const METADATA: i64 = 1;
 pub(in crate::etcd) const ENTRY: i64 = 2;
@@ -167,7 +168,7 @@ impl Records {
         let expected = match self.crc {
             None if record.kind == CRC => record.crc,
             None => return false,
-            Some(crc) => crc32c::crc32c_append(crc, &record.data),
+            Some(crc) => crc32c::append(crc, &record.data),
         };
         if record.crc == expected {
             self.crc = Some(expected);

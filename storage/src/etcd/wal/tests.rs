@@ -1,6 +1,7 @@
 //! The reader against WALs that are written here. `server/tests/backup` reads those of a real etcd.
 
 use super::*;
+use crate::sys::crc32c;
 use crate::testing::{FaultyDisk, Random};
 
 /// Writes segments as etcd does.
@@ -28,7 +29,7 @@ impl Segments {
     }
 
     fn record(&mut self, kind: i64, data: Vec<u8>) -> &mut Self {
-        self.crc = crc32c::crc32c_append(self.crc, &data);
+        self.crc = crc32c::append(self.crc, &data);
         let (crc, data) = (self.crc, data.into());
         let record = Record { kind, crc, data }.encode_to_vec();
         let padding = record.len().next_multiple_of(8) - record.len();

@@ -336,11 +336,12 @@ pub(super) fn for_each_row_between(
     goes_on: GoesOn<'_>,
     mut visit: impl FnMut(Revision, &Row),
 ) -> Result<(), Fault> {
-    if first > at {
-        return Ok(());
-    }
     let mut from = Revision::new(first, 0);
-    while goes_on() {
+    while from.main <= at && goes_on() {
+        if let Some(next) = visit_evicted_rows(shared, from, at, &mut visit)? {
+            from = next;
+            continue;
+        }
         let rows = shared.rows_from(from, BATCH_BYTES)?;
         let Some((last, _)) = rows.last() else {
             return Ok(());
@@ -354,6 +355,37 @@ pub(super) fn for_each_row_between(
         }
     }
     Ok(())
+}
+
+/// Visits a batch of the rows from `from` up to main revision `at` that only the database holds. Returns where the next batch begins, or
+/// `None` if the overlay covers `from`. The rows are not collected, so each one reuses the memory of the one before.
+fn visit_evicted_rows(
+    shared: &Shared,
+    from: Revision,
+    at: u64,
+    visit: &mut impl FnMut(Revision, &Row),
+) -> Result<Option<Revision>, Fault> {
+    let (tables, end) = {
+        let state = shared.state.lock();
+        (
+            state.tables.clone(),
+            state.overlay.first_main().min(at.saturating_add(1)),
+        )
+    };
+    if from.main >= end {
+        return Ok(None);
+    }
+    let (mut rows, mut bytes) = (tables.newest().rows(from)?, 0);
+    while let Some((revision, row)) = rows.next()?
+        && revision.main < end
+    {
+        visit(revision, &row);
+        bytes += row.kv.len();
+        if bytes >= BATCH_BYTES {
+            return Ok(Some(Revision::new(revision.main, revision.sub + 1)));
+        }
+    }
+    Ok(Some(Revision::new(end, 0)))
 }
 
 #[cfg(test)]
