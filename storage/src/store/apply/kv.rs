@@ -8,13 +8,16 @@ use crate::command::{DeleteRange, Put};
 use crate::error::{Fault, Rejected};
 use crate::key_value::{KeyValue, key_span};
 use crate::mutant;
-use crate::mvcc::index::{KeyMeta, Location};
+use crate::mvcc::index::{IndexRoot, KeyMeta, Location};
 use crate::mvcc::range::Span;
 use crate::revision::Revision;
 use crate::store::outcome::{Applied, Deleted, Event, EventKind};
 use crate::store::response::Responder;
 use crate::store::state::State;
 use crate::tables::Row;
+
+/// Number of keys that a range deletion copies from the index at a time.
+const DELETION_BATCH_KEYS: usize = if cfg!(test) { 3 } else { 4096 };
 
 impl State {
     pub(super) fn check_put(&self, put: &Put) -> Result<(), Rejected> {
@@ -191,29 +194,47 @@ impl Applying<'_> {
         responder: &mut Responder<'_>,
     ) -> Result<Deleted, Fault> {
         self.operations.deletes += 1;
-        let keys = self.scan(|root, _| {
-            let mut keys = Vec::new();
-            Span::of(&delete.key, &delete.range_end).for_each(root, |key, meta| {
-                if meta.live {
-                    keys.push((Box::<[u8]>::from(key), *meta));
-                }
-                ControlFlow::Continue(())
-            });
-            keys
-        });
+        let span = Span::of(&delete.key, &delete.range_end);
+        let count = span.count(self.index.view());
         let deleted = Deleted {
-            deleted: keys.len() as u64,
+            deleted: count,
             prev_kvs: responder.previous(self, delete.prev_kv, &delete.key, &delete.range_end)?,
         };
         // M26: a delete that matches no key takes a revision.
-        if mutant!("M26") && keys.is_empty() {
+        if mutant!("M26") && count == 0 {
             // A delete that deleted nothing takes a revision.
             self.revision += 1;
         }
-        for (key, meta) in keys {
-            self.delete(&key, meta);
-            self.wrote();
+        let (mut left, mut last) = (count, None::<Box<[u8]>>);
+        while left > 0 {
+            let rest = last
+                .as_deref()
+                .map_or(span, |last| Span::of(last, &delete.range_end));
+            let keys = self.scan(|root, _| first_live_keys(root, rest));
+            assert!(!keys.is_empty(), "the index has counted {left} more keys");
+            left -= keys.len() as u64;
+            for (key, meta) in keys {
+                self.delete(&key, meta);
+                self.wrote();
+                last = Some(key);
+            }
         }
         Ok(deleted)
     }
+}
+
+/// Returns the first [`DELETION_BATCH_KEYS`] live keys of `span`.
+fn first_live_keys(root: &IndexRoot, span: Span<'_>) -> Vec<(Box<[u8]>, KeyMeta)> {
+    let mut keys = Vec::new();
+    span.for_each(root, |key, meta| {
+        if meta.live {
+            keys.push((key.into(), *meta));
+        }
+        if keys.len() < DELETION_BATCH_KEYS {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        }
+    });
+    keys
 }
