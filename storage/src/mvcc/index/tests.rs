@@ -433,7 +433,8 @@ fn keys_in_order_fill_their_leaves_whichever_way_they_come() {
     const KEYS: u64 = 10_000;
     let up = filled(0..KEYS).0;
     let down = filled((0..KEYS).rev()).0;
-    for index in [up, down] {
+    let before_others = |others| filled((KEYS - others..KEYS).chain(0..KEYS - others)).0;
+    for index in [up, down, before_others(1), before_others(20)] {
         let mut leaves = Vec::new();
         check_node(&index.view().node, None, None, 0, &mut leaves);
         assert!(

@@ -86,7 +86,13 @@ fn insert_into_leaf(leaf: &mut Leaf, key: &[u8], meta: KeyMeta) -> Inserted {
     } else {
         // A large key gets a leaf of its own, so that its neighbours can be copied without it.
         let large = key.len() > TEXT_BYTES_MAX / 2;
-        let middle = if large { at } else { leaf.keys.middle_by_bytes(1) };
+        // Ascending keys in front of another prefix would leave every leaf half empty, so they split that prefix off.
+        let ascends = leaf.is_newest(at - 1) && at > count / 2;
+        let middle = if large || ascends {
+            at
+        } else {
+            leaf.keys.middle_by_bytes(1)
+        };
         inserted.split = Some(split_leaf(leaf, middle));
         inserted.placed = false;
     }
