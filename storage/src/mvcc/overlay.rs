@@ -169,6 +169,8 @@ impl Overlay {
             };
             self.bytes -= slot.bytes();
             self.first_main += 1;
+            let rows = slot.rows().len();
+            crate::sys::discard::discard(slot, rows);
         }
     }
 }

@@ -56,6 +56,8 @@ impl EventRing {
         while inner.bytes > self.bytes_max && inner.batches.len() > 1 {
             if let Some(dropped) = inner.batches.pop_front() {
                 inner.bytes -= batch_bytes(&dropped);
+                let events = dropped.events.len();
+                crate::sys::discard::discard(dropped, events);
             }
         }
     }

@@ -3,6 +3,7 @@
 
 pub mod budget;
 pub mod crc32c;
+pub(crate) mod discard;
 pub(crate) mod prefetch;
 pub mod throttle;
 pub(crate) mod zdict;
