@@ -1,18 +1,13 @@
 //! [`Leases`]: the existing leases and their attached keys. A TTL is only data here; the server runs the
 //! expiry timers.
 
-use std::collections::hash_map::DefaultHasher;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::hash::BuildHasherDefault;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use crate::error::Rejected;
 use crate::limits::LEASE_TTL_SECONDS_MAX;
 use crate::tables::LeaseCheckpoints;
-
-/// A hasher with fixed keys, so that two runs of the same commands do the same work.
-type FixedHasher = BuildHasherDefault<DefaultHasher>;
 
 /// All leases. Every attached key belongs to exactly one lease, which exists.
 #[derive(Debug, Default)]
@@ -27,7 +22,8 @@ pub struct Leases {
 #[derive(Debug)]
 struct Lease {
     ttl: i64,
-    keys: HashSet<Bytes, FixedHasher>,
+    /// A hash set would stop apply whenever it grows, for 0.3 s at a million keys.
+    keys: BTreeSet<Box<[u8]>>,
 }
 
 impl Leases {
@@ -100,19 +96,23 @@ impl Leases {
 
     /// Attached keys, in no order; none if there is no such lease.
     pub fn keys_unordered(&self, id: i64) -> Option<Vec<Bytes>> {
-        Some(self.by_id.get(&id)?.keys.iter().cloned().collect())
+        self.keys(id)
     }
 
-    /// Iterates over the keys of a lease, in no order. A lease that does not exist has none.
-    pub(super) fn attached(&self, id: i64) -> impl Iterator<Item = &Bytes> {
-        self.by_id.get(&id).into_iter().flat_map(|lease| &lease.keys)
+    /// Iterates over the keys of a lease, in order. A lease that does not exist has none.
+    pub(super) fn attached(&self, id: i64) -> impl Iterator<Item = &[u8]> {
+        self.by_id
+            .get(&id)
+            .into_iter()
+            .flat_map(|lease| &lease.keys)
+            .map(|key| &**key)
     }
 
     /// Attached keys in order; none if there is no such lease.
     pub fn keys(&self, id: i64) -> Option<Vec<Bytes>> {
-        let mut keys = self.keys_unordered(id)?;
-        keys.sort_unstable();
-        Some(keys)
+        self.by_id
+            .contains_key(&id)
+            .then(|| self.attached(id).map(Bytes::copy_from_slice).collect())
     }
 
     /// Number of leases.
@@ -142,7 +142,7 @@ impl Leases {
             return true;
         }
         // A copy: a slice of a log entry or a record would keep all of its buffer in memory.
-        let key = Bytes::copy_from_slice(key);
+        let key = Box::from(key);
         self.by_id
             .get_mut(&to)
             .map(|lease| lease.keys.insert(key))
@@ -161,7 +161,7 @@ impl Lease {
     fn new(ttl: i64) -> Self {
         Self {
             ttl,
-            keys: HashSet::default(),
+            keys: BTreeSet::new(),
         }
     }
 }

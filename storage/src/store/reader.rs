@@ -151,9 +151,7 @@ impl StoreReader {
 
     /// Keys attached to a lease, sorted; none if there is no such lease.
     pub fn lease_keys(&self, id: i64) -> Option<Vec<Bytes>> {
-        let mut keys = self.shared.state.lock().leases.keys_unordered(id)?;
-        keys.sort_unstable();
-        Some(keys)
+        self.shared.state.lock().leases.keys(id)
     }
 
     /// All leases with their granted TTL, by id.

@@ -36,14 +36,15 @@ impl Applying<'_> {
             crate::cover!("lease_expiry_of_former_term");
             return Ok(Err(Rejected::ExpiryStale));
         }
-        let Some(mut keys) = self.leases.keys_unordered(id) else {
+        if self.leases.ttl(id).is_none() {
             return Ok(Err(Rejected::LeaseNotFound));
-        };
-        if expiry_term.is_some() && !keys.is_empty() {
+        }
+        let first_key = |state: &State| state.leases.attached(id).next().map(<[u8]>::to_vec);
+        if expiry_term.is_some() && first_key(self).is_some() {
             crate::cover!("lease_ended_with_keys");
         }
-        self.unlocked(|| keys.sort_unstable());
-        for key in keys {
+        // A deletion detaches its key.
+        while let Some(key) = first_key(self) {
             let live = self.index.get(&key).filter(|meta| meta.live && meta.lease == id);
             self.delete(&key, live.expect("an attached key is alive and knows its lease"));
             self.wrote();
